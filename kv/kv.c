@@ -234,6 +234,19 @@ static bool kv_entry_same(const struct kv_entry *a, const struct kv_entry *b)
            uuid_equal(&a->session, &b->session) && slice_equal(a->value, b->value);
 }
 
+/* Stores `next` with `index` as its ModifyIndex, and wakes the queries that wait for it. */
+static int kv_store(struct store_txn *txn, uint64_t index, struct kv_entry *next)
+{
+    next->modify_index = index;
+    int rc = kv_entry_put(txn, next);
+
+    rc = rc != 0 ? rc : store_index_set(txn, KV_INDEX_NAME, index);
+    if (rc == 0) {
+        store_note(txn, STORE_TOPIC_KV, next->key);
+    }
+    return rc;
+}
+
 /* Replaces the entry `previous` with `next`, and fills in the CreateIndex and ModifyIndex of
  * `next`. If the two entries are equal, nothing changes, not even ModifyIndex. `next` must not
  * point into the store. */
@@ -249,17 +262,12 @@ static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_ent
         return STORE_OK;
     }
     next->create_index = exists ? previous->create_index : index;
-    next->modify_index = index;
 
-    int rc = kv_entry_put(txn, next);
+    int rc = kv_store(txn, index, next);
     if (rc == 0) {
         rc = kv_holder_change(txn, next->key, &holder, &next->session);
     }
     if (rc == 0) {
-        rc = store_index_set(txn, KV_INDEX_NAME, index);
-    }
-    if (rc == 0) {
-        store_note(txn, STORE_TOPIC_KV, next->key);
         *changed = true;
     }
     return rc;
@@ -380,6 +388,21 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key)
     next.value = buffer_slice(&value);
     next.session = kv_no_session;
     rc = kv_replace(txn, index, &previous, true, &next, &changed);
+    buffer_deinit(&value);
+    return rc;
+}
+
+int kv_touch(struct store_txn *txn, uint64_t index, struct slice key)
+{
+    struct kv_entry entry;
+    struct buffer value = {0};
+    int rc = kv_get(txn, key, &entry);
+
+    if (rc == 0) {
+        buffer_append_slice(&value, entry.value);
+        entry.value = buffer_slice(&value);
+        rc = value.failed ? STORE_ENOMEM : kv_store(txn, index, &entry);
+    }
     buffer_deinit(&value);
     return rc;
 }

@@ -108,6 +108,10 @@ int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct sl
  * Returns STORE_ENOTFOUND if the key does not exist. */
 int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
 
+/* Sets the entry's ModifyIndex to `index` and changes nothing else, so that a check-and-set with an
+ * earlier index fails. Returns STORE_ENOTFOUND if the key does not exist. */
+int kv_touch(struct store_txn *txn, uint64_t index, struct slice key);
+
 /* The functions that lock, unlock and delete keys also maintain the STORE_SESSION_KEY table. Scan
  * that table to find the keys that a session holds. */
 

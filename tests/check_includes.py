@@ -59,7 +59,7 @@ MODULES = (
     ("server/mirror", "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
      BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"),
     ("server/sync", "*",
-     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h"
+     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h server/net/port_watch.h"
      " server/acl_replication/acl_lookup.h"),
     ("server/consul/snapshot", "consul_state.h", BASE + " server/snapshot/archive.h server/json server/consul/records server/query/query.h"),
     ("server/consul/migrate", "admission.h server_takeover.h takeover_settings.h",

@@ -63,6 +63,11 @@ enum primary_flag {
     PRIMARY_OUTDATED = 512,
     /* The instance's node was removed, and the instance was moved to a substitute node. */
     PRIMARY_MOVED = 1024,
+    /* The Raft leader has found that the holder's port accepts connections, while the agent on its
+     * node does not respond. The instance gets PRIMARY_KEPT as soon as the node fails. */
+    PRIMARY_ACCEPTING = 2048,
+    /* The node's agent is to ask for primaries to probe. This flag is sent but never stored. */
+    PRIMARY_PROBES = 4096,
 };
 
 /* A tie: the link between a service instance and the leader key of its Patroni cluster. Its slices
@@ -179,6 +184,7 @@ enum primary_record {
     /* The tie of an instance whose node was removed: as for PRIMARY_RECORD_TIE -> the removal's
      * Raft index (u64), its Unix time in milliseconds or 0 (u64), and the tie */
     PRIMARY_RECORD_REMEMBERED = 'd',
+    PRIMARY_RECORD_EARLY = 'e', /* leader key -> struct early_record (server/state/early.h) */
 };
 
 /* A buffer for building the key of a record in the STORE_PRIMARY table. */
@@ -217,7 +223,7 @@ struct slice primary_key_of_tie(struct primary_key *key, struct slice node,
 /* Like primary_key_of_tie, for the record that remembers the tie after its node's removal. */
 struct slice primary_key_remembered(struct primary_key *key, struct slice node,
                                     struct slice service_id);
-/* Builds the STORE_PRIMARY key of the given kind of record about a member key. The result points
+/* Builds the STORE_PRIMARY key of the given kind of record about a KV key. The result points
  * into `key`. */
 struct slice primary_key_of_member(struct primary_key *key, enum primary_record record,
                                    struct slice member_key);

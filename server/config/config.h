@@ -202,6 +202,9 @@ struct config {
      * against Patroni's leader lock (docs/reference/primary-name.md). This is a Proconsul
      * extension. */
     bool primary_follows_lock;
+    /* Patroni clusters may turn on early failover (docs/reference/early-failover.md). This is a
+     * Proconsul extension. */
+    bool allow_early_failover;
     uint32_t feature_level_max; /* The cluster's feature level must not rise above this one. */
     /* This server is in standby until `proconsul migrate` has switched the site from Consul. This
      * is a Proconsul extension. */

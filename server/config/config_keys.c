@@ -173,6 +173,8 @@ const struct config_key config_keys[] = {
     {"disable_journal", CONFIG_BOOL, CONFIG_HONOURED, FIELD(disable_journal)},
     {"primary_follows_lock", CONFIG_BOOL, CONFIG_HONOURED, FIELD(primary_follows_lock),
      .initial = true},
+    {"allow_early_failover", CONFIG_BOOL, CONFIG_HONOURED, FIELD(allow_early_failover),
+     .initial = true},
     {"feature_level_max", CONFIG_INT, CONFIG_HONOURED, FIELD(feature_level_max),
      .initial = UINT8_MAX, RANGE(FEATURE_LEVEL_MIN, UINT8_MAX)},
     {"leave_ends_sessions", CONFIG_BOOL, CONFIG_HONOURED, FIELD(reloadable.leave_ends_sessions),

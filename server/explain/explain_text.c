@@ -99,6 +99,10 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
                          "Check that {Detail} is running and reachable. A Raft election does not "
                          "release any locks."},
     [JOURNAL_NOT_DEMOTED] = {NULL, "{Status} had not reported its demotion", fence_advice},
+    [JOURNAL_EARLY_FAILOVER] =
+        {NULL, "the primary was out of service, and its cluster has turned on early failover",
+         "Check {Node} and its network. If the host kept running, PostgreSQL may have served stale "
+         "reads until Patroni demoted it, and commits that did not wait for a standby are lost."},
 };
 
 /* The following causes are not recorded in the journal. They are inferred from related entries. */
@@ -360,6 +364,19 @@ static void put_silence(struct buffer *out, const struct explain_case *found)
     }
 }
 
+static void put_early_end(struct buffer *out, const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+
+    put_line(out, found, entry, "[The probes from {Witnesses} found that {Detail}.]");
+    put_line(out, found, entry,
+             entry->since_ms != 0 ? "The session was last renewed {Span} earlier."
+                                  : "The Raft leader had received no renewal of the session.");
+    put_line(out, found, entry,
+             "Patroni's sync key named a synchronous standby that was running. The key was given a "
+             "new index, so that the old primary could not stop waiting for that standby.");
+}
+
 static void put_evidence(struct buffer *out, const struct explain_case *found,
                          const struct diagnosis *diagnosis)
 {
@@ -367,6 +384,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
 
     if (is_of_silence(found)) {
         put_silence(out, found);
+    } else if (entry->cause == JOURNAL_EARLY_FAILOVER) {
+        put_early_end(out, found);
     } else if (diagnosis == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
     } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_FORMER_RETURNED) {

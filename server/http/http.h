@@ -572,6 +572,9 @@ struct http_read_spec {
     /* Fills `result`. Returning a store error causes a 500, and returning CALLER_EDENIED a 403. */
     int (*run)(struct http_request *request, struct store_txn *txn,
                struct http_read_result *result);
+    /* Returns for how many milliseconds the response is to be delayed, or 0. It is called again
+     * whenever a watch fires. A delay never outlasts the wait of a blocking query. May be NULL. */
+    uint64_t (*hold_ms)(struct http_request *request);
 };
 
 /* Serves a read request and sends its response. `spec` is copied. The function parses the common

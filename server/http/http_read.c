@@ -432,6 +432,26 @@ static void read_reply_shared(struct http_request *request, struct http_read_res
     http_body_unref(body);
 }
 
+/* Parks the request if its endpoint wants to delay the response. Returns true if it has. */
+static bool read_hold(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+    struct http_conn *conn = request->conn;
+    const uint64_t hold_ms =
+        private->spec.hold_ms == NULL || private->timed_out || conn->http->draining
+            ? 0
+            : private->spec.hold_ms(request);
+
+    if (hold_ms == 0 || !http_read_watch(request)) {
+        return false;
+    }
+    http_read_park(request);
+    if (uv_now(conn->http->loop) + hold_ms < conn->deadline_ms) {
+        http_conn_set_deadline(conn, hold_ms);
+    }
+    return true;
+}
+
 static void read_run(struct http_request *request, const struct replica_freshness *freshness,
                      bool woken)
 {
@@ -442,8 +462,8 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     bool whole;
 
     /* Check the ACL permissions again, since the request may have waited. If a change has woken the
-     * request, http_read_woken has already done so. */
-    if (!woken && !http_reauthorize(request)) {
+     * request, http_read_woken has already done so, and has called read_hold. */
+    if (!woken && (!http_reauthorize(request) || read_hold(request))) {
         return;
     }
     int rc = http_read_txn(http);
@@ -545,7 +565,7 @@ void http_read_woken(struct http_request *request)
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_WOKEN);
     request->private->phase = HTTP_PHASE_HANDLER;
-    if (!http_reauthorize(request)) {
+    if (!http_reauthorize(request) || read_hold(request)) {
         http_conn_leave(conn);
         return;
     }

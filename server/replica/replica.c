@@ -21,6 +21,7 @@
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
+#include "server/replica/replica_early.h"
 #include "server/replica/replica_failure_report.h"
 #include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_fitness.h"
@@ -34,6 +35,7 @@
 #include "server/replica/replica_pace.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_primary.h"
+#include "server/replica/replica_probe.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_snapshot.h"
@@ -516,6 +518,8 @@ static void replica_end_iteration(struct replica *replica)
         replica_acl_tick(replica, now_ms);
         replica_journal_sweep(replica, now_ms);
         replica_primary_tick(replica, now_ms);
+        replica_probe_tick(replica, now_ms);
+        replica_early_tick(replica);
         replica_autopilot_tick(replica, now_ms);
         replica_membership_tick(replica, now_ms);
         if (replica->options.on_sweep != NULL) {
@@ -615,6 +619,13 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_TIMERS:
         replica_on_timers(replica, from, payload);
+        break;
+    case MESSAGE_PROBE_POLL:
+        replica_on_probe_poll(replica, from, payload);
+        break;
+    case MESSAGE_PROBE_REPORT:
+        replica_on_probe_report(replica, from, payload);
+        replica_early_tick(replica);
         break;
     case MESSAGE_OPERATE:
         replica_on_operate(replica, from, payload);
@@ -784,6 +795,7 @@ int replica_open(const struct replica_options *options, struct replica **out, st
     random_bytes(&replica->last_request, sizeof(replica->last_request));
     replica->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*replica->entries));
     replica->files = file_queue_new(options->loop, LOG_WARN, REPLICA_LOG);
+    replica_probe_init(replica);
     const bool writes_ready = replica_write_init(replica);
     const bool sessions_ready = replica_session_init(replica) && replica_succession_init(replica);
 
@@ -873,6 +885,7 @@ void replica_stop(struct replica *replica)
         replica_write_stop(replica);
         replica_read_stop(replica);
         replica_session_stop(replica);
+        replica_probe_stop(replica);
         replica_operator_stop(replica);
     } while (replica_write_pending(replica) || replica_read_pending(replica) ||
              replica_session_pending(replica) || !TAILQ_EMPTY(&replica->operators.requests));

@@ -57,6 +57,8 @@ struct replica_options {
      * holder of its leader lock (state/primary_write.h). The leader turns the feature on only if
      * all servers set this. */
     bool primary_follows_lock;
+    /* Whether this server permits early failover (state/early.h). All servers must. */
+    bool allow_early_failover;
     /* The cluster's feature level must not rise above this one. 0 means no limit. */
     uint32_t feature_level_max;
     uint8_t acl_restrictions; /* those of this server's configuration (enum acl_restriction) */
@@ -270,6 +272,22 @@ typedef void (*replica_renew_done)(void *context, enum replica_error error, bool
 void replica_session_renew(struct replica *replica, const struct uuid *id,
                            const struct journal_entry *sender, replica_renew_done done,
                            void *context);
+
+/* --- early failover --- */
+
+/* Takes the report of the agent on `node` about the primaries that it probes, and appends the
+ * response to `out`. A report is a u64 stamp from the previous response, or 0, and a list of struct
+ * early_sighting. A response is a new stamp and a list of struct early_target. Anything that is
+ * malformed, outdated or not this agent's concern is ignored. All arguments are borrowed. */
+void replica_exchange_probes(struct replica *replica, struct slice node, struct slice report,
+                             struct buffer *out);
+/* Returns true if a Patroni cluster has turned early failover on. */
+bool replica_may_hold_reads(const struct replica *replica);
+/* Returns for how many milliseconds a read of `key` by a client on `node` should be delayed, or 0.
+ * `listing` means that `key` is a prefix. A Patroni replica that cannot take a free leader lock
+ * sleeps for loop_wait, although the next primary needs it in strict synchronous mode. */
+uint64_t replica_read_hold_ms(struct replica *replica, struct slice node, struct slice key,
+                              bool listing);
 
 /* --- operator requests to the leader --- */
 

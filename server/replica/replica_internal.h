@@ -30,6 +30,7 @@
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
+#include "server/replica/replica_early.h"
 #include "server/replica/replica_failure_report.h"
 #include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_fitness.h"
@@ -41,6 +42,7 @@
 #include "server/replica/replica_pace.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_primary.h"
+#include "server/replica/replica_probe.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_recover.h"
 #include "server/replica/replica_session.h"
@@ -161,6 +163,8 @@ struct replica {
     struct replica_acl acl;                         /* replica_acl.c */
     struct replica_journal journal;                 /* replica_journal.c */
     struct replica_primary primary;                 /* replica_primary.c */
+    struct replica_probes probes;                   /* replica_probe.c */
+    struct replica_early early;                     /* replica_early.c */
     struct replica_metrics metrics;                 /* replica_metrics.c */
     bool expect_logged;                             /* replica_bootstrap.c */
 

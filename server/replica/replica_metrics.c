@@ -270,6 +270,8 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_DISMISS:
     case COMMAND_PRIMARY_EXPIRE:
+    case COMMAND_EARLY_RECORD:
+    case COMMAND_EARLY_END:
     case COMMAND_ACL:
     case COMMAND_QUERY:
     case COMMAND_ACL_COPY:

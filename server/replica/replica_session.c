@@ -9,6 +9,7 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/replica/replica_early.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_primary.h"
@@ -219,10 +220,8 @@ static uint64_t session_hold(struct replica *replica, uint64_t now_ms)
     return waits ? sessions->held_ms : now_ms;
 }
 
-/* Returns the details that the journal records about an expired session. `last` is the session's
- * last renewal, or NULL if this leader has received none. The result points into `last`. */
-static struct journal_entry session_evidence(const struct replica *replica,
-                                             const struct session_renewal *last)
+struct journal_entry replica_session_evidence(const struct replica *replica,
+                                              const struct session_renewal *last)
 {
     struct journal_entry evidence = {0};
 
@@ -252,7 +251,7 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
     while (replica->sessions.expiries < REPLICA_EXPIRIES_MAX &&
            session_timers_next_ms(replica->sessions.timers) <= reached_ms) {
         const struct session_timer *timer = session_timers_first(replica->sessions.timers);
-        const struct journal_entry evidence = session_evidence(replica, timer->renewal);
+        const struct journal_entry evidence = replica_session_evidence(replica, timer->renewal);
         struct session_expiry *expiry = malloc(sizeof(*expiry));
 
         buffer_clear(&replica->command);
@@ -367,7 +366,8 @@ static int session_renew_timer(struct replica *replica, const struct session *se
     /* Every acknowledged renewal must reach a running timer. Otherwise the timer that the previous
      * leader passed on would replace it. */
     if (!session_timers_run(replica) || timer == NULL ||
-        timer->ending_index > replica->apply.index) {
+        timer->ending_index > replica->apply.index ||
+        replica_early_is_ending(replica, &session->id)) {
         return SESSION_EAGAIN;
     }
     if (session_timers_reset(timers, &session->id, session->ttl_ms, now_ms) != STORE_OK) {

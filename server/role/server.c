@@ -136,6 +136,7 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .data_dir = config->data_dir,
         .journal = !config->disable_journal,
         .primary_follows_lock = config->primary_follows_lock,
+        .allow_early_failover = config->allow_early_failover,
         .feature_level_max = config->feature_level_max,
         .bootstrap_expect = config->bootstrap || config->dev ? 1 : config->bootstrap_expect,
         .raft_multiplier = config->raft_multiplier,

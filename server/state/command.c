@@ -186,18 +186,29 @@ static int apply_session_create(struct apply *apply, const struct command *comma
                                             &command->create, &apply->ended);
 }
 
-static int apply_session_destroy(struct apply *apply, const struct command *command)
+static int apply_session_destroy(struct apply *apply, const struct uuid *id, struct slice cause)
 {
     struct session found;
-    int rc = session_get(apply->txn, &command->destroy.id, &found);
+    int rc = session_get(apply->txn, id, &found);
 
     if (rc == 0) {
-        rc = session_invalidate(apply->txn, apply->index, apply->stamp, &command->destroy.id);
-        buffer_append(&apply->ended, command->destroy.id.bytes, UUID_BYTES);
-        buffer_put_string(&apply->ended, command->destroy.cause);
+        rc = session_invalidate(apply->txn, apply->index, apply->stamp, id);
+        buffer_append(&apply->ended, id->bytes, UUID_BYTES);
+        buffer_put_string(&apply->ended, cause);
     }
     apply->result->ok = true;
     return rc == STORE_ENOTFOUND ? 0 : rc; /* Destroying a missing session succeeds. */
+}
+
+static int apply_early_end(struct apply *apply, const struct command *command,
+                           const struct primary_write *primary)
+{
+    struct uuid session;
+    const int rc = early_end_apply(primary, apply->stamp.term, &command->early_end, &session);
+
+    return rc != 0 || uuid_is_zero(&session)
+               ? rc
+               : apply_session_destroy(apply, &session, SLICE_LITERAL("early failover"));
 }
 
 static int apply_catalog(struct apply *apply, const struct command *command)
@@ -348,7 +359,7 @@ static int apply_type(struct apply *apply, const struct command *command,
     case COMMAND_SESSION_CREATE:
         return apply_session_create(apply, command);
     case COMMAND_SESSION_DESTROY:
-        return apply_session_destroy(apply, command);
+        return apply_session_destroy(apply, &command->destroy.id, command->destroy.cause);
     case COMMAND_REGISTER:
     case COMMAND_DEREGISTER:
     case COMMAND_MEMBER:
@@ -396,6 +407,11 @@ static int apply_type(struct apply *apply, const struct command *command,
     case COMMAND_PRIMARY_EXPIRE:
         apply->result->ok = true;
         return primary_expire(apply->txn, command->wall_ms);
+    case COMMAND_EARLY_RECORD:
+        apply->result->ok = true;
+        return early_record_apply(primary, &command->early_record);
+    case COMMAND_EARLY_END:
+        return apply_early_end(apply, command, primary);
     case COMMAND_ATTESTED:
     case COMMAND_GUARDED:
         apply->result->ok = true;

@@ -22,6 +22,7 @@
 #include "server/state/autopilot.h"
 #include "server/state/catalog_write.h"
 #include "server/state/claim.h"
+#include "server/state/early.h"
 #include "server/state/journal.h"
 #include "server/state/primary_write.h"
 #include "server/state/query_write.h"
@@ -89,6 +90,8 @@ enum command_type {
     COMMAND_GUARDED = 27,
     COMMAND_DISMISS = 30,        /* Ends a warning about a Patroni cluster (state/claim.h). */
     COMMAND_PRIMARY_EXPIRE = 31, /* Ages the ties of removed nodes (primary_expire). */
+    COMMAND_EARLY_RECORD = 40,   /* Stores whether early failover is armed (state/early.h). */
+    COMMAND_EARLY_END = 41,      /* Ends the session of a Patroni primary that is out of service. */
 };
 
 enum command_kv_verb {
@@ -169,6 +172,11 @@ void command_encode_primary_keep(struct buffer *out, const struct primary_keep *
 void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal);
 /* Encodes a call of primary_expire with the leader's Unix time, in milliseconds. */
 void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms);
+/* Encodes a change of a cluster's record of early failover (early_record_apply). */
+void command_encode_early_record(struct buffer *out, const struct early_record *record);
+/* Encodes the early end of a primary's session (early_end_apply). The result's `ok` is true if the
+ * conditions still held. */
+void command_encode_early_end(struct buffer *out, const struct early_end *end);
 /* Encodes a change of the migration's phase. Servers apply it with takeover_set. */
 void command_encode_takeover(struct buffer *out, const struct takeover *change);
 /* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */

@@ -67,6 +67,8 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_PRIMARY_EXPIRE:
+    case COMMAND_EARLY_RECORD:
+    case COMMAND_EARLY_END:
     case COMMAND_MEMBER:
     case COMMAND_ATTESTED:
     case COMMAND_GUARDED:

@@ -67,6 +67,8 @@ struct command {
         struct takeover takeover;
         struct primary_keep keep;
         struct claim_dismissal dismissal;
+        struct early_record early_record;
+        struct early_end early_end;
         uint64_t wall_ms;
         struct {
             enum acl_verb verb;

@@ -198,6 +198,23 @@ void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms)
     buffer_put_u64(out, wall_ms);
 }
 
+void command_encode_early_record(struct buffer *out, const struct early_record *record)
+{
+    encode_header_at(out, COMMAND_EARLY_RECORD, FEATURE_LEVEL_0_5);
+    early_record_encode(out, record);
+}
+
+void command_encode_early_end(struct buffer *out, const struct early_end *end)
+{
+    encode_header_at(out, COMMAND_EARLY_END, FEATURE_LEVEL_0_5);
+    buffer_put_string(out, end->leader_key);
+    buffer_put_u64(out, end->term);
+    buffer_put_u64(out, end->target_id);
+    buffer_put_u64(out, end->sync_index);
+    buffer_put_u32(out, end->delay_ms);
+    buffer_put_string(out, end->standby);
+}
+
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct uuid *id, struct slice records,
                             const struct restore_sum *sum)
@@ -359,6 +376,8 @@ bool command_grows(struct slice command)
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_DISMISS:
     case COMMAND_PRIMARY_EXPIRE:
+    case COMMAND_EARLY_RECORD:
+    case COMMAND_EARLY_END:
     case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
@@ -495,6 +514,17 @@ static bool decode_keep(struct reader *reader, struct primary_keep *out)
     return decode_last_flag(reader, &out->kept);
 }
 
+static bool decode_early_end(struct reader *reader, struct early_end *out)
+{
+    out->leader_key = reader_string(reader);
+    out->term = reader_u64(reader);
+    out->target_id = reader_u64(reader);
+    out->sync_index = reader_u64(reader);
+    out->delay_ms = reader_u32(reader);
+    out->standby = reader_string(reader);
+    return reader_done(reader) && out->leader_key.size <= PRIMARY_KEY_BYTES_MAX;
+}
+
 static bool version_is_supported(uint8_t version)
 {
     return version == COMMAND_VERSION || version == COMMAND_VERSION_ALIAS ||
@@ -584,6 +614,10 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_PRIMARY_EXPIRE:
         out->wall_ms = reader_u64(&reader);
         return reader_done(&reader) && version >= FEATURE_LEVEL_0_5 && out->wall_ms > 0;
+    case COMMAND_EARLY_RECORD:
+        return early_record_decode(rest, &out->early_record) && version >= FEATURE_LEVEL_0_5;
+    case COMMAND_EARLY_END:
+        return decode_early_end(&reader, &out->early_end) && version >= FEATURE_LEVEL_0_5;
     }
     return false;
 }

@@ -71,6 +71,7 @@ const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "connection-lost",
     "silence",
     "not-demoted",
+    "early-failover",
 };
 const char *const journal_field_names[JOURNAL_FIELDS] = {
     "Key",    "Session", "SessionName", "TTL",    "Node",      "Service",  "Check", "Status",

@@ -84,7 +84,8 @@ enum journal_cause {
     JOURNAL_HANDED_OVER,
     JOURNAL_CONNECTION_LOST,
     JOURNAL_SILENCE,
-    JOURNAL_NOT_DEMOTED, /* Needs FEATURE_LEVEL_0_5. */
+    JOURNAL_NOT_DEMOTED, /* This cause and the following ones need FEATURE_LEVEL_0_5. */
+    JOURNAL_EARLY_FAILOVER,
     JOURNAL_CAUSES
 };
 

@@ -90,6 +90,9 @@ static void describe_end(struct store_txn *txn, struct journal_entry *entry)
         entry->cause = recorder->evidence.cause != JOURNAL_NO_CAUSE ? recorder->evidence.cause
                                                                     : JOURNAL_NODE_REMOVED;
         entry->text[JOURNAL_STATUS] = recorder->paused ? JOURNAL_PAUSED : SLICE_EMPTY;
+        if (entry->cause == JOURNAL_EARLY_FAILOVER) {
+            entry->text[JOURNAL_DETAIL] = recorder->evidence.text[JOURNAL_DETAIL];
+        }
     } else if (recorder_found(txn, catalog_check_get(txn, entry->text[JOURNAL_NODE],
                                                      recorder->check, &check))) {
         entry->cause = recorder->evidence.kind == JOURNAL_MEMBER_FAILED ? JOURNAL_NODE_FAILED

@@ -134,9 +134,31 @@ static struct slice member_text(struct slice json, const char *name)
     return member_value(json, name, false);
 }
 
+/* Returns the HOST or HOST:PORT of a URL, or an empty slice. */
+static struct slice url_address(struct slice url)
+{
+    const char *slashes = url.size == 0 ? NULL : memmem(url.data, url.size, "://", 3);
+
+    if (slashes == NULL) {
+        return SLICE_EMPTY;
+    }
+    const struct slice rest = text_after(url, (size_t)(slashes - url.data) + 3);
+    size_t begin = 0, end = 0;
+
+    for (; end < rest.size && rest.data[end] != '/' && rest.data[end] != '?'; end++) {
+        begin = rest.data[end] == '@' ? end + 1 : begin;
+    }
+    return slice_from(rest.data + begin, end - begin);
+}
+
 bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port)
 {
-    struct slice rest = patroni_member_address(value);
+    return patroni_url_endpoint(member_text(value, "conn_url"), host, port);
+}
+
+bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port)
+{
+    struct slice rest = url_address(url);
 
     if (rest.size == 0) {
         return false;
@@ -214,19 +236,7 @@ bool patroni_member_is_standby_leader(struct slice value)
 
 struct slice patroni_member_address(struct slice value)
 {
-    const struct slice url = member_text(value, "conn_url");
-    const char *slashes = memmem(url.data, url.size, "://", 3);
-
-    if (slashes == NULL) {
-        return SLICE_EMPTY;
-    }
-    const struct slice rest = text_after(url, (size_t)(slashes - url.data) + 3);
-    size_t begin = 0, end = 0;
-
-    for (; end < rest.size && rest.data[end] != '/' && rest.data[end] != '?'; end++) {
-        begin = rest.data[end] == '@' ? end + 1 : begin;
-    }
-    return slice_from(rest.data + begin, end - begin);
+    return url_address(member_text(value, "conn_url"));
 }
 
 bool patroni_is_set(struct slice value, const char *name)

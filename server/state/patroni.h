@@ -33,6 +33,8 @@ bool patroni_session_matches(struct slice session_name, struct slice prefix, str
 /* Reads the host and port of the conn_url in `value`, the JSON in a Patroni member key. If the URL
  * has no port, `*port` is PATRONI_NO_PORT. Returns false if there is no such URL. */
 bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port);
+/* Like patroni_member_endpoint, for the text of any URL. */
+bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port);
 /* Returns true if Patroni registers the member whose key has this `value` with this host and port.
  * If the conn_url has no port, it registers port 0. */
 bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port);

@@ -13,6 +13,7 @@
 #define PATRONI_CONFIG SLICE_LITERAL("/config")
 #define PATRONI_STATUS SLICE_LITERAL("/status")
 #define PATRONI_SYNC SLICE_LITERAL("/sync")
+#define PATRONI_FAILOVER SLICE_LITERAL("/failover")
 
 struct patroni_key {
     char text[PRIMARY_KEY_BYTES_MAX];

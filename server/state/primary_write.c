@@ -297,7 +297,7 @@ static int visit_instance(struct store_txn *txn, struct slice key, struct slice 
 static int rebuild_all(const struct primary_write *write, bool restored)
 {
     static const char derived[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
-                                   PRIMARY_RECORD_MEMBER_KEY};
+                                   PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
     static const char ties = PRIMARY_RECORD_TIE;
     struct rebuild rebuild = {.restored = restored};
     struct primary_update *update = &rebuild.update;
@@ -380,7 +380,8 @@ bool primary_record_valid(struct slice key, struct slice value)
     case PRIMARY_RECORD_REMEMBERED:
         return primary_remembered_valid(key, value);
     /* The values of the remaining records are never read. primary_rebuild replaces the lists and
-     * the index, and a mark has no value. */
+     * the index, deletes the records of early failover, and a mark has no value. */
+    case PRIMARY_RECORD_EARLY:
     case PRIMARY_RECORD_CLUSTER:
     case PRIMARY_RECORD_UNTRUSTED:
     case PRIMARY_RECORD_LOCAL:

@@ -25,6 +25,8 @@ static void ties_on_response(void *context, const struct upstream_response *resp
 
     if (response->status == 200 && !agent_set_ties(ties->agent, response->body)) {
         blocking_query_restart(&ties->query, BLOCKING_QUERY_RETRY_MS);
+    } else if (response->status == 200) {
+        client_probes_follow(&ties->probes, response->body);
     }
 }
 
@@ -40,6 +42,7 @@ void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *
                                                    .on_response = ties_on_response};
 
     *ties = (struct client_ties){.agent = agent, .config = config};
+    client_probes_start(&ties->probes, loop, upstream, config);
     blocking_query_start(&ties->query, &options);
 }
 
@@ -56,4 +59,5 @@ void client_ties_tick(struct client_ties *ties)
 void client_ties_stop(struct client_ties *ties)
 {
     blocking_query_stop(&ties->query);
+    client_probes_stop(&ties->probes);
 }

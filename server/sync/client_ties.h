@@ -11,6 +11,7 @@
 #include "server/agent/agent.h"
 #include "server/config/config.h"
 #include "server/forward/blocking_query.h"
+#include "server/sync/client_probes.h"
 
 /* State of the blocking query for this node's ties. A zeroed struct means that client_ties_start
  * has not been called, and the other functions then do nothing. */
@@ -18,6 +19,7 @@ struct client_ties {
     struct agent *agent;
     const struct config *config;
     struct blocking_query query;
+    struct client_probes probes; /* The ties say whether the agent probes a primary. */
 };
 
 /* Starts a blocking query that follows which of this node's services are tied to a Patroni cluster,

@@ -290,7 +290,8 @@ static int internal_run_ties(struct http_request *request, struct store_txn *txn
      * services. */
     const bool own = caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE);
 
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK &&
+           (rc = early_agent_flags(txn, &tie, &tie.flags)) == STORE_OK) {
         if (own || caller_sees(&request->caller, tie.node, tie.service)) {
             buffer_put_string(&result->body, tie.service_id);
             buffer_put_u32(&result->body, tie.flags);
@@ -589,6 +590,19 @@ static void internal_restarted(struct http_request *request)
     }
 }
 
+/* Takes an agent's report on the primaries that it probes, and lists those that it is to probe. */
+static void internal_probes(struct http_request *request)
+{
+    struct buffer targets = {0};
+
+    if (http_may(request, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE)) {
+        replica_exchange_probes(v1_of(request)->replica, v1_node_of(request), request->body,
+                                &targets);
+        http_reply_buffer(request, 200, "application/octet-stream", NULL, &targets);
+    }
+    buffer_deinit(&targets);
+}
+
 /* Sends the permissions of the request's token, in the encoding that permissions_new reads. */
 
 static void internal_permissions(struct http_request *request)
@@ -627,6 +641,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_note, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/restarted", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_restarted, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/probes", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_probes, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_NAMES,
      .handler = internal_permissions, .agents_only = true},
     {"/v1/internal/dump/nodes/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,

@@ -254,6 +254,16 @@ static int kv_chunk_keys(struct http_request *request, struct store_txn *txn,
     return rc;
 }
 
+static uint64_t kv_hold_ms(struct http_request *request)
+{
+    /* The node of a Consul agent is unknown, and that of another datacenter means nothing here. */
+    if (http_is_call(request) || http_is_remote(request) || !kv_may_read(request, request->rest)) {
+        return 0;
+    }
+    return replica_read_hold_ms(v1_of(request)->replica, v1_node_of(request), request->rest,
+                                http_has_param(request, "recurse"));
+}
+
 static void kv_read(struct http_request *request)
 {
     struct http_read_spec spec = {
@@ -270,6 +280,9 @@ static void kv_read(struct http_request *request)
     } else if (http_has_param(request, "recurse")) {
         spec.watches[0].prefix = true;
         spec.chunk = kv_chunk_list;
+    }
+    if (replica_may_hold_reads(v1_of(request)->replica)) {
+        spec.hold_ms = kv_hold_ms;
     }
     http_read_start(request, &spec);
 }

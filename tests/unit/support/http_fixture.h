@@ -282,6 +282,31 @@ void replica_note(struct replica *replica, const struct journal_entry *note)
     (void)note;
 }
 
+void replica_exchange_probes(struct replica *replica, struct slice node, struct slice report,
+                             struct buffer *out)
+{
+    (void)replica;
+    (void)node;
+    (void)report;
+    buffer_put_u64(out, 0);
+}
+
+bool replica_may_hold_reads(const struct replica *replica)
+{
+    (void)replica;
+    return false;
+}
+
+uint64_t replica_read_hold_ms(struct replica *replica, struct slice node, struct slice key,
+                              bool listing)
+{
+    (void)replica;
+    (void)node;
+    (void)key;
+    (void)listing;
+    return 0;
+}
+
 size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max)
 {
     *out = (struct replica_vitals){0};

@@ -1,0 +1,430 @@
+/* Probes the primaries of the clusters that have turned early failover on, and carries the reports
+ * to the leader.
+ *
+ * A report that was delayed must not count as current, and clocks cannot be compared. Each report
+ * therefore returns a "stamp" that its receiver has sent before: a reading of the receiver's own
+ * clock. The report is treated as being as old as that stamp. */
+
+#include "server/replica/replica_probe.h"
+
+#include <stdlib.h>
+
+#include "server/base/duration.h"
+#include "server/replica/replica_internal.h"
+#include "server/state/patroni.h"
+
+enum {
+    PROBE_REFRESH_MS = 500, /* how often the clusters are read from a store that has changed */
+    /* For how long after the loss of the leader key the reads of other replicas are delayed.
+     * Patroni gives each request 3.3 s by default. */
+    PROBE_HOLD_MS = 3000,
+};
+
+/* --- the clusters --- */
+
+static struct replica_probed *cluster_find(const struct replica *replica, struct slice leader_key)
+{
+    struct replica_probed *cluster = TAILQ_FIRST(&replica->probes.clusters);
+
+    while (cluster != NULL && !slice_equal(cluster->leader_key, leader_key)) {
+        cluster = TAILQ_NEXT(cluster, entry);
+    }
+    return cluster;
+}
+
+/* Marks a cluster as listed, and adds it if there is space. */
+static void cluster_list(struct replica *replica, struct slice leader_key)
+{
+    struct replica_probed *cluster = cluster_find(replica, leader_key);
+
+    if (cluster == NULL && replica->probes.count < EARLY_CLUSTERS_MAX &&
+        (cluster = calloc(1, sizeof(*cluster) + leader_key.size)) != NULL) {
+        memcpy(cluster->key_bytes, leader_key.data, leader_key.size);
+        cluster->leader_key = slice_from(cluster->key_bytes, leader_key.size);
+        TAILQ_INSERT_TAIL(&replica->probes.clusters, cluster, entry);
+        replica->probes.count++;
+    }
+    if (cluster != NULL) {
+        cluster->listed = true;
+    }
+}
+
+static void cluster_remove(struct replica *replica, struct replica_probed *cluster)
+{
+    TAILQ_REMOVE(&replica->probes.clusters, cluster, entry);
+    replica->probes.count--;
+    port_watch_stop(cluster->watch);
+    free(cluster);
+}
+
+static void cluster_see_leader(struct replica *replica, struct store_txn *txn,
+                               struct replica_probed *cluster)
+{
+    struct kv_entry entry;
+    const bool has_leader = kv_get(txn, cluster->leader_key, &entry) != STORE_ENOTFOUND;
+
+    if (cluster->had_leader && !has_leader) {
+        cluster->lost_leader_ms = replica_now_ms(replica);
+    }
+    cluster->had_leader = has_leader;
+}
+
+/* Reads a cluster's keys and record, and starts or ends its probe. */
+static void cluster_refresh(struct replica *replica, struct store_txn *txn,
+                            struct replica_probed *cluster)
+{
+    const uint64_t before = cluster->plan.target.id;
+    const struct early_target *target = &cluster->plan.target;
+    struct early_record record;
+
+    cluster->phase = early_record_get(txn, cluster->leader_key, &record) == STORE_OK
+                         ? record.phase
+                         : EARLY_PHASE_NONE;
+    if (early_inspect(txn, cluster->leader_key, &cluster->plan) != STORE_OK) {
+        cluster->plan.reason = EARLY_BAD_CONFIG;
+    }
+    const bool probes = cluster->plan.reason == EARLY_READY && early_is_allowed(cluster->phase) &&
+                        replica->options.allow_early_failover;
+
+    if (!probes || target->id != before) {
+        port_watch_stop(cluster->watch);
+        cluster->watch = NULL;
+        memset(cluster->sightings, 0, sizeof(cluster->sightings));
+    }
+    if (probes && cluster->watch == NULL) {
+        cluster->watch =
+            port_watch_start(replica->options.loop, target->host, target->ports, EARLY_PORTS);
+    }
+    cluster_see_leader(replica, txn, cluster);
+}
+
+static int list_recorded(struct replica *replica, struct store_txn *txn)
+{
+    static const char kind = PRIMARY_RECORD_EARLY;
+    struct store_scan scan;
+    struct slice key, value;
+    int rc = store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&kind, 1));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        cluster_list(replica, slice_from(key.data + 1, key.size - 1));
+    }
+    store_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+/* Lists the clusters that ask for the rule. Only the leader does, because it creates the records.
+ */
+static int list_wanted(struct replica *replica, struct store_txn *txn)
+{
+    struct slice previous = SLICE_EMPTY;
+    struct primary_scan scan;
+    struct primary_tie tie;
+    int rc = primary_scan_cluster(&scan, txn, SLICE_EMPTY);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        bool wanted = false;
+
+        if (!slice_equal(tie.leader_key, previous)) {
+            rc = early_is_wanted(txn, tie.leader_key, &wanted);
+        }
+        if (wanted) {
+            cluster_list(replica, tie.leader_key);
+        }
+        previous = tie.leader_key;
+    }
+    primary_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static void probe_refresh(struct replica *replica)
+{
+    const bool leads =
+        replica->role == RAFT_LEADER && replica_feature_level(replica) >= FEATURE_LEVEL_0_5;
+    struct replica_probed *next;
+    struct store_txn txn;
+
+    if (store_read_begin(replica->store, &txn) != STORE_OK) {
+        return;
+    }
+    int rc = list_recorded(replica, &txn);
+
+    rc = rc == STORE_OK && leads ? list_wanted(replica, &txn) : rc;
+    for (struct replica_probed *cluster = TAILQ_FIRST(&replica->probes.clusters); cluster != NULL;
+         cluster = next) {
+        next = TAILQ_NEXT(cluster, entry);
+        if (cluster->listed) {
+            cluster->listed = false;
+            cluster_refresh(replica, &txn, cluster);
+        } else {
+            cluster_remove(replica, cluster);
+        }
+    }
+    store_read_end(&txn);
+    replica->probes.refreshed_index = rc == STORE_OK ? replica->apply.index : 0;
+}
+
+/* --- reports --- */
+
+/* The stamp includes the server's ID, so that one from another server is not taken for recent. */
+static uint64_t stamp_now(const struct replica *replica)
+{
+    return replica_now_ms(replica) + replica->id;
+}
+
+/* Returns the time at which this server made `stamp`, or 0 unless that was recently. */
+static uint64_t stamp_time_ms(const struct replica *replica, uint64_t stamp)
+{
+    return stamp_now(replica) - stamp <= EARLY_ABSENT_MS ? stamp - replica->id : 0;
+}
+
+static bool cluster_has_standby(const struct replica_probed *cluster, uint64_t prober)
+{
+    for (size_t i = 0; i < cluster->plan.standby_count; i++) {
+        if (early_prober_of(slice_from_text(cluster->plan.standbys[i])) == prober) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Stores a report, unless a later one of the same prober is known. */
+static void cluster_store(struct replica_probed *cluster, const struct early_sighting *sighting,
+                          uint64_t at_ms)
+{
+    struct replica_sighting *slot = &cluster->sightings[0];
+
+    for (size_t i = 1; i < EARLY_PROBERS_MAX && slot->prober != sighting->prober; i++) {
+        struct replica_sighting *other = &cluster->sightings[i];
+
+        slot = other->prober == sighting->prober || other->at_ms < slot->at_ms ? other : slot;
+    }
+    if (at_ms >= slot->at_ms) {
+        *slot = (struct replica_sighting){.prober = sighting->prober,
+                                          .at_ms = at_ms,
+                                          .reached = sighting->reached,
+                                          .silent_ms = sighting->silent_ms};
+    }
+}
+
+/* Stores the reports in `it`, which `sender` made after `stamp_ms`. A server may also pass on those
+ * of the standbys' agents. */
+static void probe_receive(struct replica *replica, struct reader *it, uint64_t stamp_ms,
+                          uint64_t sender, bool from_server)
+{
+    struct early_sighting sighting;
+    struct replica_probed *cluster;
+
+    for (size_t i = 0;
+         i < (size_t)EARLY_CLUSTERS_MAX * EARLY_PROBERS_MAX && early_sighting_next(it, &sighting);
+         i++) {
+        const bool own = sighting.prober == sender;
+
+        TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
+        {
+            if (cluster->watch == NULL || cluster->plan.target.id != sighting.target_id ||
+                sighting.age_ms >= stamp_ms) {
+                continue;
+            }
+            const bool standby = cluster_has_standby(cluster, sighting.prober);
+
+            if (from_server ? own || standby : own && standby) {
+                cluster_store(cluster, &sighting, stamp_ms - sighting.age_ms);
+            }
+        }
+    }
+}
+
+struct early_prober replica_probe_view(const struct replica *replica,
+                                       const struct replica_probed *cluster, uint64_t prober)
+{
+    if (prober == replica->id ||
+        prober == early_prober_of(slice_from_text(replica->options.self.name))) {
+        const struct port_watch_state state = port_watch_state(cluster->watch);
+
+        return (struct early_prober){.reached = state.reached, .silent_ms = state.silent_ms};
+    }
+    for (size_t i = 0; i < EARLY_PROBERS_MAX; i++) {
+        const struct replica_sighting *sighting = &cluster->sightings[i];
+
+        if (sighting->prober == prober && sighting->at_ms != 0) {
+            return (struct early_prober){
+                .age_ms = duration_since_ms(sighting->at_ms, replica_now_ms(replica)),
+                .reached = sighting->reached,
+                .silent_ms = sighting->silent_ms};
+        }
+    }
+    return (struct early_prober){.age_ms = UINT64_MAX};
+}
+
+static void report_put(struct replica *replica, const struct replica_probed *cluster,
+                       uint64_t prober)
+{
+    const struct early_prober view = replica_probe_view(replica, cluster, prober);
+
+    if (early_prober_is_present(&view)) {
+        early_sighting_put(&replica->scratch,
+                           &(struct early_sighting){.target_id = cluster->plan.target.id,
+                                                    .prober = prober,
+                                                    .reached = view.reached,
+                                                    .silent_ms = view.silent_ms,
+                                                    .age_ms = (uint32_t)view.age_ms});
+    }
+}
+
+void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice payload)
+{
+    const struct replica_probed *cluster;
+
+    if (payload.size != sizeof(uint64_t)) {
+        return;
+    }
+    (void)replica_clock_ms(replica); /* The ages must include a pause of this process. */
+    buffer_clear(&replica->scratch);
+    buffer_append_slice(&replica->scratch, payload);
+    buffer_put_u8(&replica->scratch, replica->options.allow_early_failover);
+    TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
+    {
+        if (cluster->watch != NULL) {
+            report_put(replica, cluster, replica->id);
+            for (size_t i = 0; i < cluster->plan.standby_count; i++) {
+                report_put(replica, cluster,
+                           early_prober_of(slice_from_text(cluster->plan.standbys[i])));
+            }
+        }
+    }
+    if (!replica->scratch.failed) {
+        /* If the report is lost, the leader asks again. */
+        (void)peers_send(replica->peers, from, MESSAGE_PROBE_REPORT,
+                         buffer_slice(&replica->scratch));
+    }
+}
+
+void replica_on_probe_report(struct replica *replica, raft_id from, struct slice payload)
+{
+    struct replica_consent *consents = replica->probes.consents, *slot = &consents[0];
+    struct reader it = reader_from(payload);
+    const uint64_t stamp_ms = stamp_time_ms(replica, reader_u64(&it));
+    const bool allows = reader_u8(&it) == 1;
+
+    if (it.failed || stamp_ms == 0) {
+        return;
+    }
+    for (size_t i = 1; i < RAFT_SERVERS_MAX && slot->id != from; i++) {
+        slot = consents[i].id == from || consents[i].at_ms < slot->at_ms ? &consents[i] : slot;
+    }
+    *slot = (struct replica_consent){.id = from, .at_ms = stamp_ms, .allows = allows};
+    probe_receive(replica, &it, stamp_ms, from, true);
+}
+
+const struct replica_consent *replica_probe_consent(const struct replica *replica, raft_id id)
+{
+    for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
+        const struct replica_consent *consent = &replica->probes.consents[i];
+
+        if (consent->id == id &&
+            duration_since_ms(consent->at_ms, replica_now_ms(replica)) <= EARLY_ABSENT_MS) {
+            return consent;
+        }
+    }
+    return NULL;
+}
+
+void replica_exchange_probes(struct replica *replica, struct slice node, struct slice report,
+                             struct buffer *out)
+{
+    const uint64_t prober = early_prober_of(node);
+    const struct replica_probed *cluster;
+    struct reader it = reader_from(report);
+
+    probe_receive(replica, &it, stamp_time_ms(replica, reader_u64(&it)), prober, false);
+    buffer_put_u64(out, stamp_now(replica));
+    TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
+    {
+        if (cluster->watch != NULL && cluster_has_standby(cluster, prober)) {
+            early_target_put(out, &cluster->plan.target);
+        }
+    }
+}
+
+/* --- delaying the reads of the other replicas --- */
+
+/* Returns true if `key` is the cluster's leader key or, for a listing, its prefix and a slash. */
+static bool cluster_is_read(const struct replica_probed *cluster, struct slice key, bool listing)
+{
+    const size_t size = cluster->leader_key.size - (listing ? PATRONI_LEADER.size - 1 : 0);
+
+    return key.size == size && slice_starts_with(cluster->leader_key, key);
+}
+
+bool replica_may_hold_reads(const struct replica *replica)
+{
+    return replica->probes.count > 0;
+}
+
+uint64_t replica_read_hold_ms(struct replica *replica, struct slice node, struct slice key,
+                              bool listing)
+{
+    struct replica_probed *cluster = TAILQ_FIRST(&replica->probes.clusters);
+    struct store_txn txn;
+    bool waits = false;
+
+    while (cluster != NULL && !cluster_is_read(cluster, key, listing)) {
+        cluster = TAILQ_NEXT(cluster, entry);
+    }
+    if (cluster == NULL || !early_is_allowed(cluster->phase) ||
+        !replica->options.allow_early_failover ||
+        store_read_begin(replica->store, &txn) != STORE_OK) {
+        return 0;
+    }
+    cluster_see_leader(replica, &txn, cluster);
+    const uint64_t lost_ms = duration_since_ms(cluster->lost_leader_ms, replica_now_ms(replica));
+    const bool holds = cluster->lost_leader_ms != 0 && lost_ms < PROBE_HOLD_MS &&
+                       early_node_waits(&txn, cluster->leader_key, node, &waits) == STORE_OK &&
+                       waits;
+
+    store_read_end(&txn);
+    return holds ? PROBE_HOLD_MS - lost_ms : 0;
+}
+
+/* --- life cycle --- */
+
+void replica_probe_tick(struct replica *replica, uint64_t now_ms)
+{
+    struct replica_probes *probes = &replica->probes;
+
+    if (probes->refreshed_index != replica->apply.index &&
+        duration_since_ms(probes->refreshed_ms, now_ms) >= PROBE_REFRESH_MS) {
+        probes->refreshed_ms = now_ms;
+        probe_refresh(replica);
+    }
+    bool polls = false;
+    const struct replica_probed *cluster;
+
+    TAILQ_FOREACH(cluster, &probes->clusters, entry)
+    {
+        polls |= cluster->plan.delay_ms > 0;
+    }
+    if (polls && replica->role == RAFT_LEADER) {
+        buffer_clear(&replica->scratch);
+        buffer_put_u64(&replica->scratch, stamp_now(replica));
+        peers_send_all(replica->peers, MESSAGE_PROBE_POLL, buffer_slice(&replica->scratch));
+    }
+}
+
+void replica_probe_init(struct replica *replica)
+{
+    TAILQ_INIT(&replica->probes.clusters);
+}
+
+void replica_probe_stop(struct replica *replica)
+{
+    while (!TAILQ_EMPTY(&replica->probes.clusters)) {
+        cluster_remove(replica, TAILQ_FIRST(&replica->probes.clusters));
+    }
+}

@@ -1,0 +1,69 @@
+#ifndef SERVER_REPLICA_REPLICA_PROBE_H
+#define SERVER_REPLICA_REPLICA_PROBE_H
+
+/* Every server's part of early failover: it probes the primaries, collects the reports of the
+ * standbys' agents, and passes both to the leader. replica_early.h has the leader's part. */
+
+#include <sys/queue.h>
+
+#include "server/net/port_watch.h"
+#include "server/replica/early_decision.h"
+#include "server/replica/replica.h"
+
+/* The latest report of another prober. */
+struct replica_sighting {
+    uint64_t prober;
+    uint64_t at_ms; /* The report was true at this time or later. 0 marks a free slot. */
+    bool reached;
+    uint32_t silent_ms;
+};
+
+/* A Patroni cluster that has turned early failover on. */
+struct replica_probed {
+    TAILQ_ENTRY(replica_probed) entry;
+    bool listed; /* The current refresh has found the cluster. */
+    struct early_plan plan;
+    enum early_phase phase;   /* from the cluster's record */
+    struct port_watch *watch; /* NULL unless the primary is being probed */
+    struct replica_sighting sightings[EARLY_PROBERS_MAX];
+    /* Whether the leader key existed when it was last read, and when it was first missed. */
+    bool had_leader;
+    uint64_t lost_leader_ms;
+    struct slice leader_key; /* points to `key_bytes` */
+    char key_bytes[];
+};
+
+/* What another server last said about its setting allow_early_failover. */
+struct replica_consent {
+    raft_id id;
+    uint64_t at_ms;
+    bool allows;
+};
+
+struct replica_probes {
+    TAILQ_HEAD(, replica_probed) clusters;
+    size_t count;
+    /* When `clusters` was last compared with the store, and the applied index at that time. */
+    uint64_t refreshed_ms;
+    raft_index refreshed_index;
+    struct replica_consent consents[RAFT_SERVERS_MAX];
+};
+
+/* Initializes the state. Cannot fail. */
+void replica_probe_init(struct replica *replica);
+/* Ends all probes and forgets the clusters. */
+void replica_probe_stop(struct replica *replica);
+/* Follows the clusters in the store. The leader also asks the other servers for their reports. */
+void replica_probe_tick(struct replica *replica, uint64_t now_ms);
+/* Handles a MESSAGE_PROBE_POLL. */
+void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_PROBE_REPORT. */
+void replica_on_probe_report(struct replica *replica, raft_id from, struct slice payload);
+/* Returns the latest report of `prober` on the cluster's primary. `prober` may be this server or
+ * its agent. The result's `role` is not set. */
+struct early_prober replica_probe_view(const struct replica *replica,
+                                       const struct replica_probed *cluster, uint64_t prober);
+/* Returns what server `id` has said about its setting within EARLY_ABSENT_MS, or NULL. */
+const struct replica_consent *replica_probe_consent(const struct replica *replica, raft_id id);
+
+#endif

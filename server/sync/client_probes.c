@@ -1,0 +1,141 @@
+/* Probes the primaries that the servers name, and reports the results. */
+
+#include "server/sync/client_probes.h"
+
+enum {
+    /* The pause between two reports: while nothing is probed, normally, and while a primary does
+     * not accept connections. */
+    REPORT_IDLE_MS = 1000,
+    REPORT_NORMAL_MS = 400,
+    REPORT_URGENT_MS = 100,
+    REPORT_TIMEOUT_MS = 2000,
+};
+
+static void probes_on_timer(uv_timer_t *timer);
+
+/* Makes the list of probes equal to the encoded `targets`. A probe that stays keeps its history. */
+static void probes_replace(struct client_probes *probes, struct reader *targets)
+{
+    struct client_probe kept[EARLY_CLUSTERS_MAX];
+    struct early_target target;
+    size_t count = 0;
+
+    while (count < EARLY_CLUSTERS_MAX && early_target_next(targets, &target)) {
+        struct port_watch *watch = NULL;
+
+        for (size_t i = 0; i < probes->count && watch == NULL; i++) {
+            if (probes->probes[i].target_id == target.id) {
+                watch = probes->probes[i].watch;
+                probes->probes[i].watch = NULL;
+            }
+        }
+        if (watch == NULL) {
+            watch = port_watch_start(probes->loop, target.host, target.ports, EARLY_PORTS);
+        }
+        kept[count++] = (struct client_probe){.target_id = target.id, .watch = watch};
+    }
+    for (size_t i = 0; i < probes->count; i++) {
+        port_watch_stop(probes->probes[i].watch);
+    }
+    memcpy(probes->probes, kept, count * sizeof(kept[0]));
+    probes->count = count;
+}
+
+static void probes_schedule(struct client_probes *probes)
+{
+    uint64_t pause_ms = probes->count == 0 ? REPORT_IDLE_MS : REPORT_NORMAL_MS;
+
+    for (size_t i = 0; i < probes->count; i++) {
+        const struct port_watch_state state = port_watch_state(probes->probes[i].watch);
+
+        if (state.reached && state.silent_ms > PORT_WATCH_INTERVAL_MS) {
+            pause_ms = REPORT_URGENT_MS;
+        }
+    }
+    (void)uv_timer_start(&probes->timer, probes_on_timer, pause_ms, 0); /* Cannot fail. */
+}
+
+static void probes_on_response(void *context, const struct upstream_response *response)
+{
+    struct client_probes *probes = context;
+
+    probes->call = NULL;
+    /* The probes continue after a failure, because a new one could not reach a dead primary. */
+    if (response->status == 200) {
+        struct reader it = reader_from(response->body);
+
+        probes->stamp = reader_u64(&it);
+        probes_replace(probes, &it);
+    }
+    probes_schedule(probes);
+}
+
+static void probes_on_timer(uv_timer_t *timer)
+{
+    struct client_probes *probes = timer->data;
+    const uint64_t prober = early_prober_of(slice_from_text(probes->config->node_name));
+    struct buffer body = {0};
+
+    buffer_put_u64(&body, probes->stamp);
+    for (size_t i = 0; i < probes->count; i++) {
+        const struct port_watch_state state = port_watch_state(probes->probes[i].watch);
+
+        early_sighting_put(&body, &(struct early_sighting){.target_id = probes->probes[i].target_id,
+                                                           .prober = prober,
+                                                           .reached = state.reached,
+                                                           .silent_ms = state.silent_ms});
+    }
+    const struct upstream_request request = {
+        .method = "PUT",
+        .target = SLICE_LITERAL("/v1/internal/probes"),
+        .token = acl_secret_for(&probes->config->acl, ACL_USE_AGENT),
+        .body = buffer_slice(&body),
+        .timeout_ms = REPORT_TIMEOUT_MS,
+        .repeatable = true};
+
+    probes->call =
+        body.failed ? NULL : upstream_call(probes->upstream, &request, probes_on_response, probes);
+    if (probes->call == NULL) {
+        probes_schedule(probes);
+    }
+    buffer_deinit(&body);
+}
+
+void client_probes_start(struct client_probes *probes, uv_loop_t *loop, struct upstream *upstream,
+                         const struct config *config)
+{
+    *probes = (struct client_probes){.loop = loop, .upstream = upstream, .config = config};
+    (void)uv_timer_init(loop, &probes->timer); /* Cannot fail. */
+    probes->timer.data = probes;
+}
+
+void client_probes_follow(struct client_probes *probes, struct slice ties)
+{
+    struct reader it = reader_from(ties), none = reader_from(SLICE_EMPTY);
+    bool wanted = false;
+
+    while (!it.failed && !reader_done(&it)) {
+        (void)reader_string(&it);
+        wanted |= (reader_u32(&it) & PRIMARY_PROBES) != 0;
+    }
+    if (wanted && !probes->wanted) {
+        (void)uv_timer_start(&probes->timer, probes_on_timer, 0, 0); /* Cannot fail. */
+    } else if (!wanted) {
+        (void)uv_timer_stop(&probes->timer);
+        if (probes->call != NULL) {
+            upstream_cancel(probes->call);
+            probes->call = NULL;
+        }
+        probes_replace(probes, &none);
+    }
+    probes->wanted = wanted;
+}
+
+void client_probes_stop(struct client_probes *probes)
+{
+    if (probes->loop != NULL) {
+        client_probes_follow(probes, SLICE_EMPTY);
+        uv_close((uv_handle_t *)&probes->timer, NULL);
+        probes->loop = NULL;
+    }
+}

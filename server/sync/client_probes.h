@@ -1,0 +1,42 @@
+#ifndef SERVER_SYNC_CLIENT_PROBES_H
+#define SERVER_SYNC_CLIENT_PROBES_H
+
+/* A client agent's part of early failover (docs/reference/early-failover.md). The agent of a
+ * synchronous standby probes the primary, and reports the result to its server. Each response lists
+ * the primaries to probe. The agent sends nothing unless one of its ties has PRIMARY_PROBES. */
+
+#include <uv.h>
+
+#include "server/config/config.h"
+#include "server/forward/upstream.h"
+#include "server/net/port_watch.h"
+#include "server/state/early.h"
+
+struct client_probe {
+    uint64_t target_id;
+    struct port_watch *watch;
+};
+
+/* A zeroed struct means that client_probes_start has not been called. */
+struct client_probes {
+    uv_loop_t *loop;
+    struct upstream *upstream;
+    const struct config *config;
+    uv_timer_t timer;
+    bool wanted;
+    struct upstream_call *call; /* the report in progress, or NULL */
+    uint64_t stamp;             /* from the server's last response; see replica_exchange_probes */
+    struct client_probe probes[EARLY_CLUSTERS_MAX];
+    size_t count;
+};
+
+/* Prepares `probes`, which must not move. All arguments are borrowed until client_probes_stop. */
+void client_probes_start(struct client_probes *probes, uv_loop_t *loop, struct upstream *upstream,
+                         const struct config *config);
+/* Starts or ends the reports, according to the node's `ties` in the encoding of agent_set_ties. */
+void client_probes_follow(struct client_probes *probes, struct slice ties);
+/* Ends all probes. Call it before the upstream is freed. `probes` must stay valid until the event
+ * loop has run once more. Does nothing for a zeroed struct. */
+void client_probes_stop(struct client_probes *probes);
+
+#endif

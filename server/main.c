@@ -6,6 +6,7 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/slice.h"
+#include "server/backup/backup_helper.h"
 #include "server/cli/cli.h"
 
 /* Opens /dev/null in place of any standard stream that the parent process closed. Otherwise the
@@ -60,6 +61,9 @@ int main(int argc, char **argv)
 {
     main_open_standard_streams();
     main_hide_secrets(argc, argv);
+    if (argc > 1 && strcmp(argv[1], BACKUP_HELPER_OPTION) == 0) {
+        return backup_helper_main(argc - 2, argv + 2);
+    }
     cli_fork_if_init();
     return cli_run(cli_commands, argc, argv);
 }

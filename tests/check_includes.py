@@ -32,7 +32,7 @@ MODULES = (
     ("dns/transport", "", KV + " dns dns/resolver"),
     ("server/base", "*", "kv/util"),
     ("server/net", "*", BASE + " raft/crc32c.h"),
-    ("server/pki", "*", "kv/util"),
+    ("server/pki", "*", "kv/util server/base/json.h"),
     ("server/state", "*", KV + " session server/base/duration.h server/base/json.h server/base/rune.h"),
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
@@ -72,23 +72,24 @@ MODULES = (
     ("server/report", "*",
      "raft/raft.h kv/util session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
      " server/forward/upstream.h server/replica"),
+    ("server/backup", "*", BASE + " server/snapshot/archive.h server/config/config.h server/check/script.h server/replica server/http"),
     ("server/v1", "v1.h acl_secondary.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
-     " server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
+     " server/backup server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
     ("server/daemon", "daemon.h daemon_dns.h preflight.h",
      BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip server/agent server/http server/mirror/dns_feed.h"
-     " server/consul/migrate/admission.h server/auto_encrypt/client_certificate.h server/v1"),
+     " server/consul/migrate/admission.h server/pki server/auto_encrypt/client_certificate.h server/v1"),
     ("server/role", "role.h",
      BASE + " server/net/port.h server/config server/gossip server/forward server/replica server/reconcile server/consul/subscribe"
      " server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"
-     " server/auto_encrypt server/report server/v1 server/daemon"),
+     " server/auto_encrypt server/backup server/report server/v1 server/daemon"),
     ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
     ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/consul/snapshot server/cli/core"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/json server/check server/agent"
      " server/consul/snapshot server/daemon/preflight.h server/role server/cli/core server/cli/migrate"),
-    ("server", "", "kv/util server/cli"),
+    ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
 )
 PUBLIC = {name: public.split() for name, public, _ in MODULES}
 ALLOWED = {name: allowed.split() for name, _, allowed in MODULES}

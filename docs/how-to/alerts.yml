@@ -111,8 +111,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that is invalid or expires within 30 days."
-          page: docs/how-to/security.md#a-certificate
+          summary: "{{ $labels.instance }} has a certificate that is invalid, cannot be renewed, or expires within 30 days."
+          page: docs/how-to/certificates.md#monitor-the-certificates
+      - alert: ProconsulBackupOverdue
+        expr: consul_backup_age > 2 * consul_backup_interval
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has saved no backup for {{ $value | humanizeDuration }}."
+          page: docs/how-to/backup.md#when-a-backup-fails
       - alert: ProconsulDatacenterUnreachable
         expr: consul_wan_datacenter_reachable == 0
         for: 1m

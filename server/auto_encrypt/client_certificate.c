@@ -6,6 +6,7 @@
 #include "server/base/log.h"
 #include "server/base/pack.h"
 #include "server/base/random.h"
+#include "server/base/wall.h"
 
 #define LOG_MODULE "agent.tls"
 
@@ -19,6 +20,13 @@ enum {
     CERTIFICATE_QUICK_TRIES = 8,
     /* An agent that has no certificate, or must renew it, asks at most this often. */
     CERTIFICATE_RETRY_MS = 500,
+    /* A connected agent whose renewals keep failing asks this often, or a hundred times in the
+     * certificate's lifetime if that is more often. */
+    CERTIFICATE_PAUSE_MS = 60 * 1000,
+    /* This many failures in a row are reported as a problem. Fewer may be due to one server. */
+    CERTIFICATE_REPORT_FAILURES = 3,
+    /* An agent waits this long for gossip to find a server before it asks the saved ones. */
+    CERTIFICATE_GOSSIP_MS = 1000,
     /* An agent that has a certificate but no connection to a server asks for a new one this
      * often. */
     CERTIFICATE_DOUBT_MS = 3000,
@@ -38,6 +46,11 @@ static void certificate_fail(struct client_certificate *certificate, struct slic
               reason.size < 300 ? (int)reason.size : 300, reason.data);
     certificate->complained |= needed;
     certificate->failures += certificate->failures < CERTIFICATE_QUICK_TRIES;
+    if (needed && certificate->failures >= CERTIFICATE_REPORT_FAILURES) {
+        (void)errmsg_set(certificate->options.error, -1,
+                         "%.*s; check auto_encrypt.allow_tls on the servers and this agent's token",
+                         reason.size < 300 ? (int)reason.size : 300, reason.data);
+    }
     stream_close(&certificate->stream);
 }
 
@@ -88,6 +101,27 @@ void certificate_reply_deinit(struct certificate_reply *reply)
     buffer_deinit(&reply->agent_cas);
 }
 
+static void certificate_schedule(struct client_certificate *certificate,
+                                 const struct certificate_reply *reply)
+{
+    const uint64_t wall_ms = wall_now_ms();
+    /* The random part keeps agents that started together from renewing together. */
+    uint64_t wait_ms =
+        reply->lifetime_ms * 2 / 5 + reply->lifetime_ms / 5 * certificate->spread / UINT8_MAX;
+
+    /* If the certificate is not valid for that long by this host's clock, the clock of its issuer
+     * may be wrong, and the next server may do better. */
+    if ((wall_ms < reply->facts.not_before_ms || wall_ms + wait_ms > reply->facts.not_after_ms) &&
+        wait_ms > CERTIFICATE_PAUSE_MS) {
+        wait_ms = CERTIFICATE_PAUSE_MS;
+    }
+    certificate->renew_ms = uv_now(certificate->options.loop) + wait_ms;
+    certificate->renew_wall_ms = wall_ms + wait_ms;
+    certificate->pause_ms = reply->lifetime_ms / 100 < CERTIFICATE_PAUSE_MS
+                                ? reply->lifetime_ms / 100
+                                : CERTIFICATE_PAUSE_MS;
+}
+
 static void certificate_install(struct client_certificate *certificate,
                                 struct certificate_reply *reply)
 {
@@ -98,9 +132,8 @@ static void certificate_install(struct client_certificate *certificate,
         certificate_fail(certificate, slice_from_text(err.text));
         return;
     }
-    /* The random part keeps agents that started together from renewing together. */
-    certificate->renew_ms = uv_now(certificate->options.loop) + reply->lifetime_ms * 2 / 5 +
-                            reply->lifetime_ms / 5 * certificate->spread / UINT8_MAX;
+    certificate_schedule(certificate, reply);
+    certificate->options.error->text[0] = '\0';
     certificate->issued = true;
     certificate->complained = false;
     certificate->failures = 0;
@@ -200,7 +233,8 @@ static int certificate_prepare(struct client_certificate *certificate, struct er
     return rc == 0 && call->failed ? errmsg_set(err, -1, "out of memory") : rc;
 }
 
-/* Returns the next live server in turn, or NULL if gossip knows none. */
+/* Returns the next live server in turn, or NULL if none is known. If gossip knows no live server,
+ * it may be blocked, so the servers that the agent has saved are tried. */
 static const struct member *certificate_next_server(struct client_certificate *certificate)
 {
     const struct membership *membership = certificate->options.membership;
@@ -213,7 +247,15 @@ static const struct member *certificate_next_server(struct client_certificate *c
             return member;
         }
     }
-    return NULL;
+    const struct member *saved;
+    const size_t saved_count = membership_saved_servers(membership, &saved);
+
+    /* Without a CA, the agent could not tell whether a saved address is still a server's. */
+    if (saved_count == 0 || certificate->options.trust->lacks_ca ||
+        uv_now(certificate->options.loop) < certificate->started_ms + CERTIFICATE_GOSSIP_MS) {
+        return NULL;
+    }
+    return &saved[certificate->next_saved++ % saved_count];
 }
 
 static void certificate_request(struct client_certificate *certificate)
@@ -259,8 +301,17 @@ void client_certificate_tick(struct client_certificate *certificate, bool connec
         if (waited_ms >= CERTIFICATE_CALL_MS * (2U + certificate->failures) / 2) {
             certificate_fail(certificate, SLICE_LITERAL("the server did not respond in time"));
         }
-    } else if (now_ms >= certificate->renew_ms ? waited_ms >= CERTIFICATE_RETRY_MS
-                                               : !connected && waited_ms >= CERTIFICATE_DOUBT_MS) {
+        return;
+    }
+    if (wall_now_ms() >= certificate->renew_wall_ms && now_ms < certificate->renew_ms) {
+        certificate->renew_ms = now_ms;
+    }
+    /* All agents may be failing for days, and must not keep the servers busy with handshakes. */
+    const bool pauses = connected && certificate->failures == CERTIFICATE_QUICK_TRIES &&
+                        waited_ms < certificate->pause_ms;
+
+    if (now_ms >= certificate->renew_ms ? waited_ms >= CERTIFICATE_RETRY_MS && !pauses
+                                        : !connected && waited_ms >= CERTIFICATE_DOUBT_MS) {
         certificate_request(certificate);
     }
 }
@@ -269,7 +320,8 @@ void client_certificate_start(struct client_certificate *certificate,
                               const struct client_certificate_options *options)
 {
     if (options->config->auto_encrypt.tls) {
-        *certificate = (struct client_certificate){.options = *options, .running = true};
+        *certificate = (struct client_certificate){
+            .options = *options, .running = true, .started_ms = uv_now(options->loop)};
         random_bytes(&certificate->spread, sizeof(certificate->spread));
         certificate->next_server = certificate->spread;
     }

@@ -41,6 +41,7 @@ struct client_certificate_options {
     const struct config *config;
     const struct trust *trust;
     const struct membership *membership;
+    struct errmsg *error; /* receives why requests keep failing, and is emptied by a success */
     void *context;
     /* Installs a certificate, which is borrowed for the call. Returns 0, or -1 with `err` set. */
     int (*install)(void *context, const struct issued_certificate *issued, struct errmsg *err);
@@ -55,13 +56,17 @@ struct client_certificate {
     bool issued; /* This agent has a certificate. */
     /* The remaining members are private. */
     bool running;
-    bool requesting;       /* `stream` is in use. */
-    bool complained;       /* The current series of failures has been logged as an error. */
-    uint8_t spread;        /* a random number that spreads agents over the servers and over time */
-    unsigned failures;     /* failed requests in a row, up to CERTIFICATE_QUICK_TRIES */
-    uint64_t requested_ms; /* when the last request started (uv_now) */
-    uint64_t renew_ms;     /* when to ask for the next certificate (uv_now) */
-    size_t next_server;    /* selects the server for the next request */
+    bool requesting;        /* `stream` is in use. */
+    bool complained;        /* The current series of failures has been logged as an error. */
+    uint8_t spread;         /* a random number that spreads agents over the servers and over time */
+    unsigned failures;      /* failed requests in a row, up to CERTIFICATE_QUICK_TRIES */
+    uint64_t requested_ms;  /* when the last request started (uv_now) */
+    uint64_t renew_ms;      /* when to ask for the next certificate (uv_now) */
+    uint64_t renew_wall_ms; /* the same by the wall clock, which also counts a suspension */
+    uint64_t pause_ms;      /* the pause between renewals that keep failing */
+    uint64_t started_ms;    /* when client_certificate_start was called (uv_now) */
+    size_t next_saved;      /* selects among the saved servers if gossip knows no live one */
+    size_t next_server;     /* selects the server for the next request */
     struct buffer key, call, reply;
     struct stream stream;
 };

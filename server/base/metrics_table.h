@@ -14,11 +14,16 @@ METRIC(AGENT_CHECKS_UNREPORTED, GAUGE, "agent.checks.unreported", "",
 METRIC(AGENT_TLS_CERT_EXPIRY, GAUGE, "agent.tls.cert.expiry", "",
        "Seconds until this agent's certificate or its CA certificate expires")
 METRIC(AGENT_TLS_FAULTS, GAUGE, "agent.tls.faults", "",
-       "Certificates that are missing, have the wrong name, or expire within 30 days")
+       "Certificates that are missing or invalid, fail to renew, or expire within 30 days")
 METRIC(AUTOPILOT_FAILURE_TOLERANCE, GAUGE, "autopilot.failure_tolerance", "",
        "Number of servers that can fail without loss of quorum")
 METRIC(AUTOPILOT_HEALTHY, GAUGE, "autopilot.healthy", "",
        "1 if all servers are healthy, otherwise 0; reported by the leader")
+METRIC(BACKUP_AGE, GAUGE, "backup.age", "",
+       "Seconds since this server's last scheduled backup; 0 if backups are disabled")
+METRIC(BACKUP_FAILURES, COUNTER, "backup.failures", "", "Scheduled backups that failed")
+METRIC(BACKUP_INTERVAL, GAUGE, "backup.interval", "",
+       "The setting backup.interval in seconds; 0 if backups are disabled")
 METRIC(CATALOG_DEREGISTER, SAMPLE, "catalog.deregister", "",
        "Milliseconds to complete a catalog deregistration")
 METRIC(CATALOG_REGISTER, SAMPLE, "catalog.register", "",

@@ -36,6 +36,7 @@ struct script {
     bool gone; /* The process has exited and been reaped, or it never started. */
 
     char **args; /* owned, NULL-terminated argv */
+    int input_fd;
     uint64_t timeout_ms;
     uint64_t output_bytes_max;
     uint64_t open_files;
@@ -135,6 +136,14 @@ void script_cancel(struct script *script)
     script->cancelled = true;
     script->reported = true;
     script_kill(script);
+}
+
+void script_abandon(struct script *script)
+{
+    script_cancel(script);
+    if (!script->working) {
+        script_end(script);
+    }
 }
 
 static void script_report(struct script *script, enum probe_status status, struct slice output)
@@ -282,7 +291,11 @@ static void script_spawn(uv_work_t *work)
     /* The calls below fail only if memory runs out. In that case the spawn fails too, or the
      * program starts without one of these settings. */
     (void)posix_spawn_file_actions_init(&actions);
-    (void)posix_spawn_file_actions_addopen(&actions, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
+    if (script->input_fd > 0) {
+        (void)posix_spawn_file_actions_adddup2(&actions, script->input_fd, STDIN_FILENO);
+    } else {
+        (void)posix_spawn_file_actions_addopen(&actions, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
+    }
     (void)posix_spawn_file_actions_adddup2(&actions, fds[1], STDOUT_FILENO);
     (void)posix_spawn_file_actions_adddup2(&actions, fds[1], STDERR_FILENO);
     (void)posix_spawn_file_actions_addclosefrom_np(&actions, STDERR_FILENO + 1);
@@ -414,6 +427,7 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
     script->magic = SCRIPT_MAGIC;
     script->loop = loop;
     script->handlers = *handlers;
+    script->input_fd = spec->input_fd;
     script->timeout_ms = spec->timeout_ms;
     script->output_bytes_max = spec->output_bytes_max;
     script->open_files = spec->open_files;

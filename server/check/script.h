@@ -21,6 +21,7 @@ enum {
 
 struct script_spec {
     const json_t *args; /* JSON array of strings: the program and its arguments */
+    int input_fd;       /* the program's standard input, borrowed until `ended`; 0 for /dev/null */
     uint64_t timeout_ms;
     uint64_t output_bytes_max; /* size limit of the output, from 1 to SCRIPT_OUTPUT_BYTES_MAX */
     /* Open file limit for the program. If the value is 0 or exceeds the agent's own limit, the
@@ -52,5 +53,8 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
 /* Kills the process group. No handler is called afterwards. The script is freed when the process
  * has exited, so the event loop must keep running. */
 void script_cancel(struct script *script);
+/* Like script_cancel, but does not wait for a process that cannot die because it waits for a frozen
+ * file system. The process is never reaped, so use this only at shutdown. */
+void script_abandon(struct script *script);
 
 #endif

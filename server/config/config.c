@@ -319,6 +319,9 @@ void config_list_files(const struct config *config, struct buffer *out)
     for (size_t i = 0; i < json_array_size(config->sources->files); i++) {
         buffer_printf(out, "%s%c", json_slice(json_array_get(config->sources->files, i)).data, 0);
     }
+    if (config->auto_encrypt.ca_key_file != NULL) {
+        buffer_printf(out, "%s%c", config->auto_encrypt.ca_key_file, 0);
+    }
     for (size_t i = 0; i < 2; i++) {
         const char *const paths[] = {ports[i]->ca_file, ports[i]->ca_path, ports[i]->cert_file,
                                      ports[i]->key_file};
@@ -397,6 +400,7 @@ void config_free(struct config *config)
     config_free_tls(&config->tls_rpc);
     config_free_strings(config->auto_encrypt.dns_names, config->auto_encrypt.dns_name_count);
     config_free_strings(config->auto_encrypt.ips, config->auto_encrypt.ip_count);
+    free(config->auto_encrypt.ca_key_file);
     free(config->tls_server_name);
     free(config->https_address);
     free(config->dns_domain);

@@ -31,9 +31,19 @@ enum {
     CONFIG_HOST_BYTES_MAX = 253, /* maximum length of a host name (RFC 1035) */
 };
 
+enum { CONFIG_BACKUP_PATH_BYTES = 1024 };
+
+/* The settings of the scheduled backups. */
+struct config_backup {
+    char directory[CONFIG_BACKUP_PATH_BYTES]; /* empty if backups are disabled */
+    uint32_t interval_ms;
+    uint32_t retain;
+};
+
 /* The settings that a reload applies. Services, checks and DNS have their own reload code. Any
  * other setting takes effect only after a restart. */
 struct config_reloadable {
+    struct config_backup backup;
     enum log_level log_level;
     /* number of new Raft log entries that trigger a snapshot; default 16384 */
     uint64_t raft_snapshot_threshold;
@@ -110,6 +120,7 @@ struct config_tls {
 struct config_auto_encrypt {
     bool tls;                /* This client agent asks for a certificate. */
     bool allow_tls;          /* This server issues certificates. */
+    char *ca_key_file;       /* the key with which this server signs its own certificate, or NULL */
     uint32_t lifetime_s;     /* how long they are valid; connect.ca_config.leaf_cert_ttl */
     char **dns_names, **ips; /* dns_san and ip_san: further names for this agent's certificate */
     size_t dns_name_count, ip_count;

@@ -340,6 +340,23 @@ void config_build_log(struct config_settings *settings, bool opens)
     }
 }
 
+static void build_backup(struct config_builder *builder)
+{
+    const struct slice directory = slice_from_text(builder_text(builder, "backup.directory", ""));
+
+    if (!slice_copy_text(directory, builder->config->reloadable.backup.directory,
+                         CONFIG_BACKUP_PATH_BYTES)) {
+        builder_fail(builder, "backup.directory must be shorter than %d bytes",
+                     CONFIG_BACKUP_PATH_BYTES);
+    } else if (directory.size > 0 && !builder->config->server) {
+        builder_fail(builder, "backup.directory can only be used on a server");
+    } else if (!builder->settings->quiet && builder_get(builder, "backup.directory") == NULL &&
+               (builder_get(builder, "backup.interval") != NULL ||
+                builder_get(builder, "backup.retain") != NULL)) {
+        log_write(LOG_WARN, "agent", "no backups are taken, because backup.directory is not set");
+    }
+}
+
 void config_build(struct config_settings *settings, bool dev, struct config *config)
 {
     struct config_builder builder = {.settings = settings, .config = config, .dev = dev};
@@ -357,6 +374,7 @@ void config_build(struct config_settings *settings, bool dev, struct config *con
     build_limits(&builder);
     build_header_limit(&builder);
     build_check_rejoin(&builder);
+    build_backup(&builder);
     build_telemetry(&builder);
     config_build_network(&builder);
     config_build_dns(&builder);

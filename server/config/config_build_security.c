@@ -140,7 +140,9 @@ static void build_tls(struct config_builder *builder, const char *port, const ch
     tls->only_1_3 = tls_only_1_3(builder, json_slice(tls_get(builder, port, "tls_min_version")));
     tls->verify_incoming = json_is_true(tls_get(builder, port, "verify_incoming")) ||
                            builder_bool(builder, verify_key, false);
-    tls->automatic = builder->config->auto_encrypt.tls && tls->cert_file == NULL;
+    tls->automatic =
+        (builder->config->auto_encrypt.tls || builder->config->auto_encrypt.ca_key_file != NULL) &&
+        tls->cert_file == NULL;
     if (tls->verify_incoming && !builder->config->auto_encrypt.tls && tls->ca_file == NULL &&
         tls->ca_path == NULL) {
         builder_fail(builder, "VerifyIncoming set but no CA certificates were provided");
@@ -180,6 +182,11 @@ static void build_auto_encrypt(struct config_builder *builder)
         builder_fail(builder,
                      "connect.ca_config.leaf_cert_ttl must be a duration from 5s to 8760h");
     }
+    wanted->ca_key_file = tls_copy(builder, builder_get(builder, "auto_encrypt.ca_key_file"));
+    if (wanted->ca_key_file != NULL && !builder->config->server) {
+        builder_fail(builder, "auto_encrypt.ca_key_file can only be used on a server; remove the "
+                              "CA's key from this host, because it gives full access");
+    }
     wanted->lifetime_s = (uint32_t)(ns / NS_PER_S);
     builder_strings(builder, "auto_encrypt.dns_san", &wanted->dns_names, &wanted->dns_name_count,
                     CONFIG_SANS_MAX);
@@ -211,9 +218,16 @@ static void build_tls_ports(struct config_builder *builder)
         builder_fail(builder, "VerifyOutgoing set, and no CA certificate provided!");
     }
     rpc->verify_outgoing = rpc->verify_outgoing || config->auto_encrypt.tls;
+    const bool has_ca = rpc->ca_file != NULL || rpc->ca_path != NULL;
+
+    if (config->auto_encrypt.ca_key_file != NULL && (!has_ca || rpc->cert_file != NULL)) {
+        builder_fail(builder, "auto_encrypt.ca_key_file needs a CA, and replaces cert_file and "
+                              "key_file; only tls.https may have its own");
+    }
     if (config->auto_encrypt.allow_tls &&
-        (rpc->cert_file == NULL || (rpc->ca_file == NULL && rpc->ca_path == NULL))) {
-        builder_fail(builder, "auto_encrypt.allow_tls needs a CA, cert_file and key_file");
+        (!has_ca || (rpc->cert_file == NULL && !rpc->automatic))) {
+        builder_fail(builder, "auto_encrypt.allow_tls needs a CA, cert_file and key_file, or a CA "
+                              "and auto_encrypt.ca_key_file");
     }
     config->tls_server_name = tls_copy(builder, builder_get(builder, "server_name"));
 }

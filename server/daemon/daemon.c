@@ -426,6 +426,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     if (!daemon->stopping) {
         daemon->role->tick(daemon->context, now_ms + life->watchdog_ms - life->watchdog_due_ms);
         daemon_loss_tick(daemon, now_ms);
+        daemon_auto_encrypt_tick(daemon);
         daemon_metrics_tick(daemon, now_ms);
         daemon_coordinate_tick(daemon, now_ms);
         daemon_watches_tick(daemon);

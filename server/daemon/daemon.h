@@ -22,6 +22,7 @@
 #include "server/http/http.h"
 #include "server/net/port.h"
 #include "server/net/repair.h"
+#include "server/pki/certificate_report.h"
 #include "server/v1/v1.h"
 
 /* The callbacks that implement one of the two roles, server or client agent. Each callback receives
@@ -88,10 +89,14 @@ struct daemon_loss {
 
 /* What auto_encrypt adds to the configured certificates, as PEM text. Each member may be empty. */
 struct daemon_auto_encrypt {
-    struct buffer certificate, key; /* what the servers have issued to this client agent */
+    struct buffer certificate, key; /* what has been issued to this agent */
     struct buffer server_cas;       /* the servers' CAs, if this client agent has none configured */
     struct buffer agent_cas;        /* the CAs that sign agents' certificates */
     bool verify_server_hostname;    /* The servers have this setting, so the agent adopts it. */
+    bool rpc_has_file, https_has_file; /* The port has a cert_file, which takes precedence. */
+    struct buffer ca_key; /* the key with which this server signs its own certificate */
+    uint64_t renew_ms;    /* the Unix time at which this server signs a new one */
+    struct errmsg error;  /* why the certificate cannot be renewed; empty if nothing has failed */
 };
 
 /* The statsd lines of one interval, kept while the receiver's name is being resolved. */
@@ -132,6 +137,7 @@ struct daemon {
     struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */
     json_t *tokens;
+    struct certificate_report certificates;
     uint64_t certificates_due_ms; /* when to log certificate problems again */
     struct v1 v1; /* the state and the borrowed components that the /v1/ HTTP endpoints use */
     bool stopping;

@@ -43,6 +43,7 @@ int daemon_start_events(struct daemon *daemon, struct errmsg *err)
         .spool_dir = config->data_dir != NULL ? config->data_dir : "/tmp",
         .metrics = daemon->metrics,
         .trust = &daemon->trust,
+        .certificates = &daemon->certificates,
         .context = daemon,
         .reload = http_on_reload,
         .set_token = daemon_set_token,

@@ -5,6 +5,8 @@
 
 #include "server/daemon/daemon.h"
 
+#define DAEMON_TLS_LOG "agent.tls"
+
 /* --- daemon_http.c --- */
 
 /* Applies the reloaded limits and TLS settings, and the host names of `config`, to the HTTP
@@ -55,10 +57,11 @@ void daemon_security_report(const struct daemon *daemon);
  * use. */
 struct daemon_certificates {
     struct tls_context *https, *rpc; /* owned; NULL if the port has no TLS settings */
+    struct buffer ca_key;            /* the content of auto_encrypt.ca_key_file, or empty */
 };
 int daemon_certificates_read(const struct config *config, struct daemon_certificates *out,
                              struct errmsg *err);
-void daemon_certificates_free(const struct daemon_certificates *certificates);
+void daemon_certificates_free(struct daemon_certificates *certificates);
 /* Installs and takes ownership of the certificates, and applies the tokens and the verify_ settings
  * of `config`. */
 void daemon_security_reload(struct daemon *daemon, const struct config *config,
@@ -67,16 +70,27 @@ void daemon_security_reload(struct daemon *daemon, const struct config *config,
 /* Sets the ACL token that this agent uses for the purpose `use`, and saves it to disk if token
  * persistence is enabled. This is the callback v1.set_token, and `context` is the struct daemon. */
 int daemon_set_token(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
-/* Updates the certificate gauges, and logs certificate problems once a day. */
-void daemon_certificates_watch(struct daemon *daemon);
 void daemon_security_stop(struct daemon *daemon);
 
 /* --- daemon_auto_encrypt.c --- */
 
-/* Adds daemon->auto_encrypt to the TLS contexts. Returns 0, or -1 with `err` set. */
-int daemon_auto_encrypt_apply(struct daemon *daemon, struct errmsg *err);
+/* Reads auto_encrypt.ca_key_file, if it is set, into certificates->ca_key, and checks that it can
+ * sign this server's certificate. Returns 0, or -1 with `err` set. */
+int daemon_ca_key_read(const struct config *config, struct daemon_certificates *certificates,
+                       struct errmsg *err);
+/* Adds the certificates of auto_encrypt to the TLS contexts that have just been created from
+ * `config`. Takes `ca_key`. Logs any failure. */
+void daemon_auto_encrypt_take(struct daemon *daemon, const struct config *config,
+                              struct buffer ca_key);
+/* Renews the certificate that this server issues to itself, if that is due. */
+void daemon_auto_encrypt_tick(struct daemon *daemon);
 /* Frees daemon->auto_encrypt. */
 void daemon_auto_encrypt_stop(struct daemon *daemon);
+
+/* --- daemon_expiry.c --- */
+
+/* Updates daemon->certificates and the gauges. Logs each problem when it arises, and then daily. */
+void daemon_certificates_watch(struct daemon *daemon);
 
 /* --- daemon_watch.c --- */
 

@@ -10,9 +10,6 @@
 #include "server/gossip/wan.h"
 
 #define TOKENS_FILE "acl-tokens.json"
-#define TLS_LOG "agent.tls"
-
-enum { DAY_S = 24 * 3600, CERTIFICATE_WARN_DAYS = 30 };
 
 /* --- certificates --- */
 
@@ -47,15 +44,17 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
     if (certificates_read_port(&config->tls_https, false, &out->https, err) != 0 ||
         certificates_read_port(
             rpc, config->tls_for_checks && rpc->ca_file == NULL && rpc->ca_path == NULL, &out->rpc,
-            err) != 0) {
+            err) != 0 ||
+        daemon_ca_key_read(config, out, err) != 0) {
         daemon_certificates_free(out);
         return -1;
     }
     return 0;
 }
 
-void daemon_certificates_free(const struct daemon_certificates *certificates)
+void daemon_certificates_free(struct daemon_certificates *certificates)
 {
+    buffer_deinit(&certificates->ca_key);
     tls_context_free(certificates->https);
     tls_context_free(certificates->rpc);
 }
@@ -72,7 +71,7 @@ static void certificates_take_port(struct tls_context **slot, struct tls_context
     } else if (context != NULL) {
         tls_context_replace(*slot, context);
     } else {
-        log_write(LOG_WARN, TLS_LOG,
+        log_write(LOG_WARN, DAEMON_TLS_LOG,
                   "the removal of ca_file, ca_path, cert_file and key_file takes effect only after "
                   "a restart: port=%s",
                   port);
@@ -82,8 +81,6 @@ static void certificates_take_port(struct tls_context **slot, struct tls_context
 static void certificates_take(struct daemon *daemon, const struct config *config,
                               const struct daemon_certificates *certificates)
 {
-    struct errmsg err;
-
     certificates_take_port(&daemon->https.context, certificates->https, "https");
     certificates_take_port(&daemon->trust.certified, certificates->rpc, "server");
     daemon->https.verify_incoming = config->tls_https.verify_incoming;
@@ -94,79 +91,8 @@ static void certificates_take(struct daemon *daemon, const struct config *config
     daemon->trust.allowed = config->rpc_allowed;
     daemon->trust.keyless = config->consul_agents;
     daemon->certificates_due_ms = 0;
-    if (daemon_auto_encrypt_apply(daemon, &err) != 0) {
-        log_write(LOG_ERROR, TLS_LOG, "cannot use the certificates of auto_encrypt: %s", err.text);
-    }
+    daemon_auto_encrypt_take(daemon, config, certificates->ca_key);
     daemon_certificates_watch(daemon);
-}
-
-/* Returns the number of certificate problems of one port: a missing certificate, if one is
- * `needed`, and a certificate or CA that has expired or expires soon. Logs the problems if `logs`
- * is true. Also lowers `*least_s` to the number of seconds until the certificate or CA expires, if
- * that is smaller. A certificate that is `automatic` comes from auto_encrypt. It is always
- * short-lived, so it is a problem only if it has expired. */
-static unsigned certificates_evaluate(const struct tls_context *context, const char *port,
-                                      bool needed, bool automatic, bool logs, int64_t *least_s)
-{
-    unsigned faults =
-        needed && !automatic && (context == NULL || !tls_context_is_for(context, NULL));
-
-    if (faults > 0 && logs) {
-        log_write(
-            LOG_ERROR, TLS_LOG,
-            "no certificate, so every handshake will fail; set cert_file and key_file: port=%s",
-            port);
-    }
-    for (int ca = 0; context != NULL && ca < 2; ca++) {
-        const int64_t left_s = tls_context_seconds_left(context, ca);
-
-        if (automatic && !ca && left_s >= 0) {
-            continue;
-        }
-        *least_s = left_s < *least_s ? left_s : *least_s;
-        faults += left_s < CERTIFICATE_WARN_DAYS * DAY_S;
-        if (left_s < CERTIFICATE_WARN_DAYS * DAY_S && logs) {
-            log_write(left_s < 0 ? LOG_ERROR : LOG_WARN, TLS_LOG,
-                      "the %s %s; replace it and reload: port=%s days_left=%lld",
-                      ca ? "CA certificate" : "certificate",
-                      left_s < 0 ? "has expired" : "expires soon", port,
-                      (long long)(left_s / DAY_S));
-        }
-    }
-    return faults;
-}
-
-void daemon_certificates_watch(struct daemon *daemon)
-{
-    const struct trust *trust = &daemon->trust;
-    const bool logs = uv_now(daemon->loop) >= daemon->certificates_due_ms;
-    const bool server = daemon->config->server;
-    int64_t least_s = INT64_MAX;
-    unsigned faults =
-        certificates_evaluate(trust->certified, "server", server && trust->verify_outgoing,
-                              daemon->config->tls_rpc.automatic, logs, &least_s);
-
-    if (daemon->https.port >= 0) {
-        faults += certificates_evaluate(daemon->https.context, "https", true,
-                                        daemon->config->tls_https.automatic, logs, &least_s);
-    }
-    if (server && trust->verify_server_hostname &&
-        !tls_context_is_for(trust->certified, trust->server_name)) {
-        faults++;
-        if (logs) {
-            log_write(LOG_ERROR, TLS_LOG,
-                      "the certificate is not valid for %s, so other agents will refuse this "
-                      "server; create one with `proconsul tls cert create -server`",
-                      trust->server_name);
-        }
-    }
-    if (logs) {
-        daemon->certificates_due_ms = uv_now(daemon->loop) + DAY_S * UINT64_C(1000);
-    }
-    if (least_s != INT64_MAX) {
-        metrics_gauge(daemon->metrics, METRIC_AGENT_TLS_CERT_EXPIRY, (double)least_s);
-    }
-    metrics_gauge(daemon->metrics, METRIC_AGENT_TLS_FAULTS, faults);
 }
 
 /* --- the gossip key --- */
@@ -302,7 +228,7 @@ static void secrets_guard(const struct config *config)
 {
     static const struct acl_settings none;
 
-    if (config->acl.enabled || config->auto_encrypt.tls ||
+    if (config->acl.enabled || config->tls_rpc.automatic || config->auto_encrypt.tls ||
         memcmp(config->acl.tokens, none.tokens, sizeof(none.tokens)) != 0 ||
         config->tls_rpc.key_file != NULL || config->tls_https.key_file != NULL) {
         process_keep_secrets();
@@ -328,7 +254,7 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
     daemon->trust.lacks_ca = config->auto_encrypt.tls && config->tls_rpc.ca_file == NULL &&
                              config->tls_rpc.ca_path == NULL;
     if (daemon->trust.lacks_ca) {
-        log_write(LOG_WARN, TLS_LOG,
+        log_write(LOG_WARN, DAEMON_TLS_LOG,
                   "auto_encrypt.tls is set without a CA, so the agent trusts the first server that "
                   "responds; set ca_file");
     }

@@ -340,31 +340,44 @@ void tls_context_write_authorities(const struct tls_context *context, struct buf
 
 /* --- properties and sessions --- */
 
-static int64_t certificate_seconds_left(const X509 *certificate)
+static struct tls_validity certificate_validity(const X509 *certificate)
 {
     int days, seconds;
 
-    return certificate != NULL &&
-                   ASN1_TIME_diff(&days, &seconds, NULL, X509_get0_notAfter(certificate)) == 1
-               ? (int64_t)days * 86400 + seconds
-               : INT64_MAX;
+    if (certificate == NULL ||
+        ASN1_TIME_diff(&days, &seconds, NULL, X509_get0_notAfter(certificate)) != 1) {
+        return (struct tls_validity){.seconds_left = INT64_MAX};
+    }
+    return (struct tls_validity){(int64_t)days * 86400 + seconds,
+                                 X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0};
 }
 
-int64_t tls_context_seconds_left(const struct tls_context *context, bool authorities)
+struct tls_validity tls_context_validity(const struct tls_context *context, bool ca)
 {
-    if (!authorities) {
-        return certificate_seconds_left(SSL_CTX_get0_certificate(context->ssl));
+    X509 *own = context == NULL ? NULL : SSL_CTX_get0_certificate(context->ssl);
+
+    if (context == NULL || !ca) {
+        return certificate_validity(own);
     }
     STACK_OF(X509) *all = X509_STORE_get1_all_certs(SSL_CTX_get_cert_store(context->ssl));
-    int64_t last = INT64_MAX;
+    const X509 *best = NULL;
+    bool best_signs = false;
 
     for (int i = 0; i < sk_X509_num(all); i++) {
-        const int64_t left = certificate_seconds_left(sk_X509_value(all, i));
+        X509 *next = sk_X509_value(all, i);
+        const bool signs = own != NULL && X509_check_issued(next, own) == X509_V_OK;
 
-        last = last == INT64_MAX || (left != INT64_MAX && left > last) ? left : last;
+        if (best == NULL || signs > best_signs ||
+            (signs == best_signs &&
+             ASN1_TIME_compare(X509_get0_notAfter(next), X509_get0_notAfter(best)) > 0)) {
+            best = next;
+            best_signs = signs;
+        }
     }
+    const struct tls_validity validity = certificate_validity(best);
+
     sk_X509_pop_free(all, X509_free);
-    return last;
+    return validity;
 }
 
 static bool certificate_is_for(X509 *certificate, const char *name)

@@ -59,10 +59,14 @@ void tls_context_write_authorities(const struct tls_context *context, struct buf
 
 /* --- properties and sessions --- */
 
-/* Returns the seconds until the context's own certificate expires. If `authorities` is true,
- * returns the seconds until the last of the context's CAs expires. The result is negative after
- * expiry, and INT64_MAX if there is no such certificate. */
-int64_t tls_context_seconds_left(const struct tls_context *context, bool authorities);
+struct tls_validity {
+    int64_t seconds_left; /* negative after the expiry; INT64_MAX if there is no certificate */
+    bool not_yet_valid;
+};
+/* Returns the validity of the context's own certificate, or of its CA if `ca` is true. That is the
+ * trusted CA that has signed the own certificate. Among several such CAs, or if there is none, the
+ * one that expires last counts. Accepts NULL. */
+struct tls_validity tls_context_validity(const struct tls_context *context, bool ca);
 /* Returns true if the context has a certificate that is valid for this host name. */
 bool tls_context_is_for(const struct tls_context *context, const char *name);
 

@@ -3,6 +3,7 @@
 #include "server/pki/pki.h"
 
 #include <ctype.h>
+#include <limits.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <stdio.h>
@@ -131,10 +132,12 @@ int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer 
     (void)snprintf(uri, sizeof(uri), "URI:" URI_SCHEME "%.64s.consul", domain);
     EVP_PKEY *pair = certificate_key_new();
     X509 *made = certificate_new(pair, NULL, name, PKI_CA_SECONDS);
-    const bool good = made != NULL && certificate_mark_ca(made) &&
-                      certificate_extend(made, NID_subject_alt_name, uri) &&
-                      X509_sign(made, pair, EVP_sha256()) > 0 &&
-                      pem_write(certificate, made, NULL, NULL) && pem_write(key, NULL, NULL, pair);
+    const bool good =
+        made != NULL && certificate_mark_ca(made) &&
+        ASN1_TIME_set_string_X509(X509_getm_notBefore(made), "20000101000000Z") == 1 &&
+        certificate_extend(made, NID_subject_alt_name, uri) &&
+        X509_sign(made, pair, EVP_sha256()) > 0 && pem_write(certificate, made, NULL, NULL) &&
+        pem_write(key, NULL, NULL, pair);
 
     X509_free(made);
     EVP_PKEY_free(pair);
@@ -214,6 +217,21 @@ static bool names_add_agent(GENERAL_NAMES *names, struct slice domain, const cha
     return added;
 }
 
+/* Adds the names that every agent has, and those that it is configured to have. */
+static bool names_add_host(GENERAL_NAMES *list, const struct pki_names *names)
+{
+    bool good = names_add(list, GEN_DNS, "localhost") && names_add(list, GEN_IPADD, "127.0.0.1") &&
+                names_add(list, GEN_IPADD, "::1");
+
+    for (size_t i = 0; good && i < names->dns_count; i++) {
+        good = names_add(list, GEN_DNS, names->dns[i]);
+    }
+    for (size_t i = 0; good && i < names->ip_count; i++) {
+        good = names_add(list, GEN_IPADD, names->ips[i]);
+    }
+    return good;
+}
+
 int pki_request_create(const struct pki_names *names, struct buffer *request, struct buffer *key,
                        struct errmsg *err)
 {
@@ -224,15 +242,8 @@ int pki_request_create(const struct pki_names *names, struct buffer *request, st
     /* An agent does not know the trust domain yet. The server fills it in. */
     bool good = pair != NULL && made != NULL && list != NULL &&
                 names_add_agent(list, SLICE_LITERAL("unknown"), names->datacenter, names->node) &&
-                names_add(list, GEN_DNS, "localhost") && names_add(list, GEN_IPADD, "127.0.0.1") &&
-                names_add(list, GEN_IPADD, "::1");
+                names_add_host(list, names);
 
-    for (size_t i = 0; good && i < names->dns_count; i++) {
-        good = names_add(list, GEN_DNS, names->dns[i]);
-    }
-    for (size_t i = 0; good && i < names->ip_count; i++) {
-        good = names_add(list, GEN_IPADD, names->ips[i]);
-    }
     good = good && X509V3_add1_i2d(&extensions, NID_subject_alt_name, list, 0, 0) == 1 &&
            X509_REQ_add_extensions(made, extensions) == 1 && X509_REQ_set_pubkey(made, pair) == 1 &&
            X509_REQ_sign(made, pair, EVP_sha256()) > 0 && pem_write(request, NULL, made, NULL) &&
@@ -400,5 +411,86 @@ int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request
     X509_free(made);
     EVP_PKEY_free(key);
     X509_free(ca);
+    return rc;
+}
+
+/* --- a server's own certificate --- */
+
+/* Returns the owned CA in `cas` that has `key`, or NULL. If a CA was signed again to extend it, the
+ * version that expires last is taken. */
+static X509 *ca_find(struct slice cas, const EVP_PKEY *key)
+{
+    BIO *in = cas.size > 0 && cas.size <= INT_MAX ? BIO_new_mem_buf(cas.data, (int)cas.size) : NULL;
+    X509 *found = NULL;
+
+    for (X509 *ca; in != NULL && (ca = PEM_read_bio_X509(in, NULL, NULL, no_passphrase)) != NULL;) {
+        if (X509_check_private_key(ca, key) == 1 &&
+            (found == NULL ||
+             ASN1_TIME_compare(X509_get0_notAfter(ca), X509_get0_notAfter(found)) > 0)) {
+            X509_free(found);
+            found = ca;
+        } else {
+            X509_free(ca);
+        }
+    }
+    BIO_free(in);
+    ERR_clear_error();
+    return found;
+}
+
+/* Checks the certificate as a peer would, which finds a CA that may not sign it. */
+static int server_verify(X509 *made, X509 *ca, struct errmsg *err)
+{
+    X509_STORE *store = X509_STORE_new();
+    X509_STORE_CTX *chain = X509_STORE_CTX_new();
+    int rc = 0;
+
+    if (store == NULL || chain == NULL || X509_STORE_add_cert(store, ca) != 1 ||
+        X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN | X509_V_FLAG_NO_CHECK_TIME) != 1 ||
+        X509_STORE_CTX_init(chain, store, made, NULL) != 1) {
+        rc = pki_fail(err, "cannot verify the certificate");
+    } else if (X509_verify_cert(chain) != 1) {
+        rc = errmsg_set(err, -1, "the CA cannot issue this server's certificate: %s",
+                        X509_verify_cert_error_string(X509_STORE_CTX_get_error(chain)));
+    }
+    X509_STORE_CTX_free(chain);
+    X509_STORE_free(store);
+    return rc;
+}
+
+int pki_issue_server(struct slice cas, struct slice ca_key, const char *server_name,
+                     const char *address, const struct pki_names *names, struct buffer *certificate,
+                     struct buffer *key, struct errmsg *err)
+{
+    EVP_PKEY *signer = pem_read_key(ca_key);
+    X509 *ca = signer == NULL ? NULL : ca_find(cas, signer);
+
+    if (ca == NULL) {
+        const char *problem = signer == NULL ? "it is not an unencrypted private key in PEM format"
+                                             : "no certificate in ca_file or ca_path has this key";
+
+        EVP_PKEY_free(signer);
+        ERR_clear_error();
+        return errmsg_set(err, -1, "%s", problem);
+    }
+    EVP_PKEY *pair = certificate_key_new();
+    X509 *made = certificate_new(pair, ca, server_name, PKI_SERVER_DAYS * UINT64_C(24) * 3600);
+    GENERAL_NAMES *list = GENERAL_NAMES_new();
+    const bool good =
+        made != NULL && list != NULL && certificate_mark_leaf(made, true) &&
+        X509_set1_notBefore(made, X509_get0_notBefore(ca)) == 1 &&
+        names_add(list, GEN_DNS, server_name) && names_add(list, GEN_IPADD, address) &&
+        names_add_host(list, names) &&
+        X509_add1_ext_i2d(made, NID_subject_alt_name, list, 0, X509V3_ADD_DEFAULT) == 1 &&
+        X509_sign(made, signer, EVP_sha256()) > 0 && pem_write(certificate, made, NULL, NULL) &&
+        pem_write(key, NULL, NULL, pair);
+    const int rc =
+        good ? server_verify(made, ca, err) : pki_fail(err, "cannot create the certificate");
+
+    GENERAL_NAMES_free(list);
+    X509_free(made);
+    EVP_PKEY_free(pair);
+    X509_free(ca);
+    EVP_PKEY_free(signer);
     return rc;
 }

@@ -19,6 +19,7 @@ enum {
     PKI_REQUEST_BYTES_MAX = 8 * 1024, /* Maximum size of an agent's certificate signing request. */
     PKI_ID_BYTES = 3 * 64,            /* Space for 64 bytes in the form "0a:1b:...". */
     PKI_NAME_BYTES = 256,
+    PKI_SERVER_DAYS = 365, /* Lifetime of the certificate that a server issues to itself. */
 };
 
 /* What the RPC replies say about a certificate. */
@@ -32,7 +33,9 @@ struct pki_facts {
 /* Fills `*out`. Returns false if `certificate` is not a certificate. */
 bool pki_describe(struct slice certificate, struct pki_facts *out);
 
-/* Creates a self-signed CA that is valid for ten years, for the trust domain `domain`. */
+/* Creates a self-signed CA for the trust domain `domain`. It expires in ten years. Its validity
+ * starts in the distant past, because a CA from a leader whose clock is ahead could otherwise sign
+ * only certificates that no server accepts. */
 int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer *key,
                   struct errmsg *err);
 /* Returns whether `certificate` is a CA that is valid now and for another `seconds`, and `key` is
@@ -76,5 +79,14 @@ struct pki_issuer {
  * server. */
 int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request,
               struct buffer *certificate, struct buffer *uri, struct errmsg *err);
+
+/* Generates a key and a certificate for a server. `ca_key` signs it, and the PEM text `cas` must
+ * contain the CA with that key. The certificate is for `server_name`, `address`, and the DNS names
+ * and IP addresses of `names`. It is valid from the start of the CA's validity, so that a clock
+ * that is ahead does no harm, until PKI_SERVER_DAYS from now. Fails if peers that trust the CA
+ * would reject the certificate for any reason other than the time. */
+int pki_issue_server(struct slice cas, struct slice ca_key, const char *server_name,
+                     const char *address, const struct pki_names *names, struct buffer *certificate,
+                     struct buffer *key, struct errmsg *err);
 
 #endif

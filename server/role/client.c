@@ -156,6 +156,7 @@ static int client_start(void *context, struct errmsg *err)
                                                        .trust = &daemon->trust,
                                                        .membership = daemon->membership,
                                                        .context = client,
+                                                       .error = &client->daemon.auto_encrypt.error,
                                                        .install = client_install_certificate,
                                                        .on_issued = client_on_certificate});
     client_on_member(client, NULL);

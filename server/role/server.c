@@ -289,6 +289,22 @@ static int server_start_lookups(struct server *server, struct errmsg *err)
     return 0;
 }
 
+static int server_start_backup(struct server *server, struct errmsg *err)
+{
+    struct daemon *daemon = &server->daemon;
+
+    server->backup = backup_new(&(struct backup_options){.loop = daemon->loop,
+                                                         .config = daemon->config,
+                                                         .replica = server->replica,
+                                                         .metrics = daemon->metrics,
+                                                         .spool_dir = daemon->v1.spool_dir});
+    if (server->backup == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    daemon->v1.backup = backup_status(server->backup);
+    return 0;
+}
+
 static int server_start(void *context, struct errmsg *err)
 {
     struct server *server = context;
@@ -349,7 +365,7 @@ static int server_start(void *context, struct errmsg *err)
         return -1;
     }
     server_start_acl(server);
-    return 0;
+    return server_start_backup(server, err);
 }
 
 /* Stops each component before the components that it depends on. The agent stops before the
@@ -364,6 +380,9 @@ static void server_stop(void *context)
     if (server->watches != NULL) {
         watch_remove(server->watches, &server->nodes_watch);
     }
+    daemon->v1.backup = NULL;
+    backup_free(server->backup);
+    server->backup = NULL;
     server_delegate_stop(&server->delegate);
     server_subscribe_stop(server);
     server_takeover_stop(&server->takeover);
@@ -470,6 +489,9 @@ static void server_tick(void *context, uint64_t elapsed_ms)
 
     server_acl_tick(&server->acl);
     server_ca_tick(&server->ca);
+    if (server->backup != NULL) {
+        backup_tick(server->backup);
+    }
     server_ties_tick(&server->ties);
     wan_routes_tick(&server->wan_routes, elapsed_ms);
     server_takeover_tick(&server->takeover);

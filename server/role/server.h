@@ -9,6 +9,7 @@
 #include "kv/watch.h"
 #include "server/acl/server_acl.h"
 #include "server/auto_encrypt/server_ca.h"
+#include "server/backup/backup.h"
 #include "server/base/version.h"
 #include "server/consul/migrate/server_takeover.h"
 #include "server/consul/rpc/rpc_port.h"
@@ -44,6 +45,7 @@ struct server {
     struct acl_lookups acl_lookups;
     struct server_acl acl;
     struct server_ca ca;
+    struct backup *backup;
     struct server_catalog catalog;
     struct server_ties ties;
     struct server_report report;

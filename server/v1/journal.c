@@ -7,11 +7,13 @@
 #include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "server/backup/backup_status.h"
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/explain/explain.h"
 #include "server/explain/patroni_scan.h"
 #include "server/json/record_json.h"
+#include "server/pki/certificate_report.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
@@ -240,8 +242,9 @@ static void journal_explain(struct http_request *request)
 
 static void journal_vitals(struct http_request *request)
 {
+    const struct v1 *v1 = v1_of(request);
     struct replica_vitals all[REPLICA_HEALTH_MAX];
-    const size_t count = replica_vitals(v1_of(request)->replica, all, REPLICA_HEALTH_MAX);
+    const size_t count = replica_vitals(v1->replica, all, REPLICA_HEALTH_MAX);
     struct buffer out = {0};
 
     json_open(&out, '[');
@@ -259,6 +262,12 @@ static void journal_vitals(struct http_request *request)
         json_member_u64(&out, "DiskFreeBytes", one->condition.disk_free_bytes);
         json_member_bool(&out, "ShortOfSpace", one->condition.short_of_space);
         json_member_bool(&out, "DiskStalled", one->condition.disk_stalled);
+        if (v1->backup != NULL && strcmp(one->peer.id, v1->node_id) == 0) {
+            json_member(&out, "Certificates");
+            certificate_report_put_json(&out, v1->certificates);
+            json_member(&out, "Backup");
+            backup_status_put_json(&out, v1->backup);
+        }
         buffer_append_char(&out, '}');
     }
     buffer_append_char(&out, ']');

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "server/acl_replication/acl_fetch.h"
+#include "server/backup/backup.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/config/config.h"
@@ -530,23 +531,6 @@ static struct snapshot_request *snapshot_new(struct http_request *request)
     return snapshot;
 }
 
-/* Appends the Raft servers in hashicorp/raft's JSON format. */
-static void snapshot_put_servers(struct buffer *out, const struct replica *replica)
-{
-    struct replica_peer peers[RAFT_SERVERS_MAX];
-    const size_t count = replica_peers(replica, peers, RAFT_SERVERS_MAX);
-
-    buffer_append_char(out, '[');
-    for (size_t i = 0; i < count; i++) {
-        json_open(out, '{');
-        json_member_u64(out, "Suffrage", peers[i].voter ? 0 : 1);
-        json_member_text(out, "ID", peers[i].id);
-        json_member_text(out, "Address", peers[i].address);
-        buffer_append_char(out, '}');
-    }
-    buffer_append_char(out, ']');
-}
-
 static void snapshot_on_fresh(void *context, enum replica_error error,
                               const struct replica_freshness *freshness)
 {
@@ -561,7 +545,7 @@ static void snapshot_on_fresh(void *context, enum replica_error error,
         return;
     }
     snapshot->freshness = *freshness;
-    snapshot_put_servers(&snapshot->servers, snapshot->v1->replica);
+    backup_put_servers(&snapshot->servers, snapshot->v1->replica);
     snapshot_start(snapshot, STEP_SAVE);
 }
 

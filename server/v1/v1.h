@@ -20,6 +20,8 @@
 
 struct acl_lookups;
 struct agent;
+struct backup_status;
+struct certificate_report;
 struct coordinate_batch;
 struct events;
 struct gossip_event;
@@ -41,6 +43,8 @@ struct v1 {
     /* directory for temporary files, such as snapshots, that can be as large as the whole state */
     const char *spool_dir;
     const struct trust *trust; /* the TLS settings of the server port */
+    const struct certificate_report *certificates;
+    const struct backup_status *backup; /* NULL on a client agent */
     struct store *store;
     struct replica *replica;
     struct router *router; /* the connections to other datacenters; NULL on a client agent */

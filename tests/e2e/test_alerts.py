@@ -78,9 +78,9 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         two.disk("slow")
         fire("SlowDisk", lambda: one.put("a", "b"))
         two.disk(None)
-        cluster.extra.update(ca.files("server", 1))
+        cluster.extra.update(ca.files("server", 1), backup={"directory": "/dev/null/backups", "interval": "1s"})
         assert two.reload()[0] == 200
-        fire("Certificate")
+        fire("Certificate BackupOverdue")
         for number in range(104):
             one.store("large/%d" % number, "v" * 512000)
         fire("StateLarge")

@@ -21,7 +21,7 @@ with open(os.path.join(ROOT, "server", "config", "config_keys.c"), encoding="utf
 # A reload applies these keys, which do not control access. Other tests check their effect.
 NOT_SECURITY = (r"services?|checks?|watches|recursors|log_level|dns_config\..*|limits\..*|raft_snapshot_.*|raft_trailing_logs"
                 r"|check_update_interval|check_output_max_size|discard_check_output|session_check_grace|leave_ends_sessions"
-                r"|http_config\.(.*_timeout|max_header_bytes)")
+                r"|backup\..*|http_config\.(.*_timeout|max_header_bytes)")
 SECURITY = r"auto_encrypt\.(allow_tls|.*_san)|acl.*|tls.*|verify_.*|encrypt.*|.*_cidrs|http_config\..*|.*_script_checks"
 BY_KIND = {"BOOL": True, "INT": 7, "NUMBER": 7, "STRING": "changed", "DURATION": "9h", "STRINGS": ["10.0.0.0/8"], "MAP": {"a": "b"}, "ANY": {"a": "b"}}
 VALUES = {"encrypt": KEY, "acl.enabled": False, "acl.default_policy": "allow", "acl_default_policy": "allow", "acl.down_policy": "deny",
@@ -151,8 +151,8 @@ def probe(server, path):
     }.get(path) or tls_probe(server, path)
 
 
-# The tests at the end of this file, and test_acl_replication.py, show the effect of these keys.
-ELSEWHERE = ("consul_agent_cidrs", "enable_local_script_checks", "acl.tokens.replication", "acl_replication_token")
+# The tests at the end of this file, test_acl_replication.py and test_renewal.py show the effect of these keys.
+ELSEWHERE = ("auto_encrypt.ca_key_file", "consul_agent_cidrs", "enable_local_script_checks", "acl.tokens.replication", "acl_replication_token")
 
 
 @pytest.mark.parametrize("path, kind, use", [key for key in KEYS if not re.fullmatch(NOT_SECURITY, key[0]) and key[0] not in ELSEWHERE])

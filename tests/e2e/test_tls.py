@@ -256,7 +256,8 @@ def test_a_clients_certificate_opens_no_link_without_verify_server_hostname(ours
         cluster.start_agent(ours.files("client")).store("a", "1")
         # This server has the gossip key. Neither its own connections nor the leader's become links.
         impostor = Server(cluster, 50)
-        config = {**impostor.config(), **ours.files("client")}
+        # It must not bootstrap, or it would be refused as a server of another cluster instead.
+        config = {**impostor.config(), **ours.files("client"), "bootstrap_expect": 0}
         impostor.config = lambda: config
         cluster.agents.append(impostor)
         before = len(server.log())

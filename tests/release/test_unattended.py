@@ -1,0 +1,65 @@
+"""The longer tests of certificates that renew themselves, and of scheduled backups."""
+from cluster import wait_for
+from storage import frozen, mounted
+from test_backup import backups, change, scheduled, status, wait_backups
+from test_renewal import Lock, Site, build_clock_shim, create_ca, run_for_three_years  # noqa: F401, a fixture
+
+
+def test_a_site_runs_for_three_years_in_small_steps(clock_shim, tmp_path):
+    with Site(clock_shim, 3, create_ca(tmp_path / "ca"), agent_days=30) as site:
+        run_for_three_years(site, 19, 6)
+
+
+def test_the_ca_is_replaced_in_a_running_site_and_in_one_that_was_off_past_the_expiry(clock_shim, tmp_path):
+    old, new, last = (create_ca(tmp_path / name, "-days", days) for name, days in (("old", "20"), ("new", "1000"), ("last", "2000")))
+    both = tmp_path / "both.pem"
+    both.write_text(old[0].read_text() + new[0].read_text())
+    with Site(clock_shim, 2, old) as site:
+        agent = site.add_agent()
+        lock, server = Lock(agent), site.servers[0]
+        for ca, state in (((both, old[1]), "expiring"), ((both, new[1]), "ok"), (new, "ok")):
+            site.use_ca(*ca)
+            for host in (*site.servers, agent):
+                assert host.reload()[0] == 200
+                lock.check()
+                if host is server:
+                    site.restart(agent)
+            assert server.states() == ["ok", state]
+        assert server.certificate().issuer.rfc4514_string() == "CN=new"
+
+        # The site is off until all certificates have expired, and then until the CA has as well.
+        for days, ca in ((800, new), (1500, last)):
+            for host in (*site.servers, agent):
+                host.kill()
+            site.set_clocks(days)
+            if ca is last:
+                server.start()
+                wait_for("the report", lambda: "the CA certificate has expired" in server.log(), 60)
+                server.kill()
+            site.use_ca(*ca)
+            for host in (*site.servers, agent):
+                host.start()
+            agent.store("k", "v")
+            lock.check()
+
+
+def test_a_server_without_a_leader_keeps_its_backups_and_reports_their_age(tmp_path):
+    with scheduled(tmp_path, 2) as cluster:
+        one, two = cluster.servers
+        wait_backups(one, 3)
+        two.kill()
+        wait_for("the report", lambda: "no leader" in status(one)["Error"] and status(one)["Overdue"], 60)
+        gauges = {gauge["Name"].rpartition("backup.")[2]: gauge["Value"] for gauge in one.get_json("/v1/agent/metrics")["Gauges"]}
+        assert gauges["age"] > 10 and gauges["interval"] == 1 and len(backups(tmp_path, one)) == 2
+        two.start()
+        wait_for("a new backup", lambda: not status(one)["Overdue"] and not status(one)["Error"], 60)
+
+
+def test_a_reload_moves_the_backups_away_from_a_frozen_disk(tmp_path):
+    with mounted(tmp_path, size="16m") as volume, scheduled(volume) as cluster:
+        server = cluster.servers[0]
+        wait_backups(server)
+        with frozen(volume):
+            wait_for("the timeout", lambda: "did not finish" in status(server)["Error"], 120)
+            change(server, directory=str(tmp_path / "other"))
+            wait_for("a backup", lambda: backups(tmp_path / "other", server), 60)

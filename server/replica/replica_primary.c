@@ -10,6 +10,7 @@
 #include <assert.h>
 #include <stdio.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -57,6 +58,34 @@ static bool primary_is_wanted(const struct replica *replica, bool on)
 
 /* --- keeping a holder whose node has failed --- */
 
+static void primary_on_replaced(struct watch_observer *observer)
+{
+    CONTAINER_OF(observer, struct replica_primary, observer)->none_failed = false;
+}
+
+static void primary_on_change(struct watch_observer *observer, enum store_topic topic,
+                              struct slice key)
+{
+    (void)key;
+    if (topic == STORE_TOPIC_TIE_HEALTH || topic == STORE_TOPIC_PATRONI) {
+        primary_on_replaced(observer);
+    }
+}
+
+void replica_primary_start(struct replica *replica)
+{
+    replica->primary.observer =
+        (struct watch_observer){.on_change = primary_on_change, .on_replaced = primary_on_replaced};
+    watch_table_observe(replica->options.watches, &replica->primary.observer);
+}
+
+void replica_primary_stop(struct replica *replica)
+{
+    if (replica->primary.observer.on_change != NULL) {
+        watch_table_ignore(replica->options.watches, &replica->primary.observer);
+    }
+}
+
 /* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It
  * must have renewed its session within the TTL, and after its node's health check turned critical
  * at state index `failed_index`. A new leader has seen no renewals yet, so at first the result is
@@ -101,13 +130,15 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
     struct primary_scan scan;
     struct primary_tie tie;
     struct catalog_check check;
+    bool failed = false;
+    int rc;
 
     assert(replica->sessions.timers_term == replica->term); /* The timers hold the renewals. */
     assert(replica->primary.proposals == 0);
-    if (primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
+    if (replica->primary.none_failed || primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
         return;
     }
-    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         if (uuid_is_zero(&tie.session) ||
             catalog_check_get(txn, tie.node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) !=
                 STORE_OK ||
@@ -121,6 +152,7 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
             .check_index = check.modify_index,
             .kept = primary_holder_lives(replica, txn, &tie, check.modify_index, now_ms)};
 
+        failed = true;
         if (keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
             buffer_clear(&replica->command);
             command_encode_primary_keep(&replica->command, &keep);
@@ -129,6 +161,7 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
         }
     }
     primary_scan_end(&scan);
+    replica->primary.none_failed = rc == STORE_ENOTFOUND && !failed;
 }
 
 /* Appends a command to `commands` if the remembered ties of removed nodes need the time. */

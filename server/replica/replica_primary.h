@@ -3,6 +3,7 @@
 
 /* Implements the parts of primary_follows_lock that need the leader or the clock. */
 
+#include "kv/watch.h"
 #include "server/base/metrics.h"
 #include "server/replica/replica.h"
 
@@ -15,6 +16,10 @@ struct replica_primary {
     uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
     uint64_t next_expiry_ms; /* when it next looks for expired ties of removed nodes */
     size_t proposals; /* commands proposed for primary_follows_lock that have not completed yet */
+    /* No tie with a session was on a failed node at the last search, and neither a tie nor a node's
+     * health has changed since. `observer` clears it. */
+    bool none_failed;
+    struct watch_observer observer;
     struct {
         char label[METRICS_NAME_BYTES_MAX];
         int metric;
@@ -22,6 +27,10 @@ struct replica_primary {
     size_t series_count;
 };
 
+/* Starts following the changes of the state. */
+void replica_primary_start(struct replica *replica);
+/* Undoes replica_primary_start, if that has been called. */
+void replica_primary_stop(struct replica *replica);
 /* Tells the leader whether this server has primary_follows_lock set. */
 void replica_primary_announce(struct replica *replica);
 /* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according

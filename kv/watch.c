@@ -56,6 +56,7 @@ struct watch_table {
     struct watch_lengths lengths[STORE_TOPIC_COUNT];
     struct watch_list waking; /* Waiters that have been woken but not yet called. */
     struct watch_observer *observers;
+    const struct store_txn *committed; /* What has woken all of those, or NULL. */
 };
 
 /* --- waiter lists --- */
@@ -379,6 +380,7 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
     enum store_topic topic;
     struct slice key;
 
+    table->committed = table->waking.first == NULL ? committed : NULL;
     while (store_changes_next(&it, &topic, &key)) {
         for (struct watch_observer *one = table->observers; one != NULL; one = one->next) {
             one->on_change(one, topic, key);
@@ -386,6 +388,15 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
         watch_table_signal(table, topic, key);
     }
     watch_table_call(table);
+    table->committed = NULL;
+}
+
+bool watch_table_changes(const struct watch_table *table, struct reader *changes)
+{
+    if (table->committed != NULL) {
+        *changes = store_changes_begin(table->committed);
+    }
+    return table->committed != NULL;
 }
 
 void watch_table_wake_all(struct watch_table *table)
@@ -400,5 +411,6 @@ void watch_table_wake_all(struct watch_table *table)
         watch_slot_wake(table, CONTAINER_OF(link, struct watch_slot, link));
     }
     assert(table->slots.count == 0);
+    table->committed = NULL;
     watch_table_call(table);
 }

@@ -62,6 +62,9 @@ void watch_table_signal(struct watch_table *table, enum store_topic topic, struc
 void watch_table_wake(struct watch_table *table, const struct store_txn *committed);
 /* Wakes every waiter. Call it after the whole state has been replaced. Cannot fail. */
 void watch_table_wake_all(struct watch_table *table);
+/* For an on_wake callback: sets `*changes` to an iterator over all changes of the commit, for
+ * store_changes_next. Returns false if they are not known, as after watch_table_wake_all. */
+bool watch_table_changes(const struct watch_table *table, struct reader *changes);
 /* Returns the number of waiters, including those whose callback is about to run. */
 size_t watch_table_count(const struct watch_table *table);
 

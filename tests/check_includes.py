@@ -48,7 +48,8 @@ MODULES = (
     ("server/check", "probe.h script.h", BASE + " server/net"),
     ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
     ("server/reconcile", "reconcile.h reconcile_rules.h coordinate_batch.h", BASE + " server/state server/gossip server/replica"),
-    ("server/consul/subscribe", "subscribe.h", BASE + " server/net server/state server/forward server/replica"),
+    ("server/feed", "feed.h feed_message.h subscription.h", BASE + " server/net/budget.h server/state/command.h"),
+    ("server/consul/subscribe", "subscribe.h", BASE + " server/net server/state server/forward server/replica server/feed/feed.h"),
     ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
     ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
     ("server/acl_replication", "acl_fetch.h acl_lookup.h acl_replicator.h",
@@ -57,7 +58,8 @@ MODULES = (
      BASE + " dns/dns.h server/state server/regex server/config/config.h server/config/metadata.h server/json/query_json.h"
      " server/net/http_writer.h server/forward server/replica server/acl_replication/acl_lookup.h"),
     ("server/mirror", "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
-     BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"),
+     BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"
+     " server/feed/feed_message.h"),
     ("server/sync", "*",
      BASE + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h server/net/port_watch.h"
      " server/acl_replication/acl_lookup.h"),
@@ -76,13 +78,13 @@ MODULES = (
     ("server/v1", "v1.h acl_secondary.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
-     " server/backup server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
+     " server/feed server/backup server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
     ("server/daemon", "daemon.h daemon_dns.h preflight.h",
      BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip server/agent server/http server/mirror/dns_feed.h"
      " server/consul/migrate/admission.h server/pki server/auto_encrypt/client_certificate.h server/v1"),
     ("server/role", "role.h",
      BASE + " server/net/port.h server/config server/gossip server/forward server/replica server/reconcile server/consul/subscribe"
-     " server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"
+     " server/feed server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"
      " server/auto_encrypt server/backup server/report server/v1 server/daemon"),
     ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
     ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/consul/snapshot server/cli/core"),

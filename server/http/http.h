@@ -35,6 +35,7 @@
 #include "server/replica/replica.h"
 #include "server/state/acl.h"
 
+struct budget;
 struct http_server;
 struct http_conn;
 struct http_request;
@@ -367,6 +368,9 @@ bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err);
  * http_read_start counts it against the peer's budget. If the buffer has failed or memory runs out,
  * responds with 500 and returns false. */
 bool http_request_keep(struct http_request *request, struct buffer *bytes);
+/* Returns the borrowed memory budget of the request's peer (net/budget.h), or NULL if it has none.
+ */
+struct budget *http_peer_budget(const struct http_request *request);
 /* Keeps the request allocated, even if it is cancelled, while other code (such as a pending replica
  * call) points to it. Each call must be paired with http_request_release. */
 void http_request_hold(struct http_request *request);
@@ -621,6 +625,9 @@ const char *http_read_consistency(const struct http_request *request);
 /* Replaces the key of watch number `index` of the request's http_read_spec. Call it from `run` if
  * the key depends on the store. `key` is borrowed from the request. */
 void http_read_set_watch(struct http_request *request, size_t index, struct slice key);
+/* Makes a blocking query run again soon, as if one of its watches had fired. Does nothing unless
+ * the request is waiting. */
+void http_read_wake(struct http_request *request);
 /* Responds to a read whose result was deferred. The caller still deinitializes `json`. */
 void http_read_finish(struct http_request *request, struct buffer *json);
 /* Adds the X-Cache header, and Age on a hit. Call it for requests with ?cached. */

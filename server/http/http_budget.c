@@ -88,6 +88,11 @@ bool http_request_charge(struct http_request *request)
     return false;
 }
 
+struct budget *http_peer_budget(const struct http_request *request)
+{
+    return request->conn->charge.budget;
+}
+
 bool http_body_charge(struct http_body *body, const struct http_conn *conn)
 {
     if (body->charge.budget != NULL || conn->charge.budget == NULL) {

@@ -557,6 +557,14 @@ static void read_on_wake(struct watch *watch)
     http_wake_add(request);
 }
 
+void http_read_wake(struct http_request *request)
+{
+    if (request->private->phase == HTTP_PHASE_PARKED) {
+        http_read_unwatch(request);
+        http_wake_add(request);
+    }
+}
+
 void http_read_woken(struct http_request *request)
 {
     struct http_conn *conn = request->conn;

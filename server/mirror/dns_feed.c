@@ -4,6 +4,7 @@
 
 #include <assert.h>
 #include <dirent.h>
+#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,9 +31,7 @@ enum {
     REMOTE_SILENCE_MS = 10 * 1000,
 };
 
-#define STORE_BYTES ((size_t)64 << 20)
-
-/* A request that fetches one catalog entry for DNS from the servers. */
+/* A request of the mirror to the servers. */
 struct feed_fetch {
     struct dns_feed *feed;
     struct upstream_call *call; /* NULL if no request is in progress */
@@ -59,7 +58,7 @@ struct dns_feed {
     struct errmsg save_err;
     bool unsaved; /* The data has changed since the last save began. */
     bool stopped;
-    struct feed_fetch fetches[MIRROR_ENTRIES_MAX];
+    struct feed_fetch fetches[MIRROR_SLOTS];
 };
 
 static void feed_on_timer(uv_timer_t *timer)
@@ -121,6 +120,7 @@ void dns_feed_clear(struct dns_feed *feed)
 {
     if (feed->mirror != NULL) {
         mirror_clear(feed->mirror);
+        dns_feed_tick(feed);
     }
 }
 
@@ -142,6 +142,21 @@ void dns_feed_refresh(struct dns_feed *feed)
 
 /* --- callbacks for the mirror --- */
 
+static enum mirror_outcome outcome_of(unsigned status)
+{
+    switch (status) {
+    case 200:
+        return MIRROR_RESPONDED;
+    case FEED_STATUS_GONE:
+        return MIRROR_GONE;
+    case 404: /* Proconsul 0.4.0 */
+    case 501: /* Consul, through the bridge */
+        return MIRROR_UNSUPPORTED;
+    default:
+        return MIRROR_FAILED;
+    }
+}
+
 static void fetch_on_response(void *context, const struct upstream_response *response)
 {
     struct feed_fetch *fetch = context;
@@ -151,12 +166,16 @@ static void fetch_on_response(void *context, const struct upstream_response *res
 
     fetch->call = NULL;
     fetch->query = NULL;
-    /* A node's entry also lists its services, which a lookup of the node does not need. */
+    /* The query for a node also lists its services, which a lookup of the node does not need. */
     if (response->status == 403 ||
-        (response->hidden && (fetch->kind == DNS_MIRROR_SERVICE || response->body.size == 0))) {
+        (response->hidden && (slot >= MIRROR_SLOT_POLL || fetch->kind == DNS_MIRROR_SERVICE ||
+                              response->body.size == 0))) {
         feed->options.agent.on_denied(feed->options.agent.context);
     }
-    if (response->status == QUERY_FETCH_GONE) {
+    if (slot >= MIRROR_SLOT_POLL) {
+        mirror_on_feed(feed->mirror, dns_feed_now_ms(), slot, outcome_of(response->status),
+                       response->body);
+    } else if (response->status == QUERY_FETCH_GONE) {
         mirror_gone(feed->mirror, dns_feed_now_ms(), slot);
     } else {
         mirror_on_response(feed->mirror, dns_feed_now_ms(), slot, good ? response->index : 0,
@@ -230,6 +249,31 @@ static bool fetch_failover(struct feed_fetch *fetch, const struct mirror_fetch *
     return fetch->query != NULL;
 }
 
+static bool fetch_changes(struct feed_fetch *fetch, const struct mirror_fetch *what)
+{
+    const struct dns_feed_options *options = &fetch->feed->options;
+    const struct feed_request *poll = what->feed;
+    struct buffer target = {0};
+    struct upstream_request request = {.method = "GET",
+                                       .index = poll->waits,
+                                       .wait_ms = WAIT_MS,
+                                       .response_bytes_max = MIRROR_STORE_BYTES_MAX};
+
+    if (what->stale && options->temporary) {
+        return false;
+    }
+    buffer_printf(&target, "/v1/internal/feed?subscription=%" PRIu64 "&position=%" PRIu64 "%s%s",
+                  poll->subscription, poll->position, poll->once ? "&once" : "",
+                  what->stale ? "&stale" : "");
+    if (poll->edits.size > 0) {
+        buffer_append_text(&target, "&edits=");
+        fetch_put_name(&target, poll->edits);
+    }
+    fetch->call = fetch_send(fetch, &request, &target, options->datacenter == NULL);
+    buffer_deinit(&target);
+    return fetch->call != NULL;
+}
+
 static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *what)
 {
     static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses",
@@ -241,13 +285,16 @@ static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *w
                                        .index = what->index,
                                        .wait_ms = WAIT_MS,
                                        .timeout_ms = what->timeout_ms,
-                                       .response_bytes_max = STORE_BYTES,
+                                       .response_bytes_max = MIRROR_STORE_BYTES_MAX,
                                        .repeatable = true};
     const bool at_home = feed_fetches_locally(feed, what);
 
     assert(fetch->call == NULL && fetch->query == NULL);
     fetch->feed = feed;
     fetch->kind = what->kind;
+    if (what->feed != NULL) {
+        return fetch_changes(fetch, what);
+    }
     if (at_home && feed->options.agent.router != NULL) {
         return fetch_failover(fetch, what);
     }
@@ -470,7 +517,7 @@ static int feed_start_mirror(struct dns_feed *feed, struct errmsg *err)
  * process. */
 static int feed_open(struct dns_feed *feed, struct errmsg *err)
 {
-    const struct store_options options = {.bytes_max = STORE_BYTES};
+    const struct store_options options = {.bytes_max = MIRROR_STORE_BYTES_MAX};
     struct store_load nothing;
     char path[PATH_MAX];
     bool wiped;

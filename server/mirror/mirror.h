@@ -2,9 +2,10 @@
 #define SERVER_MIRROR_MIRROR_H
 
 /* The mirror is the part of the catalog from which a client agent answers DNS queries. It holds the
- * services, nodes and addresses that were queried in the last few minutes, and keeps each entry up
- * to date with a blocking query to the servers. An entry stays valid until a server reports
- * something else, so DNS keeps working while no server is reachable and after the agent restarts.
+ * services, nodes and addresses that were queried in the last few minutes, and keeps them up to
+ * date through one subscription to the servers' change feed. An entry stays valid until a server
+ * reports something else, so DNS keeps working while no server is reachable and after the agent
+ * restarts.
  *
  * Entries come from the leader (default consistency), so a server that has just started or is
  * partitioned cannot empty the mirror. There is one exception: while there is no leader, any server
@@ -27,10 +28,17 @@
 #include "kv/store.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
+#include "server/feed/feed_message.h"
 
 enum {
-    /* Maximum number of entries in the DNS mirror. The least recently queried one is evicted. */
-    MIRROR_ENTRIES_MAX = 512,
+    /* Maximum size of the records in the DNS mirror. */
+    MIRROR_STORE_BYTES_MAX = 64 * 1024 * 1024,
+    /* Maximum memory for the names in the DNS mirror, about 200 bytes each, without their records.
+     */
+    MIRROR_ENTRY_BYTES_MAX = 8 * 1024 * 1024,
+    /* Maximum number of mirror entries with a blocking query of their own. Those are prepared
+     * queries, and all entries if the servers have no change feed. */
+    MIRROR_QUERIES_MAX = 512,
     /* Maximum number of mirror entries for names that do not exist or have not been fetched yet.
      * The limit is needed because clients can invent any number of names. */
     MIRROR_ABSENT_MAX = 64,
@@ -38,9 +46,6 @@ enum {
     MIRROR_NAME_BYTES_MAX = 255,
     /* An entry that has not been queried for this long is dropped. */
     MIRROR_IDLE_MS = 10 * 60 * 1000,
-    /* Interval at which the table of all addresses, which serves reverse lookups, is fetched
-     * again. */
-    MIRROR_ADDRESSES_MS = 10 * 1000,
     /* Timeout for the first fetch of an entry from the leader. After that, any server may
      * respond. */
     MIRROR_FIRST_MS = 1000,
@@ -49,11 +54,22 @@ enum {
     MIRROR_WITHHOLD_MS = 2 * MIRROR_FIRST_MS,
 };
 
+/* Each request has a slot. The blocking queries have the lowest, and the change feed has these. */
+enum { MIRROR_SLOT_POLL = MIRROR_QUERIES_MAX, MIRROR_SLOT_STALE, MIRROR_SLOTS };
+
+enum mirror_outcome {
+    MIRROR_RESPONDED,
+    MIRROR_FAILED,
+    MIRROR_GONE,        /* The server responded with FEED_STATUS_GONE. */
+    MIRROR_UNSUPPORTED, /* The server has no change feed. */
+};
+
 enum mirror_error { MIRROR_EINVAL = -601 /* A server's response is invalid. */ };
 
-/* A request for the catalog records of one mirror entry, to be sent to a server. The `fetch`
- * callback borrows it for the call. */
+/* A request to be sent to a server. The `fetch` callback borrows it for the call. */
 struct mirror_fetch {
+    /* The request to the change feed, or NULL if the request is for the entry `kind` and `name`. */
+    const struct feed_request *feed;
     enum dns_mirror_kind kind;
     struct slice name;
     uint64_t index; /* The Raft index for a blocking query; 0 requests an immediate response. */
@@ -70,10 +86,9 @@ struct mirror_options {
      * after the link has failed. An entry was up to date until then. Otherwise 0. */
     uint64_t silence_ms;
     void *context;
-    /* Sends a request for one entry to the servers. `slot` is the entry's slot number, which
-     * identifies the request. The implementation must report the outcome later with
-     * mirror_on_response, never from within this call. Returns false if the request cannot be sent
-     * now. */
+    /* Sends a request to the servers. `slot` identifies it. The implementation must report the
+     * outcome later with mirror_on_feed or mirror_on_response, never from within this call. Returns
+     * false if the request cannot be sent now. */
     bool (*fetch)(void *context, unsigned slot, const struct mirror_fetch *fetch);
     void (*cancel)(void *context, unsigned slot);
     /* Returns when a DNS query last used the entry, in seconds of CLOCK_MONOTONIC, or 0 if
@@ -107,7 +122,11 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
  * repeat the call for as long as the query waits. */
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name);
-/* Reports the outcome of the request that the `fetch` callback sent for slot `slot`. `records` is
+/* Reports the outcome of the request to the change feed in `slot`. `response` is untrusted, and is
+ * borrowed for the call. */
+void mirror_on_feed(struct mirror *mirror, uint64_t now_ms, unsigned slot,
+                    enum mirror_outcome outcome, struct slice response);
+/* Reports the outcome of the request for one entry in `slot`. `records` is
  * the server's response, borrowed for the call, and `index` is its Raft index. An `index` of 0
  * means that the fetch failed; it is then retried later. */
 void mirror_on_response(struct mirror *mirror, uint64_t now_ms, unsigned slot, uint64_t index,
@@ -116,14 +135,14 @@ void mirror_on_response(struct mirror *mirror, uint64_t now_ms, unsigned slot, u
  * dropped, because its failures would otherwise make the whole mirror count as out of date. */
 void mirror_gone(struct mirror *mirror, uint64_t now_ms, unsigned slot);
 /* Starts the fetches that are due and drops idle entries. Returns the time at which to call this
- * function again. It must also be called after mirror_want and mirror_on_response. */
+ * function again. It must also be called after every other function that changes the mirror. */
 uint64_t mirror_tick(struct mirror *mirror, uint64_t now_ms);
 
-/* Brings the mirror up to date: fetches from the leader every entry that was queried in the last
- * few seconds. Then calls on_confirmed, possibly before this function returns. Do not call it again
- * until on_confirmed has been called. */
+/* Brings the mirror up to date with the leader, at least those entries that were queried in the
+ * last few seconds. Then calls on_confirmed, possibly before this function returns. Do not call it
+ * again until on_confirmed has been called. */
 void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
-/* Fetches all entries again at once, without relying on the indexes of earlier responses. Call it
+/* Compares all entries with the servers again, without relying on earlier responses. Call it
  * when the ACL token has changed. Also call it when the agent connects to a server after having had
  * no connection. That server may belong to a rebuilt cluster, whose indexes are unrelated. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);

@@ -8,8 +8,7 @@
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/catalog/query_result.h"
-#include "kv/util/hash.h"
-#include "server/mirror/mirror_internal.h"
+#include "server/mirror/mirror_store.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
@@ -18,8 +17,9 @@
 #define MARK_PREFIX "mirror "
 static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a', 'q', 'f'};
 
-/* Each address has a reverse lookup record in STORE_SETTING. The key is this prefix followed by the
- * address. The value is an encoded struct mark. */
+/* Each node and service with an address has a reverse lookup record in STORE_SETTING, whose value
+ * is an encoded struct mark. The key is this prefix, the address, a NUL, a byte that sorts nodes
+ * before services, and the record's key in the catalog. The first record of an address counts. */
 #define ADDRESS_PREFIX "address "
 
 enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
@@ -110,25 +110,41 @@ static int mark_put(struct store_txn *txn, enum dns_mirror_kind kind, struct sli
     return mark_put_at(txn, mark_key(key, kind, name), mark);
 }
 
-static struct slice address_key(char out[MARK_KEY_BYTES], struct slice address)
+/* Returns the prefix of the keys of an address's records. */
+static struct slice address_prefix(char out[MARK_KEY_BYTES], struct slice address)
 {
     const size_t size = sizeof(ADDRESS_PREFIX) - 1;
 
     assert(address.size < INET6_ADDRSTRLEN);
     memcpy(out, ADDRESS_PREFIX, size);
     memcpy(out + size, address.data, address.size);
-    return slice_from(out, size + address.size);
+    out[size + address.size] = '\0';
+    return slice_from(out, size + address.size + 1);
+}
+
+static bool address_find(struct store_txn *txn, struct slice address, struct mark *out)
+{
+    char prefix[MARK_KEY_BYTES];
+    struct store_scan scan;
+    struct slice key, value;
+
+    if (store_scan_begin(&scan, txn, STORE_SETTING, address_prefix(prefix, address)) != 0) {
+        return false;
+    }
+    const bool found = store_scan_next(&scan, &key, &value) == 0 && mark_decode(value, out);
+
+    store_scan_end(&scan);
+    return found;
 }
 
 bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out)
 {
     const bool address = kind == DNS_MIRROR_ADDRESS;
-    char key[MARK_KEY_BYTES];
     struct slice value;
     struct mark mark;
 
-    if (mark_get(txn, kind, address ? MIRROR_ALL : name, &mark) != 0) {
+    if (mark_get(txn, kind, address ? FEED_ALL : name, &mark) != 0) {
         return false;
     }
     /* After a restart, hide a saved entry until a server confirms it or the wait for that times
@@ -138,8 +154,7 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
         store_get(txn, STORE_SETTING, WITHHOLD_KEY, &value) == 0) {
         return false;
     }
-    if (address && (store_get(txn, STORE_SETTING, address_key(key, name), &value) != 0 ||
-                    !mark_decode(value, &mark))) {
+    if (address && !address_find(txn, name, &mark)) {
         mark = (struct mark){.name = SLICE_EMPTY};
     }
     *out = (struct dns_mirrored){.name = mark.name, .of_service = mark.of_service};
@@ -210,18 +225,13 @@ static bool record_ids_contain(const struct record_ids *instances, struct slice 
 
 struct response {
     struct store_txn txn;
-    uint64_t index;  /* The Raft index of the server's response. */
-    uint64_t before; /* The Raft index of the previous response for the same entry. */
+    struct mirror_update update;
     /* A local counter that stands in for the Raft index when the records are written to the
      * mirror's catalog. */
     uint64_t applied;
     struct slice service;        /* The service's name, or empty for other kinds of entry. */
-    struct slice records;        /* The response: a list of registration commands. */
     struct record_ids instances; /* The service instances in the response. */
     struct record_ids checks;    /* The checks in the response. */
-    struct buffer known;   /* Sorted u64 hashes of the previous response's records; borrowed. */
-    struct buffer hashes;  /* Hashes of this response's records. */
-    struct buffer changed; /* Names of the nodes that have new or changed records. */
     /* Holds the checks of one registration after registration_keep_checks has filtered them. */
     struct buffer scratch;
     struct buffer gone; /* Records to remove, as pairs of node name and ID. */
@@ -246,7 +256,7 @@ static bool response_next(struct reader *reader, struct catalog_registration *ou
 
 static void response_list(struct response *response)
 {
-    struct reader it = reader_from(response->records);
+    struct reader it = reader_from(response->update.records);
     struct catalog_registration registration;
     struct catalog_check check;
 
@@ -274,11 +284,11 @@ static void response_list(struct response *response)
     }
 }
 
-/* Returns true if the response is well-formed and, for a service, contains only instances of that
+/* Returns true if the records are well-formed and, for a service, are only instances of that
  * service. */
-static bool response_valid(const struct response *response)
+static bool records_valid(const struct response *response, struct slice records)
 {
-    struct reader it = reader_from(response->records);
+    struct reader it = reader_from(records);
     struct catalog_registration registration;
 
     while (response_next(&it, &registration)) {
@@ -298,7 +308,8 @@ static int response_begin(struct response *response, struct store *store)
 {
     uint64_t term, applied;
 
-    if (!response_valid(response)) {
+    if (!records_valid(response, response->update.records) ||
+        !records_valid(response, response->update.removed)) {
         return errmsg_set(response->err, MIRROR_EINVAL,
                           "the response is not a valid list of registrations");
     }
@@ -338,8 +349,6 @@ static int response_end(struct response *response, int rc)
     }
     free(response->instances.list);
     free(response->checks.list);
-    buffer_deinit(&response->hashes);
-    buffer_deinit(&response->changed);
     buffer_deinit(&response->scratch);
     buffer_deinit(&response->gone);
     buffer_deinit(&response->ended);
@@ -365,7 +374,7 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 {
     const size_t size = sizeof(NODE_PREFIX) - 1;
 
-    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by response_valid. */
+    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by records_valid. */
     memcpy(out, NODE_PREFIX, size);
     for (size_t i = 0; i < node.size; i++) {
         out[size + i] = slice_lower(node.data[i]);
@@ -382,7 +391,7 @@ static int node_is_newer(struct response *response, struct slice node, bool *new
     uint64_t index;
     const int rc = store_index_get(&response->txn, node_key(key, node), &index);
 
-    *newer = index > response->index;
+    *newer = response->update.source != MIRROR_FROM_POLL && index > response->update.index;
     return rc;
 }
 
@@ -454,7 +463,8 @@ static int instance_is_lost(struct response *response,
         lower[i] = slice_lower(service.name.data[i]);
     }
     rc = mark_get(&response->txn, DNS_MIRROR_SERVICE, slice_from(lower, service.name.size), &mark);
-    *lost = rc == 0 && mark.index > response->index;
+    *lost = rc == 0 && response->update.source != MIRROR_FROM_POLL &&
+            mark.index > response->update.index;
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
@@ -489,6 +499,13 @@ static void registration_keep_checks(struct response *response,
     registration->checks = buffer_slice(&response->scratch);
 }
 
+/* Returns true if the response lists the checks of its nodes. The change feed omits them for a node
+ * entry, because a lookup of a node does not need them. */
+static bool response_has_checks(const struct response *response)
+{
+    return response->service.size > 0 || response->update.source == MIRROR_FROM_QUERY;
+}
+
 static int response_register(struct response *response, struct catalog_registration *registration)
 {
     char key[NODE_KEY_BYTES];
@@ -521,93 +538,66 @@ static int response_register(struct response *response, struct catalog_registrat
         return errmsg_set(response->err, MIRROR_EINVAL,
                           "the response contains an invalid record: %s", err.text);
     }
-    return rc != 0 || newer
+    return rc != 0 || newer || !response_has_checks(response)
                ? rc
                : store_index_set(&response->txn, node_key(key, registration->node.name),
-                                 response->index);
+                                 response->update.index);
 }
 
-static int hash_compare(const void *left, const void *right)
-{
-    uint64_t a, b;
-
-    memcpy(&a, left, sizeof(a));
-    memcpy(&b, right, sizeof(b));
-    return (a > b) - (a < b);
-}
-
-/* Adds the record's hash to response->hashes. Returns true if the previous response had the same
- * record. */
-static bool response_record_unchanged(struct response *response, const char *record,
-                                      const char *end)
-{
-    const size_t count = response->known.size / sizeof(uint64_t);
-    uint64_t hash = HASH_INITIAL; /* A variant of FNV-1a that hashes eight bytes at a time. */
-
-    for (; record < end; record += sizeof(uint64_t)) {
-        const size_t left = (size_t)(end - record);
-        uint64_t word = left;
-
-        memcpy(&word, record, left < sizeof(word) ? left : sizeof(word));
-        hash = hash_step(hash, word);
-        hash ^= hash >> 29;
-    }
-    buffer_append(&response->hashes, &hash, sizeof(hash));
-    return count > 0 && bsearch(&hash, response->known.data, count, sizeof(hash), hash_compare);
-}
-
-/* Sets `*untouched` if no response newer than this entry's previous one has written the node. Only
- * then may an unchanged record be skipped. Otherwise the response for another entry may have
- * changed the stored node, for example by adding a check that has since been removed. */
-static int node_is_untouched(struct response *response, struct slice node, bool *untouched)
-{
-    char key[NODE_KEY_BYTES];
-    uint64_t index;
-    const int rc = store_index_get(&response->txn, node_key(key, node), &index);
-
-    *untouched = index <= response->before;
-    return rc;
-}
-
-/* Registers the records that are new or changed. Sets `*first` to the name of the first node in the
- * response. */
+/* Registers the records. Sets `*first` to the name of the first node in the response. */
 static int response_register_all(struct response *response, struct slice *first)
 {
-    struct reader it = reader_from(response->records);
-    const char *record = it.at;
+    struct reader it = reader_from(response->update.records);
     struct catalog_registration registration;
     int rc = 0;
 
-    for (; rc == 0 && response_next(&it, &registration); record = it.at) {
+    while (rc == 0 && response_next(&it, &registration)) {
         if (first->size == 0) {
             *first = registration.node.name;
         }
-        if (response->service.size == 0 && registration.has_service) {
-            /* The response for a node entry also lists the node's services. Skip them, because each
-             * service is stored by its own mirror entry. */
-            continue;
-        }
-        bool known = response_record_unchanged(response, record, it.at);
-
-        if (known) {
-            rc = node_is_untouched(response, registration.node.name, &known);
-        }
-        if (rc == 0 && !known) {
-            buffer_put_string(&response->changed, registration.node.name);
+        /* The response for a node entry may also list the node's services. Skip them, because each
+         * service is stored by its own mirror entry. */
+        if (response->service.size > 0 || !registration.has_service) {
             rc = response_register(response, &registration);
         }
     }
-    if (response->hashes.size > 0) {
-        qsort(response->hashes.data, response->hashes.size / sizeof(uint64_t), sizeof(uint64_t),
-              hash_compare);
-    }
-    return rc == 0 && (response->hashes.failed || response->changed.failed) ? STORE_ENOMEM : rc;
+    return rc;
 }
 
 /* --- removing records --- */
 
-/* Adds the stored instances that are missing from the response to response->gone. */
-static int response_find_gone(struct response *response)
+/* Adds a stored instance to response->gone, unless the response has it. */
+static void response_note_gone(struct response *response, const struct catalog_service *service)
+{
+    if (!record_ids_contain(&response->instances, service->node, service->id)) {
+        buffer_put_string(&response->gone, service->node);
+        buffer_put_string(&response->gone, service->id);
+    }
+}
+
+/* Finds the instances that a partial response removes. One that has moved to another service may
+ * already be stored under that name, and then stays. */
+static int response_find_removed(struct response *response)
+{
+    struct reader it = reader_from(response->update.removed);
+    struct catalog_registration removed;
+    struct catalog_service service;
+
+    while (response_next(&it, &removed)) {
+        const int rc =
+            catalog_service_get(&response->txn, removed.node.name, removed.service.id, &service);
+
+        if (rc == 0 && slice_equal_nocase(service.name, response->service)) {
+            response_note_gone(response, &service);
+        } else if (rc != 0 && rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+    }
+    return 0;
+}
+
+/* Finds the stored instances that are missing from a complete response. */
+static int response_find_missing(struct response *response)
 {
     struct catalog_scan scan;
     struct catalog_service service;
@@ -617,25 +607,25 @@ static int response_find_gone(struct response *response)
         return rc;
     }
     while ((rc = catalog_instances_next(&scan, &service, NULL)) == 0) {
-        if (!record_ids_contain(&response->instances, service.node, service.id)) {
-            buffer_put_string(&response->gone, service.node);
-            buffer_put_string(&response->gone, service.id);
-        }
+        response_note_gone(response, &service);
     }
     catalog_scan_end(&scan);
-    return rc != STORE_ENOTFOUND ? rc : response->gone.failed ? STORE_ENOMEM : 0;
+    return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
 static int response_remove_instances(struct response *response)
 {
-    int rc = response_find_gone(response);
+    int rc = response->update.partial ? response_find_removed(response)
+                                      : response_find_missing(response);
+
+    rc = rc == 0 && response->gone.failed ? STORE_ENOMEM : rc;
     struct reader it = reader_from(buffer_slice(&response->gone));
 
     while (rc == 0 && !reader_done(&it)) {
         const struct slice node = reader_string(&it);
         const struct slice id = reader_string(&it);
 
-        assert(!it.failed); /* response_find_gone encoded these bytes. */
+        assert(!it.failed); /* response_note_gone encoded these bytes. */
         rc = catalog_deregister(&response->txn, response->applied,
                                 (struct session_stamp){.term = 1, .now_ms = 1}, node, id,
                                 SLICE_EMPTY, &response->ended);
@@ -649,8 +639,8 @@ static int response_remove_instances(struct response *response)
 
 /* Finds the node's stored checks that no longer exist, and adds them to response->gone. A check
  * counts as removed if the response lacks it although it would have listed it. That covers the
- * checks of the response's service, and the node-level checks unless a newer response has described
- * the node. */
+ * checks of the response's instances, and the node-level checks unless a newer response has
+ * described the node. */
 static int response_find_checks(struct response *response, struct slice node)
 {
     struct catalog_scan scan;
@@ -672,7 +662,8 @@ static int response_find_checks(struct response *response, struct slice node)
         const bool listed =
             check.service_id.size == 0
                 ? !newer
-                : catalog_service_get(&response->txn, node, check.service_id, &service) == 0 &&
+                : record_ids_contain(&response->instances, node, check.service_id) &&
+                      catalog_service_get(&response->txn, node, check.service_id, &service) == 0 &&
                       slice_equal_nocase(service.name, response->service);
 
         if (listed && !record_ids_contain(&response->checks, node, check.id)) {
@@ -686,17 +677,15 @@ static int response_find_checks(struct response *response, struct slice node)
 
 static int response_remove_checks(struct response *response)
 {
-    struct reader it = reader_from(buffer_slice(&response->changed));
+    struct reader it = reader_from(response->update.records);
+    struct catalog_registration registration;
     struct slice node = SLICE_EMPTY;
     int rc = 0;
 
-    while (rc == 0 && !reader_done(&it)) {
-        const struct slice next = reader_string(&it);
-
-        assert(!it.failed); /* response_register_all encoded these bytes. */
+    while (rc == 0 && response_next(&it, &registration)) {
         /* Repeats of a node name are adjacent, so this visits each node once. */
-        if (!slice_equal(next, node)) {
-            node = next;
+        if (!slice_equal(registration.node.name, node)) {
+            node = registration.node.name;
             rc = response_find_checks(response, node);
         }
     }
@@ -738,50 +727,62 @@ static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
                : inet_ntop(AF_INET6, &v6, out, INET6_ADDRSTRLEN) != NULL;
 }
 
-/* Stores the reverse lookups for the nodes or the services in the response. The first name stored
- * for an address wins. */
-static int response_put_addresses(struct response *response, bool of_services)
+/* Stores or deletes the reverse lookup for one node or service. */
+static int response_set_address(struct response *response,
+                                const struct catalog_registration *registration, bool present)
 {
-    struct reader it = reader_from(response->records);
-    struct catalog_registration registration;
-    char address[INET6_ADDRSTRLEN], key[MARK_KEY_BYTES];
-    struct slice before;
-    int rc = 0;
+    const bool of_service = registration->has_service;
+    const struct mark mark = {.exists = true,
+                              .of_service = of_service,
+                              .name = of_service ? registration->service.name
+                                                 : registration->node.name};
+    struct buffer *key = &response->scratch;
+    char address[INET6_ADDRSTRLEN], prefix[MARK_KEY_BYTES];
+    struct catalog_key owner;
 
-    while (rc == 0 && response_next(&it, &registration)) {
-        const bool has_service = registration.has_service;
-        const struct mark mark = {.exists = true,
-                                  .of_service = has_service,
-                                  .name = has_service ? registration.service.name
-                                                      : registration.node.name};
-
-        if (has_service == of_services &&
-            address_normalize(
-                has_service ? registration.service.address : registration.node.address, address)) {
-            const struct slice at = address_key(key, slice_from_text(address));
-
-            rc = store_get(&response->txn, STORE_SETTING, at, &before);
-            rc = rc == STORE_ENOTFOUND ? mark_put_at(&response->txn, at, &mark) : rc;
-        }
+    if (!address_normalize(of_service ? registration->service.address : registration->node.address,
+                           address) ||
+        !catalog_key_begin(&owner, registration->node.name) ||
+        (of_service && !catalog_key_add(&owner, registration->service.id))) {
+        return 0;
     }
-    return rc;
+    buffer_clear(key);
+    buffer_append_slice(key, address_prefix(prefix, slice_from_text(address)));
+    buffer_put_u8(key, of_service);
+    buffer_append_slice(key, catalog_key_slice(&owner));
+    if (key->failed) {
+        return STORE_ENOMEM;
+    }
+    const int rc = present ? mark_put_at(&response->txn, buffer_slice(key), &mark)
+                           : store_delete(&response->txn, STORE_SETTING, buffer_slice(key));
+
+    return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
 static int response_apply_addresses(struct response *response)
 {
-    int rc = remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
+    struct reader removed = reader_from(response->update.removed);
+    struct reader added = reader_from(response->update.records);
+    struct catalog_registration registration;
+    int rc = response->update.partial
+                 ? 0
+                 : remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
 
-    if (rc == 0) {
-        rc = response_put_addresses(response, false);
+    while (rc == 0 && response_next(&removed, &registration)) {
+        rc = response_set_address(response, &registration, false);
     }
-    return rc == 0 ? response_put_addresses(response, true) : rc;
+    while (rc == 0 && response_next(&added, &registration)) {
+        rc = response_set_address(response, &registration, true);
+    }
+    return rc;
 }
 
 /* Updates the store to match the response. Fills in `mark`, the record that says that the entry has
  * been fetched. */
-static int response_apply(struct response *response, enum dns_mirror_kind kind, struct slice name,
-                          struct mark *mark)
+static int response_apply(struct response *response, struct mark *mark)
 {
+    const enum dns_mirror_kind kind = response->update.kind;
+    const struct slice name = response->update.name;
     struct mark before = {0};
     char old_node[CATALOG_NAME_BYTES_MAX];
     struct slice first = SLICE_EMPTY;
@@ -798,14 +799,15 @@ static int response_apply(struct response *response, enum dns_mirror_kind kind, 
         mark->exists = true;
         return response_apply_addresses(response);
     }
-    response->before = before.index;
     rc = response_register_all(response, &first);
     mark->exists = first.size > 0;
-    if (rc == 0) {
+    if (rc == 0 && response_has_checks(response)) {
         rc = response_remove_checks(response);
     }
     if (rc == 0 && kind == DNS_MIRROR_SERVICE) {
-        return response_remove_instances(response);
+        rc = response_remove_instances(response);
+        mark->exists = mark->exists || catalog_service_exists(&response->txn, name) == 0;
+        return rc;
     }
     mark->name = first;
     if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
@@ -817,82 +819,59 @@ static int response_apply(struct response *response, enum dns_mirror_kind kind, 
     return rc;
 }
 
-/* Stores the result of a prepared query in the entry's mark. */
-static int result_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
-                      struct mark mark, struct mirror_update *out, struct errmsg *err)
+/* Fills in the mark of a prepared query, which holds its whole result. */
+static int result_mark(struct slice records, struct mark *mark, struct errmsg *err)
 {
-    struct response response = {.records = SLICE_EMPTY};
     struct query_result result;
-    struct mark before;
 
-    if (!query_result_valid(mark.name)) {
+    if (!query_result_valid(records)) {
         return errmsg_set(err, MIRROR_EINVAL, "the response is not a valid query result");
     }
+    mark->name = records;
     /* A template matches names that clients invent, and those must not displace real entries. */
-    mark.exists = query_result_decode(mark.name, &result) && !result.failed &&
-                  (!result.templated || result.instances.size > 0);
-    int rc = response_begin(&response, store);
-    const bool same = rc == 0 && mark_get(&response.txn, kind, name, &before) == 0 &&
-                      slice_equal(before.name, mark.name);
-
-    rc = response_end(&response, rc != 0 ? rc : mark_put(&response.txn, kind, name, &mark));
-    if (rc == 0) {
-        *out = (struct mirror_update){.exists = mark.exists, .changed = !same};
-    }
-    return rc;
+    mark->exists = query_result_decode(records, &result) && !result.failed &&
+                   (!result.templated || result.instances.size > 0);
+    return 0;
 }
 
-int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
-                     uint64_t index, struct slice records, struct buffer *known,
-                     struct mirror_update *out, struct errmsg *err)
+static struct response response_of(const struct mirror_update *update, struct errmsg *err)
 {
-    struct response response = {.index = index,
-                                .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
-                                .records = records,
-                                .known = *known,
-                                .err = err};
-    struct mark mark = {.index = index, .name = SLICE_EMPTY};
+    return (struct response){.update = *update,
+                             .service =
+                                 update->kind == DNS_MIRROR_SERVICE ? update->name : SLICE_EMPTY,
+                             .err = err};
+}
 
-    if (mirror_holds_result(kind)) {
-        mark.name = records;
-        return result_put(store, kind, name, mark, out, err);
-    }
+int mirror_store_put(struct store *store, const struct mirror_update *update, bool *exists,
+                     struct errmsg *err)
+{
+    const bool is_result = mirror_holds_result(update->kind);
+    struct response response = is_result ? (struct response){0} : response_of(update, err);
+    struct mark mark = {.index = update->index, .name = SLICE_EMPTY};
     int rc = response_begin(&response, store);
 
     if (rc == 0) {
-        rc = response_apply(&response, kind, name, &mark);
+        rc =
+            is_result ? result_mark(update->records, &mark, err) : response_apply(&response, &mark);
     }
     if (rc == 0) {
-        rc = mark_put(&response.txn, kind, name, &mark);
+        rc = mark_put(&response.txn, update->kind, update->name, &mark);
     }
-    struct buffer update = response.hashes;
-
-    response.hashes = (struct buffer){0};
-    rc = response_end(&response, rc);
-    if (rc == 0) {
-        out->exists = mark.exists;
-        out->changed = kind == DNS_MIRROR_ADDRESS || update.size != known->size ||
-                       (update.size > 0 && memcmp(update.data, known->data, update.size) != 0);
-        buffer_deinit(known);
-        *known = update;
-    } else {
-        buffer_deinit(&update);
-    }
-    return rc;
+    *exists = mark.exists;
+    return response_end(&response, rc);
 }
 
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name)
 {
-    /* The entry is removed by applying an empty response that counts as newer than any real one. */
-    struct response response = {.index = UINT64_MAX,
-                                .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
-                                .records = SLICE_EMPTY};
+    /* The entry is removed by applying an empty response. */
+    struct response response = response_of(
+        &(struct mirror_update){.kind = kind, .name = name, .source = MIRROR_FROM_POLL}, NULL);
     char key[MARK_KEY_BYTES];
     struct mark mark = {.name = SLICE_EMPTY};
     int rc = response_begin(&response, store);
 
     if (rc == 0 && !mirror_holds_result(kind)) {
-        rc = response_apply(&response, kind, name, &mark);
+        rc = response_apply(&response, &mark);
     }
     if (rc == 0) {
         rc = store_delete(&response.txn, STORE_SETTING, mark_key(key, kind, name));
@@ -915,7 +894,7 @@ static int mark_forget_index(struct store_txn *txn, struct slice key, struct sli
 
 int mirror_store_forget_indexes(struct store *store)
 {
-    struct response response = {.records = SLICE_EMPTY};
+    struct response response = {0};
     int rc = response_begin(&response, store);
 
     if (rc == 0) {
@@ -930,7 +909,7 @@ int mirror_store_forget_indexes(struct store *store)
 
 int mirror_store_withhold(struct store *store, bool withhold)
 {
-    struct response response = {.records = SLICE_EMPTY};
+    struct response response = {0};
     int rc = response_begin(&response, store);
 
     if (rc == 0) {
@@ -942,7 +921,7 @@ int mirror_store_withhold(struct store *store, bool withhold)
 
 int mirror_stamp_put(struct store *store, uint64_t wall_ms)
 {
-    struct response response = {.records = SLICE_EMPTY};
+    struct response response = {0};
     int rc = response_begin(&response, store);
 
     buffer_put_u64(&response.scratch, wall_ms);

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "kv/util/macros.h"
+#include "server/feed/subscription.h"
 #include "server/net/port.h"
 #include "server/reconcile/coordinate_batch.h"
 #include "server/v1/acl_secondary.h"
@@ -201,7 +202,10 @@ static int server_start_http(struct server *server, struct errmsg *err)
 
     server->daemon.v1.router = server->router;
     server->daemon.v1.coordinates = coordinate_batch_new(server->daemon.loop, server->replica);
-    if (server->daemon.v1.coordinates == NULL) {
+    server->feed = feed_new(server->watches, server->daemon.config->datacenter);
+    server->daemon.v1.subscriptions = subscriptions_new(server->feed);
+    if (server->daemon.v1.coordinates == NULL || server->feed == NULL ||
+        server->daemon.v1.subscriptions == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
     const int rc = daemon_start_http(&server->daemon, &options, err);
@@ -407,6 +411,10 @@ static void server_stop(void *context)
     daemon_stop_membership(daemon);
     rpc_port_stop(&server->rpc);
     daemon_stop_http(daemon);
+    subscriptions_free(daemon->v1.subscriptions);
+    daemon->v1.subscriptions = NULL;
+    feed_free(server->feed);
+    server->feed = NULL;
     upstream_free(server->upstream);
     server->upstream = NULL;
     router_free(server->router);
@@ -499,6 +507,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
         backup_tick(server->backup);
     }
     server_ties_tick(&server->ties);
+    subscriptions_expire(server->daemon.v1.subscriptions, uv_now(server->daemon.loop));
     wan_routes_tick(&server->wan_routes, elapsed_ms);
     server_takeover_tick(&server->takeover);
     server_report_tick(&server->report, elapsed_ms);

@@ -51,6 +51,7 @@ struct server {
     struct server_report report;
     bool leads; /* this server was the leader after the last leadership change */
     struct rpc_port rpc;
+    struct feed *feed;           /* the changes to the catalog, for DNS mirrors and Consul agents */
     struct subscribe *subscribe; /* serves the health subscriptions of Consul agents */
     struct server_takeover takeover;
 };

@@ -36,6 +36,7 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
                                               .replica = server->replica,
                                               .router = server->router,
                                               .watches = server->watches,
+                                              .feed = server->feed,
                                               .metrics = server->daemon.metrics,
                                               .acl = &server->daemon.config->acl,
                                               .datacenter = server->daemon.config->datacenter,

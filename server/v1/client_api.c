@@ -631,6 +631,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_node, .agents_only = true},
     {"/v1/internal/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_ALL,
      .handler = internal_service, .agents_only = true},
+    {"/v1/internal/feed", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_ALL,
+     .handler = v1_feed, .agents_only = true},
     {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_ties, .agents_only = true},
     {"/v1/internal/addresses", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,

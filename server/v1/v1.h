@@ -31,6 +31,7 @@ struct membership;
 struct metrics_stream;
 struct monitor;
 struct patroni_index;
+struct subscriptions;
 struct trust;
 struct wan;
 
@@ -59,8 +60,9 @@ struct v1 {
     LIST_HEAD(, metrics_stream) metrics_streams; /* clients that stream the metrics */
     /* keyring requests that wait for the gossip members' responses */
     LIST_HEAD(, keyring_request) keyring_requests;
-    struct acl_lookups *acl_lookups; /* NULL on a client agent */
-    struct patroni_index *patroni;   /* NULL on a client agent */
+    struct acl_lookups *acl_lookups;     /* NULL on a client agent */
+    struct patroni_index *patroni;       /* NULL on a client agent */
+    struct subscriptions *subscriptions; /* those of DNS mirrors; NULL on a client agent */
     struct restore_history restores;
     bool standby; /* This server waits for a migration from Consul to complete. */
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
@@ -166,6 +168,8 @@ uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
 int v1_put_health(struct listing *listing, const struct catalog_node *node,
                   const struct catalog_service *service);
 
+/* Handles /v1/internal/feed, whose route is in client_api.c. */
+void v1_feed(struct http_request *request);
 /* Appends one page of a node's records for a client agent, as described in client_node.c. Returns 0
  * or a store error. */
 int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);

@@ -143,4 +143,5 @@ def test_the_primary_name_benchmark_loads():
     with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
         report.replace_table(file.read(), "new", "<!-- table: primary-name -->")
     assert "round trip" in subprocess.check_output([sys.executable, os.path.join(HERE, "remote-dns"), "--help"], text=True, timeout=120)
+    assert "large site" in subprocess.check_output([sys.executable, os.path.join(HERE, "mirror"), "--help"], text=True, timeout=120)
     assert "gossip" in subprocess.check_output([sys.executable, os.path.join(HERE, "primary-name"), "--help"], text=True, timeout=120)

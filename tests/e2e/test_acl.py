@@ -87,7 +87,7 @@ OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
 FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/(journal|patroni)|internal/ui/locks|agent/(members|services|checks)|query)"
             r"|POST /v1/internal/acl/authorize")
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
-FOR_AGENTS = r"/v1/internal/(node/|service/|ties/|addresses|catalog|note|probes|restarted|rights|dump/.*|nothing|large-call|acl/(policies|roles)/|acl/\w+-batch|ca/.*|query/.*)"
+FOR_AGENTS = r"/v1/internal/(node/|service/|ties/|feed|addresses|catalog|note|probes|restarted|rights|dump/.*|nothing|large-call|acl/(policies|roles)/|acl/\w+-batch|ca/.*|query/.*)"
 BODIES = {"/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"}, "/v1/catalog/deregister": {"Node": "hidden"},
           "/v1/agent/service/register": {"Name": "new"}, "/v1/agent/check/register": {"Name": "new", "TTL": "1h"},
           "/v1/agent/check/update/": {"Status": "passing"}, "/v1/coordinate/update": {"Node": "hidden", "Coord": {"Vec": [0] * 8}},

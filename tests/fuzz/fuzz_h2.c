@@ -74,11 +74,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct h2_session *session = session_new(uv_default_loop(), &options);
     const struct slice input = slice_from((const char *)data, size);
     struct message_request request;
-    struct view *view;
+    struct feed_view *view;
 
     (void)message_get_request(input, &request);
-    if (view_decode(input, 1, "dc2", NULL, &view) == 0) {
-        view_unref(view);
+    if (view_decode(input, "dc2", NULL, &view) == 0) {
+        feed_view_unref(view);
     }
     (void)probe_grpc_serving_status(input);
     session_feed(session, SLICE_LITERAL(NGHTTP2_CLIENT_MAGIC));

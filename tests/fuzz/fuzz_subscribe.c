@@ -66,19 +66,25 @@ static void fuzz_remote(uint8_t choice)
 {
     const struct remote_watch *watch = &remotes[choice % 4];
     struct store_txn txn;
-    struct view *view = NULL;
+    struct feed_view *view = NULL;
 
     if (watch->on_change == NULL) {
         return;
     }
     if (choice < 224 && store_read_begin(fixture.server.store, &txn) == STORE_OK) {
-        if (view_read(&txn, SLICE_LITERAL("web"), "dc2", NULL, &view) == STORE_OK) {
-            view->index = choice / 4;
+        struct feed *feed = feed_new(fixture.server.watches, "dc2");
+        struct feed_follower follower = {0};
+
+        if (feed_follow(feed, &follower, &view_format, SLICE_LITERAL("web")) &&
+            feed_read(&follower, &txn, &view) == STORE_OK) {
+            feed_view_ref(view)->index = choice / 4;
         }
+        feed_unfollow(&follower);
+        feed_free(feed);
         store_read_end(&txn);
     }
     watch->on_change(watch->context, view, 100, "failed");
-    view_unref(view);
+    feed_view_unref(view);
 }
 
 /* --- this datacenter --- */
@@ -245,12 +251,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     struct budget *total = budget_new_total("server");
     struct stream_lease lease = {.on_end = fuzz_on_lease_end, .budget = budget_new(total, address)};
+    struct feed *feed = feed_new(fixture.server.watches, "dc1");
     struct subscribe *subscribe =
         subscribe_new(&(struct subscribe_options){.loop = &fixture.loop,
                                                   .store = fixture.server.store,
                                                   .replica = &fixture.replica,
                                                   .router = (void *)&fixture, /* never used */
                                                   .watches = fixture.server.watches,
+                                                  .feed = feed,
                                                   .acl = &fixture.config.acl,
                                                   .datacenter = "dc1",
                                                   .service = fuzz_service});
@@ -274,6 +282,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         (void)uv_run(&fixture.loop, UV_RUN_NOWAIT);
     } while (connected);
     assert(remotes_open == 0 && TAILQ_EMPTY(&fixture.replica.reads));
+    feed_free(feed);
     assert(watch_table_count(fixture.server.watches) == 0);
     budget_unref(lease.budget); /* It asserts that nothing is still charged. */
     budget_unref(total);

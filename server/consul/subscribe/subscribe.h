@@ -11,6 +11,7 @@
 #include "kv/store.h"
 #include "kv/watch.h"
 #include "server/base/metrics.h"
+#include "server/feed/feed.h"
 #include "server/forward/router.h"
 #include "server/net/stream.h"
 #include "server/replica/replica.h"
@@ -31,6 +32,7 @@ struct subscribe_options {
     struct replica *replica;
     struct router *router; /* NULL if there are no other datacenters. */
     struct watch_table *watches;
+    struct feed *feed;
     struct metrics *metrics; /* NULL disables metrics. */
     const struct acl_settings *acl;
     const char *datacenter;

@@ -1,10 +1,10 @@
 /* Serves the calls of StateChangeSubscription.Subscribe.
  *
- * Subscribers to the same service share a "topic", which reads the store once per change. Those
+ * Subscribers to the same service share a topic of the change feed. Those
  * with the same token share a "grant", which holds the token's permissions. A change only marks
  * calls as due. An idle handle then serves them, within a time budget per loop iteration.
  *
- * A subscriber to another datacenter has a topic of its own, which a remote_watch fills. */
+ * A subscriber to another datacenter gets its views from a remote_watch instead. */
 
 #include <openssl/crypto.h>
 #include <stdlib.h>
@@ -33,18 +33,6 @@ enum {
     SUBSCRIBE_REMOTE_BYTES = 2048, /* What a request to another datacenter adds to that. */
 };
 
-struct topic {
-    struct watch watch; /* Must be first. It waits while `current` is set. */
-    LIST_ENTRY(topic) entry;
-    LIST_HEAD(, call) calls;
-    struct view *view;           /* NULL before the first read. */
-    bool current;                /* The service has not changed since `view` was read. */
-    struct remote_watch *remote; /* NULL for this datacenter. If set, `entry` is not in use. */
-    size_t remote_bytes;         /* The approximate size of a remote topic's view. */
-    size_t size;
-    char name[]; /* In lower case. */
-};
-
 struct grant {
     LIST_ENTRY(grant) entry; /* In use unless `revoked` is set. */
     size_t references;
@@ -68,7 +56,7 @@ enum call_state {
 struct call {
     struct subscribe *subscribe;
     struct h2_stream *stream;
-    LIST_ENTRY(call) entry, topic_entry;
+    LIST_ENTRY(call) entry;
     TAILQ_ENTRY(call) due_entry;
     bool due;
     enum call_state state;
@@ -76,11 +64,15 @@ struct call {
     struct buffer body;
     struct message_request request; /* Borrows from `body`, until CALL_SNAPSHOT. */
     struct replica_read read;
-    bool confirmed; /* The leader has confirmed that the store was current. */
-    struct topic *topic;
-    struct grant *grant; /* NULL if ACLs are disabled. */
-    struct view *sent;   /* What the agent has, once it has read all output. */
-    size_t sent_count;   /* In CALL_SNAPSHOT, the number of instances that have been handled. */
+    bool confirmed;                /* The leader has confirmed that the store was current. */
+    struct feed_follower follower; /* In use for this datacenter. */
+    struct remote_watch *remote;   /* NULL for this datacenter. */
+    struct feed_view *view;        /* The latest known state of the service, or NULL. */
+    uint64_t remote_index;         /* The index of the other datacenter's last response. */
+    size_t topic_bytes;     /* The memory that the topic or the remote view is charged with. */
+    struct grant *grant;    /* NULL if ACLs are disabled. */
+    struct feed_view *sent; /* What the agent has, once it has read all output. */
+    size_t sent_count;      /* In CALL_SNAPSHOT, the number of instances that have been handled. */
 };
 
 static void calls_on_idle(uv_idle_t *idle);
@@ -109,93 +101,27 @@ static size_t bucket_of(struct slice key)
 
 /* --- topics --- */
 
-static void topic_on_change(struct watch *watch)
+static void call_on_change(struct feed_follower *follower)
 {
-    struct topic *topic = (struct topic *)(void *)watch;
-    struct call *call;
-
-    topic->current = false;
-    LIST_FOREACH(call, &topic->calls, topic_entry)
-    {
-        call_schedule(call);
-    }
+    call_schedule(CONTAINER_OF(follower, struct call, follower));
 }
 
-/* Returns false if memory runs out. */
-static bool topic_join(struct call *call, struct slice service)
+/* Sets call->view for a service of this datacenter. Returns 0 or a store error. */
+static int call_read(struct call *call)
 {
-    struct topic *topic, *created = calloc(1, sizeof(*created) + service.size);
-
-    if (created == NULL) {
-        return false;
-    }
-    for (; created->size < service.size; created->size++) {
-        created->name[created->size] = slice_lower(service.data[created->size]);
-    }
-    const struct slice name = slice_from(created->name, created->size);
-
-    LIST_FOREACH(topic, &call->subscribe->topics[bucket_of(name)], entry)
-    {
-        if (slice_equal(slice_from(topic->name, topic->size), name)) {
-            break;
-        }
-    }
-    if (topic == NULL) {
-        topic = created;
-        topic->watch.on_wake = topic_on_change;
-        LIST_INSERT_HEAD(&call->subscribe->topics[bucket_of(name)], topic, entry);
-    } else {
-        /* The index of a service without instances changes without waking the watch. */
-        if (topic->current && topic->view->count == 0) {
-            watch_remove(call->subscribe->options.watches, &topic->watch);
-            topic->current = false;
-        }
-        free(created);
-    }
-    call->topic = topic;
-    LIST_INSERT_HEAD(&topic->calls, call, topic_entry);
-    return true;
-}
-
-static void topic_leave(struct call *call)
-{
-    struct topic *topic = call->topic;
-
-    LIST_REMOVE(call, topic_entry);
-    if (LIST_EMPTY(&topic->calls)) {
-        if (topic->remote == NULL) {
-            watch_remove(call->subscribe->options.watches, &topic->watch);
-            LIST_REMOVE(topic, entry);
-        }
-        remote_watch_free(topic->remote);
-        view_unref(topic->view);
-        free(topic);
-    }
-}
-
-/* Reads the service again if it has changed. Returns 0 or a store error. */
-static int topic_update(const struct subscribe_options *options, struct topic *topic)
-{
-    const struct slice name = slice_from(topic->name, topic->size);
     struct store_txn txn;
-    struct view *view;
-
-    if (topic->current) {
-        return STORE_OK;
-    }
-    int rc = store_read_begin(options->store, &txn);
+    struct feed_view *view;
+    int rc = store_read_begin(call->subscribe->options.store, &txn);
 
     if (rc == STORE_OK) {
-        rc = view_read(&txn, name, options->datacenter, topic->view, &view);
+        rc = feed_read(&call->follower, &txn, &view);
         store_read_end(&txn);
     }
-    if (rc != STORE_OK) {
-        return rc;
+    if (rc == STORE_OK) {
+        feed_view_ref(view);
+        feed_view_unref(call->view);
+        call->view = view;
     }
-    view_unref(topic->view);
-    topic->view = view;
-    rc = watch_add_key(options->watches, &topic->watch, STORE_TOPIC_SERVICE, name);
-    topic->current = rc == STORE_OK;
     return rc;
 }
 
@@ -290,14 +216,14 @@ static void call_free(struct call *call)
     if (call->state == CALL_WAITING) {
         replica_read_cancel(call->subscribe->options.replica, &call->read);
     }
-    if (call->topic != NULL) {
-        topic_leave(call);
-    }
+    feed_unfollow(&call->follower);
+    remote_watch_free(call->remote);
+    feed_view_unref(call->view);
     call_unschedule(call);
     LIST_REMOVE(call, entry);
     call->subscribe->call_count--;
     grant_unref(call->grant);
-    view_unref(call->sent);
+    feed_view_unref(call->sent);
     buffer_deinit(&call->body);
     budget_release(&call->charge);
     free(call);
@@ -327,16 +253,12 @@ void call_on_close(struct h2_stream *stream, uint32_t error)
  * the call and returns false. */
 static bool call_charge(struct call *call, size_t more)
 {
-    const size_t view_bytes = call->sent == NULL || call->sent == call->topic->view
-                                  ? 0
-                                  : call->sent->count * sizeof(void *);
-    /* The topic and its watch each hold a copy of the name, which the agent has chosen. */
-    const size_t topic_bytes =
-        call->topic == NULL ? 0 : 2 * call->topic->size + call->topic->remote_bytes;
+    const size_t view_bytes =
+        call->sent == NULL || call->sent == call->view ? 0 : call->sent->count * sizeof(void *);
 
     if (call->body.failed ||
-        !budget_set(&call->charge,
-                    SUBSCRIBE_CALL_BYTES + view_bytes + topic_bytes + call->body.capacity + more)) {
+        !budget_set(&call->charge, SUBSCRIBE_CALL_BYTES + view_bytes + call->topic_bytes +
+                                       call->body.capacity + more)) {
         call_end(call, GRPC_RESOURCE_EXHAUSTED,
                  "the server holds too much memory for this address, try again later");
         return false;
@@ -423,8 +345,13 @@ static bool call_start(struct call *call)
         return false;
     }
     /* Proconsul has no service mesh. Its topic gets the empty name, which has no instances. */
+    const struct slice name = request->topic == TOPIC_HEALTH ? request->service : SLICE_EMPTY;
+
+    call->follower.on_change = call_on_change;
+    /* The topic and its watch each hold a copy of the name, which the agent has chosen. */
+    call->topic_bytes = 2 * name.size;
     if (rc != STORE_OK ||
-        !topic_join(call, request->topic == TOPIC_HEALTH ? request->service : SLICE_EMPTY)) {
+        !feed_follow(call->subscribe->options.feed, &call->follower, &view_format, name)) {
         call_end(call, GRPC_UNAVAILABLE, store_strerror(rc != STORE_OK ? rc : STORE_ENOMEM));
         return false;
     }
@@ -444,14 +371,14 @@ static void call_put_next(struct call *call, struct buffer *out)
             message_put_mark(out, 0, EVENT_NEW_SNAPSHOT);
         }
         buffer_deinit(&call->body);
-        call->sent = view_ref(call->topic->view);
+        call->sent = feed_view_ref(call->view);
         call->state = CALL_SNAPSHOT;
     }
     if (call->state == CALL_FOLLOWING) {
-        if (call->sent != call->topic->view) {
-            view_put_changes(out, call->sent, call->topic->view, &caller);
-            view_unref(call->sent);
-            call->sent = view_ref(call->topic->view);
+        if (call->sent != call->view) {
+            view_put_changes(out, call->sent, call->view, &caller);
+            feed_view_unref(call->sent);
+            call->sent = feed_view_ref(call->view);
         }
         return;
     }
@@ -469,23 +396,25 @@ static void call_step(struct call *call)
     struct subscribe *subscribe = call->subscribe;
     struct buffer out = {0};
 
-    if (call->state == CALL_STARTING && call->topic == NULL && !call_start(call)) {
+    if (call->state == CALL_STARTING && call->view == NULL && !call_start(call)) {
         return;
     }
     if (call->grant != NULL && !grant_holds(subscribe, call->grant)) {
         call_end(call, GRPC_ABORTED, CALL_RESET);
         return;
     }
-    const int rc =
-        calls_watch(subscribe) ? topic_update(&subscribe->options, call->topic) : STORE_ENOMEM;
+    int rc = calls_watch(subscribe) ? STORE_OK : STORE_ENOMEM;
 
+    if (rc == STORE_OK && call->remote == NULL) {
+        rc = call_read(call);
+    }
     if (rc != STORE_OK) {
         call_end(call, GRPC_UNAVAILABLE, store_strerror(rc));
         return;
     }
     /* Older data could name a former primary to an agent that already knows the new one. */
     if (call->state == CALL_STARTING && !call->confirmed &&
-        call->request.index > call->topic->view->index) {
+        call->request.index > call->view->index) {
         call_end(call, GRPC_UNAVAILABLE, replica_strerror(REPLICA_ENOLEADER));
         return;
     }
@@ -584,19 +513,20 @@ static void call_on_fresh(void *context, enum replica_error error,
     }
 }
 
-static void call_on_remote(void *context, struct view *view, size_t bytes, const char *problem)
+static void call_on_remote(void *context, struct feed_view *view, size_t bytes, const char *problem)
 {
     struct call *call = context;
-    struct topic *topic = call->topic;
 
     if (view == NULL) {
         call_end(call, GRPC_UNKNOWN, problem);
-    } else if (topic->view != NULL && view->index < topic->view->index) {
+    } else if (view->index < call->remote_index) {
         call_end(call, GRPC_ABORTED, CALL_RESET); /* The datacenter was rebuilt. */
     } else {
-        view_unref(topic->view);
-        topic->view = view_ref(view);
-        topic->remote_bytes = bytes + SUBSCRIBE_REMOTE_BYTES;
+        feed_view_ref(view);
+        feed_view_unref(call->view);
+        call->view = view;
+        call->remote_index = view->index;
+        call->topic_bytes = bytes + SUBSCRIBE_REMOTE_BYTES;
         call->state = call->state == CALL_FETCHING ? CALL_STARTING : call->state;
         call_schedule(call);
     }
@@ -623,17 +553,11 @@ static void call_start_remote(struct call *call)
         call_schedule(call);
         return;
     }
-    struct topic *topic = calloc(1, sizeof(*topic));
-
-    if (topic == NULL ||
-        (topic->remote = remote_watch_new(options, &call->request, call_on_remote, call)) == NULL) {
-        free(topic);
+    call->remote = remote_watch_new(options, &call->request, call_on_remote, call);
+    if (call->remote == NULL) {
         call_end(call, GRPC_UNAVAILABLE, "out of memory");
         return;
     }
-    topic->current = true; /* It is never read from the store. */
-    LIST_INSERT_HEAD(&topic->calls, call, topic_entry);
-    call->topic = topic;
     call->confirmed = true; /* The leader over there responds. */
     call->state = CALL_FETCHING;
 }

@@ -10,45 +10,21 @@
 
 /* --- subscribe_view.c --- */
 
-/* A service instance with its node and checks, encoded once for all subscribers. It is immutable.
- * Consecutive views share an unchanged instance, so equal pointers mean that nothing has changed.
- */
-struct view_instance {
-    size_t references;
-    /* These slices point into `data`. */
-    struct slice node, id, service;
-    struct slice encoded; /* A CheckServiceNode message. */
-    char data[];
-};
-
-/* All instances of one service at one index. It is immutable. */
-struct view {
-    size_t references;
-    uint64_t index;
-    size_t count;
-    struct view_instance *instances[]; /* Sorted by node name and then by ID. */
-};
-
-/* Reads the instances of `service`, and applies the rule for the primary's name to them. `previous`
- * is the last view of that service, or NULL. Stores one reference in `*out`. Returns 0 or a store
- * error. */
-int view_read(struct store_txn *txn, struct slice service, const char *datacenter,
-              const struct view *previous, struct view **out);
-/* Like view_read, for the untrusted response of another datacenter to /v1/internal/service/.
- * Returns STORE_ECORRUPT if it is malformed. */
-int view_decode(struct slice records, uint64_t index, const char *datacenter,
-                const struct view *previous, struct view **out);
-/* Adds a reference and returns `view`. */
-struct view *view_ref(struct view *view);
-/* Drops a reference. Accepts NULL. */
-void view_unref(struct view *view);
+/* The instances of a service as CheckServiceNode messages, with the rule for the primary's name
+ * applied. */
+extern const struct feed_format view_format;
+/* Builds such a view from the untrusted response of another datacenter to /v1/internal/service/.
+ * `previous` is the last view of that service, or NULL. Stores one reference in `*out`. Returns 0,
+ * STORE_ENOMEM, or STORE_ECORRUPT if the response is malformed. */
+int view_decode(struct slice records, const char *datacenter, struct feed_view *previous,
+                struct feed_view **out);
 /* Appends a message that registers the instance at position `at`, unless `caller` may not see it.
  */
-void view_put_instance(struct buffer *out, const struct view *view, size_t at,
+void view_put_instance(struct buffer *out, const struct feed_view *view, size_t at,
                        const struct caller *caller);
 /* Appends one message with all changes from `from` to `to` that `caller` may see, or nothing if
  * there are none. An agent applies a message atomically, so it never sees half of a failover. */
-void view_put_changes(struct buffer *out, const struct view *from, const struct view *to,
+void view_put_changes(struct buffer *out, const struct feed_view *from, const struct feed_view *to,
                       const struct caller *caller);
 
 /* --- subscribe_message.c: the writers set out->failed if memory runs out --- */
@@ -90,7 +66,7 @@ struct remote_watch;
 /* Receives each new state of the service, which takes about `bytes` of memory, and borrows `view`.
  * After a failure, `view` is NULL, `problem` says why, and there are no further calls. The handler
  * may free the watch. */
-typedef void (*remote_watch_handler)(void *context, struct view *view, size_t bytes,
+typedef void (*remote_watch_handler)(void *context, struct feed_view *view, size_t bytes,
                                      const char *problem);
 /* Starts following the service in the datacenter that `request` names. A local token is not sent.
  * Returns NULL if memory runs out. */
@@ -114,7 +90,6 @@ struct subscribe {
     TAILQ_HEAD(, call) due;                       /* The calls that have work to do. */
     uv_idle_t idle;                               /* Runs while `due` is not empty. */
     uv_timer_t timer;                             /* Runs while there are connections. */
-    LIST_HEAD(, topic) topics[SUBSCRIBE_BUCKETS]; /* Hash table by service name. */
     LIST_HEAD(, grant) grants[SUBSCRIBE_BUCKETS]; /* Hash table by token secret. */
     struct watch acl_watch, restore_watch;
     bool acl_watched, restore_watched;

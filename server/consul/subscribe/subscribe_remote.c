@@ -1,5 +1,6 @@
-/* Follows a service of another datacenter for one subscriber, with the blocking query that also
- * feeds DNS mirrors. The other datacenter applies the token and the rule for the primary's name. */
+/* Follows a service of another datacenter for one subscriber, with a blocking query, which also
+ * works if that datacenter runs Consul. The other datacenter applies the token and the rule for the
+ * primary's name. */
 
 #include <stdlib.h>
 
@@ -13,7 +14,7 @@ struct remote_watch {
     struct blocking_query query;
     remote_watch_handler on_change;
     void *context;
-    struct view *view; /* NULL before the first response. */
+    struct feed_view *view; /* NULL before the first response. */
     struct buffer path, token;
     char datacenter[ROUTER_NAME_BYTES_MAX + 1];
 };
@@ -30,7 +31,7 @@ static void watch_destroy(void *context)
 {
     struct remote_watch *watch = context;
 
-    view_unref(watch->view);
+    feed_view_unref(watch->view);
     buffer_deinit(&watch->path);
     buffer_deinit(&watch->token);
     free(watch);
@@ -40,11 +41,12 @@ static void watch_on_response(void *context, const struct upstream_response *res
 {
     struct remote_watch *watch = context;
     char problem[256] = "the other datacenter sent an invalid response, or memory ran out";
-    struct view *view;
+    struct feed_view *view;
 
     if (response->status == 200 &&
-        view_decode(response->body, response->index, watch->datacenter, watch->view, &view) == 0) {
-        view_unref(watch->view);
+        view_decode(response->body, watch->datacenter, watch->view, &view) == 0) {
+        feed_view_unref(watch->view);
+        view->index = response->index > 0 ? response->index : 1; /* 0 would mean no data. */
         watch->view = view;
         watch->on_change(watch->context, view, response->body.size, NULL);
         return;

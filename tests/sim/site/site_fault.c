@@ -499,7 +499,7 @@ static void bursts(unsigned count, int tag_bytes)
 }
 
 /* Queries a client agent's DNS for many new services at once. Sometimes does so several times,
- * which exceeds the number of entries that the agent's DNS mirror can hold. */
+ * so that the agent's DNS mirror holds many hundreds of names. */
 static void fault_burst(void)
 {
     bursts(one_in(4) ? BURSTS_MAX : 1, 1);

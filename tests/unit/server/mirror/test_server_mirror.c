@@ -1,6 +1,6 @@
-/* Tests the DNS mirror, which is a client agent's partial copy of the catalog. Most tests are
- * scripts (see tell()). A script lists client queries and server responses, together with the
- * mirror's expected actions and contents. */
+/* Tests the DNS mirror, which is a client agent's partial copy of the catalog, with servers that
+ * have no change feed. Most tests are scripts (see run_script()). A script lists client queries and
+ * server responses, together with the mirror's expected actions and contents. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -17,6 +17,7 @@
 #include "server/mirror/mirror.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
+#include "tests/unit/support/mirror_fixture.h"
 #include "tests/unit/support/unit.h"
 
 /* WORDS_MAX is the maximum number of words in a script line. */
@@ -29,14 +30,13 @@ static struct world {
     struct mirror *mirror;
     uint64_t now_ms;
     struct buffer out;
-    /* the output text that add_check() gives to each health check in a simulated server response */
-    struct slice output;
     uint64_t silence_ms; /* for mirror_options */
     bool offline;        /* if true, the mirror's attempts to send a query to the servers fail */
+    bool polls;          /* A request to the change feed is in progress. */
     struct {
         bool used;
         char entry[300];
-    } fetches[MIRROR_ENTRIES_MAX];
+    } fetches[MIRROR_QUERIES_MAX];
     struct {
         char entry[300];
         uint32_t second;
@@ -68,6 +68,10 @@ static bool on_fetch(void *context, unsigned slot, const struct mirror_fetch *fe
     char index[32] = "";
 
     (void)context;
+    if (fetch->feed != NULL) {
+        world.polls = world.polls || slot == MIRROR_SLOT_POLL;
+        return slot == MIRROR_SLOT_POLL;
+    }
     if (world.offline) {
         return false;
     }
@@ -114,6 +118,20 @@ static void on_confirmed(void *context, bool good)
     say(good ? "confirmed" : "not confirmed");
 }
 
+/* Calls mirror_tick, and rejects requests to the change feed at once. */
+static uint64_t tick(void)
+{
+    uint64_t next_ms = mirror_tick(world.mirror, world.now_ms);
+
+    while (world.polls) {
+        world.polls = false;
+        mirror_on_feed(world.mirror, world.now_ms, MIRROR_SLOT_POLL, MIRROR_UNSUPPORTED,
+                       SLICE_EMPTY);
+        next_ms = mirror_tick(world.mirror, world.now_ms);
+    }
+    return next_ms;
+}
+
 static void start(void)
 {
     const struct mirror_options options = {.store = world.store,
@@ -132,26 +150,6 @@ static void start(void)
 }
 
 /* --- server responses --- */
-
-static void add_check(struct buffer *checks, struct catalog_registration *registration,
-                      const char *status, bool of_node)
-{
-    struct buffer record = {0};
-    char id[64];
-
-    (void)snprintf(id, sizeof(id), "%.*s", (int)registration->service.id.size,
-                   registration->service.id.data);
-    catalog_check_encode(&record, &(struct catalog_check){
-                                      .node = registration->node.name,
-                                      .id = of_node ? SLICE_LITERAL("alive") : slice_from_text(id),
-                                      .status = slice_from_text(status),
-                                      .output = world.output,
-                                      .service_id = of_node ? SLICE_EMPTY : slice_from_text(id),
-                                  });
-    buffer_put_string(checks, buffer_slice(&record));
-    registration->check_count++;
-    buffer_deinit(&record);
-}
 
 /* Appends one catalog registration to a simulated server response. `text` describes the
  * registration in this form, in which only the node is required:
@@ -205,7 +203,7 @@ static void respond(const char *entry, uint64_t index, char **records, size_t co
             add_record(&body, records[i]);
         }
     }
-    for (unsigned slot = 0; slot < MIRROR_ENTRIES_MAX; slot++) {
+    for (unsigned slot = 0; slot < MIRROR_QUERIES_MAX; slot++) {
         if (world.fetches[slot].used && strcmp(world.fetches[slot].entry, entry) == 0) {
             world.fetches[slot].used = false;
             mirror_on_response(world.mirror, world.now_ms, slot, index, buffer_slice(&body));
@@ -217,22 +215,6 @@ static void respond(const char *entry, uint64_t index, char **records, size_t co
 }
 
 /* --- the mirror's contents as DNS sees them --- */
-
-static const char *worst_of(struct store_txn *txn, const struct catalog_service *service)
-{
-    const char *worst = "";
-    struct catalog_scan scan;
-    struct catalog_check check;
-
-    assert_int_equal(catalog_checks_begin(&scan, txn, service->node), 0);
-    while (catalog_checks_next(&scan, &check) == 0) {
-        if (catalog_check_concerns(&check, service) && !catalog_check_is_passing(&check)) {
-            worst = catalog_check_is_critical(&check) ? "(critical)" : "(warning)";
-        }
-    }
-    catalog_scan_end(&scan);
-    return worst;
-}
 
 static void show(enum dns_mirror_kind kind, const char *name)
 {
@@ -297,11 +279,11 @@ static void record_query(const char *entry)
 static void elapse(uint64_t ms)
 {
     const uint64_t end_ms = world.now_ms + ms;
-    uint64_t next_ms = mirror_tick(world.mirror, world.now_ms);
+    uint64_t next_ms = tick();
 
     while (next_ms <= end_ms) {
         world.now_ms = next_ms > world.now_ms ? next_ms : world.now_ms + 1;
-        next_ms = mirror_tick(world.mirror, world.now_ms);
+        next_ms = tick();
     }
     world.now_ms = end_ms;
 }
@@ -353,7 +335,7 @@ static void run_command(char **words, size_t count)
         fail_msg("no such command: %s", words[0]);
     }
     if (strcmp(words[0], "elapse") != 0) {
-        (void)mirror_tick(world.mirror, world.now_ms);
+        (void)tick();
     }
 }
 
@@ -387,6 +369,7 @@ static int setup(void **state)
 
     (void)state;
     memset(&world, 0, sizeof(world));
+    check_output = SLICE_EMPTY;
     world.now_ms = 1000 * 1000;
     assert_int_equal(
         store_open(&(struct store_options){.bytes_max = 64 << 20}, &world.store, &wiped, NULL), 0);
@@ -816,7 +799,7 @@ static void check_output_takes_no_space(void **state)
     (void)state;
     start_small();
     memset(output, 'x', sizeof(output));
-    world.output = slice_from(output, sizeof(output));
+    check_output = slice_from(output, sizeof(output));
     for (unsigned number = 0; number < 5; number++) {
         mirror_large_service(number);
     }
@@ -883,7 +866,7 @@ static void reverse_lookups_are_fetched_in_one_request(void **state)
         "want address 1.1.1.1\n"
         "> ask address all for a second\n"
         "want address 9.9.9.9\n"
-        "answer address all 10 a@1.1.1.2 n1@1.1.1.1 n1/web%1.1.1.1 n1/db%::ffff:1.1.1.3 b@1.1.1.1\n"
+        "answer address all 10 a@1.1.1.2 n1@1.1.1.1 n1/web%1.1.1.1 n1/db%::ffff:1.1.1.3 z@1.1.1.1\n"
         "> news\n"
         "show address 1.1.1.1\n"
         "> address 1.1.1.1: n1\n"
@@ -943,7 +926,7 @@ static void missing_names_evict_only_each_other(void **state)
         respond(entry, 10, NULL, 0);
         elapse(1);
     }
-    for (unsigned i = 0; i < MIRROR_ENTRIES_MAX; i++) {
+    for (unsigned i = 0; i < MIRROR_QUERIES_MAX; i++) {
         known += world.fetches[i].used;
     }
     assert_in_range(known, 2, 1 + MIRROR_ABSENT_MAX);
@@ -958,10 +941,10 @@ static void missing_names_evict_only_each_other(void **state)
     for (unsigned i = 0; i < 1000; i++) {
         (void)snprintf(name, sizeof(name), "silent%u", i);
         mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE, slice_from_text(name));
-        (void)mirror_tick(world.mirror, world.now_ms);
+        (void)tick();
     }
     known = 0;
-    for (unsigned i = 0; i < MIRROR_ENTRIES_MAX; i++) {
+    for (unsigned i = 0; i < MIRROR_QUERIES_MAX; i++) {
         known += world.fetches[i].used;
     }
     assert_in_range(known, 2, 1 + MIRROR_ABSENT_MAX);
@@ -972,65 +955,8 @@ static void missing_names_evict_only_each_other(void **state)
 enum {
     RANDOM_STORIES = 40,
     RANDOM_STORY_OLD = 137 /* an additional random seed, with which the test once failed */,
-    RANDOM_STEPS = 300,
-    RANDOM_ENTRIES = 6
+    RANDOM_STEPS = 300
 };
-
-static const char *const random_names[RANDOM_ENTRIES] = {"s0", "s1", "s2", "n0", "n1", "n2"};
-
-static enum dns_mirror_kind random_kind(unsigned entry)
-{
-    return entry < 3 ? DNS_MIRROR_SERVICE : DNS_MIRROR_NODE;
-}
-
-static unsigned random_below(uint64_t *seed, unsigned bound)
-{
-    *seed = *seed * 6364136223846793005 + 1442695040888963407;
-    return (unsigned)(*seed >> 33) % bound;
-}
-
-/* Makes a random change to a catalog of three nodes, which use the same service and check IDs. */
-static void change_catalog(struct store *store, uint64_t index, uint64_t *seed)
-{
-    static const char *const ids[] = {"a", "b", "c"};
-    static const char *const status[] = {"passing", "warning", "critical"};
-    const struct slice node = slice_from_text(random_names[3 + random_below(seed, 3)]);
-    const struct slice id = slice_from_text(ids[random_below(seed, 3)]);
-    const struct session_stamp stamp = {.term = 1, .now_ms = 1};
-    struct buffer checks = {0}, ended = {0};
-    struct errmsg err;
-    struct store_txn txn;
-    char address[16];
-
-    assert_int_equal(store_write_begin(store, &txn), 0);
-    if (random_below(seed, 4) == 0) {
-        const unsigned what = random_below(seed, 4);
-
-        assert_int_equal(catalog_deregister(&txn, index, stamp, node, what < 2 ? id : SLICE_EMPTY,
-                                            what == 2 ? SLICE_LITERAL("alive") : SLICE_EMPTY,
-                                            &ended),
-                         0);
-    } else {
-        (void)snprintf(address, sizeof(address), "10.0.0.%u", random_below(seed, 4));
-        struct catalog_registration registration = {
-            .node = {.name = node, .address = slice_from_text(address)},
-            .has_service = true,
-            .service = {.id = id, .name = slice_from_text(random_names[random_below(seed, 3)])}};
-
-        if (random_below(seed, 2) == 0) {
-            add_check(&checks, &registration, status[random_below(seed, 3)], false);
-        }
-        if (random_below(seed, 3) == 0) {
-            add_check(&checks, &registration, status[random_below(seed, 3)], true);
-        }
-        registration.checks = buffer_slice(&checks);
-        assert_int_equal(catalog_register(&txn, index, stamp, &registration, &ended, &err), 0);
-    }
-    assert_int_equal(store_write_commit(&txn), 0);
-    store_changes_free(&txn);
-    buffer_deinit(&checks);
-    buffer_deinit(&ended);
-}
 
 static void put_registration(struct buffer *out, struct store_txn *txn,
                              const struct catalog_node *node, const struct catalog_service *service)
@@ -1096,41 +1022,6 @@ static uint64_t read_response(struct store *store, unsigned entry, struct buffer
     return index;
 }
 
-/* Prints the parts of a catalog or mirror that DNS uses. */
-static void print_catalog(struct store *store, bool mirror, struct buffer *out)
-{
-    struct store_txn txn;
-    struct catalog_scan scan;
-    struct catalog_service service;
-    struct catalog_node node;
-    struct dns_mirrored found;
-
-    buffer_clear(out);
-    assert_int_equal(store_read_begin(store, &txn), 0);
-    for (unsigned i = 0; i < RANDOM_ENTRIES; i++) {
-        const struct slice name = slice_from_text(random_names[i]);
-
-        buffer_printf(out, "\n%s:", random_names[i]);
-        assert_true(!mirror || mirror_find(&txn, random_kind(i), name, &found));
-        if (random_kind(i) == DNS_MIRROR_NODE) {
-            if (mirror ? found.name.size > 0 : catalog_node_get(&txn, name, &node) == 0) {
-                assert_int_equal(catalog_node_get(&txn, name, &node), 0);
-                buffer_printf(out, " %.*s", (int)node.address.size, node.address.data);
-            }
-            continue;
-        }
-        assert_int_equal(catalog_instances_begin(&scan, &txn, name), 0);
-        while (catalog_instances_next(&scan, &service, &node) == 0) {
-            buffer_printf(out, " %.*s/%.*s@%.*s%s", (int)node.name.size, node.name.data,
-                          (int)service.id.size, service.id.data, (int)node.address.size,
-                          node.address.data, worst_of(&txn, &service));
-        }
-        catalog_scan_end(&scan);
-    }
-    buffer_append_char(out, '\0');
-    store_read_end(&txn);
-}
-
 /* The catalog changes while responses are in flight, and the responses arrive out of order. Once
  * all have arrived, the mirror must match the catalog. */
 static void the_mirror_converges_to_the_catalog(void **state)
@@ -1156,7 +1047,7 @@ static void the_mirror_converges_to_the_catalog(void **state)
         for (unsigned step = 1; step <= RANDOM_STEPS || moved; step++) {
             moved = step <= RANDOM_STEPS;
             if (step <= RANDOM_STEPS && random_below(&seed, 2) == 0) {
-                change_catalog(store, 10 + step, &seed);
+                change_catalog(store, NULL, 10 + step, &seed);
             }
             const unsigned first = random_below(&seed, RANDOM_ENTRIES);
 

@@ -48,7 +48,7 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         key = {"Key": "a", "Flags": 0, "LockIndex": 0, "ModifyIndex": 8 if fake.left else 7}
         if fake.left:
             fake.late.add(path)
-        if fake.denies:
+        if fake.denies == path:
             self.reply(403, b"ACL not found")
         elif path == "/v1/agent/self":
             self.reply(200, fake.describe())
@@ -91,7 +91,8 @@ class FakeConsul(http.server.ThreadingHTTPServer):
     def __init__(self, peer):
         self.peer, self.address, self.member = peer, peer.cluster.network + "1", None
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
-        self.left = self.breaks = self.apart = self.heir = self.denies = False
+        self.left = self.breaks = self.apart = self.heir = False
+        self.denies = None  # A path that gets status 403.
         self.late = set()  # The paths that were requested after the server left.
         self.leader = self.address
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
@@ -259,9 +260,10 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         assert join_as_pool(server) == "" and "stray" in members(server) and "its-server" not in members(server)
 
         fake.start()
-        fake.apart = fake.breaks = fake.denies = True
-        assert "Set acl.tokens.master" in run("back", server)[1]
-        fake.denies = False
+        fake.apart, fake.breaks, fake.denies = True, True, "/v1/snapshot"
+        output = run("back", server)[1]
+        assert "Set acl.tokens.master" in output and "stopped accepting" not in output
+        fake.denies = None
         # A cluster without client agents may still be in use. It may even have keys with the same names.
         fake.lists = {"/v1/kv/": server.get_json("/v1/kv/a"), "/v1/session/list": [{"ID": "lock"}], "/v1/query": [{"ID": "query"}],
                       "/v1/catalog/services": {"consul": [], "pg": []}}
@@ -308,7 +310,9 @@ def test_a_switch_stops_if_another_consul_server_takes_over():
             assert status == 1 and "heir has returned" in output and in_standby(server)
 
 
-def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_write():
+@pytest.fixture(name="switching")
+def begun_switch():
+    """Yields a server, a fake Consul and its server port, at the moment at which the command asks Consul to leave."""
     with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake, \
             socketserver.ThreadingTCPServer((fake.address, SERVER_PORT), FakeServerPort) as port:
         server, port.daemon_threads, port.block_on_close = cluster.servers[0], True, False
@@ -316,26 +320,37 @@ def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_
         threading.Thread(target=port.serve_forever, args=(0.05,), daemon=True).start()
         fake.start()
         assert run("join", server)[0] == 0 and "Ready" in run("rehearse", server)[1]
-        # This is all that a command has done if it is killed right after its request to leave.
         assert server.request("PUT", "/v1/operator/takeover?phase=switching&cas=%d" % server.get_json("/v1/operator/takeover")["Serial"])[0] == 200
-        fake.member.terminate()
-
-        wait_for("the server to wait for Consul's last write", lambda: port.calls.count("Session.NodeSessions") >= 3, 60)
-        assert "snapshot" not in port.calls
-        # A server that has restarted, or that follows another one, also refuses requests.
-        for stats in ((("0", term, 900) for term in itertools.count(2)), itertools.repeat(("20ms", 1, 900))):
-            port.stats, port.refuses, port.calls = stats, True, []
-            wait_for("several attempts", lambda: port.calls.count("Status.RaftStats") >= 5, 60)
-        wait_for("the remedy", lambda: "the site is down" in server.log() and "-retry-join" in server.log(), 60)
-        assert server.get_json("/v1/operator/takeover")["Phase"] == "switching" and "completing it" not in server.log()
-
-        # The first snapshot misses a write that was in progress.
-        port.snapshots, port.stats = itertools.chain([1001], itertools.repeat(1002)), itertools.repeat(("0", 1, 1002))
-        assert wait_for("the switch", lambda: server.get_json("/v1/kv/a"), 60)[0]["ModifyIndex"] == 1002
-        assert "Switched" in run("switch", server)[1]
-        # Consul closes the whole connection if the channel that accompanies a download stays empty.
-        assert "Status.Ping" in port.calls
+        yield server, fake, port
         port.shutdown()
+
+
+def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_write(switching):
+    server, fake, port = switching
+    fake.member.terminate()
+
+    wait_for("the server to wait for Consul's last write", lambda: port.calls.count("Session.NodeSessions") >= 3, 60)
+    assert "snapshot" not in port.calls
+    # A server that has restarted, or that follows another one, also refuses requests.
+    for stats in ((("0", term, 900) for term in itertools.count(2)), itertools.repeat(("20ms", 1, 900))):
+        port.stats, port.refuses, port.calls = stats, True, []
+        wait_for("several attempts", lambda: port.calls.count("Status.RaftStats") >= 5, 60)
+    wait_for("the remedy", lambda: "the site is down" in server.log() and "-retry-join" in server.log(), 60)
+    assert server.get_json("/v1/operator/takeover")["Phase"] == "switching" and "completing it" not in server.log()
+
+    # The first snapshot misses a write that was in progress.
+    port.snapshots, port.stats = itertools.chain([1001], itertools.repeat(1002)), itertools.repeat(("0", 1, 1002))
+    assert wait_for("the switch", lambda: server.get_json("/v1/kv/a"), 60)[0]["ModifyIndex"] == 1002
+    assert "Switched" in run("switch", server)[1]
+    # Consul closes the whole connection if the channel that accompanies a download stays empty.
+    assert "Status.Ping" in port.calls
+
+
+def test_the_servers_complete_a_switch_if_gossip_reports_the_leaving_server_as_failed(switching):
+    server, fake, port = switching
+    port.refuses = True
+    fake.kill()
+    assert wait_for("the switch", lambda: server.get_json("/v1/kv/a"), 60)[0]["ModifyIndex"] == 900
 
 
 def test_the_rehearsal_keeps_consuls_leader_and_removes_failed_servers_first():

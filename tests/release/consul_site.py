@@ -226,8 +226,11 @@ class Site(Cluster):
     def remove_followers(self, rehearsal="rehearse", host=None):
         """Follows steps 2 and 3."""
         while "Ready" not in (output := self.run(rehearsal, host or self.new[0])):
-            name = re.search(r"Next: run `consul leave` on (\S+)", output)[1]
-            self.run("shrink", next(one for one in self.old if one.name == name))
+            if failed := re.search("Next: run `(consul force-leave .*)`", output):
+                assert self.shell(failed[1], self.source).returncode == 0
+            else:
+                name = re.search(r"Next: run `consul leave` on (\S+)", output)[1]
+                self.run("shrink", next(one for one in self.old if one.name == name))
 
 
 def migrate_under_patroni(switch=lambda site: site.run("switch", site.new[0]), services=0, delay_ms=0):

@@ -3,6 +3,8 @@ import os
 import signal
 import time
 
+import pytest
+
 from cluster import blocks, wait_for
 from consul_site import GUIDE, NewServer, Site, migrate_under_patroni
 from test_gossip import needs_consul
@@ -67,25 +69,47 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         assert site.group.primaries(30) == [primary] and "demot" not in primary.log().lower()
 
 
-def test_a_secondary_datacenter_with_acls_migrates_and_goes_back():
-    with Site(1) as first, Site(1, "dc2", first) as site:
-        agent, = site.start_agents(1)
-        site.start_new_servers()
-        site.remove_followers()
-        site.run("switch", site.new[0])
-        site.source.process.wait(60)
-        agent.store("written", "in Proconsul")
+def migrate(site):
+    site.start_new_servers()
+    site.remove_followers()
+    site.run("switch", site.new[0])
+    site.source.process.wait(60)
+    site.agents[0].store("written", "in Proconsul")
 
-        old = site.source
-        old.kill()
-        old.data_dir += ".new"
-        del site.extra["retry_join_wan"]
-        old.start()
-        wait_for("Consul's leader", old.leader, 60)
-        refused = site.shell(GUIDE["back"], site.new[0])
-        assert refused.returncode == 1 and "proconsul join -wan" in refused.output and "Proconsul serves the site" in refused.output
-        assert site.shell(blocks("how-to/migrate-datacenters.md")["back"], site.new[0]).returncode == 0
-        site.new[0].cli("leave")
-        site.new[0].process.wait(60)
-        for reader in (agent, first.old[0]):
-            wait_for("the key", lambda: reader.request("GET", "/v1/kv/written?raw&dc=dc2")[2] == b"in Proconsul", 60)
+
+def start_empty_consul(site):
+    site.source.kill()
+    site.source.data_dir += ".new"
+    site.extra.pop("retry_join_wan", None)
+    site.source.start()
+    wait_for("Consul's leader", site.source.leader, 60)
+
+
+def finish_going_back(site, other):
+    site.new[0].cli("leave")
+    site.new[0].process.wait(60)
+    for reader in (site.agents[0], other.agents[0]):
+        wait_for("the key", lambda: reader.request("GET", "/v1/kv/written?raw&dc=" + site.extra["datacenter"])[2] == b"in Proconsul", 120)
+
+
+@pytest.mark.parametrize("both", (False, True))
+def test_a_federation_with_acls_migrates_and_goes_back(both):
+    """The secondary datacenter always migrates. The primary one does so if `both` is set."""
+    guide = blocks("how-to/migrate-datacenters.md")
+    with Site(1) as first, Site(1, "dc2", first) as second:
+        first.start_agents(1)
+        second.start_agents(1)
+        migrate(second)
+        if both:
+            first.extra["retry_join_wan"] = [second.new[0].address]
+            migrate(first)
+            start_empty_consul(first)
+            first.run("back", first.new[0])
+            assert first.shell(guide["join-wan"], first.new[0]).returncode == 0
+            finish_going_back(first, second)
+        start_empty_consul(second)
+        if not both:
+            output = second.shell(GUIDE["back"], second.new[0]).output
+            assert "proconsul join -wan" in output and "Proconsul serves the site" in output
+        assert second.shell(guide["back"], second.new[0]).returncode == 0
+        finish_going_back(second, first)

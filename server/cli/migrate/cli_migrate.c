@@ -24,6 +24,10 @@ enum {
     MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
     MIGRATE_START_MS = 15 * 1000,  /* time to wait for servers that have just started */
+    /* Time to wait for new Consul servers to accept the token. In a secondary datacenter, they
+     * check only every 30 s whether they can leave the legacy ACL mode. */
+    MIGRATE_TOKEN_MS = 3 * 1000,
+    MIGRATE_SECONDARY_TOKEN_MS = 45 * 1000,
     /* After a failure, the time to wait for the servers to begin their own final copy, and then for
      * them to record the switch. */
     MIGRATE_CLAIM_MS = 2500,
@@ -108,11 +112,11 @@ static bool is_starting(const struct migration *migration)
     return error_has(migration, "connection refused") || error_has(migration, "No cluster leader");
 }
 
-/* Repeats `look` for a while if it fails, and `passes` says that the failure may be temporary. */
+/* Repeats `look` for up to `ms` while it fails, and `passes` says that this may be temporary. */
 static bool await_look(struct migration *migration, bool (*look)(struct migration *migration),
-                       bool (*passes)(const struct migration *migration))
+                       bool (*passes)(const struct migration *migration), uint64_t ms)
 {
-    const uint64_t deadline_ms = wall_now_ms() + MIGRATE_START_MS;
+    const uint64_t deadline_ms = wall_now_ms() + ms;
 
     for (bool first = true; !look(migration); first = false) {
         if (wall_now_ms() >= deadline_ms || !passes(migration)) {
@@ -487,7 +491,7 @@ static int migrate(struct migration *migration, bool switches)
     /* In a later phase the site may be down, and the operator must learn that at once. */
     const bool responds =
         phase_is(migration, "standby") && !migration_accepts(migration, "recent-writes")
-            ? await_look(migration, look_at_consul, is_starting)
+            ? await_look(migration, look_at_consul, is_starting, MIGRATE_START_MS)
             : look_at_consul(migration);
     const bool down = !proconsul_serves(migration) && !consul_is_member(migration);
 
@@ -638,12 +642,6 @@ static bool is_secondary(const struct migration *migration)
                          primary_datacenter(migration));
 }
 
-/* A Consul server of a secondary datacenter rejects tokens until it has reached the primary one. */
-static bool is_starting_or_joining(const struct migration *migration)
-{
-    return is_starting(migration) || (migration->status == 403 && is_secondary(migration));
-}
-
 /* Explains why the new Consul servers have rejected the token. Their store is empty, so they know
  * only the token in their configuration. In a secondary datacenter they ignore even that. */
 static void explain_denial(struct migration *migration)
@@ -657,21 +655,41 @@ static void explain_denial(struct migration *migration)
             "on the Consul servers: %.200s",
             reason.text);
     } else {
-        (void)errmsg_set(&migration->err, 0,
-                         "the Consul server at -from rejects the token. In a secondary datacenter, "
-                         "it accepts only global tokens, and only once it reaches the primary "
-                         "datacenter, %.64s. Run `proconsul join -wan` with its address, see "
-                         "docs/how-to/migrate-datacenters.md: %.100s",
-                         primary_datacenter(migration), reason.text);
+        (void)errmsg_set(
+            &migration->err, 0,
+            "the Consul server at -from rejects the token. In a secondary datacenter, "
+            "it accepts only global management tokens, and only once it reaches the primary "
+            "datacenter, %.64s. Run `proconsul join -wan` with its address, see "
+            "docs/how-to/migrate-datacenters.md: %.100s",
+            primary_datacenter(migration), reason.text);
     }
+}
+
+/* Like look_at_consul, but also checks that Consul will accept the token for the restore, which
+ * needs the same permission as a save. The legacy ACL mode grants a token everything else. */
+static bool look_at_target(struct migration *migration)
+{
+    const bool responds = look_at_consul(migration);
+
+    if (responds) {
+        migration->status =
+            send_request(migration, &migration->consul, "GET", "/v1/snapshot?stale", 0);
+    }
+    if (migration->status == 403) {
+        explain_denial(migration);
+    }
+    return responds && migration->status != 403;
+}
+
+static bool is_starting_or_denies(const struct migration *migration)
+{
+    return is_starting(migration) || migration->status == 403;
 }
 
 static int go_back(struct migration *migration)
 {
-    if (!await_look(migration, look_at_consul, is_starting_or_joining)) {
-        if (migration->status == 403) {
-            explain_denial(migration);
-        }
+    if (!await_look(migration, look_at_target, is_starting_or_denies,
+                    is_secondary(migration) ? MIGRATE_SECONDARY_TOKEN_MS : MIGRATE_TOKEN_MS)) {
         return fail(migration);
     }
     const bool served = proconsul_serves(migration);
@@ -739,7 +757,7 @@ int cli_migrate(const struct cli_call *call)
     migration.left_out = json_object();
     migration.lost_records = json_object();
     migration.lost_locks = json_object();
-    const bool seen = await_look(&migration, look_at_proconsul, is_starting);
+    const bool seen = await_look(&migration, look_at_proconsul, is_starting, MIGRATE_START_MS);
 
     migration.serial = (uint64_t)json_integer_value(migration_at(migration.record, "Serial"));
     const int status = !seen  ? fail(&migration)

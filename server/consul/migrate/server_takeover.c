@@ -390,7 +390,10 @@ static void takeover_count_consul_servers(struct server_takeover *takeover)
                                      ? member->changed_ms
                                      : UINT64_MAX;
 
-        takeover->consul.alive |= member->status == MEMBER_ALIVE && member_is_consul_server(member);
+        if (member->status == MEMBER_ALIVE && member_is_consul_server(member)) {
+            takeover->consul.alive = true;
+            memcpy(takeover->consul.last, member->name, sizeof(takeover->consul.last));
+        }
         if (member_is_consul_server(member) && left_ms >= takeover->consul.left_ms) {
             takeover->consul.any = true;
             takeover->consul.left_ms = left_ms;
@@ -516,36 +519,44 @@ static void takeover_advertise(struct server_takeover *takeover)
     delayed_joins_resume(&admission->joins, NULL);
 }
 
-/* Starts the final copy from the Consul server that left last. If memory runs out, the next tick
- * tries again. */
-static void takeover_start_final_copy(struct server_takeover *takeover)
+/* Returns the last Consul server if it has just disappeared during a switch, or NULL. It may count
+ * as failed, because gossip can lose its announcement that it is leaving. */
+static const struct member *takeover_leaving_server(const struct server_takeover *takeover)
 {
-    const struct membership *membership = takeover->options.membership;
-    const struct final_copy_options options = {.loop = takeover->options.loop,
-                                               .config = takeover->options.config,
-                                               .trust = takeover->options.trust,
-                                               .record = &takeover->record};
+    const uint64_t now_ms = uv_now(takeover->options.loop);
 
-    for (size_t i = 1; takeover->final_copy == NULL && i < membership_count(membership); i++) {
-        const struct member *member = membership_at(membership, i);
-
-        if (member_is_consul_server(member) && member->changed_ms == takeover->consul.left_ms) {
-            takeover->final_copy = final_copy_new(&options, member, membership_at(membership, 0));
-        }
+    if (now_ms >= takeover->switch_end_ms || *takeover->options.stopping ||
+        takeover->consul.alive) {
+        return NULL;
     }
+    const struct member *last =
+        membership_find_name(takeover->options.membership, slice_from_text(takeover->consul.last));
+
+    return last != NULL && member_is_consul_server(last) &&
+                   duration_since_ms(last->changed_ms, now_ms) < TAKEOVER_HANDOVER_MS
+               ? last
+               : NULL;
 }
 
 /* Makes the leader complete a switch in place of `proconsul migrate`, and reports a switch that
  * nobody has completed. */
 static void takeover_watch_switch(struct server_takeover *takeover)
 {
-    const uint64_t now_ms = uv_now(takeover->options.loop);
+    const struct server_takeover_options *options = &takeover->options;
+    const struct member *source = takeover_leaving_server(takeover);
+    const uint64_t now_ms = uv_now(options->loop);
 
-    if (!takeover->handover) {
+    if (source == NULL) {
         final_copy_free(takeover->final_copy);
         takeover->final_copy = NULL;
-    } else if (replica_is_leader(takeover->options.replica)) {
-        takeover_start_final_copy(takeover);
+    } else if (takeover->final_copy == NULL && replica_is_leader(options->replica)) {
+        /* If memory runs out, the next tick tries again. */
+        takeover->final_copy =
+            final_copy_new(&(struct final_copy_options){.loop = options->loop,
+                                                        .config = options->config,
+                                                        .trust = options->trust,
+                                                        .record = &takeover->record},
+                           source, membership_at(options->membership, 0));
     }
     /* A server that is cut off cannot know whether the others have completed the switch. */
     if (takeover->record.phase != TAKEOVER_SWITCHING || takeover->consul.left_ms == UINT64_MAX ||

@@ -40,12 +40,13 @@ struct server_takeover {
         bool counted; /* the other fields reflect the current gossip member list */
         bool any, alive;
         uint64_t left_ms; /* when the last of them left, or UINT64_MAX if one has not left */
-    } consul;             /* the members that are Consul servers */
+        char last[GOSSIP_NAME_BYTES_MAX + 1]; /* the name of one that is, or last was, alive */
+    } consul;                                 /* the members that are Consul servers */
     bool standby;
     /* The last Consul server has just left as part of a switch. The store holds a copy that is a
      * few seconds old, and the final copy is on its way. */
     bool handover;
-    struct final_copy *final_copy; /* owned; only during a handover, and otherwise NULL */
+    struct final_copy *final_copy; /* owned; NULL unless Consul has just left in a switch */
     uint64_t served_ms; /* the last time at which Consul or Proconsul may have served the site */
     bool stranded; /* The switch has failed, and neither Consul nor Proconsul serves the site. */
     uint64_t switch_end_ms; /* when a handover is no longer possible; 0 outside a switch */

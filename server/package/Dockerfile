@@ -10,7 +10,12 @@ RUN . /debian.sh && install_packages /tmp/apt.log $(build_packages) ca-certifica
 COPY . /src
 WORKDIR /src
 ARG BUILD_TYPE=Release
-RUN cmake -S . -B /build -G Ninja -DCMAKE_BUILD_TYPE="$BUILD_TYPE" -DPROCONSUL_TESTS=OFF && \
+# These options make the program smaller without changing its code. It never unwinds its own stack,
+# and runs only with the C library of this base.
+RUN CFLAGS="-ffunction-sections -fdata-sections -fmerge-constants -fno-plt \
+        -fno-asynchronous-unwind-tables -fno-unwind-tables" \
+    LDFLAGS=-Wl,--gc-sections,-z,pack-relative-relocs \
+    cmake -S . -B /build -G Ninja -DCMAKE_BUILD_TYPE="$BUILD_TYPE" -DPROCONSUL_TESTS=OFF && \
     cmake --build /build --target proconsul
 # Library packages have different names in each Debian release, so ask dpkg which ones the program
 # uses. Only the CA bundle is taken from ca-certificates, which depends on the openssl program.
@@ -28,15 +33,19 @@ FROM ${BASE}
 LABEL org.opencontainers.image.title="Proconsul" \
       org.opencontainers.image.description="Lock manager and service registry for PostgreSQL"
 COPY --from=build /out/ /
-# dpkg's lists of symbols are needed only for building packages.
+# dpkg's lists of symbols are needed only for building packages. The program uses neither OpenSSL's
+# engines nor its legacy algorithms.
 # The user has the same ids as in Consul's image, so that existing volumes stay accessible.
 RUN apt-get update -q && \
     DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends --no-upgrade \
-        -o 'DPkg::Options::=--path-exclude=/usr/share/doc/*/*.gz' \
+        -o 'DPkg::Options::=--path-exclude=/usr/share/doc/*' \
+        -o 'DPkg::Options::=--path-include=/usr/share/doc/*/copyright' \
+        -o 'DPkg::Options::=--path-exclude=/usr/lib/*/engines-3/*' \
+        -o 'DPkg::Options::=--path-exclude=/usr/lib/*/ossl-modules/*' \
         $(cat /usr/share/proconsul/libraries) && \
     apt-get clean && \
     rm -rf /var/lib/apt/lists/* /var/lib/dpkg/*-old /var/cache/debconf/*-old \
-        /var/lib/dpkg/info/*.symbols && \
+        /var/lib/dpkg/info/*.symbols /var/log/dpkg.log /var/log/apt/* /var/cache/ldconfig/* && \
     groupadd --non-unique --gid 1000 consul && \
     useradd --system --non-unique --uid 100 --gid consul --home-dir /consul consul && \
     install -d -o consul -g consul /consul /consul/data /consul/config && \

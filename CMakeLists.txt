@@ -13,6 +13,7 @@ endif()
 set(PROCONSUL_SANITIZE "" CACHE STRING "Sanitizers, e.g. address,undefined or thread")
 option(PROCONSUL_FUZZ "Build the fuzz targets (clang)" OFF)
 option(PROCONSUL_TESTS "Build the tests" ON)
+option(PROCONSUL_STATIC "Link the program statically; see server/package/release.sh" OFF)
 option(PROCONSUL_COVERAGE "Measure line coverage with gcov; see tests/coverage" OFF)
 # Off by default, because a newer compiler or library must not break a user's build with a new
 # warning. tests/build.sh turns it on for every development and test build.
@@ -47,7 +48,7 @@ if(CMAKE_BUILD_TYPE MATCHES "^(Release|RelWithDebInfo|MinSizeRel)$" AND NOT PROC
     add_compile_options("SHELL:-U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=3")
   endif()
   include(CheckCCompilerFlag)
-  foreach(flag -fstack-clash-protection -fcf-protection)
+  foreach(flag -fstack-clash-protection -fcf-protection -mbranch-protection=standard)
     string(MAKE_C_IDENTIFIER HAVE${flag} supported)
     check_c_compiler_flag("-Werror ${flag}" ${supported})
     if(${supported})
@@ -81,6 +82,15 @@ function(proconsul_require_version name version minimum)
   endif()
 endfunction()
 
+# Names the libraries of PkgConfig::<target> by -l options instead of paths. The linker then takes
+# their static archives for the program, and the shared libraries for the tests.
+macro(proconsul_allow_static target)
+  if(PROCONSUL_STATIC)
+    set_property(TARGET PkgConfig::${target} PROPERTY INTERFACE_LINK_LIBRARIES
+                 ${${target}_STATIC_LDFLAGS})
+  endif()
+endmacro()
+
 # Defines PkgConfig::<target> from the first of `modules` that is installed. Stops if none is
 # installed, or if its version is below `minimum`.
 function(proconsul_require target modules minimum debian_package)
@@ -97,6 +107,7 @@ function(proconsul_require target modules minimum debian_package)
   list(FILTER ${target}_INCLUDE_DIRS INCLUDE REGEX "^/")
   set_property(TARGET PkgConfig::${target} PROPERTY INTERFACE_INCLUDE_DIRECTORIES
                ${${target}_INCLUDE_DIRS})
+  proconsul_allow_static(${target})
 endfunction()
 # A comment names the newest function that the sources use. docs/how-to/install.md lists the same
 # versions.
@@ -117,6 +128,7 @@ unset(LLHTTP_FOUND CACHE)
 pkg_check_modules(LLHTTP QUIET IMPORTED_TARGET GLOBAL libllhttp)
 if(LLHTTP_FOUND)
   proconsul_require_version(llhttp "${LLHTTP_VERSION}" ${LLHTTP_MINIMUM})
+  proconsul_allow_static(LLHTTP)
   add_library(llhttp ALIAS PkgConfig::LLHTTP)
 else()
   find_path(LLHTTP_INCLUDE llhttp.h PATHS /usr/share/include/llhttp NO_DEFAULT_PATH)
@@ -213,6 +225,11 @@ add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE cli)
 # Resolve all symbols at startup. This makes the GOT read-only and avoids lookups at run time.
 target_link_options(proconsul PRIVATE -Wl,-z,relro,-z,now)
+if(PROCONSUL_STATIC)
+  # release.sh reads the map to find the libraries whose licenses it must include.
+  target_link_options(proconsul PRIVATE -static-pie -Wl,--gc-sections,-Map=link.map)
+  target_compile_definitions(proconsul PRIVATE PROCONSUL_STATIC)
+endif()
 # Use link-time optimization for the modules on the hot paths, but only in the program. The tests
 # link the regular object code, because that builds faster.
 if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_COMPILER_ID STREQUAL "GNU")

@@ -1,6 +1,8 @@
 /* Entry point of the program. It prepares the process and runs the requested command. */
 
 #include <fcntl.h>
+#include <nss.h>
+#include <openssl/crypto.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -22,6 +24,21 @@ static void main_open_standard_streams(void)
     if (fd > STDERR_FILENO) {
         (void)close(fd);
     }
+}
+
+/* Keeps a statically linked program from loading the modules that this machine's nsswitch.conf and
+ * openssl.cnf name. They belong to other versions of the libraries, and can crash the program. */
+static void main_refuse_modules(void)
+{
+#ifdef PROCONSUL_STATIC
+    static const char *const databases[] = {"group", "hosts", "passwd", "services"};
+
+    /* These calls fail only without memory, which the command then reports. */
+    for (size_t i = 0; i < ARRAY_COUNT(databases); i++) {
+        (void)__nss_configure_lookup(databases[i], "files");
+    }
+    (void)OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL);
+#endif
 }
 
 static bool main_names_secret(const char *argument)
@@ -60,6 +77,7 @@ static void main_hide_secrets(int argc, char **argv)
 int main(int argc, char **argv)
 {
     main_open_standard_streams();
+    main_refuse_modules();
     main_hide_secrets(argc, argv);
     if (argc > 1 && strcmp(argv[1], BACKUP_HELPER_OPTION) == 0) {
         return backup_helper_main(argc - 2, argv + 2);

@@ -21,7 +21,8 @@ create() {
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' |
         grep -m 1 ^http || true)
     unshare --mount debootstrap --variant=minbase "$2" "$1.new" $mirror
-    apt-config dump --no-empty Acquire::http Acquire::https >"$1.new/etc/apt/apt.conf.d/50proxy"
+    apt-config dump --no-empty Acquire::http Acquire::https Acquire::Check-Valid-Until \
+        Acquire::Check-Date >"$1.new/etc/apt/apt.conf.d/50proxy"
     # The root is disposable, and dpkg's fsync calls would delay the tests that run beside it.
     echo force-unsafe-io >"$1.new/etc/dpkg/dpkg.cfg.d/unsafe-io"
     rm -f "$1.new"/var/cache/apt/archives/*.deb

@@ -258,13 +258,31 @@ ordinary_steps() {
 
 # The ordinary steps include these tests if CONSUL_BINARY is set.
 consul_steps() {
+    step bare-root status sh tests/root.sh create build/bare "$release"
     step build-release status sh tests/build.sh release proconsul gossip_member
     suite consul-e2e pytest -n $((jobs + 2)) --dist loadfile $(grep -l needs_consul tests/e2e/test_*.py)
     federate_with_consul
 }
 
+# Runs the tests that depend most on the C library and on OpenSSL with the statically linked program.
+static_e2e() {
+    rm -rf build/static-program && mkdir build/static-program &&
+        tar -xzf build/dist/*-linux-"$(dpkg --print-architecture)".tar.gz -C build/static-program --strip-components=1 &&
+        PROCONSUL_BINARY=$root/build/static-program/proconsul /usr/bin/python3 tests/tally.py pytest \
+            "$logs/static-e2e.xml" -n $((jobs + 2)) --dist loadfile tests/e2e/test_check_types.py \
+            tests/e2e/test_host_names.py tests/e2e/test_process.py tests/e2e/test_tls.py \
+            tests/e2e/test_package.py::test_the_unit_allows_the_system_calls_of_a_server
+}
+
 release_steps() {
-    suite release pytest -n "$jobs" --dist loadfile tests/release
+    rm -rf build/dist
+    step release-files status sh server/package/release.sh build/dist
+    step arm64-build status sh tests/root.sh run build/static sh tests/release/arm64.sh build
+    step arm64-unit runner sh tests/root.sh run build/static sh tests/release/arm64.sh unit
+    step static-e2e runner static_e2e
+    # These tests compile and install much, so they do not run beside those that have deadlines.
+    suite release-packages pytest tests/release/test_release_files.py
+    suite release pytest -n "$jobs" --dist loadfile --ignore=tests/release/test_release_files.py tests/release
 }
 
 mkdir -p "$logs" || exit 1

@@ -207,7 +207,7 @@ static void stream_on_closed(uv_handle_t *handle)
         stream->lease->on_end(stream->lease);
         stream->lease = NULL;
     }
-    tls_free(stream->tls);
+    tls_session_free(stream->tls);
     stream->tls = NULL;
     stream->closing = false;
     stream->handlers->on_close(stream);

@@ -13,8 +13,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 #include <uv.h>
 
+#include "kv/util/macros.h"
 #include "server/net/http_writer.h"
 
 struct tls_context {
@@ -187,6 +189,27 @@ static int tls_no_password(char *out, int size, int writing, void *context)
     return -1;
 }
 
+/* Trusts the system's CAs. A failure is ignored here, and shows up later as a verification error
+ * in each handshake. */
+static void tls_trust_system(SSL_CTX *ssl)
+{
+    static const char *const bundles[] = {
+        "/etc/ssl/certs/ca-certificates.crt", /* Debian, Alpine */
+        "/etc/pki/tls/certs/ca-bundle.crt",   /* RHEL */
+        "/etc/ssl/ca-bundle.pem",             /* SUSE */
+    };
+    /* A statically linked OpenSSL knows only the directory of the system on which it was built. */
+    bool found = access(X509_get_default_cert_dir(), F_OK) == 0 ||
+                 getenv(X509_get_default_cert_file_env()) != NULL ||
+                 getenv(X509_get_default_cert_dir_env()) != NULL;
+
+    (void)SSL_CTX_set_default_verify_paths(ssl);
+    for (size_t i = 0; !found && i < ARRAY_COUNT(bundles); i++) {
+        found = SSL_CTX_load_verify_file(ssl, bundles[i]) == 1;
+    }
+    ERR_clear_error();
+}
+
 static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, struct errmsg *err)
 {
     const char *certificate = options->certificate_file;
@@ -200,10 +223,7 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
         return -1;
     }
     if (options->ca_file == NULL && options->ca_directory == NULL && !options->own_authorities) {
-        /* No CA is configured, so trust the system's CAs. A failure is ignored here, and shows up
-         * later as a verification error in each handshake. */
-        (void)SSL_CTX_set_default_verify_paths(ssl);
-        ERR_clear_error();
+        tls_trust_system(ssl);
     }
     if (options->ca_file != NULL && SSL_CTX_load_verify_file(ssl, options->ca_file) != 1) {
         return tls_context_fail(err, "cannot load CA certificates from", options->ca_file);
@@ -475,7 +495,7 @@ static struct tls *tls_new(struct tls_context *context)
         SSL_set_app_data(tls->ssl, tls) != 1) {
         BIO_free(tls->in);
         BIO_free(tls->out);
-        tls_free(tls);
+        tls_session_free(tls);
         return NULL;
     }
     SSL_set_bio(tls->ssl, tls->in, tls->out);
@@ -490,7 +510,7 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
         return NULL;
     }
     if (server_name != NULL && !tls_expect(tls->ssl, server_name)) {
-        tls_free(tls);
+        tls_session_free(tls);
         return NULL;
     }
     SSL_set_verify(tls->ssl, skip_verify ? SSL_VERIFY_NONE : SSL_VERIFY_PEER, NULL);
@@ -649,7 +669,7 @@ struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *ke
 
     if (tls == NULL || SSL_set_min_proto_version(tls->ssl, TLS1_3_VERSION) != 1 ||
         SSL_set_ciphersuites(tls->ssl, "TLS_AES_128_GCM_SHA256") != 1) {
-        tls_free(tls);
+        tls_session_free(tls);
         return NULL;
     }
     tls->keys = keys;
@@ -696,7 +716,7 @@ bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,
 
 /* --- data transfer --- */
 
-void tls_free(struct tls *tls)
+void tls_session_free(struct tls *tls)
 {
     if (tls != NULL) {
         SSL_free(tls->ssl);

@@ -102,7 +102,7 @@ void tls_offer_h2(struct tls *tls);
 /* Returns true if the handshake has selected HTTP/2. */
 bool tls_is_h2(const struct tls *tls);
 /* Frees a session that has not been passed to a stream. Accepts NULL. */
-void tls_free(struct tls *tls);
+void tls_session_free(struct tls *tls);
 
 /* --- pre-shared keys --- */
 
@@ -149,7 +149,7 @@ void tls_end(struct tls *tls);
  * produce output. */
 void tls_take_output(struct tls *tls, struct buffer *cipher);
 /* Describes the last UV_EPROTO error, in Go's wording where Go has an equivalent. The string is
- * valid until tls_free. */
+ * valid until tls_session_free. */
 const char *tls_problem(const struct tls *tls);
 
 #endif

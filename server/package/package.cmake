@@ -3,6 +3,7 @@
 #   debian   the configuration file and documentation, which only the package installs
 #   consul   symlinks named `consul`; optional, because they would hide Consul's own program
 include(GNUInstallDirs)
+set(PROCONSUL_NOTICES "" CACHE FILEPATH "The licenses of the libraries in a statically linked program")
 set(here ${CMAKE_CURRENT_LIST_DIR})
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME program)
 set(CMAKE_INSTALL_DEFAULT_DIRECTORY_PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE GROUP_READ GROUP_EXECUTE WORLD_READ WORLD_EXECUTE)
@@ -18,7 +19,7 @@ function(install_output file command)
     execute_process(COMMAND ${command} OUTPUT_FILE \"${root}/${file}\" COMMAND_ERROR_IS_FATAL ANY)" ${ARGN})
 endfunction()
 
-set(program "\"${CMAKE_BINARY_DIR}/proconsul\"")
+set(program "${CMAKE_CROSSCOMPILING_EMULATOR} \"${CMAKE_BINARY_DIR}/proconsul\"")
 set(completions ${CMAKE_INSTALL_DATADIR}/bash-completion/completions)
 install(TARGETS proconsul RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
 install(FILES ${here}/proconsul.service ${here}/proconsul.socket DESTINATION lib/systemd/system)
@@ -34,7 +35,7 @@ install(FILES README.md DESTINATION ${CMAKE_INSTALL_DOCDIR} ${debian})
 if(TARGET llhttp_sources) # The program contains llhttp, so the package must carry its license.
   file(GLOB llhttp_terms /usr/share/doc/node-llhttp/copyright)
 endif()
-install_output(${CMAKE_INSTALL_DOCDIR}/copyright "cat \"${here}/copyright\" ${llhttp_terms}" ${debian})
+install_output(${CMAKE_INSTALL_DOCDIR}/copyright "cat \"${here}/copyright\" ${llhttp_terms} ${PROCONSUL_NOTICES}" ${debian})
 install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DOCDIR} ${debian})
 install_output(${CMAKE_INSTALL_DOCDIR}/changelog.gz "cat \"${here}/changelog\"" ${debian})
 
@@ -64,7 +65,9 @@ set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
 set(CPACK_DEBIAN_MAIN_PACKAGE_NAME proconsul)
 set(CPACK_DEBIAN_MAIN_DESCRIPTION "Proconsul answers Patroni, PgBouncer and applications as Consul does: keys,
 sessions and locks, services with health checks, and DNS.")
-set(CPACK_DEBIAN_MAIN_PACKAGE_SHLIBDEPS ON)
+if(NOT PROCONSUL_STATIC)
+  set(CPACK_DEBIAN_MAIN_PACKAGE_SHLIBDEPS ON)
+endif()
 set(CPACK_DEBIAN_MAIN_PACKAGE_DEPENDS adduser)
 set(CPACK_DEBIAN_MAIN_PACKAGE_SUGGESTS proconsul-consul)
 set(CPACK_DEBIAN_MAIN_PACKAGE_CONTROL_EXTRA ${here}/conffiles ${here}/postinst ${here}/prerm ${here}/postrm)

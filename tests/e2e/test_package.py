@@ -76,19 +76,23 @@ def test_lintian_has_no_errors(packages):
     subprocess.run(["lintian", "--allow-root", "--fail-on", "error", *packages], timeout=600, check=True)
 
 
-def test_installed_used_upgraded_removed_and_purged(packages, tmp_path):
+def check_life_cycle(packages, tmp_path, download="apt-get install -y --download-only /tmp/proconsul_*.deb", script=LIFE):
+    """Runs `script` in a minimal Debian system that has the packages in /tmp."""
     root = tmp_path / "root"
     try:
         output("cp", "-a", BARE, root)
         output("cp", *packages, root / "tmp")
-        # The test itself runs without a network, so fetch what the package declares as its dependencies first.
-        output("sh", os.path.join(ROOT, "tests", "root.sh"), "run", root, "sh", "-ec",
-               "apt-get update; apt-get install -y --download-only /tmp/proconsul_*.deb")
+        # The test itself runs without a network, so fetch its dependencies first.
+        output("sh", os.path.join(ROOT, "tests", "root.sh"), "run", root, "sh", "-ec", "apt-get update; " + download)
         subprocess.run(["unshare", "--net", "--pid", "--kill-child", "--mount-proc=%s/proc" % root, "sh", "-ec",
-                        'ip link set lo up; exec chroot "$0" sh -exc "$1"', root, LIFE],
+                        'ip link set lo up; exec chroot "$0" sh -exc "$1"', root, script],
                        env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}, timeout=600, check=True)
     finally:
         shutil.rmtree(root, ignore_errors=True)
+
+
+def test_installed_used_upgraded_removed_and_purged(packages, tmp_path):
+    check_life_cycle(packages, tmp_path)
 
 
 def test_systemd_finds_the_unit_sound_and_hardened(tmp_path):

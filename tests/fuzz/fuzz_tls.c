@@ -97,7 +97,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const bool trusted = fuzz_talk(sides, &ours, keyed, &damage);
 
     assert(untrusted ? !trusted : trusted || size > 3);
-    tls_free(sides[0]);
-    tls_free(sides[1]);
+    tls_session_free(sides[0]);
+    tls_session_free(sides[1]);
     return 0;
 }

@@ -204,8 +204,8 @@ HELPER void pair_shut(struct pair *pair)
     assert_in_range(pair->server.closed, 0, 1);
     assert_int_equal(uv_loop_close(&pair->loop), 0);
     tls_context_free(pair->context);
-    tls_free(pair->client.tls);
-    tls_free(pair->server.tls);
+    tls_session_free(pair->client.tls);
+    tls_session_free(pair->server.tls);
     buffer_deinit(&pair->client.in);
     buffer_deinit(&pair->server.in);
     assert_int_equal(rmdir(pair->directory), 0);

@@ -38,7 +38,7 @@ MODULES = (
     ("server/filter", "filter.h", BASE + " server/regex"),
     ("server/explain", "explain.h patroni_scan.h", BASE + " session server/state"),
     ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
-    ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/regex server/state"),
+    ("server/config", "config.h hcl.h metadata.h policy.h", BASE + " dns/dns.h server/regex server/state"),
     ("server/json", "*", BASE + " session server/state server/config/policy.h"),
     ("server/consul/records", "record_pack.h", BASE),
     ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
@@ -69,7 +69,7 @@ MODULES = (
     ("server/consul/rpc", "rpc.h rpc_port.h",
      BASE + " server/net server/config/config.h server/consul/records server/replica server/http server/consul/migrate/server_takeover.h"),
     ("server/federation", "wan_routes.h", "server/base server/gossip/wan.h server/forward/router.h server/consul/migrate/admission.h"),
-    ("server/acl", "server_acl.h", "kv dns/dns.h server/base server/replica server/acl_replication/acl_replicator.h"),
+    ("server/acl", "server_acl.h", "kv dns/dns.h server/base server/state/site_token.h server/replica server/acl_replication/acl_replicator.h"),
     ("server/auto_encrypt", "*", "kv server/base server/net server/pki server/state server/config/config.h server/gossip server/replica"),
     ("server/report", "*",
      "raft/raft.h kv/util session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
@@ -90,7 +90,7 @@ MODULES = (
     ("server/cli/migrate", "cli_migrate.h", "kv/util server/base server/net server/consul/snapshot server/cli/core"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/pki server/regex server/snapshot server/config server/json server/check server/agent"
-     " server/consul/snapshot server/daemon/preflight.h server/role server/cli/core server/cli/migrate"),
+     " server/state/site_token.h server/consul/snapshot server/daemon/preflight.h server/role server/cli/core server/cli/migrate"),
     ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
 )
 PUBLIC = {name: public.split() for name, public, _ in MODULES}

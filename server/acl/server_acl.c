@@ -9,6 +9,7 @@
 #include "server/base/random.h"
 #include "server/base/wall.h"
 #include "server/replica/replica.h"
+#include "server/state/site_token.h"
 
 enum {
     /* how often a secondary datacenter looks for the DNS token while that is unknown */
@@ -51,6 +52,9 @@ void server_acl_refresh(struct server_acl *acl)
         acl->initialized &&
         acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK &&
         acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &builtin) == STORE_OK;
+    const struct slice site_key = slice_from_text(config->acl.tokens[ACL_USE_SITE_KEY]);
+
+    acl->lacks_site_key = site_key.size > 0 && !acl_token_id_is_taken(&txn, site_key);
     store_read_end(&txn);
     acl->watched = acl->watched || watch_add_prefix(acl->options.watches, &acl->watch,
                                                     STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
@@ -155,6 +159,39 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
+static void site_key_on_stored(void *context, enum replica_error error,
+                               const struct command_result *result)
+{
+    struct server_acl *acl = context;
+
+    /* A rejection is final until the ACLs change, and server_acl_refresh notices that. */
+    (void)result;
+    acl->storing_site_key = false;
+    acl->lacks_site_key = acl->lacks_site_key && error != REPLICA_OK;
+}
+
+/* Stores the configured site key. It is missing in a new cluster, and after the restore of another
+ * cluster's snapshot. */
+static void site_key_store(struct server_acl *acl)
+{
+    const struct slice key = slice_from_text(acl->options.config->acl.tokens[ACL_USE_SITE_KEY]);
+    char id[UUID_TEXT_BYTES + 1];
+
+    if (!site_token_key_id(key, id)) {
+        return;
+    }
+    const struct acl_record token = {
+        .kind = ACL_TOKEN,
+        .id = slice_from_text(id),
+        .name = key,
+        .description = SLICE_LITERAL("Site key: signs the tokens of `proconsul site`"),
+        .local = true,
+        .created_ms = wall_now_ms()};
+
+    acl->storing_site_key = true;
+    acl_propose(acl, ACL_CREATE, &token, site_key_on_stored);
+}
+
 /* --- expired tokens --- */
 
 static void reap_step(struct server_acl *acl);
@@ -233,7 +270,12 @@ void server_acl_tick(struct server_acl *acl)
     acl_replicator_tick(&acl->replication);
     if (!replica_is_leader(acl->options.replica) || !acl->options.config->acl.enabled) {
         acl->initialized = false;
-    } else if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
+        return;
+    }
+    if (acl->lacks_site_key && !acl->storing_site_key) {
+        site_key_store(acl);
+    }
+    if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
         acl_initialize(acl);
     } else {
         reap_tick(acl);

@@ -35,6 +35,7 @@ struct server_acl {
     unsigned reaping; /* deletions of expired tokens that have not completed */
     struct acl_replicator replication;
     bool running, watched, initializing;
+    bool lacks_site_key, storing_site_key; /* acl.tokens.site_key is not in the store yet */
     /* This server's own configuration disables ACLs, but those of the cluster may apply. Set it
      * before server_acl_start. */
     bool adopts;

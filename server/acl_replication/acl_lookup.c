@@ -59,7 +59,7 @@ static bool token_is_missing(struct store *store, struct slice secret)
     int rc = store_read_begin(store, &txn);
 
     if (rc == STORE_OK) {
-        rc = acl_find(&txn, ACL_TOKEN, secret, &token);
+        rc = acl_identify(&txn, secret, &token);
         store_read_end(&txn);
     }
     return rc == STORE_ENOTFOUND;

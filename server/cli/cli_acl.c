@@ -7,6 +7,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
+#include "server/state/site_token.h"
 
 static const struct acl_noun {
     const char *one, *many, *title;
@@ -217,6 +218,11 @@ static bool find_id(const struct cli_call *call, const struct acl_noun *noun, co
 
     if (prefix != NULL && noun == TOKEN && strcmp(prefix, "anonymous") == 0) {
         prefix = "00000000-0000-0000-0000-000000000002";
+    }
+    /* The servers do not store site tokens, so the list does not contain them. */
+    if (prefix != NULL && noun == TOKEN && site_token_id_is_reserved(slice_from_text(prefix))) {
+        (void)snprintf(id, ACL_ID_BYTES, "%s", prefix);
+        return true;
     }
     (void)snprintf(path, sizeof(path), "/v1/acl/%s", noun->many);
     json_t *all = cli_fetch(call, path, &err);

@@ -87,7 +87,10 @@ static int config_read_file(struct config_settings *settings, const char *path, 
 
     if (settings->format == CONFIG_BY_NAME && !config_has_suffix(path, ".json") &&
         !config_has_suffix(path, ".hcl")) {
-        buffer_printf(&settings->skipped, " %s", path);
+        /* The guides keep certificates and keys next to the configuration. */
+        if (!config_has_suffix(path, ".pem")) {
+            buffer_printf(&settings->skipped, " %s", path);
+        }
         return 0;
     }
     int rc = config_read_text(path, &text, err);

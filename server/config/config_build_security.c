@@ -6,6 +6,7 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "kv/util/uuid.h"
 #include "server/base/json.h"
 #include "server/config/config_builder.h"
 
@@ -23,6 +24,7 @@ static void build_tokens(struct config_builder *builder)
         [ACL_USE_REPLICATION] = {"acl_replication_token", "acl.tokens.replication"},
         [ACL_USE_MANAGEMENT] = {"acl_master_token", "acl.tokens.master",
                                 "acl.tokens.initial_management"},
+        [ACL_USE_SITE_KEY] = {"acl.tokens.site_key"},
     };
 
     for (size_t use = 0; use < ACL_USES; use++) {
@@ -37,6 +39,23 @@ static void build_tokens(struct config_builder *builder)
                                       ACL_SECRET_BYTES_MAX + 1);
             }
         }
+    }
+}
+
+/* Anyone who knows the site key can sign tokens, so it must not be in use as a token. */
+static void check_site_key(struct config_builder *builder)
+{
+    const struct acl_settings *acl = &builder->config->acl;
+    const char *key = acl->tokens[ACL_USE_SITE_KEY];
+    struct uuid parsed;
+    bool good = builder->config->server && uuid_parse(slice_from_text(key), &parsed);
+
+    for (size_t use = 0; use < ACL_USES; use++) {
+        good = good && (use == ACL_USE_SITE_KEY || strcmp(acl->tokens[use], key) != 0);
+    }
+    if (key[0] != '\0' && !good) {
+        builder_fail(builder, "acl.tokens.site_key must be a UUID that differs from all other "
+                              "tokens, and can only be used on a server");
     }
 }
 
@@ -77,6 +96,7 @@ static void build_acl(struct config_builder *builder)
                   acl->allow ? "acl.enable_key_list_policy" : "acl.default_policy");
     }
     build_tokens(builder);
+    check_site_key(builder);
     /* Only a server checks ACLs when it answers DNS queries. A client agent gets its DNS data from
      * the servers, which have already removed what its token may not read. */
     builder->config->dns.restricted = acl->enabled && builder->config->server;

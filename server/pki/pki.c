@@ -144,6 +144,25 @@ int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer 
     return good ? 0 : pki_fail(err, "cannot create a CA");
 }
 
+int pki_site_ca_create(const char *id, struct buffer *certificate, struct buffer *key,
+                       struct errmsg *err)
+{
+    char name[PKI_NAME_BYTES];
+
+    (void)snprintf(name, sizeof(name), "Proconsul site CA %.64s", id);
+    EVP_PKEY *pair = certificate_key_new();
+    X509 *made = certificate_new(pair, NULL, name, 2 * PKI_CA_SECONDS);
+    /* The CA is valid from a day ago, because this machine's clock may be ahead of the hosts'. */
+    const bool good = made != NULL && certificate_mark_ca(made) &&
+                      X509_time_adj_ex(X509_getm_notBefore(made), -1, 0, NULL) != NULL &&
+                      X509_sign(made, pair, EVP_sha256()) > 0 &&
+                      pem_write(certificate, made, NULL, NULL) && pem_write(key, NULL, NULL, pair);
+
+    X509_free(made);
+    EVP_PKEY_free(pair);
+    return good ? 0 : pki_fail(err, "cannot create a CA");
+}
+
 bool pki_ca_can_sign(struct slice certificate, struct slice key, uint64_t seconds)
 {
     EVP_PKEY *pair = pem_read_key(key);

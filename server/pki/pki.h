@@ -38,6 +38,10 @@ bool pki_describe(struct slice certificate, struct pki_facts *out);
  * only certificates that no server accepts. */
 int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer *key,
                   struct errmsg *err);
+/* Creates the self-signed CA of a new site, which is valid for twenty years. `id` becomes part of
+ * its name. It must be unique, so that one file can hold both CAs while a CA is being replaced. */
+int pki_site_ca_create(const char *id, struct buffer *certificate, struct buffer *key,
+                       struct errmsg *err);
 /* Returns whether `certificate` is a CA that is valid now and for another `seconds`, and `key` is
  * its private key. */
 bool pki_ca_can_sign(struct slice certificate, struct slice key, uint64_t seconds);

@@ -171,7 +171,7 @@ struct slice query_run_token(const struct query_run *run, struct slice secret)
 
     secret = run->query.token.size > 0 ? run->query.token : secret;
     return !acl_secret_valid(secret) ||
-                   (acl_find(run->txn, ACL_TOKEN, secret, &token) == STORE_OK && token.local)
+                   (acl_identify(run->txn, secret, &token) == STORE_OK && token.local)
                ? SLICE_EMPTY
                : secret;
 }

@@ -13,6 +13,7 @@
 
 #include "kv/util/macros.h"
 #include "server/state/restore.h"
+#include "server/state/site_token.h"
 
 #define ACL_INDEX_NAME SLICE_LITERAL("acl")
 #define TEXT(slice) (int)(slice).size, (slice).data
@@ -183,6 +184,14 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
     return rc == STORE_OK ? acl_get(txn, kind, id, out) : rc;
 }
 
+int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *out)
+{
+    struct site_grant grant;
+    const int rc = acl_find(txn, ACL_TOKEN, secret, out);
+
+    return rc == STORE_ENOTFOUND ? site_token_verify(txn, secret, out, &grant) : rc;
+}
+
 int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
                    void (*visit)(void *context, const struct acl_record *record), void *context)
 {
@@ -330,7 +339,7 @@ bool acl_may_travel(struct store *store, struct slice secret)
     if (store_read_begin(store, &txn) != STORE_OK) {
         return false;
     }
-    const int rc = acl_find(&txn, ACL_TOKEN, secret, &token);
+    const int rc = acl_identify(&txn, secret, &token);
 
     store_read_end(&txn);
     return rc == STORE_ENOTFOUND || (rc == STORE_OK && !token.local);
@@ -343,8 +352,12 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
     struct acl_record role;
     struct buffer bytes = {0};
     struct slice id, name;
+    struct site_grant grant = {.role = SITE_ROLES};
     int rc = acl_find(txn, ACL_TOKEN, secret, &token);
 
+    if (rc == STORE_ENOTFOUND) {
+        rc = site_token_verify(txn, secret, &token, &grant);
+    }
     /* Accept the anonymous token even before the leader has created it, so that the default policy
      * applies. */
     if (rc != STORE_OK && (rc != STORE_ENOTFOUND || !slice_equal(secret, token.name))) {
@@ -356,6 +369,7 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
     struct reader it = strings_begin(token.roles);
 
     permissions_put_head(&bytes, token.id, token.expires_ms, allow);
+    site_token_put_rules(&bytes, &grant);
     rc = resolve_holder(txn, &token, datacenter, &bytes);
     while (rc == STORE_OK && strings_next(&it, &id) && strings_next(&it, &name)) {
         rc = acl_get(txn, ACL_ROLE, id, &role);

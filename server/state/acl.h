@@ -83,6 +83,9 @@ int acl_get(struct store_txn *txn, enum acl_kind kind, struct slice id, struct a
  * secret. Tokens are indexed by the SHA-256 of the secret, so the duration of a lookup reveals
  * nothing about other secrets. */
 int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struct acl_record *out);
+/* Looks up the token that has this secret. Unlike acl_find, this also finds a site token
+ * (site_token.h), in which case `out` borrows from `secret`. */
+int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *out);
 /* Calls `visit` for each record of a kind, in ID order. The record is borrowed for the call.
  * Returns 0 or a store error. */
 int acl_visit(struct store_txn *txn, enum acl_kind kind,
@@ -190,6 +193,7 @@ enum acl_use {
     ACL_USE_FILES,       /* For services and checks in configuration files that specify no token. */
     ACL_USE_REPLICATION, /* For reading the ACLs of the primary datacenter. */
     ACL_USE_MANAGEMENT,  /* The initial management token, which the leader creates. */
+    ACL_USE_SITE_KEY,    /* The key that signs site tokens, which the leader stores. */
     ACL_USES
 };
 

@@ -13,6 +13,7 @@
 #include "server/base/wall.h"
 #include "server/state/authorize.h"
 #include "server/state/cluster_id.h"
+#include "server/state/site_token.h"
 #include "server/v1/acl_secondary.h"
 #include "server/v1/listing.h"
 
@@ -200,7 +201,7 @@ static int run_self(struct http_request *request, struct store_txn *txn,
 {
     struct acl_record record;
     const struct slice secret = http_token_secret(request);
-    const int found = acl_find(txn, ACL_TOKEN, secret, &record);
+    const int found = acl_identify(txn, secret, &record);
     const int rc = read_show(request, txn, found, &record, ACL_VIEW_WHOLE, result);
 
     return rc == STORE_OK && found == STORE_OK && http_is_remote(request) &&
@@ -573,20 +574,47 @@ static void acl_clone(struct http_request *request)
     acl_form_deinit(&form);
 }
 
+/* Revokes the site token whose accessor ID is in the path. `revoked` is true if that has already
+ * happened. The record that revokes it is never deleted, because the token would work again. */
+static void site_token_revoke(struct http_request *request, bool revoked)
+{
+    const struct acl_record revocation = {.kind = ACL_TOKEN,
+                                          .id = request->rest,
+                                          .description = SLICE_LITERAL("Revoked site token"),
+                                          .local = true,
+                                          .created_ms = wall_now_ms()};
+
+    if (!revoked) {
+        write_start(request, ACL_CREATE, revocation, NULL);
+    } else if (http_check_datacenter(request, 0)) {
+        http_reply_json(request, SLICE_LITERAL("true"));
+    }
+}
+
 /* Deletes a token, policy or role. As in Consul 1.15 and later, a missing one gives 404. The store
  * is current, because http_acl_dispatch has caught up with the leader. An RPC call always succeeds,
  * because agents before 1.15 would report the error as an internal one. */
 static void acl_delete(struct http_request *request, enum acl_kind kind)
 {
+    const struct slice key = slice_from_text(v1_of(request)->config->acl.tokens[ACL_USE_SITE_KEY]);
+    bool is_site_token = false, is_site_key = false;
     struct acl_record record;
     struct store_txn txn;
     int rc = store_read_begin(v1_of(request)->store, &txn);
 
     if (rc == STORE_OK) {
         rc = acl_get(&txn, kind, request->rest, &record);
+        is_site_token = kind == ACL_TOKEN && site_token_id_is_issued(&txn, request->rest);
+        is_site_key = kind == ACL_TOKEN && rc == STORE_OK && slice_equal(record.name, key);
         store_read_end(&txn);
     }
-    if (rc != STORE_ENOTFOUND || http_is_call(request)) {
+    if (is_site_key) {
+        http_reply_failure(request, 0,
+                           "Deletion of the site key is not permitted while acl.tokens.site_key is "
+                           "set to it, because all site tokens would stop working");
+    } else if (is_site_token) {
+        site_token_revoke(request, rc == STORE_OK);
+    } else if (rc != STORE_ENOTFOUND || http_is_call(request)) {
         write_start(request, ACL_DELETE, (struct acl_record){.kind = kind, .id = request->rest},
                     NULL);
     } else if (http_check_datacenter(request, 0)) {

@@ -6,6 +6,7 @@
 
 #include "server/base/wall.h"
 #include "server/forward/router.h"
+#include "server/state/site_token.h"
 
 #define ACL_LOG "agent.server.acl"
 
@@ -177,9 +178,9 @@ static bool names_local_token(const struct http_request *request)
         store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
         return false;
     }
-    const bool local = acl_get(&txn, ACL_TOKEN, slice_from(request->rest.data, UUID_TEXT_BYTES),
-                               &token) == STORE_OK &&
-                       token.local;
+    const struct slice id = slice_from(request->rest.data, UUID_TEXT_BYTES);
+    const bool local = (acl_get(&txn, ACL_TOKEN, id, &token) == STORE_OK && token.local) ||
+                       site_token_id_is_issued(&txn, id);
 
     store_read_end(&txn);
     return local;

@@ -1,0 +1,62 @@
+/* Fuzzes the secrets of site tokens. The input is tried as a secret, and as a change to a valid
+ * secret. Only the valid secret may be accepted. */
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "server/state/site_token.h"
+
+#define KEY SLICE_LITERAL("5d1f7c0e-3b52-4c8e-9a41-6f0d2e7b8c93")
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+/* Returns a transaction that is shared by all inputs, in which the key is stored. */
+static struct store_txn *fuzz_txn(void)
+{
+    static struct store *store;
+    static struct store_txn txn;
+    static char dir[] = "/tmp/proconsul-fuzz-site-XXXXXX";
+    const struct store_options options = {.dir = dir, .bytes_max = 64 << 20};
+    char id[UUID_TEXT_BYTES + 1];
+    struct errmsg err;
+    bool wiped;
+
+    if (store == NULL &&
+        (mkdtemp(dir) == NULL || store_open(&options, &store, &wiped, &err) != 0 ||
+         store_write_begin(store, &txn) != 0 || !site_token_key_id(KEY, id) ||
+         acl_apply(&txn, 1, ACL_CREATE,
+                   &(struct acl_record){.kind = ACL_TOKEN, .id = slice_from_text(id), .name = KEY},
+                   &err) != 0)) {
+        abort();
+    }
+    return &txn;
+}
+
+static void fuzz_secret(struct slice secret, const struct site_token *valid)
+{
+    struct site_grant grant;
+    struct acl_record token;
+    const int rc = site_token_verify(fuzz_txn(), secret, &token, &grant);
+
+    assert(rc == (slice_equal(secret, slice_from_text(valid->secret)) ? 0 : STORE_ENOTFOUND));
+    (void)site_token_id_is_issued(fuzz_txn(), secret);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    const struct site_grant grant = {SITE_HOST, SLICE_LITERAL("db1"), SLICE_LITERAL("a,b")};
+    struct site_token valid;
+
+    if (!site_token_sign(KEY, &grant, (const uint8_t *)"nonce", &valid)) {
+        abort();
+    }
+    struct site_token changed = valid;
+    const size_t length = strlen(valid.secret);
+
+    for (size_t i = 0; i + 1 < size; i += 2) {
+        changed.secret[data[i] % length] = (char)data[i + 1];
+    }
+    fuzz_secret(slice_from((const char *)data, size), &valid);
+    fuzz_secret(slice_from(changed.secret, length), &valid);
+    return 0;
+}

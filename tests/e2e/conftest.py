@@ -5,7 +5,7 @@ import pytest
 
 # These files take minutes. They start first, so that none of them is still running alone at the end.
 SLOW_FILES = ("container", "fleet", "disk", "explain", "failure_detection", "patroni", "network", "linearizable", "pause", "package",
-              "upgrade", "acl", "tls", "guides", "standby_guide", "soak")
+              "upgrade", "acl", "tls", "guides", "live_guides", "standby_guide", "soak")
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -1,0 +1,315 @@
+"""A site with real Patroni on which the commands of the guides run as written.
+
+Each host is a network namespace with its own /etc/proconsul.d, /etc/patroni, /var/lib and /run. Scripts stand in for systemctl and
+apt-get. There is no socket unit, so clients get connection errors while an agent restarts."""
+import contextlib
+import json
+import pathlib
+import re
+import shutil
+import socket
+import subprocess
+import threading
+
+import dns.message
+import dns.rcode
+import yaml
+
+import test_guides
+from cluster import BINARY, DNS_PORT, ROOT, blocks, wait_for
+from network import SUBNET, NetworkCluster, inside
+from patroni_nodes import pg_bin
+
+PRIMARY_NAME = "master.patroni.service.consul"
+UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service").read_text()
+CONSUL_ID = 64321
+
+SYSTEMCTL = r"""#!/bin/sh -e
+verb=$1
+for unit; do :; done
+unit=${unit%%.service}
+export PROCONSUL_RELOAD_SOCKET=/run/proconsul/reload.sock
+unset CONSUL_HTTP_TOKEN
+runs() { [ -e /run/$unit.pid ] && grep -qs '^State:.[^Z]' /proc/$(cat /run/$unit.pid)/status; }
+stop() { if runs; then kill $(cat /run/$unit.pid); fi; while runs; do sleep 0.05; done; }
+spawn() { user=$1; shift; setsid setpriv --reuid $user --regid $user --clear-groups "$@" </dev/null >>/run/$unit.log 2>&1 & echo $! >/run/$unit.pid; }
+start() {
+    cd /
+    if [ $unit = patroni ]; then HOME=/var/lib/postgresql spawn postgres patroni /etc/patroni/config.yml; return; fi
+    install -d -o consul -g consul -m 0700 /run/proconsul %(state)s
+    spawn consul %(start)s
+    until curl -so /dev/null http://127.0.0.1:8500/; do runs; sleep 0.1; done
+}
+case $verb-$unit in
+    start-* | enable-*) start ;;
+    stop-* | disable-*) stop ;;
+    restart-*) stop; start ;;
+    reload-patroni) kill -HUP $(cat /run/patroni.pid) ;;
+    reload-proconsul) %(reload)s ;;
+    *) exit 1 ;;
+esac
+""" % {"start": re.search("(?m)^ExecStart=(.*)", UNIT)[1], "reload": "; ".join(re.findall("(?m)^ExecReload=(.*)", UNIT)),
+       "state": " ".join("/var/lib/" + name for line in re.findall("(?m)^StateDirectory=(.*)", UNIT) for name in line.split())}
+APT_GET = '#!/bin/sh\nexec ln -sf "$(readlink -f "$2")" "$(dirname "$0")/proconsul"\n'
+
+
+def guide(page, block, **replacements):
+    """Returns a code block of a how-to guide, with the test's subnet and with placeholders replaced."""
+    text = blocks("how-to/%s.md" % page)[block]
+    for placeholder, value in replacements.items():
+        assert placeholder in text, placeholder
+        text = text.replace(placeholder, value)
+    return text.replace("10.0.0.", SUBNET)
+
+
+class Host(test_guides.Host):
+    """`directory` is the working directory of its commands."""
+
+    def __init__(self, owner, number):
+        super().__init__(owner, number)
+        self.name = "%s-%d" % (("server", "db", "app")[number // 10], number)
+        self.log_path = str(self.directory / "run" / "proconsul.log")
+        self.config_dir = self.directory / "etc" / "proconsul.d"
+
+    def provision(self):
+        """Gives the host a fresh disk with the packages installed."""
+        shutil.rmtree(self.directory, ignore_errors=True)
+        for path in ("bin", "etc/proconsul.d", "etc/patroni", "lib/postgresql", "run/postgresql"):
+            (self.directory / path).mkdir(parents=True)
+        for path in ("lib/postgresql", "run/postgresql"):
+            shutil.chown(self.directory / path, "postgres")
+        for name, text in (("systemctl", SYSTEMCTL), ("apt-get", APT_GET)):
+            (self.directory / "bin" / name).write_text(text)
+            (self.directory / "bin" / name).chmod(0o755)
+        (self.directory / "bin" / "proconsul").symlink_to(self.cluster.program(BINARY))
+        shutil.copy(pathlib.Path(ROOT, "server", "package", "proconsul.hcl"), self.config_dir)
+
+    def attempt(self, script, token=None, stdin=""):
+        mounts = {self.cluster.dir + "/etc": "/etc", "etc/proconsul.d": "/etc/proconsul.d", "etc/patroni": "/etc/patroni", "lib": "/var/lib", "run": "/run"}
+        prelude = "".join("mount -n --bind %s %s\n" % pair for pair in mounts.items()) + "hostname %s\n" % self.name
+        env = {"PATH": "%s/bin:/usr/sbin:/usr/bin:/sbin:/bin" % self.directory, "LC_ALL": "C.UTF-8", "HOME": str(self.directory),
+               "CONSUL_HTTP_TOKEN": self.cluster.operator if token is None else token}
+        return subprocess.run(["ip", "netns", "exec", self.namespace, "unshare", "--uts", "sh", "-ec", prelude + script], env=env, input=stdin,
+                              cwd=self.directory, capture_output=True, text=True, timeout=180, check=False)
+
+    def run(self, script, token=None, stdin=""):
+        """Runs a script that must succeed, by default with the operator's token. Returns its output."""
+        done = self.attempt(script, token, stdin)
+        assert done.returncode == 0, "%s: %s\n%s%s" % (self.name, script, done.stdout, done.stderr)
+        return done.stdout
+
+    def api(self, path):
+        return json.loads(self.attempt('curl -fs -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" "http://127.0.0.1:8500%s"' % path).stdout)
+
+    def configure(self, name, content):
+        (self.config_dir / name).write_text(content if isinstance(content, str) else json.dumps(content))
+
+    def configure_patroni(self, more, **consul):
+        """Writes the tutorial's configuration of Patroni, in which `more` replaces whole sections, and `consul` single settings."""
+        text = test_guides.BLOCKS["config.yml"].replace("db-11", self.name).replace("10.0.0.11", self.address)
+        config = {**yaml.safe_load(text.replace("/usr/lib/postgresql/15/bin", pg_bin())), **more}
+        config["consul"].update(consul)
+        (self.directory / "etc" / "patroni" / "config.yml").write_text(yaml.safe_dump(config))
+
+    def backups(self):
+        return sorted((self.directory / "lib" / "proconsul-backups").glob("*.snap"))
+
+    def patroni_log(self):
+        return (self.directory / "run" / "patroni.log").read_text()
+
+    def sql(self, query):
+        return self.attempt("PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atc '%s'" % query).stdout.strip()
+
+    def lookup(self, name=PRIMARY_NAME):
+        """Returns the addresses that the host's agent gives, "SERVFAIL", or None if it does not respond."""
+        with inside(self.namespace), socket.socket(type=socket.SOCK_DGRAM) as client, contextlib.suppress(OSError):
+            client.settimeout(1)
+            client.connect(("127.0.0.1", DNS_PORT))
+            client.send(dns.message.make_query(name, "A").to_wire())
+            response = dns.message.from_wire(client.recv(4096))
+            return "SERVFAIL" if response.rcode() == dns.rcode.SERVFAIL else [item.address for records in response.answer for item in records]
+        return None
+
+
+class Site(NetworkCluster):
+    """Three servers, two database hosts and an application host are in use. The spare hosts have only a network."""
+
+    def __init__(self):
+        super().__init__(4, Host)
+        self.agents = [Host(self, number) for number in (11, 12, 13, 21, 22)]
+        self.named = {host.name: host for host in self.hosts()}
+        self.running = [self.named[name] for name in ("server-1", "server-2", "server-3", "db-11", "db-12", "app-21")]
+        self.app = self.named["app-21"]  # It also serves as the operator's own machine.
+        self.operator = self.management = ""
+        self.wrong_responses = []
+
+    def start(self):
+        self.build()
+        etc = pathlib.Path(self.dir, "etc")
+        subprocess.run(["cp", "-a", "/etc", etc], check=True)
+        for name in ("proconsul.d", "patroni"):
+            (etc / name).mkdir(exist_ok=True)
+        for name, entry in (("passwd", "consul:x:%d:%d::/:/bin/false\n" % (CONSUL_ID, CONSUL_ID)), ("group", "consul:x:%d:\n" % CONSUL_ID)):
+            (etc / name).write_text(re.sub("(?m)^consul:.*\n", "", (etc / name).read_text()) + entry)
+        for host in self.hosts():
+            host.provision()
+
+    def close(self, failed=False):
+        for host in self.of("db"):
+            with contextlib.suppress(OSError):
+                print("==== Patroni on %s\n%s" % (host.name, "\n".join(host.patroni_log().splitlines()[-40:])))
+        super().close(True)  # pytest shows the logs only if a test has failed.
+
+    def program(self, binary):
+        """Returns a copy of the program that the user `consul` can run."""
+        copy = pathlib.Path(self.dir, "program" + binary.replace("/", "-"))
+        return copy if copy.exists() else shutil.copy(binary, copy)
+
+    def of(self, kind):
+        return [host for host in self.running if host.name.startswith(kind)]
+
+    # --- waiting ---
+
+    def peers(self):
+        return self.app.api("/v1/operator/raft/configuration")["Servers"]
+
+    def leader(self):
+        return wait_for("a leader", lambda: next((self.named[peer["Node"]] for peer in self.peers() if peer["Leader"]), None), 60)
+
+    def wait_servers(self):
+        """Waits until exactly the running servers are voters, and healthy."""
+        ids = {host.run(guide("recovery", "node-id")).strip() for host in self.of("server")}
+        wait_for("the voters", lambda: {peer["ID"] for peer in self.peers() if peer["Voter"]} == ids and len(self.peers()) == len(ids), 120)
+        self.app.run(guide("upgrade", "wait"))
+
+    def wait_primary(self, primary=None):
+        """Waits until every host names the primary, all other databases stream from it, and the tutorial's service lists them."""
+        primary = primary or wait_for("a primary", lambda: next((host for host in self.of("db") if self.app.lookup() == [host.address]), None), 180)
+        replicas = sorted(host.address for host in self.of("db") if host is not primary)
+        wait_for("the replicas", lambda: primary.sql("SELECT count(*) FROM pg_stat_replication WHERE replay_lsn IS NOT NULL") == str(len(replicas)), 180)
+        for host in self.running:
+            wait_for("the primary's name on " + host.name, lambda host=host: host.lookup() == [primary.address], 120)
+        wait_for("db-replica", lambda: sorted(self.app.lookup("db-replica.service.consul") or []) == replicas, 120)
+        assert primary.sql("SELECT pg_is_in_recovery()") == "f"
+        return primary
+
+    @contextlib.contextmanager
+    def undisturbed(self):
+        """Fails if the block moves or demotes the primary, or if any host denies its name or gives another address. A host that is starting
+        may respond with SERVFAIL, until it has given the address once."""
+        primary, self.wrong_responses, done = self.wait_primary(), [], threading.Event()
+
+        def state():
+            return (primary.sql("SELECT pg_postmaster_start_time(), pg_is_in_recovery()"),
+                    [re.findall("(?i).*(?:demot|promot|acquired session lock).*", host.patroni_log()) for host in databases])
+
+        def watch():
+            serving = set(self.running)
+            while not done.wait(0.1):
+                for host in list(self.running):
+                    response = host.lookup()
+                    if response == [primary.address]:
+                        serving.add(host)
+                    elif response is None:
+                        serving.discard(host)
+                    elif response != "SERVFAIL" or host in serving:
+                        self.wrong_responses.append((host.name, response))
+
+        databases = self.of("db")
+        before, watcher = state(), threading.Thread(target=watch)
+        watcher.start()
+        try:
+            yield primary
+            self.wait_primary(primary)
+            cycles = primary.patroni_log().count("the leader with the lock")
+            wait_for("another cycle of Patroni", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 60)
+        finally:
+            done.set()
+            watcher.join()
+        assert state() == before, "the primary was disturbed"
+        assert not self.wrong_responses, "the primary lost its name: %r" % self.wrong_responses[:20]
+
+    # --- steps that several guides share ---
+
+    def files(self, host):
+        return self.app.directory / "site" / "hosts" / host.name
+
+    def copy_files(self, host):
+        shutil.rmtree(host.directory / "files", ignore_errors=True)
+        shutil.copytree(self.files(host), host.directory / "files")
+        if host.name.startswith("db"):
+            host.configure_patroni(yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text()))
+
+    def define_replica_service(self, host):
+        """Defines the tutorial's service. Its second check probes PostgreSQL, because no PgBouncer runs here."""
+        host.configure("db-replica.hcl", test_guides.BLOCKS["db-replica.hcl"].replace("6432", "5432"))
+
+    def install(self, host):
+        """Follows steps 2 and 3 of the deployment guide."""
+        self.copy_files(host)
+        if host not in self.running:
+            self.running.append(host)
+        if host.name.startswith("db"):
+            self.define_replica_service(host)
+        host.run("cd files\n" + guide("deploy", "install"))
+        if host.name.startswith("db"):
+            host.run("systemctl start patroni")
+
+    def deploy(self):
+        self.app.run(guide("deploy", "create"))
+        self.operator, self.management = [(self.app.directory / "site" / name).read_text().strip() for name in ("operator.token", "management.token")]
+        for host in reversed(self.running):  # The servers come last, because the guide allows any order.
+            self.install(host)
+        self.wait_servers()
+
+    def revoke(self, directory):
+        self.app.run("cd %s\n%s" % (directory, guide("deploy", "revoke")), self.management)
+
+    def remove(self, host):
+        self.running.remove(host)
+        host.run(guide("deploy", "leave"))
+        self.revoke(self.files(host))
+
+    def lose(self, host):
+        """Cuts the host's power, and replaces its disk."""
+        self.running.remove(host)
+        host.kill()
+        host.provision()
+
+    def restart_all(self, script="systemctl restart proconsul.service", prepare=lambda host: None):
+        """Restarts the agents in the order of the upgrade guide."""
+        leader = self.leader()
+        for host in sorted(self.running, key=lambda host: (not host.name.startswith("server"), host is leader)):
+            prepare(host)
+            host.run(script)
+            host.run(guide("upgrade", "wait"))
+
+    def switch_over(self):
+        """Returns the new primary."""
+        old = self.wait_primary()
+        wait_for("a switchover", lambda: "Successfully switched over" in old.attempt(test_guides.BLOCKS["switchover"]).stdout, 120)
+        return self.wait_primary(next(host for host in self.of("db") if host is not old))
+
+    def restore(self, primary, token, then=lambda token: token):
+        """Follows the steps of a restore from the fourth on. `then` runs directly after that step, and returns the token for the next."""
+        self.app.run(guide("backup", "restore"), token)
+        self.app.run(guide("backup", "delete-leader", SCOPE="patroni"), then(token))
+        cycles = primary.patroni_log().count("the leader with the lock")
+        primary.run("systemctl start patroni")
+        wait_for("the leader", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 120)
+        for host in self.of("db"):
+            if host is not primary:
+                host.run("systemctl start patroni")
+        self.wait_primary(primary)
+
+    def restore_after_a_switchover(self, token):
+        """Restores a snapshot that names the former primary. PostgreSQL must keep running as the primary."""
+        self.app.run(guide("backup", "save") + guide("backup", "inspect"), token)
+        primary = self.switch_over()
+        started = primary.sql("SELECT pg_postmaster_start_time()")
+        assert "service/patroni/leader" in self.app.run("proconsul snapshot restore -dry-run backup.snap", token)
+        primary.run(guide("backup", "pause"))
+        for host in self.of("db"):
+            host.run("systemctl stop patroni")
+        self.restore(primary, token)
+        assert primary.sql("SELECT pg_postmaster_start_time()") == started

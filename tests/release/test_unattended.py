@@ -1,8 +1,9 @@
 """The longer tests of certificates that renew themselves, and of scheduled backups."""
-from cluster import wait_for
+from cluster import blocks, wait_for
 from storage import frozen, mounted
 from test_backup import backups, change, scheduled, status, wait_backups
 from test_renewal import Lock, Site, build_clock_shim, create_ca, run_for_three_years  # noqa: F401, a fixture
+from test_systemd import boot, install  # noqa: F401, fixtures
 
 
 def test_a_site_runs_for_three_years_in_small_steps(clock_shim, tmp_path):
@@ -63,3 +64,25 @@ def test_a_reload_moves_the_backups_away_from_a_frozen_disk(tmp_path):
             wait_for("the timeout", lambda: "did not finish" in status(server)["Error"], 120)
             change(server, directory=str(tmp_path / "other"))
             wait_for("a backup", lambda: backups(tmp_path / "other", server), 60)
+
+
+def test_an_agent_works_while_the_clock_of_one_server_is_wrong(clock_shim, tmp_path):
+    with Site(clock_shim, 3, create_ca(tmp_path / "ca"), agent_days=30) as site:
+        agent = site.add_agent()
+        lock = Lock(agent)
+        # This server issues certificates that the others reject, and it rejects theirs.
+        site.servers[0].set_clock(40)
+        for host in (agent, site.servers[1], agent, site.servers[0], agent):
+            site.restart(host)
+            agent.store("k", host.name)
+            lock.check()
+
+
+def test_the_documented_settings_work_in_the_sandbox_of_systemd(machine):
+    machine.run("cd /etc/proconsul.d; proconsul tls ca create; chown consul consul-agent-ca-key.pem; chmod a+r consul-agent-ca.pem")
+    machine.configure('ca_file = "/etc/proconsul.d/consul-agent-ca.pem"\nverify_server_hostname = true\n' +
+                      blocks("how-to/certificates.md")["renewal.hcl"] + blocks("how-to/backup.md")["scheduled-backups.hcl"])
+    machine.run("systemctl start proconsul")
+    wait_for("a backup", lambda: "saved and verified a backup" in machine.log(), 60)
+    assert "issued a new certificate for this server" in machine.log()
+    machine.run("proconsul snapshot restore /var/lib/proconsul-backups/*.snap")

@@ -131,7 +131,7 @@ groups:
         expr: consul_acl_replication_stopped > 0
         labels: {severity: critical}
         annotations:
-          summary: "ACL replication has stopped on {{ $labels.instance }}, because the primary datacenter was rebuilt or migrated. Revoked tokens keep working."
+          summary: "ACL replication has stopped on {{ $labels.instance }}, because the primary datacenter was rebuilt, restored or migrated. Revoked tokens keep working."
           page: docs/how-to/acl-replication.md#resume-replication
       - alert: ProconsulAclReplicationFailing
         expr: consul_acl_replication_healthy == 0

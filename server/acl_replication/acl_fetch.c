@@ -27,6 +27,9 @@ const char *const acl_list_targets[ACL_TABLES] = {"/v1/acl/policies?" ACL_PRIMAR
                                                   "/v1/acl/roles?" ACL_PRIMARY_PARAM,
                                                   "/v1/acl/tokens?global&" ACL_PRIMARY_PARAM};
 
+static const char fetch_rewound_text[] =
+    "the primary datacenter has gone back to an earlier state, as after a restore";
+
 enum stage {
     STAGE_SOURCE,
     STAGE_TOKENS,
@@ -47,6 +50,9 @@ struct acl_fetch {
     bool proposing;
     bool failed; /* The result is final, and the fetch ends. */
     struct acl_source source;
+    struct acl_replication_status status; /* as it was stored when the fetch began */
+    bool rewound;  /* The primary datacenter's records may be older than the copies. */
+    bool reported; /* An adoption has proposed its status. */
     uint64_t base_index;
     struct acl_fetched fetched;
     json_t *queue; /* The requests of this stage, each as [target, token, body]. */
@@ -247,6 +253,10 @@ static void plan_store(struct acl_fetch *fetch, struct store_txn *txn)
         fetch->result.error = difference.skipped;
     }
     fetch->failed |= fetch->adopt && fetch->result.state != ACL_REPLICATION_HEALTHY;
+    /* A restore that has changed no record does no harm. */
+    if (fetch->rewound && !fetch->adopt && (!fetch->all || fetch->changes.size > 0)) {
+        fetch_fail(fetch, ACL_REPLICATION_STOPPED, fetch_rewound_text, SLICE_EMPTY);
+    }
     if (!first) {
         (void)acl_source_check(txn, &fetch->source, &first, NULL); /* source_take has checked it. */
     }
@@ -306,9 +316,20 @@ static void stage_begin(struct acl_fetch *fetch, enum stage stage)
 
 /* --- responses --- */
 
+/* Notes the index that the primary datacenter reports for `table`. A restore makes Consul's indexes
+ * go backwards. */
+static void index_take(struct acl_fetch *fetch, enum acl_table table, uint64_t index)
+{
+    fetch->rewound |= index < fetch->status.indexes[table];
+    if (fetch->result.indexes[table] == 0) {
+        fetch->result.indexes[table] = index;
+    }
+}
+
 static void source_take(struct acl_fetch *fetch, const json_t *anonymous, uint64_t index)
 {
     const struct acl_source before = fetch->source;
+    const uint64_t copied = fetch->status.indexes[ACL_TOKENS];
     struct store_txn txn;
     struct errmsg err;
     bool first;
@@ -318,9 +339,12 @@ static void source_take(struct acl_fetch *fetch, const json_t *anonymous, uint64
         return;
     }
     fetch->result.consul = uuid_is_zero(&fetch->source.cluster);
-    if (fetch->stage == STAGE_SOURCE) {
-        fetch->result.source_index = index;
-    } else if (fetch->all && memcmp(&before, &fetch->source, sizeof(before)) != 0) {
+    index_take(fetch, ACL_TOKENS, index);
+    /* Proconsul's indexes keep growing, so it reports its restores. */
+    fetch->rewound |= copied > 0 && (uint64_t)json_integer_value(
+                                        json_object_get(anonymous, "RestoreIndex")) > copied;
+    if (fetch->stage != STAGE_SOURCE && fetch->all &&
+        memcmp(&before, &fetch->source, sizeof(before)) != 0) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "another cluster has responded", SLICE_EMPTY);
     }
     int rc = fetch->adopt ? STORE_OK : store_read_begin(fetch->options.store, &txn);
@@ -355,7 +379,7 @@ static void take_response(struct acl_fetch *fetch, const struct upstream_respons
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "the primary datacenter sent a malformed record",
                    SLICE_EMPTY);
     } else if (list) {
-        fetch->result.indexes[table] = response->index;
+        index_take(fetch, table, response->index);
     }
     json_decref(json);
 }
@@ -457,15 +481,28 @@ static void fetch_on_stored(void *context, enum replica_error error,
     fetch_advance(fetch);
 }
 
+/* Proposes the next part of the changes. An adoption then stores its status, because the leader's
+ * next round could otherwise find new changes and stop again. */
 static void fetch_store_next(struct acl_fetch *fetch)
 {
-    const struct acl_copy copy = {.source = fetch->source,
-                                  .base_index = fetch->base_index,
-                                  .adopt = fetch->adopt,
-                                  .changes = reader_string(&fetch->unstored)};
     struct buffer command = {0};
 
-    command_encode_acl_copy(&command, &copy);
+    if (fetch->unstored.at < fetch->unstored.end) {
+        const struct acl_copy copy = {.source = fetch->source,
+                                      .base_index = fetch->base_index,
+                                      .adopt = fetch->adopt,
+                                      .changes = reader_string(&fetch->unstored)};
+
+        command_encode_acl_copy(&command, &copy);
+    } else if (fetch->adopt && !fetch->preview && !fetch->reported) {
+        fetch->reported = true;
+        fetch->status.state = ACL_REPLICATION_HEALTHY;
+        fetch->status.success_ms = wall_now_ms();
+        memcpy(fetch->status.indexes, fetch->result.indexes, sizeof(fetch->status.indexes));
+        command_encode_acl_status(&command, &fetch->status);
+    } else {
+        return;
+    }
     fetch->proposing = true;
     /* The replica rejects an empty command, which reports the lack of memory. */
     replica_propose(fetch->options.replica, command.failed ? SLICE_EMPTY : buffer_slice(&command),
@@ -501,9 +538,7 @@ static bool fetch_run(struct acl_fetch *fetch)
 {
     for (fetch_send(fetch); !fetch->failed && fetch->pending == 0; fetch_send(fetch)) {
         if (fetch->stage == STAGE_STORE) {
-            if (fetch->unstored.at < fetch->unstored.end) {
-                fetch_store_next(fetch);
-            }
+            fetch_store_next(fetch);
             return fetch->proposing;
         }
         if (fetch->stage == STAGE_TOKENS && !fetch->all &&
@@ -540,6 +575,10 @@ static struct acl_fetch *fetch_new(const struct acl_fetch_options *options, acl_
     fetch->queue = json_array();
     fetch->result.state = ACL_REPLICATION_HEALTHY;
     fetch_check(fetch, acl_index(&txn, &fetch->base_index));
+    fetch_check(fetch, acl_replication_status_get(&txn, &fetch->status));
+    /* Later writes raise Consul's indexes again, which must not end the stop. */
+    fetch->rewound = fetch->status.state == ACL_REPLICATION_STOPPED &&
+                     strcmp(fetch->status.error.text, fetch_rewound_text) == 0;
     store_read_end(&txn);
     fetch->result.local_index = fetch->base_index;
     fetch_check(fetch, acl_fetched_init(&fetch->fetched) ? STORE_OK : STORE_ENOMEM);

@@ -5,7 +5,8 @@
  * secondary datacenter. Any server may do so.
  *
  * A fetch uses only requests that Consul's servers can also answer. Its last request identifies the
- * primary datacenter's cluster, and nothing is stored if that has changed (acl_source_check).
+ * primary datacenter's cluster, and nothing is stored if that has changed (acl_source_check), or if
+ * it has gone back to an earlier state.
  *
  * Fetches may overlap, so one of them can store a record that the primary datacenter has just
  * changed. The leader therefore starts a full fetch after every change that it did not make. */
@@ -42,17 +43,19 @@ struct acl_fetch_result {
     /* The fetch ran to its end. If its state is still FAILING, it has skipped some records, and
      * repeating it is useless until the primary datacenter changes. */
     bool complete;
-    bool outdated;                /* Another fetch is needed at once. */
-    bool consul;                  /* The primary datacenter runs Consul. */
-    bool listed;                  /* The records were listed with the replication token. */
-    uint64_t source_index;        /* The index of ACL_SOURCE_TARGET when a full fetch began. */
-    uint64_t indexes[ACL_TABLES]; /* The indexes of the lists. */
+    bool outdated; /* Another fetch is needed at once. */
+    bool consul;   /* The primary datacenter runs Consul. */
+    bool listed;   /* The records were listed with the replication token. */
+    /* The first index that each table has reported, or 0 if it was not listed. That of the tokens
+     * is always known, from ACL_SOURCE_TARGET. */
+    uint64_t indexes[ACL_TABLES];
     /* As long as this is the local acl_index, nothing else has changed the local records. */
     uint64_t local_index;
     size_t written, removed; /* Numbers of records. */
 };
 
-/* How a full fetch treats a primary datacenter whose identity has changed. */
+/* How a full fetch treats a primary datacenter whose identity has changed, or which has gone back
+ * to an earlier state. */
 enum acl_fetch_mode {
     ACL_FETCH_FOLLOW,  /* The result is STOPPED. */
     ACL_FETCH_ADOPT,   /* It becomes the new source, unless a record has to be skipped. */

@@ -72,8 +72,8 @@ static void watches_start(struct acl_replicator *replication, const struct acl_f
         acl->ttl_ms > REPLICATION_PAUSE_MS_MAX ? acl->ttl_ms : REPLICATION_PAUSE_MS_MAX;
 
     if (!result->consul || !result->listed) {
-        watch_start(replication, 0, ACL_SOURCE_TARGET, ACL_ANONYMOUS_SECRET, result->source_index,
-                    result->consul ? poll_ms : REPLICATION_WAIT_MS);
+        watch_start(replication, 0, ACL_SOURCE_TARGET, ACL_ANONYMOUS_SECRET,
+                    result->indexes[ACL_TOKENS], result->consul ? poll_ms : REPLICATION_WAIT_MS);
         return;
     }
     for (size_t table = 0; table < ACL_TABLES; table++) {
@@ -130,12 +130,11 @@ static void status_update(struct acl_replicator *replication, const struct acl_f
         status->state = result->state;
         status->error = result->state == ACL_REPLICATION_HEALTHY ? before.error : result->error;
     }
+    if (result->complete) {
+        memcpy(status->indexes, result->indexes, sizeof(status->indexes));
+    }
     if (result->state == ACL_REPLICATION_HEALTHY) {
         status->success_ms = wall_now_ms();
-        memcpy(status->indexes, result->indexes, sizeof(status->indexes));
-        if (!replication->options.fetch.config->acl.token_replication) {
-            status->indexes[ACL_TOKENS] = 0;
-        }
     } else {
         status->error_ms = wall_now_ms();
     }

@@ -56,7 +56,7 @@ enum acl_replication_state {
     ACL_REPLICATION_STARTING,
     ACL_REPLICATION_HEALTHY,
     ACL_REPLICATION_FAILING,
-    ACL_REPLICATION_STOPPED, /* The primary datacenter's identity has changed. */
+    ACL_REPLICATION_STOPPED, /* The primary datacenter was replaced or restored. */
 };
 
 /* The leader's last report on replication. It is stored so that every server can serve it. */

@@ -7,8 +7,7 @@
 #include "server/state/acl.h"
 #include "server/state/journal.h"
 
-/* Reads the journal entries that were added since the last call. */
-static int history_update(struct restore_history *history, struct store_txn *txn)
+int restore_history_update(struct restore_history *history, struct store_txn *txn)
 {
     struct journal_scan scan;
     struct journal_entry entry;
@@ -36,7 +35,7 @@ int restore_history_mark(struct restore_history *history, struct store_txn *txn,
         return STORE_OK;
     }
     uint64_t acls = 0;
-    int rc = history_update(history, txn);
+    int rc = restore_history_update(history, txn);
 
     /* A restore can also be recognized without the journal. No other command writes both a service
      * and the index of the ACL table, so the two indexes are equal only if a restore wrote the

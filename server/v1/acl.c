@@ -180,17 +180,20 @@ static bool has_token(const struct http_request *request)
            !slice_equal(http_token_secret(request), SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
 }
 
-/* Adds the cluster ID to the anonymous token, for a secondary datacenter (struct acl_source). */
-static int put_source(struct store_txn *txn, struct buffer *token)
+/* Adds the cluster ID (struct acl_source) and the index of the last restore to the anonymous token,
+ * for a secondary datacenter. */
+static int put_source(struct restore_history *restores, struct store_txn *txn, struct buffer *token)
 {
     char text[UUID_TEXT_BYTES + 1];
     struct uuid id;
-    const int rc = cluster_id_get(txn, &id);
+    int rc = cluster_id_get(txn, &id);
 
+    rc = rc != STORE_OK ? rc : restore_history_update(restores, txn);
     if (rc == STORE_OK && !token->failed) {
         uuid_format(&id, text);
         token->size--; /* Reopen the token's object. */
         json_member_text(token, "ClusterID", text);
+        json_member_u64(token, "RestoreIndex", restores->indexes[0]);
         buffer_append_char(token, '}');
     }
     return rc;
@@ -207,7 +210,7 @@ static int run_self(struct http_request *request, struct store_txn *txn,
     return rc == STORE_OK && found == STORE_OK && http_is_remote(request) &&
                    http_has_param(request, ACL_PRIMARY_PARAM) &&
                    slice_equal(secret, SLICE_LITERAL(ACL_ANONYMOUS_SECRET))
-               ? put_source(txn, &result->body)
+               ? put_source(&v1_of(request)->restores, txn, &result->body)
                : rc;
 }
 

@@ -263,7 +263,8 @@ void acl_replication_read(struct http_request *request)
                                                          : "policies");
     json_member_u64(&json, "ReplicatedIndex", status.indexes[ACL_POLICIES]);
     json_member_u64(&json, "ReplicatedRoleIndex", status.indexes[ACL_ROLES]);
-    json_member_u64(&json, "ReplicatedTokenIndex", status.indexes[ACL_TOKENS]);
+    json_member_u64(&json, "ReplicatedTokenIndex",
+                    acl_replicates(v1->config, ACL_TOKENS) ? status.indexes[ACL_TOKENS] : 0);
     put_time(&json, "LastSuccess", status.success_ms);
     put_time(&json, "LastError", status.error_ms);
     if (status.error.text[0] != '\0') {

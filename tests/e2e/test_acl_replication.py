@@ -2,6 +2,7 @@
 
 dc1 is the primary. dc2 has three servers and replicates tokens, dc3 replicates only policies and roles, and dc4 has no
 replication token. The caches keep their default lifetime of 30 s, so nothing here passes because a cache has expired."""
+import datetime
 import json
 import shutil
 import socket
@@ -253,6 +254,39 @@ def test_an_outage_does_not_affect_known_tokens_even_across_restarts(sites):
     assert report(agent)["Running"]
     sites.heal()
     wait_for("the revocation", lambda: all(writes(agent, revoked) == 403 for agent in sites.agents), 60)
+
+
+def test_a_restored_primary_stops_replication_if_records_would_change(sites):
+    def save_and_restore(between):
+        assert sites.primary.cli("snapshot", "save", "earlier.snap").returncode == 0
+        result = between()
+        assert sites.primary.cli("snapshot", "restore", "earlier.snap").returncode == 0
+        return result
+
+    def new_token():
+        token = grant(sites.primary, PATRONI)
+        everywhere(sites, token, 200)
+        return token
+
+    restored = time.time()
+    save_and_restore(lambda: None)
+    for name in ("dc2", "dc3"):
+        caught_up(sites, name)
+    wait_for("a round in dc4", lambda: datetime.datetime.fromisoformat(report(sites.agents[2])["LastSuccess"]).timestamp() > restored - 1, 90)
+
+    token = save_and_restore(new_token)
+    later = grant(sites.primary, PATRONI)
+    for agent in sites.agents:
+        wait_for("the stop", lambda agent=agent: not report(agent)["Running"], PROMPTLY)
+        assert "gone back to an earlier state" in report(agent)["LastErrorMessage"]
+        assert (writes(agent, token), writes(agent, later)) == (200, 403)
+    assert " remove 2 " in sites.agents[0].cli("acl", "replication", "resume", "-dry-run").stdout
+    for agent in sites.agents:
+        assert agent.cli("acl", "replication", "resume").returncode == 0
+    everywhere(sites, token, 403)
+    everywhere(sites, later, 200)
+    for agent in sites.agents:
+        wait_for("replication", lambda agent=agent: report(agent)["Running"], PROMPTLY)
 
 
 def test_a_rebuilt_primary_stops_replication_until_it_is_resumed(sites, tmp_path):

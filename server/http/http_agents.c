@@ -106,6 +106,11 @@ bool http_is_remote(const struct http_request *request)
     return request->conn->agent != NULL && request->conn->agent->remote;
 }
 
+bool http_is_from_consul(const struct http_request *request)
+{
+    return request->conn->agent != NULL && request->conn->agent->adapter != NULL;
+}
+
 bool http_agent_take_address(struct http_conn *conn)
 {
     const size_t size = conn->in.size == 0 ? 0 : (size_t)(unsigned char)conn->in.data[0];

@@ -798,6 +798,8 @@ void http_remote_put_head(const struct http_request *request, struct buffer *out
 /* Removes the original client's address from the start of a channel's input. Returns false if more
  * input is needed or the connection was closed. */
 bool http_agent_take_address(struct http_conn *conn);
+/* Returns true if the request was translated from the RPC of a Consul agent. */
+bool http_is_from_consul(const struct http_request *request);
 /* Releases the connection's agent and adapter state before the connection is freed. */
 void http_agent_forget(struct http_conn *conn);
 /* Stops accepting client agents, and tells the connected ones not to send new requests. */

@@ -26,6 +26,8 @@ enum {
     WAIT_MS_MAX = 10 * 60 * 1000,
 
     BODY_KEEP_BYTES = 1024 * 1024,
+    /* A server whose store may be older than this cannot tell that an index is void. */
+    READ_CURRENT_MS = 300,
 };
 
 /* --- parameters --- */
@@ -351,14 +353,24 @@ void http_read_park(struct http_request *request)
     }
 }
 
+/* Returns true if a client's index that is ahead of the result must come from before this cluster
+ * was rebuilt. The client would keep that cluster's data until the wait ends. This applies to the
+ * mirror of another datacenter, and to the cache of a Consul agent, which uses stale reads. Other
+ * clients may pass any index, as with Consul. */
+static bool read_index_is_void(const struct http_request *request)
+{
+    if (http_is_remote(request)) {
+        return request->private->route->agents_only;
+    }
+    return http_is_from_consul(request) && http_has_param(request, "stale") &&
+           replica_lag_ms(request->conn->http->options.replica) < READ_CURRENT_MS;
+}
+
 bool http_read_blocks(const struct http_request *request, uint64_t index)
 {
     const struct http_request_private *private = request->private;
 
-    /* An agent of another datacenter that has a later index got it before this cluster was rebuilt.
-     * It would keep that cluster's data until the wait ends. */
-    if ((index > 0 ? index : 1) < private->min_index && http_is_remote(request) &&
-        private->route->agents_only) {
+    if ((index > 0 ? index : 1) < private->min_index && read_index_is_void(request)) {
         return false;
     }
     return private->min_index > 0 && (index > 0 ? index : 1) <= private->min_index &&

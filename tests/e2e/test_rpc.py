@@ -252,6 +252,12 @@ def test_queries_block_and_a_stopping_server_redirects_its_agents():
         assert server.process.wait(60) == 1
 
 
+def test_the_cache_of_an_agent_does_not_wait_for_an_index_of_a_former_cluster(server):
+    """The cache is the only part of a Consul agent that always reads with AllowStale."""
+    arguments = {"ServiceName": "pg", "MinQueryIndex": 10 ** 9, "MaxQueryTime": 600 * 10 ** 9}
+    assert Caller(server)("Health.ServiceNodes", AllowStale=True, **arguments)["Index"] < 10 ** 9
+
+
 def test_calls_need_the_gossip_key_or_an_allowed_network_and_permissions():
     with Cluster(1, {"encrypt": "A" * 43 + "=", **ACLS}) as cluster:
         server = cluster.servers[0]

@@ -539,6 +539,7 @@ static void upstream_on_timer(uv_timer_t *timer)
 
     upstream_select(upstream);
     upstream_give_up(upstream, now_ms);
+    upstream_check_consul(upstream, now_ms);
     const bool others = upstream_end_old(upstream, now_ms);
     const bool searches = !upstream_has_fit_server(upstream);
     const bool rebalances = !searches && now_ms >= upstream->rebalance_ms;

@@ -158,6 +158,20 @@ static void exchange_failed(struct upstream_exchange *exchange, int error)
     stream_close(&exchange->stream);
 }
 
+void upstream_interrupt_waits(struct upstream *upstream, const struct mux_conn *mux_conn)
+{
+    struct upstream_exchange *exchange;
+
+    /* An exchange stays in the list until its stream has closed, in a later callback. */
+    LIST_FOREACH(exchange, &upstream->exchanges, member)
+    {
+        if (exchange->state == EXCHANGE_SENT && exchange->waits && !exchange->closed &&
+            exchange->stream.open && exchange->mux_conn == mux_conn) {
+            exchange_failed(exchange, UV_ECONNRESET);
+        }
+    }
+}
+
 static uv_buf_t exchange_on_alloc(struct stream *stream)
 {
     (void)stream;

@@ -48,6 +48,7 @@ struct line {
     uint64_t needed_ms; /* When upstream_probe last asked for a sign of life. */
     uint64_t probed_ms; /* When the unanswered probe began, or 0 if there is none. */
     uint64_t pinged_ms; /* When that probe last sent a ping. */
+    uint64_t leader;    /* A hash of the leader that a Consul server last reported, or 0. */
 };
 
 enum exchange_state {
@@ -105,6 +106,10 @@ struct upstream {
     LIST_HEAD(, upstream_exchange) exchanges;
     size_t exchange_count; /* Number of exchanges that are not closed. */
     LIST_HEAD(, upstream_call) calls;
+    /* The pending request for a Consul server's leader, and the connection that it has taken. */
+    struct upstream_call *leader_call;
+    const struct mux_conn *leader_conn;
+    uint64_t leader_asked_ms;
     uv_timer_t timer;
     uint64_t dialled_ms;
     uint64_t rebalance_ms;
@@ -143,7 +148,13 @@ bool upstream_find_silent(struct upstream *upstream, uint64_t now_ms);
 /* Returns true if data has arrived on the connection within UPSTREAM_QUIET_MS. */
 bool line_is_heard(const struct line *line, uint64_t now_ms);
 
+/* --- upstream_consul.c --- */
+/* Checks that the Consul server in use still has its leader. Call it at least once a second. */
+void upstream_check_consul(struct upstream *upstream, uint64_t now_ms);
+
 /* --- upstream_exchange.c --- */
+/* Repeats the blocking queries on this connection, or fails those that cannot be repeated. */
+void upstream_interrupt_waits(struct upstream *upstream, const struct mux_conn *mux_conn);
 /* Sends the requests that wait for a server on the current connection. */
 void upstream_send_waiting(struct upstream *upstream);
 /* Fails the requests that have waited too long for a server. */

@@ -221,6 +221,17 @@ static bool put_wait(struct bridge_call *call, struct group *map)
     return true;
 }
 
+/* Returns true if Proconsul itself keeps the result of a read, as a copy of DNS data or of ACLs. A
+ * Consul leader that has just started answers default reads from a log that it has only partly
+ * replayed. Such a result would delete tokens, or name a former primary. */
+static bool call_feeds_a_copy(const struct bridge_call *call)
+{
+    const struct slice path = buffer_slice(&call->path);
+
+    return (call->route->flags & BRIDGE_MIRROR) != 0 || param_flag(call, "primary") ||
+           slice_starts_with(path, SLICE_LITERAL("POST internal/"));
+}
+
 /* Appends the options that all reads share. Consul ignores the members that a method lacks. */
 static bool put_query_options(struct bridge_call *call, struct group *map)
 {
@@ -229,7 +240,9 @@ static bool put_query_options(struct bridge_call *call, struct group *map)
     /* The leader answers if ?max_stale is given, which satisfies any bound. */
     group_flag(map, SLICE_LITERAL("AllowStale"),
                param_flag(call, "stale") && bridge_param(call, "max_stale").size == 0);
-    group_flag(map, SLICE_LITERAL("RequireConsistent"), param_flag(call, "consistent"));
+    group_flag(map, SLICE_LITERAL("RequireConsistent"),
+               param_flag(call, "consistent") ||
+                   (call_feeds_a_copy(call) && !param_flag(call, "stale")));
     group_text(map, "Filter", bridge_param(call, "filter"));
     put_selection(call, map, true);
     put_selection(call, map, false);

@@ -1,0 +1,98 @@
+"""Tests that trouble in a datacenter that runs the real Consul does not reach a Proconsul datacenter."""
+import re
+import subprocess
+import threading
+
+import pytest
+
+from cluster import wait_for
+from federation import Federation
+from test_acl import MASTER, grant, put, settings, status
+from test_consul_datacenter import lookup, send
+from test_gossip import CONSUL, needs_consul
+
+pytestmark = needs_consul
+NAME = "master.pg.service.dc1"
+PATRONI = 'key_prefix "service/" { policy = "write" }'
+
+
+def promote(server, address):
+    send(server, "PUT", "catalog/register", {"Node": "db", "Address": address, "Service": {"Service": "pg", "Tags": ["master"]}})
+
+
+@pytest.fixture
+def pair():
+    tokens = {"agent": MASTER, "default": MASTER}
+    each = {"dc1": settings({"master": MASTER, **tokens}), "dc2": settings({"replication": MASTER, **tokens}, enable_token_replication=True)}
+    sites = Federation(extra={"primary_datacenter": "dc1"}, each=each, binaries={"dc1": CONSUL}, links=False)
+    for site in sites.datacenters.values():
+        site.token = MASTER
+    with sites:
+        consul, secondary = (sites[name].servers[0] for name in ("dc1", "dc2"))
+        wait_for("replication", lambda: secondary.get_json("/v1/acl/replication")["ReplicatedTokenIndex"], 90)
+        yield consul, secondary
+
+
+def new_token(consul, secondary):
+    token = grant(consul, PATRONI)
+    wait_for("the token", lambda: status(secondary, "/v1/kv/service/a", token, "PUT", "x") == 200, 30)
+    return token
+
+
+def test_a_leader_that_replays_its_log_changes_no_copy(pair):
+    consul, secondary = pair
+    promote(consul, "192.0.2.1")
+    for number in range(2500):
+        put(consul, "/v1/txn", [{"KV": {"Verb": "set", "Key": "%d/%d" % (number % 50, key), "Value": "eA=="}} for key in range(64)])
+    promote(consul, "192.0.2.2")
+    token = new_token(consul, secondary)
+    wait_for("the name", lambda: lookup(secondary, NAME) == ["192.0.2.2"], 30)
+    seen, done = set(), threading.Event()
+
+    def watch():
+        while not done.wait(0.02):
+            seen.update([status(secondary, "/v1/kv/service/a", token), str(lookup(secondary, NAME))])
+    watcher = threading.Thread(target=watch)
+    watcher.start()
+    try:
+        for _ in range(4):
+            consul.kill()
+            consul.start()
+            wait_for("Consul's return", lambda: status(consul, "/v1/kv/k", MASTER, "PUT", "x") == 200, 90)
+            new_token(consul, secondary)
+    finally:
+        done.set()
+        watcher.join()
+    assert 200 in seen and not seen & {403, "['192.0.2.1']"}
+
+
+def test_a_restore_stops_replication_even_if_later_writes_follow(pair):
+    consul, secondary = pair
+    assert consul.cli("snapshot", "save", "earlier.snap").returncode == 0
+    token = new_token(consul, secondary)
+    assert consul.cli("snapshot", "restore", "earlier.snap").returncode == 0
+    wait_for("the stop", lambda: not secondary.get_json("/v1/acl/replication")["Running"], 30)
+    later = grant(consul, PATRONI)
+    wait_for("a preview with the new records", lambda: "write 2 " in secondary.cli("acl", "replication", "resume", "-dry-run").stdout, 30)
+    assert [status(secondary, "/v1/kv/service/a", one) for one in (token, later)] == [200, 403]
+    assert secondary.cli("acl", "replication", "resume").returncode == 0
+    assert [status(secondary, "/v1/kv/service/a", one) for one in (token, later)] == [403, 200]
+
+
+@pytest.mark.parametrize("victim", ["the server in use", "the leader"])
+def test_a_remote_name_follows_the_majority(victim):
+    with Federation({"dc1": 3, "dc2": 1}, binaries={"dc1": CONSUL}) as sites:
+        far, near = sites["dc1"].servers, sites["dc2"].servers[0]
+        wait_for("three voters", lambda: far[0].cli("operator", "raft", "list-peers").stdout.count("true") == 3, 60)
+        promote(far[0], "192.0.2.1")
+        wait_for("the name", lambda: lookup(near, NAME) == ["192.0.2.1"], 30)
+        address = (far[0].get_json("/v1/status/leader") if victim == "the leader" else
+                   re.findall(r"agent.router: using server: .* address=(\S+)", near.log())[-1]).split(":")[0]
+        others = [server for server in far if server.address != address]
+        peers = "{%s}" % ", ".join(server.address for server in others)
+        subprocess.run(["nft", "add table ip t; add chain ip t i { type filter hook input priority 0; ip saddr %s ip daddr %s drop; "
+                        "ip saddr %s ip daddr %s drop; }" % (address, peers, peers, address)], check=True)
+        wait_for("the majority's leader", lambda: others[0].get_json("/v1/status/leader").split(":")[0] not in ("", address), 60)
+        promote(others[0], "192.0.2.2")
+        # A blocking query that is stuck would end after a minute.
+        wait_for("the new name", lambda: lookup(near, NAME) == ["192.0.2.2"], 25)

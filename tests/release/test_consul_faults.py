@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from cluster import wait_for
+from cluster import BINARY, wait_for
 from federation import Federation
 from test_acl import MASTER, grant, put, settings, status
 from test_consul_datacenter import lookup, send
@@ -79,9 +79,11 @@ def test_a_restore_stops_replication_even_if_later_writes_follow(pair):
     assert [status(secondary, "/v1/kv/service/a", one) for one in (token, later)] == [403, 200]
 
 
-@pytest.mark.parametrize("victim", ["the server in use", "the leader"])
-def test_a_remote_name_follows_the_majority(victim):
-    with Federation({"dc1": 3, "dc2": 1}, binaries={"dc1": CONSUL}) as sites:
+@pytest.mark.parametrize("program, victim, lost_bytes", [(CONSUL, "the server in use", 0), (CONSUL, "the leader", 0), (BINARY, "the server in use", 300)],
+                         ids=["consul-server", "consul-leader", "large-packets"])
+def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
+    """The victim loses all packets above `lost_bytes` to and from the other servers of its datacenter."""
+    with Federation({"dc1": 3, "dc2": 1}, binaries={"dc1": program}) as sites:
         far, near = sites["dc1"].servers, sites["dc2"].servers[0]
         wait_for("three voters", lambda: far[0].cli("operator", "raft", "list-peers").stdout.count("true") == 3, 60)
         promote(far[0], "192.0.2.1")
@@ -90,8 +92,8 @@ def test_a_remote_name_follows_the_majority(victim):
                    re.findall(r"agent.router: using server: .* address=(\S+)", near.log())[-1]).split(":")[0]
         others = [server for server in far if server.address != address]
         peers = "{%s}" % ", ".join(server.address for server in others)
-        subprocess.run(["nft", "add table ip t; add chain ip t i { type filter hook input priority 0; ip saddr %s ip daddr %s drop; "
-                        "ip saddr %s ip daddr %s drop; }" % (address, peers, peers, address)], check=True)
+        subprocess.run(["nft", "add table ip t; add chain ip t i { type filter hook input priority 0; meta length <= %d accept; "
+                        "ip saddr %s ip daddr %s drop; ip saddr %s ip daddr %s drop; }" % (lost_bytes, address, peers, peers, address)], check=True)
         wait_for("the majority's leader", lambda: others[0].get_json("/v1/status/leader").split(":")[0] not in ("", address), 60)
         promote(others[0], "192.0.2.2")
         # A blocking query that is stuck would end after a minute.

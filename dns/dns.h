@@ -351,6 +351,34 @@ struct dns_stats {
 /* Copies the current counters to `out`. May be called from any thread. */
 void dns_server_stats(const struct dns_server *dns, struct dns_stats *out);
 
+/* --- looking at answers without affecting anything --- */
+
+enum { DNS_PEEK_TEXT_BYTES = 512 };
+
+struct dns_peeked {
+    bool found;
+    uint32_t ttl_s;
+    /* The addresses or CNAME targets, separated by spaces. If none was found, what a client gets
+     * instead, such as "NXDOMAIN". */
+    char text[DNS_PEEK_TEXT_BYTES];
+};
+
+struct dns_peek;
+
+/* Returns a resolver for the calling thread, or NULL on failure. It holds a read transaction, so
+ * the caller must free it soon with dns_peek_free. `config` is copied. `store` is NULL if it is
+ * unavailable, and `mirror` is NULL if the store has the whole catalog. Both are borrowed. */
+struct dns_peek *dns_peek_new(const struct dns_config *config, struct store *store,
+                              const struct dns_mirror *mirror);
+/* Like dns_peek_new, with the server's current configuration, permissions and store. */
+struct dns_peek *dns_server_peek(struct dns_server *dns);
+/* Resolves `name` in the own datacenter, and fills `out`. The lookup is not counted, and neither
+ * fetches nor refreshes a mirror entry. Returns false if the mirror lacks the entry, if the name is
+ * invalid, or if the answer is too long. */
+bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out);
+/* Accepts NULL. */
+void dns_peek_free(struct dns_peek *peek);
+
 /* Answers a single query without a server, for tests and fuzzing. Writes the response to `out` and
  * returns its size, or 0 if there is no response. `now_s` is the Unix time for the SOA serial, and
  * `*random` is the state of the generator that shuffles the records. */

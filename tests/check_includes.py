@@ -75,13 +75,17 @@ MODULES = (
      "raft/raft.h kv/util session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
      " server/forward/upstream.h server/replica"),
     ("server/backup", "*", BASE + " server/snapshot/archive.h server/config/config.h server/check/script.h server/replica server/http"),
+    ("server/audit", "audit.h audit_findings.h audit_responder.h",
+     BASE + " dns/dns.h session server/state server/explain server/config/config.h server/gossip server/forward server/replica"),
     ("server/v1", "v1.h acl_secondary.h",
      BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
-     " server/feed server/backup server/acl_replication server/query server/consul/snapshot server/consul/migrate/takeover_settings.h"),
+     " server/audit server/feed server/backup server/acl_replication server/query server/consul/snapshot"
+     " server/consul/migrate/takeover_settings.h"),
     ("server/daemon", "daemon.h daemon_dns.h preflight.h",
      BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip server/agent server/http server/mirror/dns_feed.h"
-     " server/consul/migrate/admission.h server/pki server/auto_encrypt/client_certificate.h server/v1"),
+     " server/consul/migrate/admission.h server/pki server/auto_encrypt/client_certificate.h server/v1"
+     " server/audit server/backup/backup_status.h server/consul/migrate/takeover_settings.h"),
     ("server/role", "role.h",
      BASE + " server/net/port.h server/config server/gossip server/forward server/replica server/reconcile server/consul/subscribe"
      " server/feed server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"

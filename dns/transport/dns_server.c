@@ -835,3 +835,14 @@ void dns_server_stop(struct dns_server *dns)
     pthread_mutex_destroy(&dns->lock);
     free(dns);
 }
+
+struct dns_peek *dns_server_peek(struct dns_server *dns)
+{
+    pthread_mutex_lock(&dns->lock);
+    struct dns_peek *peek =
+        dns_peek_new(&dns->config->config, atomic_load(&dns->absent) ? NULL : dns->store,
+                     dns->mirror.find != NULL ? &dns->mirror : NULL);
+    pthread_mutex_unlock(&dns->lock);
+
+    return peek;
+}

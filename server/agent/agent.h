@@ -139,6 +139,10 @@ uint64_t agent_repairs(const struct agent *agent);
 /* Returns the number of critical checks whose status has not reached the catalog, because the
  * catalog has rejected it or syncing has stalled. Lookups may still return such an instance. */
 size_t agent_unreported_checks(const struct agent *agent);
+/* Returns the ID of a service or check that the catalog has denied or rejected, or NULL if there is
+ * none. Sets `*service` to the name of its service, which is empty for a check of the node. Both
+ * are valid until the agent next changes. */
+const char *agent_first_rejected(const struct agent *agent, struct slice *service);
 /* Schedules a comparison of all local records with the catalog, because a new leader may lack
  * writes that were sent to the previous leader. A random delay keeps the agents from all comparing
  * at once. */

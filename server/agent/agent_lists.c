@@ -215,3 +215,23 @@ void agent_check_drop(struct agent *agent, struct agent_check *check)
     agent_check_stop(check);
     uv_close((uv_handle_t *)&check->timer, agent_check_on_closed);
 }
+
+const char *agent_first_rejected(const struct agent *agent, struct slice *service)
+{
+    struct catalog_check record;
+
+    for (size_t i = 0; i < agent->service_count; i++) {
+        if (agent->services[i]->sync.rejected) {
+            *service = agent->services[i]->record.name;
+            return agent->services[i]->id;
+        }
+    }
+    /* agent_check_next leaves the position behind the check that it has returned. */
+    for (size_t position = 0; agent_check_next(agent, &position, &record);) {
+        if (agent->checks[position - 1]->sync.rejected) {
+            *service = record.service_name;
+            return agent->checks[position - 1]->id;
+        }
+    }
+    return NULL;
+}

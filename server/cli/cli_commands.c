@@ -448,6 +448,13 @@ static const struct cli_option event_options[] = {
     {"tag", CLI_TEXT, "regexp", "Also requires a matching tag on the service. Requires -service."},
     CLI_END,
 };
+static const struct cli_option doctor_options[] = {
+    CLI_FORMAT,
+    {"ignore", CLI_TEXT, "code", "Omits the findings with this code. Can be repeated."},
+    {"settle", CLI_DURATION, NULL,
+     "How long a problem must last if a switchover also causes it. Default and maximum: 30s."},
+    CLI_END,
+};
 static const struct cli_option explain_options[] = {
     {"since", CLI_TEXT, "time",
      "Start of the time range, as an age (90m) or a timestamp (2026-01-31T12:00:00Z)."},
@@ -620,6 +627,15 @@ const struct cli_command cli_commands[] = {
      .examples = "debug -duration=30s -interval=10s",
      .options = debug_options,
      .run = cli_debug},
+    {.name = "doctor",
+     .synopsis = "Audits all servers, agents and Patroni clusters",
+     .arguments = "[options]",
+     .about = "For each problem, the output says what to do. The exit status is 0 if there is no "
+              "problem, 1 for warnings, 2 for a critical problem, and 3 if the audit could not be "
+              "run. See docs/reference/doctor.md.",
+     .examples = "doctor\ndoctor -format=json -ignore=patroni-unprotected",
+     .options = doctor_options,
+     .run = cli_doctor},
     {.name = "event",
      .synopsis = "Sends an event to all agents",
      .arguments = "[options] [payload]",

@@ -10,7 +10,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
-enum { EXPLAIN_COLUMNS = 100, EXPLAIN_INDENT = 12 };
+enum { EXPLAIN_INDENT = 12 };
 
 /* Formats the timestamp in the member `name` in the local time zone, so that it can be compared
  * with local logs. Returns `out`, or "?" if the timestamp is missing. */
@@ -25,37 +25,6 @@ static const char *local_time(const json_t *object, const char *name, const char
         return "?";
     }
     return strftime(out, WALL_TEXT_BYTES, format, &parts) > 0 ? out : "?";
-}
-
-/* Prints text with control characters replaced by spaces. Names and check output come from
- * untrusted clients and could contain terminal escape sequences. */
-static void print_harmless(struct slice text)
-{
-    const unsigned char *bytes = (const unsigned char *)text.data;
-
-    for (size_t i = 0; i < text.size; i++) {
-        const bool c1 = bytes[i] == 0xc2 && i + 1 < text.size && bytes[i + 1] < 0xa0;
-
-        (void)putchar(c1 || bytes[i] < ' ' || bytes[i] == 0x7f ? ' ' : bytes[i]);
-        i += c1;
-    }
-}
-
-/* Prints `label` right-aligned in `indent` columns, followed by the word-wrapped text. */
-static void print_paragraph(const char *label, int indent, struct slice text)
-{
-    const size_t width = (size_t)(EXPLAIN_COLUMNS - indent);
-
-    for (; text.size > 0; label = "") {
-        const char *blank = text.size <= width ? NULL : memrchr(text.data, ' ', width);
-        const size_t size = blank == NULL ? text.size : (size_t)(blank - text.data);
-        const size_t taken = size + (blank != NULL);
-
-        (void)printf("%*s", indent, label);
-        print_harmless(slice_from(text.data, size));
-        (void)putchar('\n');
-        text = slice_from(text.data + taken, text.size - taken);
-    }
 }
 
 static void print_span(const json_t *span)
@@ -76,9 +45,9 @@ static void print_span(const json_t *span)
                      ? "now"
                      : local_time(span, "To", "%F %T", to),
                  lasted);
-    print_harmless(held ? json_get_slice(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
+    cli_print_harmless(held ? json_get_slice(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
     (void)printf("%s", json_get_slice(span, "Node").size > 0 ? " on " : "");
-    print_harmless(json_get_slice(span, "Node"));
+    cli_print_harmless(json_get_slice(span, "Node"));
     (void)putchar('\n');
 }
 
@@ -93,12 +62,12 @@ static void print_events(const json_t *events)
         if (strcmp(day, local_time(event, "Time", "%F (%Z)", text)) != 0) {
             (void)printf("%s\n", local_time(event, "Time", "%F (%Z)", day));
         }
-        print_paragraph(local_time(event, "Time", "%T  ", text), EXPLAIN_INDENT,
-                        json_get_slice(event, "Summary"));
+        cli_print_paragraph(local_time(event, "Time", "%T  ", text), EXPLAIN_INDENT,
+                            json_get_slice(event, "Summary"));
         for (size_t k = 0; k < json_array_size(evidence); k++) {
-            print_paragraph("- ", EXPLAIN_INDENT + 2, json_slice(json_array_get(evidence, k)));
+            cli_print_paragraph("- ", EXPLAIN_INDENT + 2, json_slice(json_array_get(evidence, k)));
         }
-        print_paragraph("To do: ", EXPLAIN_INDENT + 7, json_get_slice(event, "Advice"));
+        cli_print_paragraph("To do: ", EXPLAIN_INDENT + 7, json_get_slice(event, "Advice"));
     }
 }
 
@@ -232,20 +201,20 @@ static void print_cluster(const json_t *cluster)
     const json_t *formers = json_object_get(cluster, "FormerPrimaries");
     const struct slice holder = json_get_slice(cluster, "Holder");
 
-    print_harmless(json_get_slice(cluster, "LeaderKey"));
+    cli_print_harmless(json_get_slice(cluster, "LeaderKey"));
     (void)printf(": ");
-    print_harmless(json_get_slice(cluster, "Status"));
+    cli_print_harmless(json_get_slice(cluster, "Status"));
     (void)printf("%s, held by ",
                  json_is_true(json_object_get(cluster, "Paused")) ? ", paused" : "");
-    print_harmless(holder.size > 0 ? holder : SLICE_LITERAL("nobody"));
+    cli_print_harmless(holder.size > 0 ? holder : SLICE_LITERAL("nobody"));
     (void)putchar('\n');
     for (size_t i = 0; i < json_array_size(formers); i++) {
-        print_paragraph("Former primary: ", EXPLAIN_INDENT + 6,
-                        json_get_slice(json_array_get(formers, i), "Name"));
+        cli_print_paragraph("Former primary: ", EXPLAIN_INDENT + 6,
+                            json_get_slice(json_array_get(formers, i), "Name"));
     }
     for (size_t i = 0; i < json_array_size(problems); i++) {
-        print_paragraph("- ", 4, json_get_slice(json_array_get(problems, i), "Summary"));
-        print_paragraph("To do: ", 11, json_get_slice(json_array_get(problems, i), "Advice"));
+        cli_print_paragraph("- ", 4, json_get_slice(json_array_get(problems, i), "Summary"));
+        cli_print_paragraph("To do: ", 11, json_get_slice(json_array_get(problems, i), "Advice"));
     }
 }
 

@@ -266,17 +266,17 @@ void daemon_stop_agent(struct daemon *daemon)
     }
 }
 
-static void daemon_report_unapplied(const struct daemon *daemon, const struct config *config)
+static void daemon_report_unapplied(struct daemon *daemon, const struct config *config)
 {
-    struct buffer keys = {0};
+    struct buffer *keys = &daemon->unapplied;
 
-    config_list_unapplied(daemon->config, config, &keys);
-    if (keys.size > 0) {
+    buffer_clear(keys);
+    config_list_unapplied(daemon->config, config, keys);
+    if (keys->size > 0) {
         log_write(LOG_WARN, "agent",
-                  "these changed config keys take effect only after a restart:%.*s", (int)keys.size,
-                  keys.data);
+                  "these changed config keys take effect only after a restart:%.*s",
+                  (int)keys->size, keys->data);
     }
-    buffer_deinit(&keys);
 }
 
 int daemon_reload(struct daemon *daemon, struct errmsg *err)
@@ -343,6 +343,7 @@ void daemon_drain(struct daemon *daemon)
 {
     /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
+    daemon_stop_audit(daemon);
     http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_on_drained, daemon);
     v1_left(&daemon->v1);
     /* End the blocking queries that the agent serves itself, such as /v1/event/list. */
@@ -584,7 +585,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     log_write(LOG_INFO, "agent", "Starting Proconsul: version=%s node=%s id=%s", PROCONSUL_VERSION,
               config->node_name, daemon->node_id_text);
     if (daemon_metrics_start(daemon, err) != 0 || daemon_security_start(daemon, err) != 0 ||
-        daemon->role->start(daemon->context, err) != 0) {
+        daemon->role->start(daemon->context, err) != 0 || daemon_start_audit(daemon, err) != 0) {
         return -1;
     }
     if (config->pid_file != NULL) {
@@ -649,7 +650,9 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     const bool guarded = process_guard_start(daemon_stop_signalled, &life);
     daemon_watches_set(daemon, NULL);
     daemon_files_stop(daemon);
+    daemon_stop_audit(daemon);
     role->stop(context);
+    buffer_deinit(&daemon->unapplied);
     if (guarded) {
         process_guard_end();
     }

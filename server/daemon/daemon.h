@@ -12,6 +12,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/uuid.h"
 #include "server/agent/agent.h"
+#include "server/audit/audit_responder.h"
 #include "server/auto_encrypt/client_certificate.h"
 #include "server/base/metrics.h"
 #include "server/config/config.h"
@@ -81,6 +82,7 @@ struct daemon_loss {
         int metric;
         uint64_t arrived, lost; /* repair datagrams in the current period */
         double ratio;           /* fraction that was lost in the previous period */
+        uint64_t lossy_ms;      /* when a period last had significant loss; 0 if never */
         uint64_t recorded_ms;   /* when daemon_role.on_loss last returned true; 0 if never */
     } peers[DAEMON_LOSS_PEERS_MAX];
     uint64_t period_ms; /* when the current period began */
@@ -133,6 +135,8 @@ struct daemon {
     struct daemon_statsd statsd[2]; /* for the two config.statsd_addresses */
     struct trust trust;             /* authentication settings of the server port */
     struct daemon_loss loss;
+    struct audit_responder responder; /* Its loop is NULL unless it is running. */
+    struct buffer unapplied;          /* the keys whose change at the last reload needs a restart */
     struct http_tls https;
     struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */

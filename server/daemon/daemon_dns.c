@@ -300,6 +300,7 @@ int daemon_dns_start(struct daemon *daemon, const struct daemon_dns_source *sour
         return -1;
     }
     (void)uv_timer_start(&dns->timer, dns_on_timer, 0, source->tick_ms);
+    daemon->responder.dns = dns->server;
     *out = dns;
     return 0;
 }
@@ -335,7 +336,7 @@ void daemon_dns_stop(struct daemon_dns *dns)
     }
     daemon_recursors_free(dns->recursors);
     dns_server_stop(dns->server);
-    dns->server = NULL;
+    dns->server = dns->daemon->responder.dns = NULL;
     uv_close((uv_handle_t *)&dns->timer, dns_on_closed);
     uv_close((uv_handle_t *)&dns->async, dns_on_closed);
 }

@@ -61,7 +61,7 @@ static struct daemon_loss_peer *loss_peer(struct daemon *daemon, const char *ip)
             metrics_relabel(daemon->metrics, unused->metric, label);
         }
         (void)snprintf(unused->ip, sizeof(unused->ip), "%s", ip);
-        unused->recorded_ms = 0;
+        unused->recorded_ms = unused->lossy_ms = 0;
     }
     return unused;
 }
@@ -127,6 +127,7 @@ void daemon_loss_tick(struct daemon *daemon, uint64_t now_ms)
         metrics_gauge(daemon->metrics, peer->metric, peer->ratio);
         if (peer->lost >= DAEMON_LOSS_PACKETS_MIN) {
             loss_record(daemon, peer, now_ms);
+            peer->lossy_ms = now_ms;
             count++;
             worst = worst == NULL || peer->ratio > worst->ratio ? peer : worst;
         }

@@ -1,48 +1,21 @@
 // Entry point of the web UI: URL routing, the datacenter selector, the ACL token form, and the Overview page.
 
 import { checkTable, node, nodes, service, services } from './catalog.js';
+import { QUICK, findingsCard } from './doctor.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
 import { CLUSTER_SOURCES, clusterCards, mergeClusters, problemsOf, unexpected } from './patroni.js';
 import { View, callApi, card, clock, count, datacenter, h, href, link, settings, size, state, table } from './parts.js';
 
-const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
-const SLOW_SYNC_US = 50000;
-const BEHIND_ENTRIES = 100000; // A smaller lag may only mean that a server's status report is slightly old.
-
-/** Yields [severity, description, advice] for each problem that the cluster has now. */
-function* problems(servers, failing, clusters) {
-  const heard = servers.filter(server => server.Heard);
-  const newest = Math.max(...heard.map(server => server.AppliedIndex));
-  if (servers.length && !servers.some(server => server.Leader)) {
-    yield ['critical', 'The cluster has no leader.', 'All writes fail, and Patroni will demote its primaries. Make sure that more than half of the servers are running and can reach each other.'];
-  }
-  const troubled = problemsOf(clusters);
-  yield* troubled.slice(0, CLUSTER_PROBLEMS);
-  if (troubled.length > CLUSTER_PROBLEMS) yield [troubled[CLUSTER_PROBLEMS][0], `The Patroni clusters have ${count(troubled.length, 'problem')} in total.`, 'The affected clusters are listed first below.'];
-  for (const { Name, ...server } of servers) {
-    if (!server.Heard) yield ['critical', `${Name} is not responding.`, 'Start the server or fix its network. If it is permanently lost, remove it with proconsul force-leave.'];
-    else if (server.DiskStalled) yield ['critical', `Disk writes on ${Name} are stalled.`, 'Check the kernel log on that server.'];
-    else if (server.ShortOfSpace) yield ['critical', `${Name} is running out of space.`, 'Free disk space, delete keys, or increase limits.state_max_size.'];
-    else if (server.SyncMicroseconds > SLOW_SYNC_US) yield ['warning', `Disk writes on ${Name} are slow.`, 'Move its data_dir to a dedicated disk.'];
-    else if (server.Version && server.AppliedIndex + BEHIND_ENTRIES < newest) yield ['warning', `${Name} is catching up.`, 'Do not stop another server until it has caught up.'];
-  }
-  if (new Set(heard.map(server => server.Version)).size > 1) yield ['warning', 'The servers run different versions.', 'Finish the upgrade.'];
-  if (failing.length) yield ['warning', `${count(failing.length, 'critical check')}.`, 'Instances with a critical check are excluded from DNS. See the check output below.'];
-}
-
 function overview(view) {
   view.search();
-  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', ...CLUSTER_SOURCES], (servers, critical, lost, worst, all) => {
+  view.live([QUICK, 'operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', ...CLUSTER_SOURCES], (quick, servers, critical, lost, worst, all) => {
     const clusters = mergeClusters(worst, all);
     const failing = unexpected(critical ?? [], clusters);
-    const wrong = [...problems(servers ?? [], failing, clusters)];
     const voters = (servers ?? []).filter(server => server.Voter);
     const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
     return [
-      card(null, wrong.map(([status, what, advice]) => h('p', h('strong.' + status, what), ' ', advice)),
-        !voters.length ? h('p', servers ? 'No cluster has formed yet. Start the number of servers set in bootstrap_expect.' : 'This token does not have permission to view the servers.')
-          : !wrong.length && h('p', h('strong.passing', 'The cluster is healthy.')),
+      findingsCard(view, quick, problemsOf(clusters), failing,
         spare >= 0 && h('p', spare ? `The cluster can lose ${count(spare, 'server')} and keep quorum.` : 'The cluster will lose quorum if a voting server fails.')),
       clusterCards(view, clusters),
       card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied index', 'Sync time', 'Data size', 'Disk free'],

@@ -179,6 +179,10 @@ export class View {
     }, source.paced));
   }
 
+  redraw() {
+    if (!this.#closed) this.#paint();
+  }
+
   /** Redraws the view every second, to keep durations and timelines current. */
   async tick() {
     for (; !this.#closed; await sleep(1000)) if (!document.hidden) this.#paint();

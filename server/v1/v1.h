@@ -20,6 +20,7 @@
 
 struct acl_lookups;
 struct agent;
+struct audit;
 struct backup_status;
 struct certificate_report;
 struct coordinate_batch;
@@ -52,6 +53,7 @@ struct v1 {
     struct membership *membership;
     struct wan *wan; /* the WAN pool; NULL on a client agent */
     struct agent *agent;
+    struct audit *audit;   /* NULL on a client agent, and during shutdown */
     struct events *events; /* the recent user events */
     /* coordinate updates that wait to be written to the Raft log */
     struct coordinate_batch *coordinates;
@@ -112,6 +114,7 @@ extern const struct http_route v1_routes_auto_encrypt[];
 extern const struct http_route v1_routes_overview[];
 extern const struct http_route v1_routes_catalog[];
 extern const struct http_route v1_routes_coordinate[];
+extern const struct http_route v1_routes_doctor[];
 extern const struct http_route v1_routes_event[];
 extern const struct http_route v1_routes_event_list[];
 extern const struct http_route v1_routes_health[];

@@ -96,4 +96,10 @@ void cli_put_cell(struct buffer *table, const char *text);
  * keyed by the headings. The caller keeps ownership of `table`. */
 void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns);
 
+/* Prints text to stdout with control characters replaced by spaces. Names and check output come
+ * from untrusted clients and could contain terminal escape sequences. */
+void cli_print_harmless(struct slice text);
+/* Prints `label` right-aligned in `indent` columns, followed by the word-wrapped, harmless text. */
+void cli_print_paragraph(const char *label, int indent, struct slice text);
+
 #endif

@@ -110,6 +110,8 @@ enum gossip_event_type {
     GOSSIP_EVENT_GONE,    /* gossip_leave() has finished, and the process may exit. */
     GOSSIP_EVENT_OBSERVED, /* The `silent` field of `member` has changed. */
     GOSSIP_EVENT_PEEKED,   /* `member` is alive in another pool, according to gossip_peeked(). */
+    /* A node that calls itself `name` has sent `payload` with gossip_send_direct(). */
+    GOSSIP_EVENT_DIRECT,
 };
 
 /* An event passed to gossip_callbacks.notify. It is valid only during that call. */
@@ -290,6 +292,12 @@ uint64_t gossip_event_clock(const struct gossip *gossip);
  * members, at most 5. */
 uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
                       struct slice payload, uint32_t timeout_ms, uint32_t relay_factor);
+/* The largest payload for gossip_send_direct(). */
+enum { GOSSIP_DIRECT_BYTES_MAX = 1024 };
+/* Sends `payload` in one datagram to the member `name`, which may be this one. Does nothing if the
+ * member is unknown or the payload is too large. The datagram may be lost or duplicated. It is a
+ * query that is not passed on, so Consul and Proconsul 0.4.0 ignore it. */
+void gossip_send_direct(struct gossip *gossip, struct slice name, struct slice payload);
 
 /* Returns the number of positions that gossip_at() accepts. The count includes members that have
  * failed or left. */

@@ -17,6 +17,9 @@ enum {
     KEY_TEXT_BYTES = 4 * ((KEYRING_KEY_BYTES_MAX + 2) / 3) + 1,
 };
 
+/* The name of the queries that gossip_send_direct() sends. */
+#define DIRECT_NAME SLICE_LITERAL("proconsul:direct")
+
 /* Derives the id of one of our queries from its Lamport time, so that we can recognize responses
  * without storing the query. */
 static uint32_t query_id(const struct gossip *gossip, uint64_t ltime)
@@ -216,6 +219,13 @@ void gossip_hear_query(struct gossip *gossip, const struct message *query)
 {
     struct buffer payload = {0};
 
+    if (slice_equal(query->name, DIRECT_NAME)) {
+        gossip->callbacks.notify(gossip->callbacks.context,
+                                 &(struct gossip_event){.type = GOSSIP_EVENT_DIRECT,
+                                                        .name = query->source_node,
+                                                        .payload = query->payload});
+        return;
+    }
     if (!gossip_clock_see(&gossip->query_clock, query->ltime) ||
         !gossip_recent_add(&gossip->queries, query->ltime, query->id, (struct slice){0})) {
         return;
@@ -303,4 +313,24 @@ uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
     gossip->encrypted = true;
     gossip_hear_query(gossip, &query);
     return query.ltime;
+}
+
+void gossip_send_direct(struct gossip *gossip, struct slice name, struct slice payload)
+{
+    const struct gossip_member *self = &gossip->self->shown;
+    const struct gossip_peer *target = gossip_member_find(gossip, name);
+    const struct message query = {.addr = gossip_address_ip(&self->address),
+                                  .port = self->address.port,
+                                  .source_node = self->name,
+                                  .flags = FLAG_NO_SPREAD,
+                                  .name = DIRECT_NAME,
+                                  .payload = payload};
+
+    if (target == gossip->self) {
+        gossip_hear_query(gossip, &query);
+    } else if (target != NULL && target->state != STATE_UNKNOWN &&
+               payload.size <= GOSSIP_DIRECT_BYTES_MAX) {
+        gossip_put(gossip, MESSAGE_QUERY, &query);
+        gossip_send(gossip, &target->shown.address, false);
+    }
 }

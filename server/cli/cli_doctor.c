@@ -1,0 +1,153 @@
+/* The `doctor` command, which prints the findings of a server's audit of the site. */
+
+#include <inttypes.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "kv/util/macros.h"
+#include "server/base/json.h"
+#include "server/cli/cli.h"
+#include "server/cli/core/cli_client.h"
+
+enum {
+    DOCTOR_UNKNOWN = 3, /* The exit statuses are those of Nagios plugins. */
+    /* An audit of a large site can take a minute, and the request may wait for another one. */
+    DOCTOR_TIMEOUT_S = 300,
+    DOCTOR_INDENT = 10,
+};
+
+/* The values of Status, by exit status. The last two are also severities. */
+static const char *const statuses[] = {"ok", "warning", "critical"};
+
+static bool is_ignored(const struct cli_call *call, const json_t *finding)
+{
+    size_t position = 0;
+    const char *code;
+
+    while ((code = cli_option_next(call, "ignore", &position)) != NULL) {
+        if (strcmp(code, json_get_text(finding, "Code")) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Removes the ignored findings, and returns the exit status for the rest. */
+static int doctor_filter(const struct cli_call *call, json_t *findings)
+{
+    int worst = 0;
+
+    for (size_t i = json_array_size(findings); i-- > 0;) {
+        const json_t *finding = json_array_get(findings, i);
+
+        if (is_ignored(call, finding)) {
+            (void)json_array_remove(findings, i);
+            continue;
+        }
+        for (int status = worst + 1; status < (int)ARRAY_COUNT(statuses); status++) {
+            if (strcmp(json_get_text(finding, "Severity"), statuses[status]) == 0) {
+                worst = status;
+            }
+        }
+    }
+    return worst;
+}
+
+static void print_finding(const json_t *finding)
+{
+    const char *severity = json_get_text(finding, "Severity");
+    const char *label = strcmp(severity, "warning") == 0 ? "WARNING: " : "NOTE: ";
+    struct buffer text = {0};
+
+    buffer_printf(&text, "%s [%s]", json_get_text(finding, "Summary"),
+                  json_get_text(finding, "Code"));
+    cli_print_paragraph(strcmp(severity, "critical") == 0 ? "CRITICAL: " : label, DOCTOR_INDENT,
+                        buffer_slice(&text));
+    cli_print_paragraph("To do: ", DOCTOR_INDENT, json_get_slice(finding, "Advice"));
+    (void)putchar('\n');
+    buffer_deinit(&text);
+}
+
+static void print_count(json_int_t count, const char *noun)
+{
+    (void)printf("%" JSON_INTEGER_FORMAT " %s%s", count, noun, count == 1 ? "" : "s");
+}
+
+static void print_audit(const json_t *audit)
+{
+    const json_t *findings = json_object_get(audit, "Findings");
+    json_int_t problems = 0;
+
+    for (size_t i = 0; i < json_array_size(findings); i++) {
+        const json_t *finding = json_array_get(findings, i);
+
+        print_finding(finding);
+        problems += strcmp(json_get_text(finding, "Severity"), "info") != 0;
+    }
+    if (problems == 0) {
+        (void)printf("No problems");
+    } else {
+        print_count(problems, "problem");
+    }
+    (void)printf(" found. Audited ");
+    print_count(json_integer_value(json_object_get(audit, "Hosts")), "host");
+    (void)printf(" and ");
+    print_count(json_integer_value(json_object_get(audit, "Clusters")), "Patroni cluster");
+    (void)printf(".\n");
+}
+
+static int doctor_fail(const struct cli_call *call, int status, const char *reason)
+{
+    const char *advice = "Check that the agent is running and can reach a server.";
+
+    if (status == 404) {
+        reason = "the agent or server that responded runs Consul or Proconsul 0.4.0";
+        advice = "Use -http-addr to ask a server that has been upgraded.";
+    } else if (status == 403) {
+        advice = "The audit needs a token with operator:read.";
+    }
+    if (cli_wants_json(call)) {
+        struct buffer json = {0};
+
+        json_open(&json, '{');
+        json_member_text(&json, "Status", "unknown");
+        json_member_text(&json, "Error", reason);
+        (void)printf("%.*s}\n", (int)json.size, buffer_slice(&json).data);
+        buffer_deinit(&json);
+    }
+    (void)cli_fail("Error auditing the site: %s\n%s", reason, advice);
+    return DOCTOR_UNKNOWN;
+}
+
+int cli_doctor(const struct cli_call *call)
+{
+    struct cli_response response = {0};
+    struct errmsg err = {"the response is not an audit"};
+    char path[80] = "/v1/operator/doctor?stale"; /* An audit is needed most without a leader. */
+
+    if (cli_option(call, "settle") != NULL) {
+        (void)snprintf(path + strlen(path), sizeof(path) - strlen(path), "&settle=%" PRId64 "ns",
+                       cli_option_duration(call, "settle", 0));
+    }
+    if (isatty(STDERR_FILENO)) {
+        (void)fprintf(stderr, "Auditing the site. Confirming a problem takes up to 30 s.\n");
+    }
+    json_t *audit = cli_fetch_next(call, path, DOCTOR_TIMEOUT_S, &response, &err);
+    json_t *findings = json_object_get(audit, "Findings");
+
+    if (!json_is_array(findings)) {
+        json_decref(audit);
+        return doctor_fail(call, response.status, err.text);
+    }
+    const int status = doctor_filter(call, findings);
+
+    if (cli_wants_json(call)) {
+        (void)json_object_set_new(audit, "Status", json_string(statuses[status]));
+        (void)json_dumpf(audit, stdout, JSON_INDENT(4));
+        (void)putchar('\n');
+    } else {
+        print_audit(audit);
+    }
+    json_decref(audit);
+    return status;
+}

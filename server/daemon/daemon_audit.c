@@ -1,0 +1,217 @@
+/* Connects the audit of the site to this agent, and finds the problems that only this agent knows
+ * about. */
+
+#include <ctype.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/audit/audit.h"
+#include "server/backup/backup_status.h"
+#include "server/base/duration.h"
+#include "server/base/wall.h"
+#include "server/consul/migrate/takeover_settings.h"
+#include "server/daemon/daemon_internal.h"
+
+enum {
+    AUDIT_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
+    DAY_S = 24 * 3600,
+};
+
+static const struct audit_subject host = {0};
+
+static void inspect_certificates(const struct certificate_report *report,
+                                 struct audit_findings *findings)
+{
+    for (size_t i = 0; i < report->count; i++) {
+        const struct certificate_status *status = &report->items[i];
+        const bool works =
+            status->state == CERTIFICATE_EXPIRING || status->state == CERTIFICATE_RENEWAL_FAILING;
+        char left[64] = "";
+
+        if (status->state == CERTIFICATE_OK) {
+            continue;
+        }
+        if (works) {
+            (void)snprintf(left, sizeof(left), ", and has %lld full days left",
+                           (long long)(status->seconds_left / DAY_S));
+        }
+        audit_add(findings, works ? AUDIT_CERTIFICATE_EXPIRING : AUDIT_CERTIFICATE_INVALID, host,
+                  "%c%s. It is used on the %s port%s.", toupper((unsigned char)status->problem[0]),
+                  status->problem + 1, status->port, left);
+    }
+}
+
+static void inspect_backup(const struct backup_status *backup, struct audit_findings *findings)
+{
+    char time[WALL_TEXT_BYTES];
+
+    if (backup->overdue || backup->error[0] != '\0') {
+        audit_add(findings, backup->overdue ? AUDIT_BACKUP_OVERDUE : AUDIT_BACKUP_FAILED, host,
+                  "Last backup: %s. Last error: %s.",
+                  backup->last_ms != 0 ? wall_format(backup->last_ms, time) : "none",
+                  backup->error[0] != '\0' ? backup->error : "none");
+    }
+}
+
+static void inspect_gossip(const struct daemon *daemon, struct audit_findings *findings)
+{
+    const struct config *config = daemon->config;
+    const size_t keys = gossip_keyring(pool_gossip(membership_pool(daemon->membership)))->count;
+
+    if (keys > 1) {
+        audit_add(findings, AUDIT_KEYRING_ROTATION, host, "%zu", keys);
+    }
+    if (keys > 0 && !(config->encrypt_verify_outgoing && config->encrypt_verify_incoming)) {
+        audit_add(findings, AUDIT_GOSSIP_UNVERIFIED, host, "encrypt_verify_%s",
+                  config->encrypt_verify_outgoing ? "incoming" : "outgoing");
+    }
+}
+
+static void inspect_loss(const struct daemon *daemon, struct audit_findings *findings)
+{
+    for (size_t i = 0; i < DAEMON_LOSS_PEERS_MAX; i++) {
+        const struct daemon_loss_peer *peer = &daemon->loss.peers[i];
+
+        if (peer->lossy_ms != 0 &&
+            duration_since_ms(peer->lossy_ms, uv_now(daemon->loop)) < AUDIT_LOSS_MS) {
+            audit_add(findings, AUDIT_PACKET_LOSS, host, "%s", peer->ip);
+        }
+    }
+}
+
+static void inspect_registrations(const struct agent *agent, struct audit_findings *findings)
+{
+    struct slice service;
+    const char *id = agent_first_rejected(agent, &service);
+
+    if (id != NULL) {
+        const struct audit_subject subject = {.needs = json_array()};
+
+        if (service.size > 0) {
+            audit_need(subject.needs, RESOURCE_SERVICE, service);
+        }
+        audit_add(findings, AUDIT_REGISTRATION_REJECTED, subject, "%s", id);
+        json_decref(subject.needs);
+    }
+}
+
+/* The most important findings come first, because a short report omits the last ones. */
+static void audit_inspect(void *context, struct audit_findings *findings)
+{
+    struct daemon *daemon = context;
+    const struct v1 *v1 = &daemon->v1;
+
+    daemon_certificates_watch(daemon);
+    inspect_certificates(&daemon->certificates, findings);
+    if (v1->server_name != NULL && v1->server_name(v1->context) == NULL) {
+        audit_add(findings, AUDIT_NO_SERVER, host, "%s", "");
+    }
+    if (daemon->agent != NULL) {
+        inspect_registrations(daemon->agent, findings);
+    }
+    if (daemon->unapplied.size > 0) {
+        audit_add(findings, AUDIT_RESTART_PENDING, host, "%.*s", (int)daemon->unapplied.size,
+                  daemon->unapplied.data);
+    }
+    if (v1->backup != NULL) {
+        inspect_backup(v1->backup, findings);
+    }
+    inspect_gossip(daemon, findings);
+    inspect_loss(daemon, findings);
+}
+
+/* Returns the settings that all servers should share. None of them is a secret. */
+static json_t *audit_settings(void *context)
+{
+    /* Clients choose the server whose HTTP and DNS ports they use, so these may differ. */
+    static const char *const local[] = {"takeover",
+                                        "ports.dns",
+                                        "ports.http",
+                                        "ports.https",
+                                        "recursors",
+                                        "verify_incoming_https",
+                                        "enable_script_checks",
+                                        "http_config.block_endpoints",
+                                        "http_config.allow_write_http_from"};
+    const struct daemon *daemon = context;
+    const struct config *config = daemon->config;
+    const struct {
+        const char *name;
+        json_t *value;
+    } more[] = {
+        {"primary_follows_lock", json_boolean(config->primary_follows_lock)},
+        {"leave_ends_sessions", json_boolean(config->reloadable.leave_ends_sessions)},
+        {"session_check_grace", json_sprintf("%ums", config->reloadable.session_check_grace_ms)},
+        {"disable_journal", json_boolean(config->disable_journal)},
+        {"limits.state_max_size", json_integer((json_int_t)config->state_bytes_max)},
+        {"performance.raft_multiplier", json_integer(config->raft_multiplier)},
+        {"performance.rpc_hold_timeout", json_sprintf("%ums", config->rpc_hold_timeout_ms)},
+        {"performance.disk_stall_timeout", json_sprintf("%ums", config->disk_stall_timeout_ms)},
+        {"gossip_lan.probe_interval", json_sprintf("%ums", config->gossip_lan.probe_interval_ms)},
+        {"gossip_lan.suspicion_mult", json_integer(config->gossip_lan.suspicion_mult)},
+        {"reconnect_timeout", json_sprintf("%us", config->reconnect_timeout_s)},
+    };
+    json_t *settings = takeover_settings(config, &daemon->trust);
+
+    for (size_t i = 0; i < ARRAY_COUNT(local); i++) {
+        (void)json_object_del(settings, local[i]);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(more); i++) {
+        (void)json_object_set_new(settings, more[i].name, more[i].value);
+    }
+    return settings;
+}
+
+int daemon_start_audit(struct daemon *daemon, struct errmsg *err)
+{
+    struct v1 *v1 = &daemon->v1;
+
+    daemon->responder.loop = daemon->loop;
+    daemon->responder.config = daemon->config;
+    daemon->responder.trust = &daemon->trust;
+    daemon->responder.membership = daemon->membership;
+    daemon->responder.replica = v1->replica;
+    daemon->responder.context = daemon;
+    daemon->responder.inspect = audit_inspect;
+    daemon->responder.settings = audit_settings;
+    if (v1->replica == NULL) {
+        return 0;
+    }
+    v1->audit = audit_new(&(struct audit_options){.loop = daemon->loop,
+                                                  .config = daemon->config,
+                                                  .replica = v1->replica,
+                                                  .membership = daemon->membership,
+                                                  .router = v1->router,
+                                                  .patroni = v1->patroni});
+    return v1->audit == NULL ? errmsg_set(err, -1, "out of memory") : 0;
+}
+
+void daemon_stop_audit(struct daemon *daemon)
+{
+    struct audit *audit = daemon->v1.audit;
+
+    daemon->responder.loop = NULL;
+    audit_responder_stop(&daemon->responder);
+    audit_free(audit);
+    daemon->v1.audit = NULL;
+}
+
+void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice message)
+{
+    struct reader reader = reader_from(message);
+    const uint8_t type = reader_u8(&reader);
+    const struct slice bytes = reader_bytes(&reader, UUID_BYTES);
+    struct uuid ticket;
+
+    if (reader.failed || daemon->responder.loop == NULL) {
+        return;
+    }
+    memcpy(&ticket, bytes.data, UUID_BYTES);
+    if (type == AUDIT_MESSAGE_CALL) {
+        audit_responder_call(&daemon->responder, sender, &ticket);
+    } else if (type == AUDIT_MESSAGE_REPORT && daemon->v1.audit != NULL) {
+        (void)audit_take_report(daemon->v1.audit, &ticket,
+                                slice_from(reader.at, (size_t)(reader.end - reader.at)));
+    }
+}

@@ -1,0 +1,39 @@
+/* Fuzzes the reports that hosts send during an audit. Each line of the input is one server's. */
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "server/audit/audit_internal.h"
+#include "tests/fuzz/lines.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    enum { HOSTS = 3 };
+    struct audit_round round = {.current = true, .host_count = HOSTS, .called_count = HOSTS};
+    struct slice lines[HOSTS];
+    struct buffer out = {0};
+
+    round.hosts = calloc(HOSTS, sizeof(*round.hosts));
+    assert(round.hosts != NULL);
+    lines_split(slice_from((const char *)data, size), lines, HOSTS);
+    for (size_t i = 0; i < HOSTS; i++) {
+        round.hosts[i] = (struct audit_host){.name = {(char)('a' + i)}, .server = i > 0};
+        memcpy(&round.hosts[i].ticket, &(uint16_t){(uint16_t)i}, sizeof(uint16_t));
+        (void)audit_hosts_take_report(&round, &round.hosts[i].ticket, lines[i]);
+    }
+    audit_hosts_compare(&round);
+    buffer_append_char(&out, '{');
+    audit_put_findings(&round.findings, &(struct caller){.unrestricted = size % 2 == 0}, &out);
+    buffer_append_char(&out, '}');
+    json_t *result = json_loadb(out.data, out.size, 0, NULL);
+
+    assert(result != NULL);
+    json_decref(result);
+    buffer_deinit(&out);
+    audit_hosts_deinit(&round);
+    audit_findings_deinit(&round.findings);
+    lines_free(lines, HOSTS);
+    return 0;
+}

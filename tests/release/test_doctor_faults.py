@@ -1,0 +1,160 @@
+"""Causes the findings of `proconsul doctor` that take long, and audits a large site. The others are
+in tests/e2e/test_doctor.py."""
+import concurrent.futures
+import http.client
+import json
+import pathlib
+import time
+
+import lossy
+from cluster import BINARY, HTTP_PORT, Cluster, wait_for
+from doctor import audit, findings, finds, pair
+from test_disk import STEADY, SmallDisk, build_shim, others_of, shimmed  # noqa: F401, a fixture
+from test_doctor import resolve
+from test_gossip import CONSUL, needs_consul
+from test_patroni_status import wait_ties
+from test_tls import CertificateAuthority
+from test_upgrade import build_last_release  # noqa: F401, a fixture
+
+
+def start_as(cluster, binary, start):
+    usual, cluster.binary = cluster.binary, binary
+    try:
+        return start()
+    finally:
+        cluster.binary = usual
+
+
+def test_slow_stalled_and_full_disks(shim):
+    cluster = shimmed(shim, 3, **STEADY)
+    small = cluster.servers[2]
+    with SmallDisk(small, ".", 256) as disk, cluster:
+        wait_for("another leader", lambda: cluster.wait_leader() is not small or not small.request("POST", "/v1/operator/raft/transfer-leader"), 60)
+        leader = cluster.wait_leader()
+        other = next(server for server in others_of(cluster, leader) if server is not small)
+        finds(leader, "")
+        other.disk("slow")
+        for number in range(100):
+            leader.store("a", str(number))
+            wait_for("the follower", lambda: other.request("GET", "/v1/kv/a?raw&stale")[2] == str(number).encode(), 60)
+        assert other.name in finds(leader, "disk-slow", exactly=False)["disk-slow"]["Nodes"]
+        other.disk("stall")
+        leader.store("a", "c")
+        assert finds(leader, "disk-stalled no-tolerance", exactly=False)["disk-stalled"]["Nodes"] == [other.name]
+        other.disk(None)
+        disk.fill()
+
+        def write(_):
+            connection = http.client.HTTPConnection(leader.address, HTTP_PORT, timeout=60)
+            for _ in range(500):
+                connection.request("PUT", "/v1/kv/counter", "x" * 400)
+                connection.getresponse().read()
+
+        def behind():
+            list(pool.map(write, range(32)))
+            return "server-behind" in findings(leader, query="quick")
+        with concurrent.futures.ThreadPoolExecutor(32) as pool:
+            wait_for("a lag of 100,000 entries", behind, 800)
+        found = finds(leader, "disk-space server-unfit server-behind", exactly=False)
+        assert all(found[code]["Nodes"] == [small.name] for code in ("disk-space", "server-unfit", "server-behind"))
+
+
+def test_hosts_that_hang_fail_or_are_removed():
+    cluster = Cluster(3, {"autopilot": {"cleanup_dead_servers": True}, "ports": {"serf_wan": 8302}})
+    first = cluster.servers[0]
+    try:
+        first.start()
+        finds(first, "no-cluster incomplete")
+        for server in cluster.servers[1:]:
+            server.start()
+        agent = cluster.start_agent()
+        wait_for("the agent's report", lambda: audit(first)["Hosts"] == 4, 60)
+        agent.pause()
+        assert finds(first, "host-silent", exactly=False)["host-silent"]["Nodes"] == [agent.name]
+        finds(first, "member-failed")
+        agent.resume()
+        with Cluster(1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [first.address]}):
+            wait_for("an audit of the other datacenter", lambda: "Audited 1 host " in agent.cli("doctor", "-datacenter=dc2").stdout, 120)
+        finds(first, "datacenter-unreachable", 120)
+        cluster.servers[2].kill()
+        finds(first, "servers-missing no-tolerance datacenter-unreachable", 180)
+    finally:
+        cluster.close()
+
+
+def test_an_agent_that_has_lost_the_servers_serves_old_data(tmp_path):
+    with Cluster(1) as cluster:
+        server, agent = cluster.servers[0], cluster.start_agent()
+        wait_ties(server)
+        primary, _ = pair(server, "main")
+        wait_for("the name", lambda: resolve(agent, "primary.main.service.consul") == [primary.address], 60)
+        agent.extra.update(ca_file=CertificateAuthority(tmp_path).ca, verify_outgoing=True)
+        assert agent.reload()[0] == 200
+        finds(server, "host-cannot-connect no-server dns-stale")
+
+
+def test_an_overdue_backup(tmp_path):
+    with Cluster(1, {"backup": {"directory": str(tmp_path / "missing" / "backups"), "interval": "1s"}}) as cluster:
+        assert "Last backup: none." in finds(cluster.servers[0], "backup-overdue", 180)["backup-overdue"]["Advice"]
+        (tmp_path / "missing").mkdir()
+        finds(cluster.servers[0], "", 180)
+
+
+def test_packet_loss():
+    with lossy.Site(1) as site, lossy.cycling(site):
+        assert "packet-loss" not in findings(site.servers[0])
+        lossy.drop(site, 30)
+        wait_for("a warning", lambda: "packets from a peer are being lost" in site.agents[0].log(), 120)
+        lossy.drop(site, 0)
+        finds(site.servers[0], "packet-loss", exactly=False)
+
+
+def test_other_versions(former, tmp_path):
+    later = tmp_path / "proconsul"
+    later.write_bytes(pathlib.Path(BINARY).read_bytes().replace(b"0.5.0\0", b"0.9.9\0"))
+    later.chmod(0o755)
+    with Cluster(3, STEADY) as cluster:
+        new, old = cluster.servers[0], cluster.servers[2]
+        agent = start_as(cluster, str(later), cluster.start_agent)
+        assert finds(new, "agent-versions")["agent-versions"]["Nodes"] == [agent.name]
+    cluster = Cluster(3, {**STEADY, "feature_level_max": 4})
+    new, old = cluster.servers[0], cluster.servers[2]
+    try:
+        for server in cluster.servers[:2]:
+            server.start()
+        del cluster.extra["feature_level_max"]
+        start_as(cluster, former, old.start)
+        agent = start_as(cluster, former, cluster.start_agent)
+        wait_for("the old agent", agent.leader, 60)
+        assert finds(new, "server-versions not-audited")["not-audited"]["Nodes"] == [agent.name, old.name]
+        result = old.cli("doctor")
+        assert result.returncode == 3 and "0.4.0" in result.stderr
+    finally:
+        cluster.close()
+
+
+@needs_consul
+def test_a_consul_agent_is_only_noted():
+    with Cluster(1) as cluster:
+        agent = start_as(cluster, CONSUL, cluster.start_agent)
+        assert finds(cluster.servers[0], "not-audited")["not-audited"]["Nodes"] == [agent.name]
+        assert cluster.servers[0].cli("doctor").returncode == 0
+        assert agent.cli("doctor").returncode == 3
+
+
+def test_a_large_site(agents=100, clusters=1000):
+    """The audit must cover every host and name, and leave the agents' mirrors alone."""
+    with Cluster(1, {"performance": {"raft_multiplier": 10}}, parent_dir="/dev/shm") as cluster:
+        server = cluster.servers[0]
+        wait_ties(server)
+        with concurrent.futures.ThreadPoolExecutor(8) as pool:
+            list(pool.map(lambda number: pair(server, "pg%d" % number), range(clusters)))
+        for _ in range(agents):
+            cluster.start_agent()
+        wait_for("all reports", lambda: audit(server)["Hosts"] == agents + 1, 300)
+        start = time.monotonic()
+        result = audit(server, "")
+        print("The audit took %.1f s." % (time.monotonic() - start))
+        assert (result["Findings"], result["Hosts"], result["Clusters"]) == ([], agents + 1, clusters), json.dumps(result)[:2000]
+        server.stop()
+        assert "shutdown complete" in server.log()

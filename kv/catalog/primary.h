@@ -47,8 +47,9 @@ enum primary_flag {
     /* The instance is declared or has a leader tag, but another member holds the leader lock.
      * Lookups of the primary leave it out. */
     PRIMARY_OMITTED = 8,
-    /* The instance's node has failed in gossip, but its member still renews the tie's session.
-     * Lookups therefore ignore the critical serfHealth check. */
+    /* The instance's node has failed in gossip, but its member still renews the tie's session,
+     * or the instance has PRIMARY_ACCEPTING. Lookups therefore ignore the critical serfHealth
+     * check. */
     PRIMARY_KEPT = 16,
     /* The instance holds the leader lock, and its member key reports that it is running in a
      * leader's role. */

@@ -99,6 +99,9 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
                          "Check that {Detail} is running and reachable. A Raft election does not "
                          "release any locks."},
     [JOURNAL_NOT_DEMOTED] = {NULL, "{Status} had not reported its demotion", fence_advice},
+    [JOURNAL_PORT_OPEN] =
+        {NULL, "its member holds the lock, and its port accepts connections",
+         "Check the agent on {Node}. Patroni cannot renew its session without it."},
     [JOURNAL_EARLY_FAILOVER] =
         {NULL, "the primary was out of service, and its cluster has turned on early failover",
          "Check {Node} and its network. If the host kept running, PostgreSQL may have served stale "
@@ -293,6 +296,9 @@ static const char *summary_sentence(const struct journal_entry *entry)
     }
     if (entry->kind == JOURNAL_PRIMARY_ADMITTED && entry->cause == JOURNAL_NOT_DEMOTED) {
         return "DNS may name instance {Check} on {Node} as the primary again";
+    }
+    if (entry->cause == JOURNAL_PORT_OPEN) {
+        return "Instance {Check} stays in DNS although {Node} was marked as failed";
     }
     return is_restart(entry) ? "The agent on {Node} restarted" : summaries[entry->kind];
 }

@@ -163,8 +163,10 @@ static int cluster_read_config(struct patroni_cluster *cluster, struct replicati
     if (config.size > 0) {
         json_member_bool(cluster->out, "Paused", cluster->health->paused);
         json_member_bool(cluster->out, "SynchronousMode", synchronous);
+        rc = patroni_put_early(cluster);
     }
-    if (synchronous && (rc = cluster_get(cluster, PATRONI_SYNC, &sync)) == STORE_OK) {
+    if (rc == STORE_OK && synchronous &&
+        (rc = cluster_get(cluster, PATRONI_SYNC, &sync)) == STORE_OK) {
         replication->sync = cluster_parse(cluster, sync);
     }
     rc = rc != STORE_OK ? rc : cluster_get(cluster, PATRONI_STATUS, &status);

@@ -267,7 +267,8 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
         slice_take_suffix(&prefix, PATRONI_INITIALIZE)) {
         touched |= index_touch_prefix(index, prefix, patroni_search_covers(prefix));
     } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
-               slice_take_suffix(&prefix, PATRONI_SYNC)) {
+               slice_take_suffix(&prefix, PATRONI_SYNC) ||
+               slice_take_suffix(&prefix, PATRONI_FAILOVER)) {
         touched |= index_touch_prefix(index, prefix, false);
     }
     for (prefix = SLICE_EMPTY; patroni_member_key_next(key, &prefix, &member);) {

@@ -75,6 +75,9 @@ static inline bool patroni_sees(const struct patroni_cluster *cluster, struct sl
 /* Records the problems of the primary's name, and appends the instances to the open JSON array.
  * Returns 0 or a store error. */
 int patroni_check_name(struct patroni_cluster *cluster);
+/* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
+ * caller must be allowed to see the key "config". Returns 0 or a store error. */
+int patroni_put_early(const struct patroni_cluster *cluster);
 /* Returns the static name of the cluster's first problem, or "ok". */
 const char *patroni_status(const struct patroni_health *health);
 /* Appends the JSON members Status and Problems to the cluster's open object. */

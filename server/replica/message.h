@@ -60,7 +60,7 @@ enum message_type {
      * sent only while a Patroni cluster has turned early failover on. */
     MESSAGE_PROBE_POLL,
     /* The stamp, one byte that says whether the sender has allow_early_failover set, and a list of
-     * struct early_sighting. */
+     * struct early_report. */
     MESSAGE_PROBE_REPORT,
 };
 

@@ -826,7 +826,6 @@ int replica_start(struct replica *replica, struct membership *membership, struct
         return rc;
     }
     replica->membership = membership;
-    replica_primary_start(replica);
     (void)uv_check_start(replica->loop.check, replica_on_check);
     replica_bootstrap_dial(replica);
     replica_bootstrap_consider(replica);
@@ -880,7 +879,6 @@ void replica_stop(struct replica *replica)
         return;
     }
     replica->stopping = true;
-    replica_primary_stop(replica);
     /* Failing a request runs its callback, which may submit a new request. Repeat until none is
      * left. */
     do {
@@ -888,6 +886,7 @@ void replica_stop(struct replica *replica)
         replica_read_stop(replica);
         replica_session_stop(replica);
         replica_probe_stop(replica);
+        replica_primary_stop(replica);
         replica_operator_stop(replica);
     } while (replica_write_pending(replica) || replica_read_pending(replica) ||
              replica_session_pending(replica) || !TAILQ_EMPTY(&replica->operators.requests));

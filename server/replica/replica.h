@@ -277,7 +277,7 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
 
 /* Takes the report of the agent on `node` about the primaries that it probes, and appends the
  * response to `out`. A report is a u64 stamp from the previous response, or 0, and a list of struct
- * early_sighting. A response is a new stamp and a list of struct early_target. Anything that is
+ * early_report. A response is a new stamp and a list of struct early_target. Anything that is
  * malformed, outdated or not this agent's concern is ignored. All arguments are borrowed. */
 void replica_exchange_probes(struct replica *replica, struct slice node, struct slice report,
                              struct buffer *out);

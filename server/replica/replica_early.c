@@ -16,7 +16,7 @@
 enum { EARLY_RETRY_MS = 1000, NAME_BYTES = EARLY_NAME_BYTES_MAX + 1 };
 
 /* The evidence about one cluster, with the names of its probers. */
-struct hearing {
+struct named_evidence {
     struct early_evidence evidence;
     char names[EARLY_PROBERS_MAX][NAME_BYTES];
 };
@@ -69,23 +69,24 @@ static void early_server_name(const struct replica *replica, raft_id id, char na
 /* Returns the phase that the servers' settings permit: EARLY_PHASE_IDLE if they allow the rule.
  * Otherwise writes the name of the server that is responsible to `name`. A server that is silent
  * leaves the cluster's `record` as it is. */
-static enum early_phase early_consent(const struct replica *replica,
-                                      const struct early_record *record, char name[NAME_BYTES])
+static enum early_phase early_permitted_phase(const struct replica *replica,
+                                              const struct early_record *record,
+                                              char name[NAME_BYTES])
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     raft_id silent = 0;
 
     for (size_t i = 0; i < configuration->count; i++) {
         const raft_id id = configuration->servers[i].id;
-        const struct replica_consent own = {.allows = replica->options.allow_early_failover};
-        const struct replica_consent *consent =
-            id == replica->id ? &own : replica_probe_consent(replica, id);
+        const struct replica_probe_setting own = {.allows = replica->options.allow_early_failover};
+        const struct replica_probe_setting *setting =
+            id == replica->id ? &own : replica_probe_setting_of(replica, id);
 
-        if (consent != NULL && !consent->allows) {
+        if (setting != NULL && !setting->allows) {
             early_server_name(replica, id, name);
             return EARLY_PHASE_FORBIDDEN;
         }
-        silent = consent == NULL ? id : silent;
+        silent = setting == NULL ? id : silent;
     }
     if (silent == 0 || early_is_allowed(record->phase)) {
         return EARLY_PHASE_IDLE;
@@ -99,7 +100,7 @@ static enum early_phase early_consent(const struct replica *replica,
 }
 
 static void early_gather(struct replica *replica, const struct replica_probed *cluster,
-                         const struct early_record *record, struct hearing *out)
+                         const struct early_record *record, struct named_evidence *out)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     const struct early_plan *plan = &cluster->plan;
@@ -159,22 +160,22 @@ static void early_propose_record(struct replica *replica, const struct early_rec
 }
 
 /* Appends the comma-separated names of the probers that have confirmed the failure. */
-static void early_put_reporters(struct buffer *out, const struct hearing *hearing)
+static void early_put_reporters(struct buffer *out, const struct named_evidence *gathered)
 {
-    for (size_t i = 0; i < hearing->evidence.count; i++) {
-        bool skip = !early_prober_is_present(&hearing->evidence.probers[i]);
+    for (size_t i = 0; i < gathered->evidence.count; i++) {
+        bool skip = !early_prober_is_present(&gathered->evidence.probers[i]);
 
         for (size_t earlier = 0; earlier < i; earlier++) {
-            skip |= strcmp(hearing->names[earlier], hearing->names[i]) == 0;
+            skip |= strcmp(gathered->names[earlier], gathered->names[i]) == 0;
         }
         if (!skip) {
-            buffer_printf(out, "%s%s", out->size > 0 ? ", " : "", hearing->names[i]);
+            buffer_printf(out, "%s%s", out->size > 0 ? ", " : "", gathered->names[i]);
         }
     }
 }
 
 static void early_propose_end(struct replica *replica, const struct replica_probed *cluster,
-                              const struct hearing *hearing, const char *standby)
+                              const struct named_evidence *gathered, const char *standby)
 {
     const struct early_plan *plan = &cluster->plan;
     struct journal_entry evidence = replica_session_evidence(
@@ -182,7 +183,7 @@ static void early_propose_end(struct replica *replica, const struct replica_prob
     struct buffer reporters = {0};
     char detail[PRIMARY_ADDRESS_BYTES_MAX + 96];
 
-    early_put_reporters(&reporters, hearing);
+    early_put_reporters(&reporters, gathered);
     (void)snprintf(detail, sizeof(detail), "ports %u and %u of %s accepted no connection for %g s",
                    plan->target.ports[0], plan->target.ports[1], plan->target.host,
                    plan->delay_ms / 1000.0);
@@ -213,16 +214,16 @@ static bool early_end_is_possible(struct replica *replica, struct store_txn *txn
                                   const struct replica_probed *cluster)
 {
     struct early_plan plan;
-    bool twin = true;
+    bool namesake = true;
 
     if (early_inspect(txn, cluster->leader_key, &plan) != STORE_OK || plan.reason != EARLY_READY ||
         plan.target.id != cluster->plan.target.id) {
         return false;
     }
-    if (early_has_twin(txn, &plan.session, &twin) != STORE_OK || twin) {
+    if (early_has_namesake(txn, &plan.session, &namesake) != STORE_OK || namesake) {
         replica->early.next_ms = replica_now_ms(replica) + EARLY_RETRY_MS; /* The scan is slow. */
     }
-    return !twin;
+    return !namesake;
 }
 
 static void early_evaluate(struct replica *replica, struct store_txn *txn,
@@ -230,22 +231,22 @@ static void early_evaluate(struct replica *replica, struct store_txn *txn,
 {
     struct early_record before, after = {.leader_key = cluster->leader_key, .detail = SLICE_EMPTY};
     char name[NAME_BYTES] = "";
-    struct hearing hearing;
+    struct named_evidence gathered;
 
     if (early_record_get(txn, cluster->leader_key, &before) != STORE_OK) {
         return;
     }
     if (cluster->plan.delay_ms > 0) {
-        after.phase = early_consent(replica, &before, name);
+        after.phase = early_permitted_phase(replica, &before, name);
         after.detail = slice_from_text(name);
     }
     if (after.phase == EARLY_PHASE_IDLE && cluster->watch != NULL) {
-        early_gather(replica, cluster, &before, &hearing);
-        const struct early_decision decision = early_decide(&hearing.evidence);
-        const char *prober = hearing.names[decision.prober];
+        early_gather(replica, cluster, &before, &gathered);
+        const struct early_decision decision = early_decide(&gathered.evidence);
+        const char *prober = gathered.names[decision.prober];
 
         if (decision.ends && early_end_is_possible(replica, txn, cluster)) {
-            early_propose_end(replica, cluster, &hearing, prober);
+            early_propose_end(replica, cluster, &gathered, prober);
         }
         after.phase = decision.phase;
         after.target_id = cluster->plan.target.id;

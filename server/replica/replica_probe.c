@@ -9,9 +9,10 @@
 
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/replica/replica_internal.h"
-#include "server/state/patroni.h"
+#include "server/state/patroni_read.h"
 
 enum {
     PROBE_REFRESH_MS = 500, /* how often the clusters are read from a store that has changed */
@@ -53,6 +54,8 @@ static void cluster_remove(struct replica *replica, struct replica_probed *clust
 {
     TAILQ_REMOVE(&replica->probes.clusters, cluster, entry);
     replica->probes.count--;
+    /* Another cluster may have been waiting for the space. */
+    replica->probes.changed |= replica->probes.count == EARLY_CLUSTERS_MAX - 1;
     port_watch_stop(cluster->watch);
     free(cluster);
 }
@@ -89,7 +92,7 @@ static void cluster_refresh(struct replica *replica, struct store_txn *txn,
     if (!probes || target->id != before) {
         port_watch_stop(cluster->watch);
         cluster->watch = NULL;
-        memset(cluster->sightings, 0, sizeof(cluster->sightings));
+        memset(cluster->reports, 0, sizeof(cluster->reports));
     }
     if (probes && cluster->watch == NULL) {
         cluster->watch =
@@ -142,6 +145,40 @@ static int list_wanted(struct replica *replica, struct store_txn *txn)
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
+/* A cluster may want the rule once its configuration or its ties have changed. */
+static void probe_on_change(struct watch_observer *observer, enum store_topic topic,
+                            struct slice key)
+{
+    CONTAINER_OF(observer, struct replica_probes, observer)->changed |=
+        topic == STORE_TOPIC_PATRONI ||
+        (topic == STORE_TOPIC_KV && slice_take_suffix(&key, PATRONI_CONFIG));
+}
+
+static void probe_on_replaced(struct watch_observer *observer)
+{
+    CONTAINER_OF(observer, struct replica_probes, observer)->changed = true;
+}
+
+/* Runs list_wanted if its result may have changed. */
+static int probe_search(struct replica *replica, struct store_txn *txn)
+{
+    struct replica_probes *probes = &replica->probes;
+
+    if (probes->observer.on_change == NULL) {
+        probes->observer =
+            (struct watch_observer){.on_change = probe_on_change, .on_replaced = probe_on_replaced};
+        watch_table_observe(replica->options.watches, &probes->observer);
+    }
+    if (probes->searched_term == replica->term && !probes->changed) {
+        return STORE_OK;
+    }
+    const int rc = list_wanted(replica, txn);
+
+    probes->searched_term = replica->term;
+    probes->changed = rc != STORE_OK;
+    return rc;
+}
+
 static void probe_refresh(struct replica *replica)
 {
     const bool leads =
@@ -154,11 +191,12 @@ static void probe_refresh(struct replica *replica)
     }
     int rc = list_recorded(replica, &txn);
 
-    rc = rc == STORE_OK && leads ? list_wanted(replica, &txn) : rc;
+    rc = rc == STORE_OK && leads ? probe_search(replica, &txn) : rc;
     for (struct replica_probed *cluster = TAILQ_FIRST(&replica->probes.clusters); cluster != NULL;
          cluster = next) {
         next = TAILQ_NEXT(cluster, entry);
-        if (cluster->listed) {
+        /* The leader also keeps a cluster whose record it has yet to create. */
+        if (cluster->listed || (leads && cluster->plan.delay_ms > 0)) {
             cluster->listed = false;
             cluster_refresh(replica, &txn, cluster);
         } else {
@@ -194,21 +232,21 @@ static bool cluster_has_standby(const struct replica_probed *cluster, uint64_t p
 }
 
 /* Stores a report, unless a later one of the same prober is known. */
-static void cluster_store(struct replica_probed *cluster, const struct early_sighting *sighting,
+static void cluster_store(struct replica_probed *cluster, const struct early_report *report,
                           uint64_t at_ms)
 {
-    struct replica_sighting *slot = &cluster->sightings[0];
+    struct replica_probe_report *slot = &cluster->reports[0];
 
-    for (size_t i = 1; i < EARLY_PROBERS_MAX && slot->prober != sighting->prober; i++) {
-        struct replica_sighting *other = &cluster->sightings[i];
+    for (size_t i = 1; i < EARLY_PROBERS_MAX && slot->prober != report->prober; i++) {
+        struct replica_probe_report *other = &cluster->reports[i];
 
-        slot = other->prober == sighting->prober || other->at_ms < slot->at_ms ? other : slot;
+        slot = other->prober == report->prober || other->at_ms < slot->at_ms ? other : slot;
     }
     if (at_ms >= slot->at_ms) {
-        *slot = (struct replica_sighting){.prober = sighting->prober,
-                                          .at_ms = at_ms,
-                                          .reached = sighting->reached,
-                                          .silent_ms = sighting->silent_ms};
+        *slot = (struct replica_probe_report){.prober = report->prober,
+                                              .at_ms = at_ms,
+                                              .reached = report->reached,
+                                              .silent_ms = report->silent_ms};
     }
 }
 
@@ -217,24 +255,24 @@ static void cluster_store(struct replica_probed *cluster, const struct early_sig
 static void probe_receive(struct replica *replica, struct reader *it, uint64_t stamp_ms,
                           uint64_t sender, bool from_server)
 {
-    struct early_sighting sighting;
+    struct early_report report;
     struct replica_probed *cluster;
 
     for (size_t i = 0;
-         i < (size_t)EARLY_CLUSTERS_MAX * EARLY_PROBERS_MAX && early_sighting_next(it, &sighting);
+         i < (size_t)EARLY_CLUSTERS_MAX * EARLY_PROBERS_MAX && early_report_next(it, &report);
          i++) {
-        const bool own = sighting.prober == sender;
+        const bool own = report.prober == sender;
 
         TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
         {
-            if (cluster->watch == NULL || cluster->plan.target.id != sighting.target_id ||
-                sighting.age_ms >= stamp_ms) {
+            if (cluster->watch == NULL || cluster->plan.target.id != report.target_id ||
+                report.age_ms >= stamp_ms) {
                 continue;
             }
-            const bool standby = cluster_has_standby(cluster, sighting.prober);
+            const bool standby = cluster_has_standby(cluster, report.prober);
 
             if (from_server ? own || standby : own && standby) {
-                cluster_store(cluster, &sighting, stamp_ms - sighting.age_ms);
+                cluster_store(cluster, &report, stamp_ms - report.age_ms);
             }
         }
     }
@@ -250,13 +288,13 @@ struct early_prober replica_probe_view(const struct replica *replica,
         return (struct early_prober){.reached = state.reached, .silent_ms = state.silent_ms};
     }
     for (size_t i = 0; i < EARLY_PROBERS_MAX; i++) {
-        const struct replica_sighting *sighting = &cluster->sightings[i];
+        const struct replica_probe_report *report = &cluster->reports[i];
 
-        if (sighting->prober == prober && sighting->at_ms != 0) {
+        if (report->prober == prober && report->at_ms != 0) {
             return (struct early_prober){
-                .age_ms = duration_since_ms(sighting->at_ms, replica_now_ms(replica)),
-                .reached = sighting->reached,
-                .silent_ms = sighting->silent_ms};
+                .age_ms = duration_since_ms(report->at_ms, replica_now_ms(replica)),
+                .reached = report->reached,
+                .silent_ms = report->silent_ms};
         }
     }
     return (struct early_prober){.age_ms = UINT64_MAX};
@@ -268,12 +306,12 @@ static void report_put(struct replica *replica, const struct replica_probed *clu
     const struct early_prober view = replica_probe_view(replica, cluster, prober);
 
     if (early_prober_is_present(&view)) {
-        early_sighting_put(&replica->scratch,
-                           &(struct early_sighting){.target_id = cluster->plan.target.id,
-                                                    .prober = prober,
-                                                    .reached = view.reached,
-                                                    .silent_ms = view.silent_ms,
-                                                    .age_ms = (uint32_t)view.age_ms});
+        early_report_put(&replica->scratch,
+                         &(struct early_report){.target_id = cluster->plan.target.id,
+                                                .prober = prober,
+                                                .reached = view.reached,
+                                                .silent_ms = view.silent_ms,
+                                                .age_ms = (uint32_t)view.age_ms});
     }
 }
 
@@ -307,7 +345,7 @@ void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice p
 
 void replica_on_probe_report(struct replica *replica, raft_id from, struct slice payload)
 {
-    struct replica_consent *consents = replica->probes.consents, *slot = &consents[0];
+    struct replica_probe_setting *settings = replica->probes.settings, *slot = &settings[0];
     struct reader it = reader_from(payload);
     const uint64_t stamp_ms = stamp_time_ms(replica, reader_u64(&it));
     const bool allows = reader_u8(&it) == 1;
@@ -316,20 +354,21 @@ void replica_on_probe_report(struct replica *replica, raft_id from, struct slice
         return;
     }
     for (size_t i = 1; i < RAFT_SERVERS_MAX && slot->id != from; i++) {
-        slot = consents[i].id == from || consents[i].at_ms < slot->at_ms ? &consents[i] : slot;
+        slot = settings[i].id == from || settings[i].at_ms < slot->at_ms ? &settings[i] : slot;
     }
-    *slot = (struct replica_consent){.id = from, .at_ms = stamp_ms, .allows = allows};
+    *slot = (struct replica_probe_setting){.id = from, .at_ms = stamp_ms, .allows = allows};
     probe_receive(replica, &it, stamp_ms, from, true);
 }
 
-const struct replica_consent *replica_probe_consent(const struct replica *replica, raft_id id)
+const struct replica_probe_setting *replica_probe_setting_of(const struct replica *replica,
+                                                             raft_id id)
 {
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        const struct replica_consent *consent = &replica->probes.consents[i];
+        const struct replica_probe_setting *setting = &replica->probes.settings[i];
 
-        if (consent->id == id &&
-            duration_since_ms(consent->at_ms, replica_now_ms(replica)) <= EARLY_ABSENT_MS) {
-            return consent;
+        if (setting->id == id &&
+            duration_since_ms(setting->at_ms, replica_now_ms(replica)) <= EARLY_ABSENT_MS) {
+            return setting;
         }
     }
     return NULL;
@@ -398,7 +437,9 @@ void replica_probe_tick(struct replica *replica, uint64_t now_ms)
 {
     struct replica_probes *probes = &replica->probes;
 
-    if (probes->refreshed_index != replica->apply.index &&
+    if (!replica->stopping &&
+        (probes->refreshed_index != replica->apply.index ||
+         (probes->changed && replica->role == RAFT_LEADER)) &&
         duration_since_ms(probes->refreshed_ms, now_ms) >= PROBE_REFRESH_MS) {
         probes->refreshed_ms = now_ms;
         probe_refresh(replica);
@@ -424,6 +465,10 @@ void replica_probe_init(struct replica *replica)
 
 void replica_probe_stop(struct replica *replica)
 {
+    if (replica->probes.observer.on_change != NULL) {
+        watch_table_ignore(replica->options.watches, &replica->probes.observer);
+        replica->probes.observer.on_change = NULL;
+    }
     while (!TAILQ_EMPTY(&replica->probes.clusters)) {
         cluster_remove(replica, TAILQ_FIRST(&replica->probes.clusters));
     }

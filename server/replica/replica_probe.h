@@ -6,12 +6,13 @@
 
 #include <sys/queue.h>
 
+#include "kv/watch.h"
 #include "server/net/port_watch.h"
 #include "server/replica/early_decision.h"
 #include "server/replica/replica.h"
 
 /* The latest report of another prober. */
-struct replica_sighting {
+struct replica_probe_report {
     uint64_t prober;
     uint64_t at_ms; /* The report was true at this time or later. 0 marks a free slot. */
     bool reached;
@@ -25,7 +26,7 @@ struct replica_probed {
     struct early_plan plan;
     enum early_phase phase;   /* from the cluster's record */
     struct port_watch *watch; /* NULL unless the primary is being probed */
-    struct replica_sighting sightings[EARLY_PROBERS_MAX];
+    struct replica_probe_report reports[EARLY_PROBERS_MAX];
     /* Whether the leader key existed when it was last read, and when it was first missed. */
     bool had_leader;
     uint64_t lost_leader_ms;
@@ -34,7 +35,7 @@ struct replica_probed {
 };
 
 /* What another server last said about its setting allow_early_failover. */
-struct replica_consent {
+struct replica_probe_setting {
     raft_id id;
     uint64_t at_ms;
     bool allows;
@@ -46,7 +47,12 @@ struct replica_probes {
     /* When `clusters` was last compared with the store, and the applied index at that time. */
     uint64_t refreshed_ms;
     raft_index refreshed_index;
-    struct replica_consent consents[RAFT_SERVERS_MAX];
+    /* The leader searches for clusters that want the rule once per term, and again when `changed`
+     * is set. The observer is in use if it has callbacks. */
+    struct watch_observer observer;
+    raft_term searched_term;
+    bool changed;
+    struct replica_probe_setting settings[RAFT_SERVERS_MAX];
 };
 
 /* Initializes the state. Cannot fail. */
@@ -64,6 +70,7 @@ void replica_on_probe_report(struct replica *replica, raft_id from, struct slice
 struct early_prober replica_probe_view(const struct replica *replica,
                                        const struct replica_probed *cluster, uint64_t prober);
 /* Returns what server `id` has said about its setting within EARLY_ABSENT_MS, or NULL. */
-const struct replica_consent *replica_probe_consent(const struct replica *replica, raft_id id);
+const struct replica_probe_setting *replica_probe_setting_of(const struct replica *replica,
+                                                             raft_id id);
 
 #endif

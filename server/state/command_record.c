@@ -177,11 +177,15 @@ void command_encode_primary_switch(struct buffer *out, bool on)
 
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep)
 {
-    encode_header(out, COMMAND_PRIMARY_KEEP);
+    encode_header_at(out, COMMAND_PRIMARY_KEEP,
+                     keep->accepting ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4);
     buffer_put_string(out, keep->node);
     buffer_put_string(out, keep->service_id);
     put_uuid(out, &keep->session);
     buffer_put_u64(out, keep->check_index);
+    if (keep->accepting) {
+        buffer_put_u8(out, true); /* Only the version of level 5 has this field. */
+    }
     buffer_put_u8(out, keep->kept);
 }
 
@@ -505,12 +509,13 @@ static bool decode_last_flag(struct reader *reader, bool *flag)
     return value <= 1 && reader_done(reader);
 }
 
-static bool decode_keep(struct reader *reader, struct primary_keep *out)
+static bool decode_keep(struct reader *reader, uint8_t version, struct primary_keep *out)
 {
     out->node = reader_string(reader);
     out->service_id = reader_string(reader);
     out->session = read_uuid(reader);
     out->check_index = reader_u64(reader);
+    out->accepting = version >= FEATURE_LEVEL_0_5 && reader_u8(reader) == 1;
     return decode_last_flag(reader, &out->kept);
 }
 
@@ -606,7 +611,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_PRIMARY_SWITCH:
         return decode_last_flag(&reader, &out->primary_on);
     case COMMAND_PRIMARY_KEEP:
-        return decode_keep(&reader, &out->keep);
+        return decode_keep(&reader, version, &out->keep);
     case COMMAND_DISMISS:
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);

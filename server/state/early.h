@@ -79,9 +79,9 @@ struct early_plan {
 int early_is_wanted(struct store_txn *txn, struct slice leader_key, bool *wanted);
 /* Tests the conditions in the keys of the cluster with this leader key, and fills `*out`. */
 int early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out);
-/* Sets `*twin` if another session has the name of `session`, as it does after Patroni has
+/* Sets `*namesake` if another session has the name of `session`, as it does after Patroni has
  * restarted. Reads all sessions. */
-int early_has_twin(struct store_txn *txn, const struct uuid *session, bool *twin);
+int early_has_namesake(struct store_txn *txn, const struct uuid *session, bool *namesake);
 /* Sets `*waits` if the cluster has no leader key, and the members on `node` can only wait for a
  * synchronous standby to take it. That requires strict synchronous mode. */
 int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node,
@@ -161,7 +161,7 @@ int early_end_apply(const struct primary_write *write, uint64_t term, const stru
 /* --- what the probers exchange --- */
 
 /* One prober's view of a primary. */
-struct early_sighting {
+struct early_report {
     uint64_t target_id;
     uint64_t prober; /* a server's Raft ID, or the result of early_prober_of */
     bool reached;    /* Each port has accepted a connection from this prober at least once. */
@@ -175,8 +175,8 @@ uint64_t early_prober_of(struct slice node);
 /* Each early_*_put function appends to `out`, and sets out->failed if memory runs out. Each
  * early_*_next function reads one item, and returns false at the end or if the input is malformed.
  * reader_done then tells which. */
-void early_sighting_put(struct buffer *out, const struct early_sighting *sighting);
-bool early_sighting_next(struct reader *reader, struct early_sighting *out);
+void early_report_put(struct buffer *out, const struct early_report *report);
+bool early_report_next(struct reader *reader, struct early_report *out);
 void early_target_put(struct buffer *out, const struct early_target *target);
 bool early_target_next(struct reader *reader, struct early_target *out);
 

@@ -385,19 +385,19 @@ int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slic
     return keys.error;
 }
 
-int early_has_twin(struct store_txn *txn, const struct uuid *session, bool *twin)
+int early_has_namesake(struct store_txn *txn, const struct uuid *session, bool *namesake)
 {
     struct session own, other;
     struct session_scan scan;
     int rc = session_get(txn, session, &own);
 
-    *twin = false;
+    *namesake = false;
     rc = rc != STORE_OK ? rc : session_scan_begin(&scan, txn);
     if (rc != STORE_OK) {
         return rc;
     }
-    while (!*twin && (rc = session_scan_next(&scan, &other)) == STORE_OK) {
-        *twin = slice_equal(other.name, own.name) && !uuid_equal(&other.id, session);
+    while (!*namesake && (rc = session_scan_next(&scan, &other)) == STORE_OK) {
+        *namesake = slice_equal(other.name, own.name) && !uuid_equal(&other.id, session);
     }
     session_scan_end(&scan);
     return unless_missing(rc);
@@ -410,7 +410,7 @@ int early_end_apply(const struct primary_write *write, uint64_t term, const stru
     struct early_plan plan;
     struct patroni_key sync;
     struct slice prefix;
-    bool twin = true;
+    bool namesake = true;
     int rc = early_inspect(write->txn, end->leader_key, &plan);
 
     *session = (struct uuid){{0}};
@@ -422,8 +422,8 @@ int early_end_apply(const struct primary_write *write, uint64_t term, const stru
         !patroni_leader_key(end->leader_key, &prefix)) {
         return rc;
     }
-    rc = early_has_twin(write->txn, &plan.session, &twin);
-    if (rc != STORE_OK || twin) {
+    rc = early_has_namesake(write->txn, &plan.session, &namesake);
+    if (rc != STORE_OK || namesake) {
         return rc;
     }
     *session = plan.session;

@@ -83,6 +83,7 @@ int early_record_apply(const struct primary_write *write, const struct early_rec
                           : store_put(write->txn, STORE_PRIMARY, key, buffer_slice(&value));
         buffer_deinit(&value);
     }
+    store_note(write->txn, STORE_TOPIC_PATRONI, record->leader_key);
     return rc != STORE_OK ? rc : wake_agents(write, record->leader_key);
 }
 
@@ -146,16 +147,16 @@ uint64_t early_prober_of(struct slice node)
     return hash_slice_nocase(HASH_INITIAL, node);
 }
 
-void early_sighting_put(struct buffer *out, const struct early_sighting *sighting)
+void early_report_put(struct buffer *out, const struct early_report *report)
 {
-    buffer_put_u64(out, sighting->target_id);
-    buffer_put_u64(out, sighting->prober);
-    buffer_put_u8(out, sighting->reached);
-    buffer_put_u32(out, sighting->silent_ms);
-    buffer_put_u32(out, sighting->age_ms);
+    buffer_put_u64(out, report->target_id);
+    buffer_put_u64(out, report->prober);
+    buffer_put_u8(out, report->reached);
+    buffer_put_u32(out, report->silent_ms);
+    buffer_put_u32(out, report->age_ms);
 }
 
-bool early_sighting_next(struct reader *reader, struct early_sighting *out)
+bool early_report_next(struct reader *reader, struct early_report *out)
 {
     if (reader_done(reader)) {
         return false;

@@ -72,6 +72,7 @@ const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "silence",
     "not-demoted",
     "early-failover",
+    "port-open",
 };
 const char *const journal_field_names[JOURNAL_FIELDS] = {
     "Key",    "Session", "SessionName", "TTL",    "Node",      "Service",  "Check", "Status",

@@ -86,6 +86,7 @@ enum journal_cause {
     JOURNAL_SILENCE,
     JOURNAL_NOT_DEMOTED, /* This cause and the following ones need FEATURE_LEVEL_0_5. */
     JOURNAL_EARLY_FAILOVER,
+    JOURNAL_PORT_OPEN,
     JOURNAL_CAUSES
 };
 

@@ -150,7 +150,8 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
         rc = declared ? primary_member_get(cluster->update, buffer_slice(&key), &member)
                       : primary_member_match(cluster->update, buffer_slice(&key), tie, &member);
     }
-    tie->flags &= PRIMARY_INSTANCE_FLAGS | PRIMARY_KEPT | PRIMARY_REMOTE | PRIMARY_OUTDATED;
+    tie->flags &=
+        PRIMARY_INSTANCE_FLAGS | PRIMARY_KEEPING_FLAGS | PRIMARY_REMOTE | PRIMARY_OUTDATED;
     if (rc == STORE_OK && (!declared || slice_equal_nocase(member.node, tie->node))) {
         tie->flags |= PRIMARY_LIVE | (patroni_member_leads(member.value) ? PRIMARY_LEADING : 0);
         *session = member.session;
@@ -314,11 +315,15 @@ static int cluster_evaluate(const struct cluster *cluster, struct primary_tie *t
         rc = rc == STORE_OK && tie->holder.size > 0 ? cluster_omit(cluster, tie) : rc;
     }
     tie->session = cluster_keeping_session(cluster, tie, member_session);
-    if (rc == STORE_OK && (tie->flags & PRIMARY_KEPT) != 0 && !uuid_is_zero(&tie->session) &&
-        uuid_equal(&tie->session, &session_before)) {
+    if (uuid_is_zero(&tie->session) || !uuid_equal(&tie->session, &session_before) ||
+        (tie->flags & (PRIMARY_ACCEPTING | PRIMARY_HOLDER)) == PRIMARY_ACCEPTING) {
+        tie->flags &= ~(unsigned)PRIMARY_KEEPING_FLAGS;
+    }
+    if (rc == STORE_OK && (tie->flags & PRIMARY_KEEPING_FLAGS) != 0) {
         rc = node_failed_index(cluster->txn, tie->node, &failed_index);
     }
-    tie->flags &= failed_index == 0 ? ~(unsigned)PRIMARY_KEPT : ~0U;
+    tie->flags =
+        failed_index == 0 ? tie->flags & ~(unsigned)PRIMARY_KEPT : tie->flags | PRIMARY_KEPT;
     return rc;
 }
 
@@ -392,6 +397,10 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
         (keep->kept && (failed_index == 0 || failed_index != keep->check_index))) {
         return unless_missing(rc);
     }
-    tie.flags = keep->kept ? tie.flags | PRIMARY_KEPT : tie.flags & ~(unsigned)PRIMARY_KEPT;
+    const bool accepting = keep->accepting && (tie.flags & PRIMARY_HOLDER) != 0;
+
+    tie.flags &= ~(unsigned)PRIMARY_KEEPING_FLAGS;
+    tie.flags |= accepting ? PRIMARY_ACCEPTING : 0;
+    tie.flags |= keep->kept || (accepting && failed_index != 0) ? PRIMARY_KEPT : 0;
     return primary_tie_put(&update, tie);
 }

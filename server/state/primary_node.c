@@ -284,7 +284,7 @@ static int instance_departs(const struct catalog_change *change, struct primary_
     }
     *moved = true;
     /* The moved instance recalls this record, so that it does not wait for another renewal. */
-    record.tie.flags = tie.flags & PRIMARY_KEPT;
+    record.tie.flags = tie.flags & PRIMARY_KEEPING_FLAGS;
     record.tie.node = substitute;
     rc = remembered_put(change->txn, &record);
     return rc != STORE_OK ? rc : catalog_copy_service(change, tie.node, tie.service_id, substitute);

@@ -271,7 +271,7 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
     }
     /* In a backup, PRIMARY_KEPT means that the session was still being renewed when the backup was
      * taken, which says nothing about the present. */
-    tie.flags &= rebuild->restored ? ~(unsigned)PRIMARY_KEPT : ~0U;
+    tie.flags &= rebuild->restored ? ~(unsigned)PRIMARY_KEEPING_FLAGS : ~0U;
     int rc = update->legacy ? STORE_OK : primary_instance_fits(txn, &tie, &fits);
 
     rc = rc != STORE_OK ? rc : primary_tie_list(txn, &tie);

@@ -78,7 +78,9 @@ int primary_expire(struct store_txn *txn, uint64_t wall_ms);
 /* --- keeping an instance whose node has failed --- */
 
 /* The Raft leader's finding about a tied instance whose node has failed in gossip: `kept` is true
- * if its member still renews the tie's session. */
+ * if its member still renews the tie's session. `accepting` is true if the instance is the holder's
+ * and its port accepts connections. That may be found before the node has failed, and needs
+ * FEATURE_LEVEL_0_5. */
 struct primary_keep {
     struct slice node;
     struct slice service_id;
@@ -87,10 +89,11 @@ struct primary_keep {
      * finding. */
     uint64_t check_index;
     bool kept;
+    bool accepting;
 };
-/* Sets or clears the instance's PRIMARY_KEPT flag, which makes the instance count as healthy
- * despite a critical serfHealth check. Changes nothing if `keep` is out of date, because it refers
- * to another session or to an earlier failure of the node. */
+/* Sets or clears the instance's flags PRIMARY_ACCEPTING and PRIMARY_KEPT, which makes the instance
+ * count as healthy despite a critical serfHealth check. Changes nothing if `keep` is out of date,
+ * because it refers to another session or to an earlier failure of the node. */
 int primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep);
 
 /* --- permissions --- */

@@ -80,10 +80,10 @@ static void probes_on_timer(uv_timer_t *timer)
     for (size_t i = 0; i < probes->count; i++) {
         const struct port_watch_state state = port_watch_state(probes->probes[i].watch);
 
-        early_sighting_put(&body, &(struct early_sighting){.target_id = probes->probes[i].target_id,
-                                                           .prober = prober,
-                                                           .reached = state.reached,
-                                                           .silent_ms = state.silent_ms});
+        early_report_put(&body, &(struct early_report){.target_id = probes->probes[i].target_id,
+                                                       .prober = prober,
+                                                       .reached = state.reached,
+                                                       .silent_ms = state.silent_ms});
     }
     const struct upstream_request request = {
         .method = "PUT",

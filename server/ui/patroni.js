@@ -23,7 +23,7 @@ const rank = problem => problem?.Status === 'former-primary' ? 0 : { critical: 1
 /** Says why the instance is omitted from the primary's name, or why it is kept in DNS. Returns false if neither applies. */
 export const ruling = (cluster, instance) => instance.StaleClaim
   ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
-  : instance.Kept && 'Kept in DNS although its node is marked as failed, because it still renews its session.';
+  : instance.Kept && 'Kept in DNS although its node is marked as failed, because it still renews its session or accepts connections.';
 
 /** Returns [severity, description, advice] for each problem of the clusters, the most severe first. */
 export const problemsOf = clusters => clusters.map(complete).flatMap(troubles).sort((a, b) => rank(a) - rank(b)).map(one => [one.Severity, one.Summary, one.Advice]);
@@ -78,8 +78,13 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
   });
 }
 
+function earlyFailover({ State, DelayMillis, Description }) {
+  if (State === 'off') return h('small', 'off');
+  return [State === 'armed' ? state('passing', `armed, ${DelayMillis / 1000} s`) : state('warning', 'not armed'), ' ', Description];
+}
+
 function clusterCard(cluster) {
-  const { LeaderKey, Holder, HolderNode, Paused, SynchronousMode, Members, Instances, FormerPrimaries, Problems } = cluster;
+  const { LeaderKey, Holder, HolderNode, Paused, SynchronousMode, EarlyFailover, Members, Instances, FormerPrimaries, Problems } = cluster;
   const has = (...statuses) => Problems.some(problem => statuses.includes(problem.Status));
   const named = Instances.filter(instance => instance.Primary);
   const synchronous = Members.filter(member => member.Synchronous).map(member => member.Name).join(', ');
@@ -97,7 +102,8 @@ function clusterCard(cluster) {
         : !named.length && (Instances.length || has('not-in-dns') ? state('critical', 'nobody') : h('small', 'Unknown. No service is tied to this cluster.'))),
       unprotected && [h('dt', 'Protection'), h('dd', state('warning', 'unprotected'), ' ', unprotected.Summary.replace(/^.*? is unprotected/, 'Reason'), ' ', unprotected.Advice)],
       Paused && [h('dt', 'Failover'), h('dd', state('warning', 'paused'), ' Patroni does not fail over until you run patronictl resume.')],
-      SynchronousMode && [h('dt', 'Sync standby'), h('dd', synchronous ? state('passing', synchronous) : state('warning', 'none'))]),
+      SynchronousMode && [h('dt', 'Sync standby'), h('dd', synchronous ? state('passing', synchronous) : state('warning', 'none'))],
+      EarlyFailover && [h('dt', 'Early failover'), h('dd', earlyFailover(EarlyFailover))]),
     rows.length > 0 && table(['Member', 'Node', 'Patroni reports', 'Lag', 'DNS'], rows));
 }
 

@@ -7,10 +7,13 @@ import socket
 import threading
 import time
 
+import dns.message
+import dns.query
 import pytest
 
-from cluster import PATIENT, Cluster, wait_for
-from test_primary_name import ACL, MASTER, grant, put, wait_rule
+from browser import Browser
+from cluster import DNS_PORT, PATIENT, Cluster, wait_for
+from test_primary_name import ACL, MASTER, READ_CATALOG, grant, put, wait_rule
 
 DELAY = 3
 ON = {"synchronous_mode": True, "proconsul": {"early_failover": DELAY}}
@@ -67,10 +70,13 @@ class Patroni:
     def configure(self, config):
         self.server.put(self.prefix + "config", json.dumps(config))
 
+    def status(self):
+        [cluster] = [one for one in self.server.get_json("/v1/operator/patroni") if one["LeaderKey"] == self.prefix + "leader"]
+        return cluster["EarlyFailover"]
+
     def state(self):
         """Returns "armed", or the reason why the rule is not."""
-        lines = [line for server in self.server.cluster.servers for line in server.log().splitlines() if self.prefix in line]
-        return "armed" if any("early failover is armed" in line for line in lines) else ""
+        return self.status()["State"]
 
     def expect(self, state="armed"):
         wait_for("%s to be %s" % (self.scope, state), lambda: self.state() == state, 60)
@@ -108,6 +114,8 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     firewalled = Patroni(cluster, "firewalled", api_works=False)
     armed = [Patroni(cluster, scope) for scope in ("dead", "patroni-runs", "postgres-runs", "renews", "restarted")]
     dead, patroni_runs, postgres_runs, renews, restarted = (one.expect() for one in armed)
+    assert (off.state(), asynchronous.state(), dead.status()["DelayMillis"]) == ("off", "asynchronous", 3000)
+    firewalled.expect("unreached")
     sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
     assert off.postgres.connections == off.api.connections == asynchronous.postgres.connections == 0
 
@@ -160,3 +168,38 @@ def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(clust
     put(pg.server, "/v1/session/destroy/" + pg.sessions[1])
     assert replica.get_json("/v1/kv/service/strict/leader") is None
     pg.die()
+
+
+def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
+    with Cluster(3, {**PATIENT, "ui": True}) as cluster:
+        pg = Patroni(cluster, "pg", agents=cluster.servers).expect()  # The servers share the hosts of the databases.
+        with Browser(cluster.servers[0]) as page:
+            page.sees("armed, 3 s")
+            cluster.servers[2].stop()
+            cluster.extra["allow_early_failover"] = False
+            cluster.servers[2].start()
+            page.sees("allow_early_failover is false on " + cluster.servers[2].name)
+        pg.expect("forbidden").die()
+
+
+def test_a_primary_keeps_its_name_while_only_its_agent_is_down(cluster):
+    server, agent = cluster.servers[0], cluster.agents[0]
+    pg, gone = (Patroni(cluster, scope, {"ttl": 30}) for scope in ("serving", "gone"))
+    gone.die()
+
+    def named(scope):
+        query = dns.message.make_query("primary.%s.service.consul" % scope, "A")
+        return bool(dns.query.udp(query, server.address, 10, DNS_PORT).answer)
+
+    put(server, "/v1/acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"ID": grant(server, READ_CATALOG)[1]}]})
+    wait_for("both names", lambda: named("serving") and named("gone"), 60)
+    put(agent, "/v1/session/renew/" + pg.sessions[0])
+    assert pg.postgres.connections == 0
+    agent.kill()
+    wait_for("the node to fail", lambda: not named("gone"), 60)
+    wait_for("the name to be kept", lambda: named("serving"), 60)
+    entries = server.get_json("/v1/operator/journal?service=serving")
+    assert [entry["Cause"] for entry in entries if entry["Kind"] == "primary-kept"] == ["port-open"]
+    assert pg.api.connections == 0
+    pg.die()  # The renewal before the failure does not keep the name.
+    wait_for("the name to go", lambda: not named("serving"), 60)

@@ -13,7 +13,7 @@
  *                                   `local` with permission only for the session's node
  *   lock KEY SESSION VALUE          lock a key
  *   put KEY VALUE, del KEY          write or delete a key
- *   keep NODE ID SESSION 0|1        the leader's finding for an instance whose node has failed
+ *   keep NODE ID SESSION 0|1|port   the leader's finding for an instance whose node has failed
  *   server NODE N, agent NODE N     gossip reports a server, or an agent registers, with the ID N
  *   swap NODE ID                    in one transaction, remove an instance and change the node's ID
  *   gone NODE, left NODE            the leader removes a member, without or with its sessions
@@ -167,6 +167,17 @@ static struct script {
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; check n1 serfHealth passing;" A_FAILS "ask master -"},
     {"keeping ends with the lock",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; del " P "/leader; ask master -"},
+    {"an open port keeps the holder from the moment of the failure",
+     "on;" PAIR "check n1 serfHealth passing; keep n1 pg/a pg-a port;" A_FAILS
+     "ask master 1; keep n1 pg/a pg-a 0; ask master -;"
+     "keep n1 pg/a pg-a port; ask master 1; check n1 pg/a critical; ask master -"},
+    {"an open port keeps only the holder",
+     "on;" PAIR A_FAILS "keep n1 pg/a pg-a port; del " P "/leader; ask master -"},
+    {"an open port does not keep a replica behind a load balancer",
+     "on;" BALANCED "check s2 serfHealth critical; keep s2 pg/b pg-b port; ask replica -"},
+    {"a restore forgets an open port",
+     "on;" PAIR "check n1 serfHealth passing; keep n1 pg/a pg-a port; save; restore;" A_FAILS
+     "ask master -"},
     {"a restore ends keeping",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; save; restore; ask master -"},
 
@@ -520,7 +531,8 @@ static void encode_keep(struct run *run)
                                                        .service_id = word(run, 2),
                                                        .session = session_id(word(run, 3)),
                                                        .check_index = check.modify_index,
-                                                       .kept = run->words[4][0] == '1'});
+                                                       .kept = run->words[4][0] == '1',
+                                                       .accepting = run->words[4][0] == 'p'});
     store_read_end(&txn);
 }
 

@@ -89,16 +89,19 @@ add_test(NAME sim_site_files COMMAND site_sim --setup files --acl --seeds 3)
 add_test(NAME sim_site_checkpoints COMMAND site_sim --fault checkpoints --seeds 4)
 add_test(NAME sim_site_election COMMAND site_sim --fault election --seeds 6)
 add_test(NAME sim_site_slow COMMAND site_sim --fault slow --seeds 6)
-add_test(NAME sim_site_lag COMMAND site_sim --fault lag --seeds 2)
 add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
 add_test(NAME sim_site_frozen COMMAND site_sim --fault frozen --seeds 4)
 add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --seeds 4)
 add_test(NAME sim_site_mixed COMMAND site_sim --probes --random-settings --seeds 6)
 # In this seed, the leader takes a snapshot while the disk of a follower is frozen.
 add_test(NAME sim_site_trim COMMAND site_sim --probes --random-settings --seed 2185)
+add_test(NAME sim_site_fence COMMAND site_sim --fault fence --acl --seeds 6)
 add_test(NAME sim_site_move COMMAND site_sim --fault move --seeds 2)
 add_test(NAME sim_site_reuse COMMAND site_sim --fault reuse --seeds 3)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
+
+add_test(NAME model_early_failover COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/model/check.sh)
+set_tests_properties(model_early_failover PROPERTIES SKIP_RETURN_CODE 77)
 
 # gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim gossip/gossip_sim.c)

@@ -55,6 +55,7 @@ struct patroni {
     /* It has sent a delete for the leader key, which a slow disk can apply much later. */
     bool gave_up_lock;
     long long read_index;      /* the ModifyIndex of the key that it read last */
+    long long read_writer;     /* the number of the host that wrote that key */
     bool switchover_requested; /* A switchover has been requested. */
     uint64_t yields_until;
     /* When its last successful cycle began, and the result of promise_trouble at that time. */
@@ -90,6 +91,7 @@ struct site {
     bool probes;             /* The probes and the checks of site_promise.c run. */
     bool random_settings;    /* The servers do not use the default settings. */
     bool acl;                /* ACLs are enabled, and deny by default. */
+    bool synchronous;        /* Patroni uses synchronous_mode (site_sync.c). */
     enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
@@ -164,6 +166,26 @@ void http_serve(uint16_t port, int (*status_for)(void *context, struct slice req
 /* The body of a Patroni process. `context` is its struct node. */
 void patroni_main(void *context);
 
+/* --- site_sync.c. These functions are used only with site.synchronous. Those that take a
+ * `response` send requests as the node's Patroni, and use it as scratch space. --- */
+
+/* Starts the commits, and the check that none is lost. */
+void sync_start(void);
+/* The body of the thread that accepts connections on PostgreSQL's port. */
+void sync_serve(void *context);
+/* Reads the sync key. Returns false if the request fails. */
+bool sync_read(const struct node *node, struct buffer *response);
+/* Returns whether a replica that has found the leader lock free may take it. */
+bool sync_may_lead(const struct node *node, struct buffer *response);
+/* Prepares the promotion of the lock's holder. Returns false if it must be postponed. */
+bool sync_promote(const struct node *node, struct buffer *response);
+/* Chooses the primary's synchronous standby, on the basis of the last sync_read. */
+void sync_lead(const struct node *node, struct buffer *response);
+/* Makes a replica follow `holder`. */
+void sync_follow(const struct node *node, const struct node *holder);
+/* Turns early failover on, and then takes the primary out of service, or only seems to. */
+void fault_fence(void);
+
 /* --- site_fault.c --- */
 
 /* The body of the process that starts the site, injects the faults and sets site.finished. */
@@ -206,6 +228,9 @@ enum check {
     CHECK_VOTER,
     CHECK_SPACE,
     CHECK_CLUSTER,
+    CHECK_DURABLE,
+    CHECK_NEEDLESS,
+    CHECK_EARLY,
     CHECKS
 };
 

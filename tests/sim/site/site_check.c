@@ -59,6 +59,9 @@ static struct {
     [CHECK_DEMOTION] = {.name = "demotion"},
     [CHECK_ELECTION] = {.name = "election", .allowed = 60 * SECOND},
     [CHECK_CLUSTER] = {.name = "cluster"},
+    [CHECK_DURABLE] = {.name = "durable"},
+    [CHECK_NEEDLESS] = {.name = "needless"},
+    [CHECK_EARLY] = {.name = "early"},
     [CHECK_VOTER] = {.name = "voter"},
     [CHECK_SPACE] = {.name = "space", .allowed = 5 * SECOND},
 };

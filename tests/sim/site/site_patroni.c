@@ -1,6 +1,6 @@
 /* A model of Patroni with `register_service: true`. It writes the sessions, keys, service and check
  * that patroni/dcs/consul.py writes, through the HTTP API of its local agent. PostgreSQL changes
- * its role instantly, and every replica is fit to be promoted. */
+ * its role instantly, and every replica is fit to be promoted unless site.synchronous is set. */
 
 #include <jansson.h>
 #include <stdio.h>
@@ -162,14 +162,14 @@ static bool patroni_read_owner(const struct node *node, const char *key, enum ow
         const char *session = json_string_value(json_object_get(entry, "Session"));
 
         node->patroni->read_index = json_integer_value(json_object_get(entry, "ModifyIndex"));
+        node->patroni->read_writer = json_integer_value(json_object_get(entry, "Flags"));
 
         /* This model stores the writer's host number in the key's Flags. That identifies a key held
          * by an earlier session of this member, without decoding the value. */
         if (session != NULL) {
-            *owner = strcmp(session, node->patroni->session) == 0 ? OWNER_SESSION
-                     : json_integer_value(json_object_get(entry, "Flags")) == node->host->index
-                         ? OWNER_FORMER_SESSION
-                         : OWNER_OTHER;
+            *owner = strcmp(session, node->patroni->session) == 0      ? OWNER_SESSION
+                     : node->patroni->read_writer == node->host->index ? OWNER_FORMER_SESSION
+                                                                       : OWNER_OTHER;
         }
         json_decref(entries);
     }
@@ -207,8 +207,8 @@ static void patroni_touch_member(const struct node *node, struct buffer *respons
     (void)snprintf(key, sizeof(key), "service/" SCOPE "/members/%s", node->host->name);
     (void)snprintf(value, sizeof(value),
                    "{\"conn_url\":\"postgres://%s:5432/postgres\",\"state\":\"running\","
-                   "\"role\":\"%s\"}",
-                   node->host->address,
+                   "\"api_url\":\"http://%s:%d/patroni\",\"role\":\"%s\"}",
+                   node->host->address, node->host->address, PORT_REST,
                    node->patroni->role == ROLE_PRIMARY ? "primary" : "replica");
     if (!patroni_read_owner(node, key, &owner, response)) {
         return;
@@ -260,12 +260,17 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     const enum role before = patroni->role;
     enum owner owner;
 
-    if (!patroni_keep_session(node, response) ||
+    /* Patroni reads all keys at once. A primary's view of the sync key is therefore never newer
+     * than its view of the lock. */
+    if (!patroni_keep_session(node, response) || (site.synchronous && !sync_read(node, response)) ||
         !patroni_read_owner(node, LEADER_KEY, &owner, response)) {
         return false;
     }
     bool holds = owner == OWNER_SESSION;
 
+    if (site.synchronous && owner == OWNER_OTHER) {
+        sync_follow(node, &site.nodes[patroni->read_writer]);
+    }
     if (now < site.paused_until) {
         /* In maintenance mode, PostgreSQL keeps its role. A replica gives up the leader lock, and a
          * primary tries to acquire it. */
@@ -280,9 +285,15 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
         patroni->yields_until = now + YIELD_TIME;
         (void)patroni_delete(node, LEADER_KEY);
         holds = false;
-    } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until) {
+    } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until &&
+               (!site.synchronous || sync_may_lead(node, response))) {
         holds = patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
         patroni->gave_up_lock &= !holds;
+    }
+    if (site.synchronous && holds && before == ROLE_PRIMARY) {
+        sync_lead(node, response);
+    } else if (site.synchronous && holds) {
+        holds = sync_promote(node, response);
     }
     if (before == ROLE_PRIMARY && !holds && !patroni->switchover_requested &&
         !patroni->gave_up_lock) {
@@ -306,6 +317,9 @@ void patroni_main(void *context)
 
     *patroni = (struct patroni){.process = process_current(), .role = ROLE_REPLICA};
     (void)thread_start(patroni_serve, patroni);
+    if (site.synchronous) {
+        (void)thread_start(sync_serve, NULL);
+    }
     for (;;) {
         const uint64_t began = now, trouble = promise_trouble(node);
         const bool reached = patroni_cycle(node, &response);

@@ -1,0 +1,398 @@
+/* Synchronous replication for the model of Patroni, and the fault that tests early failover with
+ * it. A database is the set of the commits that it has. A replica that can reach the primary which
+ * it follows has that primary's set at once, which includes a rewind. */
+
+#include <inttypes.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/replica/replica.h"
+#include "tests/sim/site/site.h"
+
+#define SYNC_KEY "/v1/kv/service/" SCOPE "/sync"
+#define DELAY (5 * SECOND)
+#define TICK (50 * MS)
+/* A report may be this old when the command that rests on it is applied. */
+#define REPORT_AGE_MAX (2 * SECOND)
+#define REST_TIMEOUT (2 * SECOND) /* how long a candidate waits for a silent primary */
+#define REQUEST_TIMEOUT (site.patroni.retry_timeout / PATRONI_TRIES)
+
+enum { COMMITS_MAX = 1 << 14, PORT_POSTGRESQL = 5432, TEXT_BYTES = 256 };
+
+struct commits {
+    uint8_t bits[COMMITS_MAX / 8];
+};
+
+/* The state of a PostgreSQL server. It outlasts a power failure. */
+static struct database {
+    struct commits commits;
+    const struct node *upstream; /* the primary that a replica follows */
+    const struct node *required; /* a primary's synchronous_standby_names */
+    /* The sync key as its Patroni last read it. */
+    const struct node *key_leader, *key_standby;
+    long long key_index;
+    /* For each host, when this server last accepted its connections, and when it last had not done
+     * so for DELAY. */
+    uint64_t served_at[HOSTS_MAX], absent_at[HOSTS_MAX];
+} databases[DATABASES];
+
+static struct commits acknowledged;
+static unsigned commit_count;
+static const struct node *promoted; /* the member that was promoted last */
+
+/* A primary's write to the sync key that the network delays. */
+static struct {
+    enum { DELAY_NONE, DELAY_WANTED, DELAY_IN_TRANSIT, DELAY_DELIVERED } state;
+    char target[TEXT_BYTES], value[TEXT_BYTES];
+    bool accepted;
+    bool overtaken; /* A candidate has read the key while the write was in transit. */
+} delayed;
+
+static struct database *database_of(const struct node *node)
+{
+    return &databases[node - site.databases];
+}
+
+static bool serves(const struct node *node, const struct host *client)
+{
+    return node->patroni->process != NULL && !node->patroni->process->dead &&
+           net_passes(client, node->host, TRAFFIC_SERVER);
+}
+
+static bool is_primary(const struct node *node)
+{
+    return serves(node, node->host) && node->patroni->role == ROLE_PRIMARY;
+}
+
+static bool streams(const struct node *replica, const struct node *primary)
+{
+    return database_of(replica)->upstream == primary && is_primary(primary) &&
+           !is_primary(replica) && serves(replica, primary->host);
+}
+
+/* --- PostgreSQL --- */
+
+static void commits_add(struct commits *commits, unsigned number)
+{
+    commits->bits[number / 8] |= (uint8_t)(1U << number % 8);
+}
+
+static void primary_commit(const struct node *primary)
+{
+    struct database *database = database_of(primary);
+    const unsigned number = commit_count++;
+
+    commits_add(&database->commits, number);
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        if (streams(node, primary)) {
+            database_of(node)->commits = database->commits;
+        }
+    }
+    if (database->required == NULL || streams(database->required, primary)) {
+        commits_add(&acknowledged, number);
+    }
+}
+
+static void sync_tick(void *context)
+{
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        struct database *database = database_of(node);
+
+        if (is_primary(node) && commit_count < COMMITS_MAX) {
+            primary_commit(node);
+        }
+        for (size_t i = 0; i < site.node_count; i++) {
+            if (serves(node, &hosts[i])) {
+                database->served_at[i] = now;
+            } else if (now - database->served_at[i] >= DELAY - 2 * TICK) {
+                database->absent_at[i] = now;
+            }
+        }
+    }
+    for (size_t i = 0; promoted != NULL && i <= commit_count / 8 && i < COMMITS_MAX / 8; i++) {
+        if ((acknowledged.bits[i] & ~database_of(promoted)->commits.bits[i]) != 0 &&
+            check_exceeds(CHECK_DURABLE, 1)) {
+            fail("durable: the new primary %s lacks an acknowledged commit", promoted->host->name);
+        }
+    }
+    kernel_at(now + TICK, sync_tick, context);
+}
+
+static int postgresql_on_request(void *context, struct slice request)
+{
+    (void)context;
+    (void)request;
+    fail("durable: a probe has sent data to PostgreSQL");
+    return 0;
+}
+
+void sync_serve(void *context)
+{
+    http_serve(PORT_POSTGRESQL, postgresql_on_request, context);
+}
+
+/* --- Patroni --- */
+
+/* The key's Flags repeat the members, so that the value need not be decoded. They also count the
+ * writes, so that each one changes the key's index. */
+static unsigned flag_of(const struct node *node)
+{
+    return node == NULL ? 0 : (unsigned)(node - site.databases) + 1;
+}
+
+static const struct node *node_of_flag(long long flag)
+{
+    return flag % 4 == 0 ? NULL : &site.databases[flag % 4 - 1];
+}
+
+bool sync_read(const struct node *node, struct buffer *response)
+{
+    struct database *database = database_of(node);
+    const int status = http_call(NULL, "GET", SYNC_KEY, SLICE_EMPTY, REQUEST_TIMEOUT, response);
+    json_t *entries = status == 200 ? json_loadb(response->data, response->size, 0, NULL) : NULL;
+    const json_t *entry = json_array_get(entries, 0);
+    const long long flags = json_integer_value(json_object_get(entry, "Flags"));
+
+    database->key_index = json_integer_value(json_object_get(entry, "ModifyIndex"));
+    database->key_leader = node_of_flag(flags);
+    database->key_standby = node_of_flag(flags / 4);
+    json_decref(entries);
+    return status == 200 || status == 404;
+}
+
+static bool is_accepted(int status, const struct buffer *response)
+{
+    return status == 200 && slice_starts_with(buffer_slice(response), SLICE_LITERAL("true"));
+}
+
+/* Writes the sync key with a check-and-set. */
+static bool sync_write(const struct node *node, const struct node *standby, struct buffer *response)
+{
+    static unsigned count;
+    char target[TEXT_BYTES], value[TEXT_BYTES];
+
+    (void)snprintf(target, sizeof(target), SYNC_KEY "?cas=%lld&flags=%u",
+                   database_of(node)->key_index,
+                   16 * ++count + 4 * flag_of(standby) + flag_of(node));
+    (void)snprintf(value, sizeof(value), "{\"leader\":\"%s\",\"sync_standby\":\"%s\"}",
+                   node->host->name, standby == NULL ? "" : standby->host->name);
+    if (delayed.state != DELAY_WANTED) {
+        return is_accepted(
+            http_call(NULL, "PUT", target, slice_from_text(value), REQUEST_TIMEOUT, response),
+            response);
+    }
+    memcpy(delayed.target, target, sizeof(target));
+    memcpy(delayed.value, value, sizeof(value));
+    for (delayed.state = DELAY_IN_TRANSIT; delayed.state != DELAY_DELIVERED;) {
+        thread_sleep(TICK);
+    }
+    return delayed.accepted;
+}
+
+bool sync_may_lead(const struct node *node, struct buffer *response)
+{
+    struct database *database = database_of(node);
+
+    database->upstream = NULL;
+    if (!sync_read(node, response) ||
+        (database->key_leader != NULL && database->key_leader != node &&
+         database->key_standby != node)) {
+        return false;
+    }
+    const struct node *former = database->key_leader;
+
+    if (former == NULL || former == node) {
+        return true;
+    }
+    if (serves(former, node->host)) {
+        return !is_primary(former);
+    }
+    delayed.overtaken = delayed.state == DELAY_IN_TRANSIT;
+    thread_sleep(REST_TIMEOUT);
+    return true;
+}
+
+bool sync_promote(const struct node *node, struct buffer *response)
+{
+    /* Like Patroni, the holder of the lock does not test again whether the key names it. */
+    if (!sync_read(node, response) || !sync_write(node, NULL, response)) {
+        return false;
+    }
+    database_of(node)->required = database_of(node)->upstream = NULL;
+    promoted = node;
+    return true;
+}
+
+void sync_lead(const struct node *node, struct buffer *response)
+{
+    struct database *database = database_of(node);
+
+    /* A standby leaves the key before it leaves the primary's settings, and enters it afterwards.
+     */
+    if (database->required != NULL && !streams(database->required, node)) {
+        if (sync_write(node, NULL, response)) {
+            database->required = NULL;
+        }
+        return;
+    }
+    for (const struct node *other = site.databases; other < site.applications; other++) {
+        if (database->required == NULL && streams(other, node)) {
+            database->required = other;
+            database_of(other)->commits = database->commits;
+        }
+    }
+    if (database->required != database->key_standby) {
+        (void)sync_write(node, database->required, response);
+    }
+}
+
+void sync_follow(const struct node *node, const struct node *holder)
+{
+    database_of(node)->upstream = holder;
+}
+
+/* --- the fault --- */
+
+/* Checks each early end when the first server applies it. */
+WRAP(int, early_end_apply,
+     (const struct primary_write *write, uint64_t term, const struct early_end *end,
+      struct uuid *session))
+{
+    static uint64_t checked_index;
+    const int rc = REAL(early_end_apply)(write, term, end, session);
+
+    if (rc != 0 || uuid_is_zero(session) || write->index <= checked_index) {
+        return rc;
+    }
+    const struct database *database = database_of(promoted);
+
+    checked_index = write->index;
+    site.sessions_safe_since = NEVER;
+    trace("the session of %s ends early", promoted->host->name);
+    for (const struct node *node = site.nodes; node < site.applications; node++) {
+        if ((node->server || node == database->required) && node_runs(node) &&
+            now - database->absent_at[node->host->index] > REPORT_AGE_MAX &&
+            check_exceeds(CHECK_NEEDLESS, 1)) {
+            fail("needless: the session of %s has ended early, although %s could reach it",
+                 promoted->host->name, node->host->name);
+        }
+    }
+    return rc;
+}
+
+/* Returns the reason of early_status in the leader's store. */
+static enum early_reason leader_reason(void)
+{
+    const struct node *leader = check_leader();
+    struct early_status status = {.reason = EARLY_PENDING};
+    struct store_txn txn;
+
+    if (leader != NULL && store_read_begin(replica_store(leader->replica), &txn) == STORE_OK) {
+        (void)early_status(&txn, SLICE_LITERAL(LEADER_KEY), &status);
+        store_read_end(&txn);
+    }
+    return status.reason;
+}
+
+static void await_reason(enum early_reason reason, uint64_t limit, const char *what)
+{
+    for (const uint64_t end = now + limit; leader_reason() != reason; thread_sleep(TICK)) {
+        if (now > end) {
+            if (check_exceeds(CHECK_EARLY, 1)) {
+                fail("early: %s within %" PRIu64 " s", what, limit / SECOND);
+            }
+            return;
+        }
+    }
+}
+
+static void await_end(uint64_t slack)
+{
+    await_reason(EARLY_NO_PRIMARY, DELAY + slack, "the lock of a dead primary has not ended");
+}
+
+/* Cuts `node` off from the nodes in the bit mask `others`, and reconnects it to the rest. */
+static void cut(const struct node *node, unsigned others)
+{
+    const unsigned own = node->host->index;
+
+    for (unsigned i = 0; i < site.node_count; i++) {
+        hosts[own].blocked[i] = hosts[i].blocked[own] =
+            i != own && (others >> i & 1) != 0 ? TRAFFIC_ALL : 0;
+    }
+    site.partitioned = others != 0;
+}
+
+/* The primary loses its replicas. It is cut off while its write to the sync key is in transit, and
+ * that write arrives after the standby has decided to take the lock. */
+static void delay_write(const struct node *primary, unsigned replicas)
+{
+    struct buffer response = {0};
+
+    delayed.state = DELAY_WANTED;
+    cut(primary, replicas);
+    while (delayed.state != DELAY_IN_TRANSIT) {
+        thread_sleep(TICK);
+    }
+    cut(primary, ~0U);
+    await_end(2 * SECOND);
+    for (const uint64_t end = now + DELAY; !delayed.overtaken && now < end;) {
+        thread_sleep(TICK);
+    }
+    delayed.accepted =
+        is_accepted(http_call(site.applications->host, "PUT", delayed.target,
+                              slice_from_text(delayed.value), REQUEST_TIMEOUT, &response),
+                    &response);
+    delayed.state = DELAY_DELIVERED;
+    buffer_deinit(&response);
+}
+
+void fault_fence(void)
+{
+    static const char config[] = "{\"synchronous_mode\":true,\"proconsul\":{\"early_failover\":5}}";
+    static unsigned episode;
+    const unsigned servers = (1U << site.server_count) - 1;
+    const unsigned replicas = ((1U << DATABASES) - 1) << site.server_count;
+
+    (void)http_call(site.applications->host, "PUT", "/v1/kv/service/" SCOPE "/config",
+                    slice_from_text(config), site.patroni.retry_timeout, NULL);
+    await_reason(EARLY_READY, 20 * SECOND, "the rule has not been armed");
+    thread_sleep(random_from(&site.random, 0, site.patroni.loop_wait));
+    struct node *primary = &site.nodes[promoted->host->index], *leader = check_leader();
+
+    /* Three consecutive seeds cover all cases. */
+    switch ((2 * (site.seed - 1) + episode++) % 6) {
+    case 0:
+        delay_write(primary, replicas);
+        break;
+    case 1:
+        cut(primary, servers);
+        break;
+    case 2:
+        cut(primary, ~0U);
+        thread_sleep(random_from(&site.random, DELAY - 2 * SECOND, DELAY - 500 * MS));
+        cut(primary, 0);
+        break;
+    case 3:
+        node_kill(primary, true);
+        await_end(2 * SECOND);
+        break;
+    case 4:
+        node_kill(primary, true);
+        node_kill(leader, true);
+        await_end(6 * SECOND); /* The next leader starts to count after its election. */
+        break;
+    default:
+        cut(primary, (unsigned)random_from(&site.random, 1, (1U << site.node_count) - 1));
+    }
+    thread_sleep(random_from(&site.random, DELAY + 3 * SECOND, 3 * DELAY));
+    cut(primary, 0);
+    node_start(primary);
+    node_start(leader);
+}
+
+void sync_start(void)
+{
+    kernel_at(now + TICK, sync_tick, NULL);
+}

@@ -27,6 +27,10 @@ enum {
     WAIT_MS = 60 * 1000,
     /* delay before changed DNS data is saved to disk, so that changes are saved together */
     SAVE_MS = 2000,
+    /* A save writes the whole mirror, so the delay grows by 1 ms for this many bytes of the last
+     * one, up to SAVE_MS_MAX. */
+    SAVE_BYTES_PER_MS = 64,
+    SAVE_MS_MAX = 30 * 1000,
     /* A blocking query to another datacenter fails at most this long after the link has failed. */
     REMOTE_SILENCE_MS = 10 * 1000,
 };
@@ -54,6 +58,8 @@ struct dns_feed {
     struct snapshot_dir *snapshots;
     struct snapshot_writer *writer; /* the save that a worker thread is running, or NULL */
     uv_work_t save;
+    uint64_t save_delay_ms;
+    struct snapshot_meta save_meta;
     int save_rc;
     struct errmsg save_err;
     bool unsaved; /* The data has changed since the last save began. */
@@ -86,7 +92,7 @@ void dns_feed_tick(struct dns_feed *feed)
     }
     if (feed->snapshots != NULL && feed->writer == NULL && feed->unsaved &&
         !uv_is_active((uv_handle_t *)&feed->save_timer)) {
-        (void)uv_timer_start(&feed->save_timer, feed_on_save_timer, SAVE_MS, 0);
+        (void)uv_timer_start(&feed->save_timer, feed_on_save_timer, feed->save_delay_ms, 0);
     }
 }
 
@@ -428,15 +434,16 @@ static void save_prepare(struct dns_feed *feed)
 static void save_run(uv_work_t *work)
 {
     struct dns_feed *feed = work->data;
-    struct snapshot_meta meta;
 
-    feed->save_rc = snapshot_writer_run(feed->writer, NULL, &meta, &feed->save_err);
+    feed->save_rc = snapshot_writer_run(feed->writer, NULL, &feed->save_meta, &feed->save_err);
 }
 
 static void save_on_done(uv_work_t *work, int status)
 {
     struct dns_feed *feed = work->data;
+    const uint64_t delay_ms = SAVE_MS + feed->save_meta.bytes / SAVE_BYTES_PER_MS;
 
+    feed->save_delay_ms = delay_ms < SAVE_MS_MAX ? delay_ms : SAVE_MS_MAX;
     snapshot_writer_free(feed->writer);
     feed->writer = NULL;
     if (status == 0 && feed->save_rc != 0) {
@@ -555,6 +562,7 @@ struct dns_feed *dns_feed_new(const struct dns_feed_options *options, struct err
         return NULL;
     }
     feed->options = *options;
+    feed->save_delay_ms = SAVE_MS;
     (void)uv_timer_init(options->agent.loop, &feed->timer); /* cannot fail */
     (void)uv_timer_init(options->agent.loop, &feed->save_timer);
     feed->timer.data = feed->save_timer.data = feed;

@@ -15,7 +15,7 @@
 #include "tests/unit/support/unit.h"
 
 /* A copy of the internal routes without `agents_only`, so that the test client can call them. */
-static struct http_route agents_routes[16];
+static struct http_route agents_routes[32];
 
 static int agents_setup(void **state)
 {

@@ -167,10 +167,11 @@ static struct feed_view *reading_view(const struct feed_reading *reading)
     if (view == NULL) {
         return NULL;
     }
-    char *to = (char *)view->items;
-
-    *view = (struct feed_view){.references = 1, .count = items.size / POINTER_BYTES};
-    (void)copy_to(&to, items);
+    view->references = 1;
+    view->index = 0;
+    view->bytes = 0;
+    view->count = items.size / POINTER_BYTES;
+    memcpy(view->items, items.size == 0 ? "" : items.data, items.size);
     for (size_t i = 0; i < view->count; i++) {
         view->items[i]->references++;
         view->bytes += view->items[i]->encoded.size;

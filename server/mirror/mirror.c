@@ -445,6 +445,7 @@ static void entries_drop_idle(struct mirror *mirror, uint64_t now_ms)
 {
     for (struct mirror_entry *entry = entry_next(mirror, NULL), *next; entry != NULL;
          entry = next) {
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): an entry is in only one list. */
         next = entry_next(mirror, entry);
         if (entry_is_current(entry) &&
             duration_since_ms(entry_queried_ms(mirror, entry), now_ms) > MIRROR_IDLE_MS) {
@@ -498,6 +499,7 @@ void mirror_clear(struct mirror *mirror)
 {
     for (struct mirror_entry *entry = entry_next(mirror, NULL), *next; entry != NULL;
          entry = next) {
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): an entry is in only one list. */
         next = entry_next(mirror, entry);
         (void)entry_drop(mirror, entry); /* The entry then stays up to date. */
     }
@@ -580,6 +582,7 @@ void mirror_free(struct mirror *mirror)
     }
     for (struct mirror_entry *entry = entry_next(mirror, NULL), *next; entry != NULL;
          entry = next) {
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): an entry is in only one list. */
         next = entry_next(mirror, entry);
         entry_free(mirror, entry);
     }

@@ -37,6 +37,8 @@ enum {
     APPLY_OPEN_MS = 100,
     /* Committed entries stop waiting for the local disk once a log write has taken this long. */
     APPLY_SYNC_WAIT_MS = 200,
+    /* The same while a read is waiting. It also applies to the average of the recent syncs. */
+    APPLY_READ_WAIT_MS = 20,
     /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
     /* With this many bytes of commands, the responses wait for the result of that commit. */
@@ -71,12 +73,24 @@ bool replica_apply_may_skip_sync(const struct replica *replica)
     return replica->feature_level.cluster >= FEATURE_LEVEL_0_5;
 }
 
+/* Returns whether the local disk is too slow to wait for. Not waiting has a price: if the process
+ * crashes before the sync, the store must be rebuilt. */
+static bool replica_apply_disk_is_slow(const struct replica *replica)
+{
+    const uint64_t oldest_ms = wal_oldest_us(replica->wal) / 1000;
+
+    return oldest_ms >= APPLY_SYNC_WAIT_MS ||
+           (replica_read_pending(replica) &&
+            (oldest_ms >= APPLY_READ_WAIT_MS ||
+             atomic_load(&replica->disk.sync_us) / 1000 >= APPLY_READ_WAIT_MS));
+}
+
 raft_index replica_apply_limit(const struct replica *replica)
 {
     const raft_index commit_index = raft_commit_index(replica->raft);
 
     if (commit_index > replica->apply_index && replica_apply_may_skip_sync(replica) &&
-        wal_oldest_us(replica->wal) / 1000 >= APPLY_SYNC_WAIT_MS) {
+        replica_apply_disk_is_slow(replica)) {
         return commit_index;
     }
     return replica->apply_index;

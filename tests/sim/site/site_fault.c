@@ -667,6 +667,36 @@ static void fault_slow(void)
     slow_down(servers, common, one_in(3) ? check_leader() : NULL);
 }
 
+/* Slows down the disk of one follower. Reads there must return each new value without waiting for
+ * that disk, once its first sync has shown how slow it is. */
+static void fault_lag(void)
+{
+    const struct node *leader = check_leader();
+    struct buffer response = {0};
+
+    if (leader == NULL) {
+        return;
+    }
+    struct host *follower = &hosts[(leader->host->index + 1) % site.server_count];
+
+    follower->sync_time = pick(150 * MS, 700 * MS);
+    for (int i = 0; i < 10; i++, thread_sleep(pick(SECOND, 2 * SECOND))) {
+        const char digit = (char)('0' + i);
+        const struct slice value = slice_from(&digit, 1);
+
+        if (http_call(leader->host, "PUT", "/v1/kv/lag", value, OPERATOR_TIMEOUT, NULL) == 200 &&
+            i > 0 &&
+            (http_call(follower, "GET", "/v1/kv/lag?raw", SLICE_EMPTY, 100 * MS, &response) !=
+                 200 ||
+             !slice_equal(buffer_slice(&response), value)) &&
+            check_exceeds(CHECK_AVAILABLE, 1)) {
+            fail("available: a read on %s has waited for its disk, or is outdated", follower->name);
+        }
+    }
+    follower->sync_time = 0;
+    buffer_deinit(&response);
+}
+
 /* Forces an election while every sync takes longer than the election timeout. */
 static void fault_election(void)
 {
@@ -873,6 +903,7 @@ static struct fault server_faults[] = {
     {"commit", fault_commit, KIND_ALONE},   {"move", fault_move, KIND_ALONE},
     {"reuse", fault_reuse, KIND_ALONE},     {"suspend", fault_suspend, KIND_ALONE},
     {"replace", fault_replace, KIND_ALONE}, {"fence", fault_fence, KIND_ALONE},
+    {"lag", fault_lag, KIND_ALONE},
 };
 
 /* These faults run with the probes. `small` is the last, because it runs only if it is selected. */

@@ -30,6 +30,8 @@ enum {
     TAGS_MAX = 20,
     /* As in Serf, a failed member that returns within this time counts as flapping. */
     FLAP_MS = 60 * 1000,
+    /* If more client agents appear at once, as when this node joins, the rest are only counted. */
+    JOINS_LOGGED_MAX = 64,
     REMEMBER_MS = 10 * 1000, /* minimum interval between two writes of serf/local.snapshot */
 };
 
@@ -168,6 +170,9 @@ static void entry_set_status(struct membership *membership, struct entry *entry,
     if (member->status == status) {
         return;
     }
+    const bool counted = status == MEMBER_ALIVE && !entry->was_alive && member->server_port == 0 &&
+                         ++membership->joins > JOINS_LOGGED_MAX;
+
     if (status == MEMBER_ALIVE && member->status != MEMBER_LEAVING) {
         if (entry->was_alive && duration_since_ms(member->changed_ms, now_ms) < FLAP_MS) {
             metrics_count(membership->metrics, METRIC_SERF_MEMBER_FLAP, 1);
@@ -177,8 +182,8 @@ static void entry_set_status(struct membership *membership, struct entry *entry,
     member->status = status;
     member->changed_ms = now_ms;
     metrics_count(membership->metrics, changes[status].metric, 1);
-    log_write(LOG_INFO, "agent.serf.lan", "serf: EventMember%s: %s %s", changes[status].text,
-              member->name, member->address);
+    log_write(counted ? LOG_DEBUG : LOG_INFO, "agent.serf.lan", "serf: EventMember%s: %s %s",
+              changes[status].text, member->name, member->address);
 }
 
 void member_describe(struct member *member, const struct gossip_member *source)
@@ -432,6 +437,11 @@ static void on_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(membership->loop);
     struct entry *entry;
 
+    if (membership->joins > JOINS_LOGGED_MAX) {
+        log_write(LOG_INFO, "agent.serf.lan", "further members have joined: count=%zu",
+                  membership->joins - JOINS_LOGGED_MAX);
+    }
+    membership->joins = 0;
     membership_client_learn(membership);
     apply_admission(membership);
     while ((entry = TAILQ_FIRST(&membership->member_index.changes)) != NULL) {

@@ -58,6 +58,7 @@ struct membership {
 
     struct entry *self;
     struct member_index member_index;
+    size_t joins; /* new client agents since the changes were last reported */
     struct member saved_servers[SAVED_SERVERS_MAX]; /* See membership_saved_servers. */
     size_t saved_server_count;
     /* Like saved_server_count, but a graceful leave does not make it 0. */

@@ -27,6 +27,8 @@ enum {
      * network or stalled, and that the other members may have declared it dead. The next message
      * then triggers pool_options.on_back. */
     POOL_SILENCE_MS = 3000,
+    /* In a large pool, an agent waits this long for one member's list before it tries another. */
+    POOL_JOIN_PATIENCE_MS = 3000,
     POOL_SCAN_MS = 2000,        /* time that an address has to respond to pool_scan */
     POOL_REPEAT_MS = 60 * 1000, /* interval at which the same join failure is logged again */
 };

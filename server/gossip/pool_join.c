@@ -44,7 +44,10 @@ static void join_send(struct join *join, const struct gossip_address *to, bool p
     struct buffer request = {0};
 
     if (peeks) {
-        gossip_peek(join->pool->gossip, &request);
+        /* A client agent looks only at the servers. Recognizing the pool of an outcast takes all
+         * members. */
+        gossip_peek(join->pool->gossip, join->pool->check_join != NULL && !join->pool->peeks,
+                    &request);
     } else {
         gossip_join(join->pool->gossip, &request);
     }
@@ -52,14 +55,47 @@ static void join_send(struct join *join, const struct gossip_address *to, bool p
     buffer_deinit(&request);
 }
 
+/* Returns whether a live member has this address, in which case there is no need to join through
+ * it. Members count only after a join has succeeded. Before that, we may know a member from an
+ * incoming message without having received its full state. */
+static bool pool_has_address(const struct pool *pool, const struct gossip_address *address)
+{
+    for (size_t i = 0; pool->joined && i < gossip_count(pool->gossip); i++) {
+        const struct gossip_member *member = gossip_at(pool->gossip, i);
+
+        if (member != NULL && member->status == GOSSIP_ALIVE &&
+            gossip_address_equal(&member->address, address)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns whether a join has recently requested another member's list, and still waits for it. */
+static bool pool_is_joining(const struct pool *pool)
+{
+    const uint64_t now_us = pool_now_us();
+
+    for (const struct exchange *exchange = LIST_FIRST(&pool->exchanges); exchange != NULL;
+         exchange = LIST_NEXT(exchange, entry)) {
+        if (exchange->join != NULL && !exchange->peeks &&
+            exchange->deadline_us >
+                now_us + (uint64_t)(GOSSIP_STREAM_MS - POOL_JOIN_PATIENCE_MS) * MS_US) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool pool_join_on_peeked(struct exchange *exchange, struct errmsg *err)
 {
     struct pool *pool = exchange->pool;
     struct join *join = exchange->join;
+    bool large = false;
 
     pool->peeked = exchange->peer;
     const bool fits =
-        gossip_peeked(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), err);
+        gossip_peeked(pool->gossip, pool_now_us(), buffer_slice(&exchange->received), &large, err);
     const bool doubtful = pool->on_peeked != NULL &&
                           pool->on_peeked(pool->context, join->only_peeks && join->scan == NULL);
 
@@ -79,7 +115,15 @@ bool pool_join_on_peeked(struct exchange *exchange, struct errmsg *err)
         return errmsg_set(err, false, "%s", refusal);
     }
     gossip_set_closed(pool->gossip, false);
-    join_send(join, &exchange->peer, false);
+    /* One member list is enough. If that join fails, the next attempt tries all addresses again. */
+    if (large && join->done == NULL &&
+        (pool_is_joining(pool) || pool_has_address(pool, &exchange->peer))) {
+        log_write(LOG_DEBUG, LOG_MODULE, "not joining through %s, because another address is used",
+                  join->address);
+        join->joined = true;
+    } else {
+        join_send(join, &exchange->peer, false);
+    }
     return true;
 }
 
@@ -109,22 +153,6 @@ static void join_abandon(struct join *join, const char *failure)
     join->quiet = true;
     (void)errmsg_set(&join->failure, 0, "%s", failure);
     pool_join_finish(join);
-}
-
-/* Returns whether a live member has this address, in which case there is no need to join through
- * it. Members count only after a join has succeeded. Before that, we may know a member from an
- * incoming message without having received its full state. */
-static bool pool_has_address(const struct pool *pool, const struct gossip_address *address)
-{
-    for (size_t i = 0; pool->joined && i < gossip_count(pool->gossip); i++) {
-        const struct gossip_member *member = gossip_at(pool->gossip, i);
-
-        if (member != NULL && member->status == GOSSIP_ALIVE &&
-            gossip_address_equal(&member->address, address)) {
-            return true;
-        }
-    }
-    return false;
 }
 
 /* Contacts each address of the host. */

@@ -23,7 +23,8 @@ struct client {
     struct client_certificate certificate;
     struct client_dns *dns; /* NULL if DNS is off */
     struct client_report report;
-    bool has_ticked; /* Gossip has had about a second to find the servers. */
+    size_t server_count; /* membership_server_count at the last update of `upstream` */
+    bool has_ticked;     /* Gossip has had about a second to find the servers. */
 };
 
 static struct upstream_server client_server_of(const struct member *member)
@@ -70,11 +71,18 @@ static void client_on_member(void *context, const struct member *changed)
     struct client *client = context;
     struct upstream_server servers[UPSTREAM_SERVERS_MAX];
 
-    (void)changed;
     if (client->daemon.membership == NULL) {
         /* Gossip is still starting. client_start calls this function again once it has started. */
         return;
     }
+    /* The change of another client agent matters only if it has hidden or replaced a server. */
+    const size_t server_count = membership_server_count(client->daemon.membership);
+
+    if (changed != NULL && changed->server_port == 0 && !changed->self &&
+        !member_is_consul_server(changed) && server_count == client->server_count) {
+        return;
+    }
+    client->server_count = server_count;
     if (client->daemon.config->auto_encrypt.tls && !client->certificate.issued) {
         /* The servers would refuse a connection without a certificate. */
         client_certificate_tick(&client->certificate, false);

@@ -12,6 +12,7 @@ import cryptography  # noqa: F401 (fail early: without it, gossip-tool would jus
 import pytest
 
 from cluster import BINARY, ROOT, Cluster, free_network, wait_for
+from simulated_members import large_cluster
 
 MEMBER = os.path.join(os.path.dirname(BINARY), "tests", "gossip_member")
 TOOL = os.path.join(ROOT, "tests", "gossip", "gossip-tool")
@@ -145,6 +146,15 @@ def test_membership_commands_work_with_foreign_members(program, tmp_path):
         assert "No node found with name 'fake'" in consul(agent, "force-leave", "fake", status=1)
         consul(agent, "leave")
         wait_for("the agent's leave", lambda: members(server)[-1] == [agent.name, "left", "client"], 60)
+
+
+def test_an_agent_fetches_the_members_of_a_large_pool_once():
+    with large_cluster(500) as cluster:
+        agent = cluster.start_agent({"retry_join": [server.address for server in cluster.servers], "log_level": "debug"})
+        wait_for("all members", lambda: len(agent.get_json("/v1/agent/members")) == 504, 60)
+        wait_for("a connection", lambda: agent.request("GET", "/v1/kv/none")[0] == 404, 60)
+        wait_for("two skipped servers", lambda: agent.log().count("not joining through") == 2, 60)
+        assert agent.log().count("[INFO]  agent.serf.lan: serf: EventMemberJoin") < 100
 
 
 @needs_consul

@@ -239,12 +239,14 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
  * passes the response to gossip_receive_response(). Sets `request->failed` if memory runs out. */
 void gossip_join(struct gossip *gossip, struct buffer *request);
 /* Appends a request for another pool's members that reveals none of this pool's. A join cannot be
- * refused afterwards, because the other side merges the request without waiting for a reply. */
-void gossip_peek(struct gossip *gossip, struct buffer *request);
+ * refused afterwards, because the other side merges the request without waiting for a reply. With
+ * `brief`, a Proconsul member of a large pool lists only the servers and itself. */
+void gossip_peek(struct gossip *gossip, bool brief, struct buffer *request);
 /* Checks the response to gossip_peek() without merging it, and reports its live members with
  * GOSSIP_EVENT_PEEKED. Returns false with a message in `err` if the pool must not be joined because
- * it belongs to an outcast, or if the response is an error. */
-bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response,
+ * it belongs to an outcast, or if the response is an error. On success, sets `*brief` if the
+ * response has omitted the client agents. */
+bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response, bool *brief,
                    struct errmsg *err);
 /* Processes the response to a request sent over TCP. Returns false and fills `err` if either side
  * refused the other or the response is malformed. */

@@ -107,6 +107,7 @@ struct gossip_peer {
     /* Remove the member from the member list as soon as it has left, as `force-leave -prune`
      * requests. */
     bool prune;
+    bool server;   /* Its tags are those of a Consul or Proconsul server. */
     bool expelled; /* This node has declared the member left because it is an outcast. */
 };
 

@@ -21,6 +21,7 @@ struct field {
 static const struct field fields[] = {
     FIELD("Addr", RAW, addr),
     FIELD("Algo", U32, algo),
+    FIELD("Brief", BOOL, brief),
     FIELD("Buf", RAW, buf),
     FIELD("CC", BOOL, cc),
     FIELD("DelegateCur", U32, delegate[0]),
@@ -158,33 +159,54 @@ bool message_has_label(enum message_type type)
            type == MESSAGE_PUSH_PULL;
 }
 
-void message_write(struct buffer *out, enum message_type type, const struct message *message)
+struct message_layout message_layout_of(enum message_type type)
 {
-    msgpack_packer packer = pack_into(out);
+    struct message_layout layout = {.type = type};
     const char *names = type_fields[type];
-    size_t count = 1;
 
     assert(names != NULL);
-    if (type < MESSAGE_NODE) {
-        buffer_append_char(out, (char)(type >= MESSAGE_SERF ? type - MESSAGE_SERF : type));
-    }
-    for (const char *at = names; *at != '\0'; at++) {
-        count += *at == ' ';
-    }
-    const bool labeled = message->label != 0 && message_has_label(type);
-
-    msgpack_pack_map(&packer, count + labeled);
-    for (size_t i = 0; i < count; i++) {
+    while (*names != '\0') {
         const size_t size = strcspn(names, " ");
         const struct field *field = field_find(slice_from(names, size));
 
         assert(field != NULL);
+        assert(layout.count < ARRAY_COUNT(layout.fields));
+        layout.fields[layout.count++] = (uint8_t)(field - fields);
+        names += size + (names[size] == ' ');
+    }
+    return layout;
+}
+
+void message_write_as(struct buffer *out, const struct message_layout *layout,
+                      const struct message *message)
+{
+    msgpack_packer packer = pack_into(out);
+    const enum message_type type = layout->type;
+    const bool labeled = message->label != 0 && message_has_label(type);
+    const bool brief = message->brief && type == MESSAGE_PUSH_PULL;
+
+    if (type < MESSAGE_NODE) {
+        buffer_append_char(out, (char)(type >= MESSAGE_SERF ? type - MESSAGE_SERF : type));
+    }
+    msgpack_pack_map(&packer, layout->count + labeled + brief);
+    for (size_t i = 0; i < layout->count; i++) {
+        const struct field *field = &fields[layout->fields[i]];
+
         field_write(&packer, out, field, (const char *)message + field->offset);
-        names += size + 1;
     }
     if (labeled) {
         field_write(&packer, out, field_find(SLICE_LITERAL("Label")), &message->label);
     }
+    if (brief) {
+        field_write(&packer, out, field_find(SLICE_LITERAL("Brief")), &message->brief);
+    }
+}
+
+void message_write(struct buffer *out, enum message_type type, const struct message *message)
+{
+    const struct message_layout layout = message_layout_of(type);
+
+    message_write_as(out, &layout, message);
 }
 
 static void field_read(struct reader *reader, const struct field *field, void *value)

@@ -67,6 +67,10 @@ struct message {
      * (`delegate`) */
     uint32_t protocol[3], delegate[3];
     bool nack, join, cc, prune, result;
+    /* Proconsul's addition to push/pulls, which is omitted if it is false. In a request, it says
+     * that a list of the servers suffices. In a response, it says that the client agents are
+     * omitted. */
+    bool brief;
 };
 
 /* Returns whether messages of this type can carry message.label. */
@@ -74,6 +78,19 @@ bool message_has_label(enum message_type type);
 /* Appends the type byte, if the type has one, and the map of the type's fields. Sets `out->failed`
  * if memory runs out. */
 void message_write(struct buffer *out, enum message_type type, const struct message *message);
+
+/* The fields of one type of message. Looking them up once speeds up the writing of many messages.
+ */
+struct message_layout {
+    enum message_type type;
+    size_t count;
+    uint8_t fields[12];
+};
+struct message_layout message_layout_of(enum message_type type);
+/* Like message_write, for the type of `layout`. */
+void message_write_as(struct buffer *out, const struct message_layout *layout,
+                      const struct message *message);
+
 /* Decodes a message of any type. `reader` must be positioned after the type byte. Unknown fields
  * are skipped and missing fields are zero. The slices in `message` point into the reader's input.
  * Returns false if the input is not a map or a value is invalid for its field. */

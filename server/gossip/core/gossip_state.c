@@ -182,6 +182,9 @@ static bool member_update(struct gossip_peer *member, const struct gossip_member
         memcpy(meta, claimed->meta.data, claimed->meta.size);
         free((char *)(uintptr_t)shown->meta.data);
         shown->meta = slice_from(meta, claimed->meta.size);
+        /* During a migration, a Proconsul server can have the role of a client agent. */
+        member->server = slice_equal(gossip_tag(shown, "role"), SLICE_LITERAL("consul")) ||
+                         gossip_tag(shown, GOSSIP_TAG_CLUSTER).size > 0;
     }
     shown->address = claimed->address;
     memcpy(shown->versions, claimed->versions, sizeof(shown->versions));

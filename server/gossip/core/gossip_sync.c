@@ -16,6 +16,9 @@ enum {
     MISSED_MS = 4000, /* time within which the broadcast about a new member normally arrives */
     /* Above this many members, each doubling of the pool adds SYNC_MS to the push/pull interval. */
     SYNC_SCALE_NODES = 32,
+    /* In a pool with more members, a client agent takes care to fetch the member list only once. In
+     * a smaller one, joining through every address is cheap, and spreads the news sooner. */
+    LARGE_POOL_NODES = 64,
     ENCRYPTED_HEAD_BYTES = 5,
     /* A push/pull may list suspected members that we do not know, and we ping them to find out
      * whether they are alive. This is the maximum number of such pings per push/pull, because its
@@ -160,37 +163,47 @@ static void stream_deinit(struct stream *stream)
 
 /* --- push/pull --- */
 
-/* Appends a push/pull message. The message includes dead members. A member that returns can thus
- * see that it was declared dead, and can refute that. */
-static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
+static bool sync_lists(const struct gossip *gossip, const struct gossip_peer *member, bool brief)
 {
-    struct buffer plain = {0};
-    struct buffer nodes = {0};
-    struct buffer state = {0};
-    struct message head = {.join = join, .label = gossip->label};
+    return (!brief || member->server || member == gossip->self) && member->state != STATE_UNKNOWN &&
+           !gossip_is_mistaken(gossip, member);
+}
 
+/* Appends a push/pull message. The message includes dead members. A member that returns can thus
+ * see that it was declared dead, and can refute that. A `brief` message has only the servers and
+ * this member. */
+static void sync_write(struct gossip *gossip, bool join, bool brief, struct buffer *out)
+{
+    const struct message_layout layout = message_layout_of(MESSAGE_NODE);
+    struct buffer plain = {0};
+    struct buffer state = {0};
+    struct message head = {.join = join, .brief = brief, .label = gossip->label};
+
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        head.nodes += sync_lists(gossip, gossip->members[i], brief);
+    }
+    if (!brief) {
+        gossip_state_write(gossip, &state);
+    }
+    head.user_state_bytes = (uint32_t)state.size;
+    message_write(&plain, MESSAGE_PUSH_PULL, &head);
     for (size_t i = 0; i < gossip->member_count; i++) {
         const struct gossip_peer *member = gossip->members[i];
 
-        if (member->state != STATE_UNKNOWN && !gossip_is_mistaken(gossip, member)) {
+        if (sync_lists(gossip, member, brief)) {
             struct message node = gossip_message_about(member);
+
             node.state = member->state;
-            message_write(&nodes, MESSAGE_NODE, &node);
-            head.nodes++;
+            message_write_as(&plain, &layout, &node);
         }
     }
-    gossip_state_write(gossip, &state);
-    head.user_state_bytes = (uint32_t)state.size;
-    message_write(&plain, MESSAGE_PUSH_PULL, &head);
-    buffer_append_slice(&plain, buffer_slice(&nodes));
     buffer_append_slice(&plain, buffer_slice(&state));
-    if (nodes.failed || state.failed || plain.failed) {
+    if (state.failed || plain.failed) {
         out->failed = true;
     } else {
         stream_write(gossip, buffer_slice(&plain), out);
     }
     buffer_deinit(&plain);
-    buffer_deinit(&nodes);
     buffer_deinit(&state);
 }
 
@@ -268,6 +281,16 @@ static const char *sync_check_cluster(struct gossip *gossip, const struct messag
     return reason != NULL ? reason : other_cluster;
 }
 
+/* Returns true if this member is new to the pool that a push/pull describes. It may already know a
+ * few members of a large pool, whose broadcasts have overtaken the response to its join. */
+static bool sync_is_first(const struct gossip *gossip, const struct message *head,
+                          const struct gossip_address *from)
+{
+    return gossip->alive_count == 1 ||
+           (from == NULL && head->join && head->nodes > LARGE_POOL_NODES &&
+            gossip->alive_count < head->nodes / 2);
+}
+
 enum sync_use { SYNC_PEEK, SYNC_CHECK, SYNC_MERGE };
 
 /* Reads a push/pull message. SYNC_CHECK only checks whether the message is acceptable, and
@@ -290,7 +313,7 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
     if (refusal != NULL) {
         return refusal;
     }
-    gossip->newcomer = use == SYNC_MERGE && gossip->alive_count == 1;
+    gossip->newcomer = use == SYNC_MERGE && sync_is_first(gossip, &head, from);
     gossip->newcomers = 0;
     for (uint32_t i = 0; i < head.nodes && message_read(&reader, &node); i++) {
         node.node = node.name;
@@ -332,12 +355,14 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
 
 /* --- requests and responses --- */
 
-static bool sync_is_join(struct slice sync)
+/* Returns the head of a push/pull that sync_read has accepted. */
+static struct message sync_head(struct slice sync)
 {
     struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
     struct message head;
 
-    return message_read(&reader, &head) && head.join;
+    (void)message_read(&reader, &head);
+    return head;
 }
 
 void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
@@ -355,10 +380,13 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
     } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
         reason = sync_read(gossip, stream.message, from, SYNC_CHECK);
         if (reason == NULL) {
+            const struct message head = sync_head(stream.message);
+
             /* Write the response before merging the requester's state. The response then shows
              * whether the pool considered the requester dead or left until now, so that the
              * requester can refute that. */
-            sync_write(gossip, sync_is_join(stream.message), response);
+            sync_write(gossip, head.join, head.brief && gossip->member_count > LARGE_POOL_NODES,
+                       response);
             (void)sync_read(gossip, stream.message, from, SYNC_MERGE);
         }
     } else if (stream.message.data[0] == MESSAGE_PING) {
@@ -384,7 +412,7 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
 
 void gossip_join(struct gossip *gossip, struct buffer *request)
 {
-    sync_write(gossip, true, request);
+    sync_write(gossip, true, false, request);
 }
 
 /* Processes a response that is not a push/pull. Returns NULL for an ack, or an error text
@@ -408,9 +436,11 @@ static const char *response_read(struct gossip *gossip, struct slice response, s
     return err->text;
 }
 
-static bool take_response(struct gossip *gossip, uint64_t now_us, struct slice response, bool peek,
-                          struct errmsg *err)
+/* `brief` is NULL, except for the response to a peek. */
+static bool take_response(struct gossip *gossip, uint64_t now_us, struct slice response,
+                          bool *brief, struct errmsg *err)
 {
+    const bool peek = brief != NULL;
     struct stream stream = {0};
     struct errmsg refusal;
 
@@ -422,9 +452,11 @@ static bool take_response(struct gossip *gossip, uint64_t now_us, struct slice r
         reason = response_read(gossip, stream.message, &refusal);
     } else if (reason == NULL) {
         reason = sync_read(gossip, stream.message, NULL, peek ? SYNC_PEEK : SYNC_CHECK);
-        if (reason == NULL && !peek) {
+        if (reason == NULL && peek) {
+            *brief = sync_head(stream.message).brief;
+        } else if (reason == NULL) {
             (void)sync_read(gossip, stream.message, NULL, SYNC_MERGE);
-            if (sync_is_join(stream.message)) {
+            if (sync_head(stream.message).join) {
                 gossip_intend(gossip, MESSAGE_JOIN, gossip->self, false);
             }
         }
@@ -440,18 +472,18 @@ static bool take_response(struct gossip *gossip, uint64_t now_us, struct slice r
 bool gossip_receive_response(struct gossip *gossip, uint64_t now_us, struct slice response,
                              struct errmsg *err)
 {
-    return take_response(gossip, now_us, response, false, err);
+    return take_response(gossip, now_us, response, NULL, err);
 }
 
-void gossip_peek(struct gossip *gossip, struct buffer *request)
+void gossip_peek(struct gossip *gossip, bool brief, struct buffer *request)
 {
-    stream_write_message(gossip, MESSAGE_PUSH_PULL, &(struct message){.nodes = 0}, request);
+    stream_write_message(gossip, MESSAGE_PUSH_PULL, &(struct message){.brief = brief}, request);
 }
 
-bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response,
+bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response, bool *brief,
                    struct errmsg *err)
 {
-    return take_response(gossip, now_us, response, true, err);
+    return take_response(gossip, now_us, response, brief, err);
 }
 
 /* --- scheduling --- */
@@ -484,7 +516,7 @@ void gossip_sync_tick(struct gossip *gossip)
     if (gossip_member_pick(gossip, 1, NULL, &member) == 1) {
         struct buffer request = {0};
 
-        sync_write(gossip, false, &request);
+        sync_write(gossip, false, false, &request);
         if (!request.failed) {
             gossip->callbacks.call(gossip->callbacks.context, &member->shown.address,
                                    buffer_slice(&request));

@@ -955,6 +955,75 @@ static void test_a_member_without_a_label_is_judged_by_its_servers(void **state)
     story_deinit(&sender);
 }
 
+static void hear_many(struct story *story, int first, int end)
+{
+    for (int i = first; i < end; i++) {
+        char name[16];
+
+        (void)snprintf(name, sizeof(name), "agent-%d", i);
+        hear_alive(story, name, (uint8_t)(10 + i), 1, "dc1", name);
+    }
+}
+
+/* Returns the number of members in the response to a peek. */
+static uint32_t peek_at(struct story *story, bool brief)
+{
+    const struct gossip_address from = address(99);
+    struct buffer request = {0}, response = {0};
+    struct message head;
+
+    gossip_peek(story->core, brief, &request);
+    gossip_serve(story->core, story->now_us, &from, buffer_slice(&request), &response);
+    struct reader reader = reader_from(slice_from(response.data + 1, response.size - 1));
+
+    assert_true(message_read(&reader, &head));
+    assert_int_equal(head.brief, head.nodes < gossip_count(story->core));
+    buffer_deinit(&request);
+    buffer_deinit(&response);
+    return head.nodes;
+}
+
+static void test_a_brief_peek_at_a_large_pool_lists_only_servers(void **state)
+{
+    struct story story;
+
+    (void)state;
+    story_init(&story);
+    hear_tagged(&story, "proconsul", 2, GOSSIP_TAG_CLUSTER, OWN_CLUSTER);
+    hear_tagged(&story, "consul", 3, "role", "consul");
+    hear_many(&story, 0, 10);
+    assert_int_equal(peek_at(&story, true), 13);
+    hear_many(&story, 10, 100);
+    assert_int_equal(peek_at(&story, true), 3);
+    assert_int_equal(peek_at(&story, false), 103);
+    story_deinit(&story);
+}
+
+/* When all agents restart, broadcasts reach an agent before the response to its join does. It used
+ * to broadcast every member of that response. */
+static void test_a_joining_member_does_not_broadcast_a_large_pool(void **state)
+{
+    const struct gossip_address from = address(99);
+    struct buffer request = {0}, response = {0};
+    struct story pool, joiner;
+    struct errmsg err;
+
+    (void)state;
+    story_init(&pool);
+    story_init(&joiner);
+    hear_many(&pool, 0, 100);
+    gossip_join(joiner.core, &request);
+    hear_many(&joiner, 0, 2);
+    gossip_serve(pool.core, pool.now_us, &from, buffer_slice(&request), &response);
+    assert_true(gossip_receive_response(joiner.core, joiner.now_us, buffer_slice(&response), &err));
+    assert_int_equal(gossip_alive(joiner.core), 101);
+    assert_in_range(joiner.core->queue_count, 1, 4);
+    buffer_deinit(&request);
+    buffer_deinit(&response);
+    story_deinit(&pool);
+    story_deinit(&joiner);
+}
+
 static void test_a_member_that_changes_its_cluster_forgets_everything(void **state)
 {
     struct story story;
@@ -1057,6 +1126,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_push_pull_that_overtakes_a_leave_is_not_a_failure),
         cmocka_unit_test(test_the_datagrams_of_another_cluster_are_ignored),
         cmocka_unit_test(test_a_member_without_a_label_is_judged_by_its_servers),
+        cmocka_unit_test(test_a_brief_peek_at_a_large_pool_lists_only_servers),
+        cmocka_unit_test(test_a_joining_member_does_not_broadcast_a_large_pool),
         cmocka_unit_test(test_a_member_that_changes_its_cluster_forgets_everything),
         cmocka_unit_test(test_coordinates_converge_to_the_distance),
     };

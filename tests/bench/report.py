@@ -46,13 +46,6 @@ def medians(samples):
     return result
 
 
-def extrapolate(small, large, size):
-    """Extends the line through two (size, cost) points to `size`. A larger site never costs less,
-    so a falling line counts as noise."""
-    slope = (large[1] - small[1]) / (large[0] - small[0])
-    return large[1] + max(slope, 0) * (size - large[0])
-
-
 def format_number(value):
     if value is None:
         return "–"

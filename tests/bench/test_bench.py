@@ -87,11 +87,6 @@ def test_a_single_product_has_no_ratio_and_misses_no_target():
     assert missed == []
 
 
-def test_extrapolation_follows_the_line_but_never_falls():
-    assert report.extrapolate((25, 10), (100, 25), 300) == pytest.approx(65)
-    assert report.extrapolate((25, 10), (100, 9), 300) == 9
-
-
 def test_updating_the_table_preserves_the_surrounding_text():
     page = "before\n%s\nold\n%s\nafter\n" % (report.BEGIN, report.END)
     assert report.replace_table(page, "new") == page.replace("old", "new")
@@ -113,7 +108,7 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
     assert b"CONSUL_BINARY" in done.stderr
 
 
-@pytest.mark.parametrize("command, row", [("site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0", "300 agents, extrapolated"),
+@pytest.mark.parametrize("command, row", [("site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0", "memory of one agent"),
                                           ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
                                           ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
                                           ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),

@@ -103,6 +103,8 @@ class Server:
         self.number = number
         self.name = "server-%d" % number
         self.address = "%s%d" % (cluster.network, number)
+        if number > 254:  # free_network never chooses a second byte above 250.
+            self.address = "127.%d.%s.%d" % (250 + number // 254, cluster.network.split(".")[2], 1 + number % 254)
         self.data_dir = os.path.join(cluster.dir, self.name)
         self.log_path = os.path.join(cluster.dir, self.name + ".log")
         self.process = None

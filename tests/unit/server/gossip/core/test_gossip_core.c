@@ -958,7 +958,7 @@ static void test_a_member_without_a_label_is_judged_by_its_servers(void **state)
 static void hear_many(struct story *story, int first, int end)
 {
     for (int i = first; i < end; i++) {
-        char name[16];
+        char name[24];
 
         (void)snprintf(name, sizeof(name), "agent-%d", i);
         hear_alive(story, name, (uint8_t)(10 + i), 1, "dc1", name);

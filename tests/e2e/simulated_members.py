@@ -64,8 +64,9 @@ class SimulatedMembers:
                 connection.sendall(self.message)
                 while connection.recv(65536):
                     pass
-        for number, server in enumerate(servers):
-            for other in servers[:number]:
+        # Gossip would rarely reach the other servers, because the simulated members do not pass it on.
+        for server in servers:
+            for other in servers:
                 assert server.request("PUT", "/v1/agent/join/" + other.address)[0] == 200
 
 

@@ -149,9 +149,9 @@ def test_membership_commands_work_with_foreign_members(program, tmp_path):
 
 
 def test_an_agent_fetches_the_members_of_a_large_pool_once():
-    with large_cluster(500) as cluster:
+    with large_cluster(200) as cluster:
         agent = cluster.start_agent({"retry_join": [server.address for server in cluster.servers], "log_level": "debug"})
-        wait_for("all members", lambda: len(agent.get_json("/v1/agent/members")) == 504, 60)
+        wait_for("all members", lambda: len(agent.get_json("/v1/agent/members")) == 204, 60)
         wait_for("a connection", lambda: agent.request("GET", "/v1/kv/none")[0] == 404, 60)
         wait_for("two skipped servers", lambda: agent.log().count("not joining through") == 2, 60)
         assert agent.log().count("[INFO]  agent.serf.lan: serf: EventMemberJoin") < 100

@@ -21,6 +21,12 @@ static void server_on_member(void *context, const struct member *member)
     replica_member_changed(server->replica, member);
     replica_members_changed(server->replica);
     server_delegate_members_changed(&server->delegate);
+    /* The rest scans all members. A client agent matters to it only if it may have taken the name
+     * of a Consul server. */
+    if (member->server_port == 0 && !member_is_consul_server(member) &&
+        !server->takeover.consul.any) {
+        return;
+    }
     if (server->wan != NULL) {
         wan_lan_changed(server->wan);
     }

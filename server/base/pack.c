@@ -123,6 +123,12 @@ struct slice pack_read_raw(struct reader *reader)
 {
     struct pack_value value;
 
+    /* Almost all field names and gossip tags have the short form (fixstr). */
+    if (!reader->failed && reader->at < reader->end && ((uint8_t)*reader->at & 0xe0) == 0xa0) {
+        const struct slice bytes = reader_bytes(reader, reader_u8(reader) & 0x1fU);
+
+        return reader->failed ? (struct slice){0} : bytes;
+    }
     if (pack_read(reader, &value) && value.kind != PACK_RAW && value.kind != PACK_NIL) {
         reader->failed = true;
     }

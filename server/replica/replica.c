@@ -826,6 +826,7 @@ int replica_start(struct replica *replica, struct membership *membership, struct
         return rc;
     }
     replica->membership = membership;
+    replica_primary_start(replica);
     (void)uv_check_start(replica->loop.check, replica_on_check);
     replica_bootstrap_dial(replica);
     replica_bootstrap_consider(replica);

@@ -11,6 +11,7 @@
 #include <stdio.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -65,6 +66,27 @@ static bool primary_is_wanted(const struct replica *replica, bool on)
 }
 
 /* --- keeping a holder whose node has failed --- */
+
+static void primary_on_replaced(struct watch_observer *observer)
+{
+    CONTAINER_OF(observer, struct replica_primary, observer)->none_failed = false;
+}
+
+static void primary_on_change(struct watch_observer *observer, enum store_topic topic,
+                              struct slice key)
+{
+    (void)key;
+    if (topic == STORE_TOPIC_TIE_HEALTH || topic == STORE_TOPIC_PATRONI) {
+        primary_on_replaced(observer);
+    }
+}
+
+void replica_primary_start(struct replica *replica)
+{
+    replica->primary.observer =
+        (struct watch_observer){.on_change = primary_on_change, .on_replaced = primary_on_replaced};
+    watch_table_observe(replica->options.watches, &replica->primary.observer);
+}
 
 /* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It
  * must have renewed its session within the TTL, and after its node's health check turned critical
@@ -148,6 +170,10 @@ static void primary_end_probes(struct replica_primary *primary)
 void replica_primary_stop(struct replica *replica)
 {
     primary_end_probes(&replica->primary);
+    if (replica->primary.observer.on_change != NULL) {
+        watch_table_ignore(replica->options.watches, &replica->primary.observer);
+        replica->primary.observer.on_change = NULL;
+    }
 }
 
 /* Returns whether the instance is a holder's whose agent does not respond, but whose port accepts
@@ -173,6 +199,20 @@ static bool primary_holder_accepts(struct replica *replica, const struct primary
                : state.accepted_ago_ms < PRIMARY_SILENT_MS && state.silent_ms < PRIMARY_SILENT_MS;
 }
 
+/* Returns whether a member does not respond, but has not been declared failed yet. The state shows
+ * nothing of that. */
+static bool primary_sees_silence(const struct replica *replica)
+{
+    for (size_t i = 0; i < membership_count(replica->membership); i++) {
+        const struct member *member = membership_at(replica->membership, i);
+
+        if (member->silent && member->status == MEMBER_ALIVE) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Finds the lock holders whose nodes have failed. Such a holder should have the flag PRIMARY_KEPT,
  * which keeps it in DNS, exactly while it still renews its session or accepts connections. Appends
  * a command to `commands` for each holder whose flags must change. `probes` permits probing. */
@@ -182,13 +222,16 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
     struct primary_scan scan;
     struct primary_tie tie;
     struct catalog_check check;
+    bool troubled = false;
+    int rc;
 
     assert(replica->sessions.timers_term == replica->term); /* The timers hold the renewals. */
     assert(replica->primary.proposals == 0);
-    if (primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
+    if ((replica->primary.none_failed && !primary_sees_silence(replica)) ||
+        primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
         return;
     }
-    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         if (uuid_is_zero(&tie.session)) {
             continue;
         }
@@ -209,6 +252,7 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
                 primary_holder_accepts(replica, &tie, failed)};
         const bool named = keep.kept || (keep.accepting && failed);
 
+        troubled |= failed || (tie.flags & PRIMARY_ACCEPTING) != 0;
         if (named != ((tie.flags & PRIMARY_KEPT) != 0) ||
             keep.accepting != ((tie.flags & PRIMARY_ACCEPTING) != 0)) {
             buffer_clear(&replica->command);
@@ -218,6 +262,8 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
         }
     }
     primary_scan_end(&scan);
+    replica->primary.none_failed =
+        rc == STORE_ENOTFOUND && !troubled && replica->primary.probe_count == 0;
 }
 
 /* Appends a command to `commands` if the remembered ties of removed nodes need the time. */

@@ -3,6 +3,7 @@
 
 /* Implements the parts of primary_follows_lock that need the leader or the clock. */
 
+#include "kv/watch.h"
 #include "server/base/metrics.h"
 #include "server/replica/replica.h"
 
@@ -25,6 +26,10 @@ struct replica_primary {
     uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
     uint64_t next_expiry_ms; /* when it next looks for expired ties of removed nodes */
     size_t proposals; /* commands proposed for primary_follows_lock that have not completed yet */
+    /* No tie with a session was on a failed node at the last search, and neither a tie nor a node's
+     * health has changed since. `observer` clears it. */
+    bool none_failed;
+    struct watch_observer observer;
     struct {
         char label[METRICS_NAME_BYTES_MAX];
         int metric;
@@ -34,13 +39,16 @@ struct replica_primary {
     size_t probe_count;
 };
 
+/* Starts following the changes of the state. */
+void replica_primary_start(struct replica *replica);
+
 /* Tells the leader whether this server has primary_follows_lock set. */
 void replica_primary_announce(struct replica *replica);
 /* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
  * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
  * which it does while it still renews its session or accepts connections. */
 void replica_primary_tick(struct replica *replica, uint64_t now_ms);
-/* Ends the probes of lock holders. */
+/* Ends the probes of lock holders, and undoes replica_primary_start. It may be called again. */
 void replica_primary_stop(struct replica *replica);
 /* Logs that primary_follows_lock has omitted a service instance from the primary's DNS name,
  * readmitted it, or kept it although its node has failed. `kind` says which, and `tie` names the

@@ -332,6 +332,11 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
     *out = (struct replica_freshness){.known_leader = replica->failure == REPLICA_OK};
 }
 
+uint64_t replica_lag_ms(struct replica *replica)
+{
+    return replica->failure == REPLICA_OK ? 0 : UINT64_MAX;
+}
+
 void replica_read(struct replica *replica, struct replica_read *read,
                   enum replica_consistency consistency, replica_read_done done, void *context)
 {

@@ -134,6 +134,11 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
     assert naming.figures(list(naming.spans(timelines, 10, 100))) == expected
 
 
+@pytest.mark.parametrize("script, word", [("soak", "level off"), ("joins", "large gossip pool")])
+def test_the_benchmarks_of_large_sites_load(script, word):
+    assert word in subprocess.check_output([sys.executable, os.path.join(HERE, script), "--help"], text=True, timeout=120)
+
+
 def test_the_primary_name_benchmark_loads():
     with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
         report.replace_table(file.read(), "new", "<!-- table: primary-name -->")

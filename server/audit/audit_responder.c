@@ -21,8 +21,9 @@
 
 enum {
     SESSIONS_MAX = 16,
-    CONNECT_MS = 3000,
-    CALL_MS = 4000,
+    /* This exceeds the timeout of one attempt, so that the report can say why it failed. */
+    CONNECT_MS = 7000,
+    CALL_MS = 8000,
     NAMES_BYTES_MAX = 2 * 1024 * 1024, /* maximum size of the list of the primaries' names */
     STEP_NAMES = 128,
     WRONG_NAMES_MAX = 3, /* Further wrong answers are not reported. */

@@ -282,9 +282,12 @@ static bool entry_apply(struct mirror *mirror, struct mirror_entry *entry,
 
     if (section->type == FEED_CHANGES && entry->state == ENTRY_LISTED) {
         /* Only a confirmation of its digest applies to such an entry. Other changes are meant for
-         * a dropped entry with the same name, and a copy follows. */
-        if (empty && entry->digest != 0 && section->digest == entry->digest) {
-            entry_set_state(mirror, entry, ENTRY_FOLLOWED);
+         * a dropped entry with the same name, and a copy follows. If the digest has become void
+         * since it was offered, no copy follows unless the entry is added again. */
+        if (empty) {
+            const bool confirmed = entry->digest != 0 && section->digest == entry->digest;
+
+            entry_set_state(mirror, entry, confirmed ? ENTRY_FOLLOWED : ENTRY_UNLISTED);
         }
         return true;
     }

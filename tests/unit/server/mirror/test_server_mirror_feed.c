@@ -494,6 +494,27 @@ static void without_a_leader_any_server_supplies_new_names(void **state)
     assert_true(is_fresh());
 }
 
+/* The copy from any server voids the digests while the poll that offers them waits for a leader. */
+static void a_name_is_followed_after_its_digest_became_void(void **state)
+{
+    (void)state;
+    follow_web();
+    restart_server();
+    assert_true(serve(&world.calls[0]));
+    world.leaderless = true;
+    put("host1", "db", "passing");
+    (void)exchange();
+    want(DNS_MIRROR_SERVICE, "db");
+    (void)settle();
+    assert_int_equal(healthy("db"), 1);
+    world.leaderless = false;
+    (void)settle();
+    put("host1", "web", "critical");
+    (void)settle();
+    assert_int_equal(healthy("web"), 199);
+    assert_true(is_fresh());
+}
+
 static void saved_entries_wait_for_the_feed(void **state)
 {
     (void)state;
@@ -637,6 +658,7 @@ int main(int argc, char **argv)
         TEST(addresses_follow_their_changes),
         TEST(permissions_filter_copies_and_changes),
         TEST(without_a_leader_any_server_supplies_new_names),
+        TEST(a_name_is_followed_after_its_digest_became_void),
         TEST(saved_entries_wait_for_the_feed),
         TEST(a_confirmation_needs_a_new_poll),
         TEST(a_full_budget_refuses_only_new_names),

@@ -8,6 +8,11 @@ endif()
 # The tests link the fortified modules. Their own code is not fortified, because it replaces some of
 # the C library's functions.
 add_compile_options(-U_FORTIFY_SOURCE)
+if(CMAKE_CROSSCOMPILING)
+  # Only the modules must be the released code. This shortens the build of the tests considerably.
+  add_compile_options(-O0 -g0)
+  add_link_options(-s)
+endif()
 
 # tests/unit mirrors the source tree, and a test links the module of its directory. The fixtures
 # listed here assemble several modules, so a test that includes one links the whole program.

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <nss.h>
 #include <openssl/crypto.h>
+#include <stdint.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -26,14 +27,21 @@ static void main_open_standard_streams(void)
     }
 }
 
-/* Keeps a statically linked program from loading the modules that this machine's nsswitch.conf and
- * openssl.cnf name. They belong to other versions of the libraries, and can crash the program. */
-static void main_refuse_modules(void)
+/* Prepares the libraries of a statically linked program. */
+static void main_prepare_static(void)
 {
 #ifdef PROCONSUL_STATIC
     static const char *const databases[] = {"group", "hosts", "passwd", "services"};
+    const uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE);
 
-    /* These calls fail only without memory, which the command then reports. */
+    /* Another mapping may closely follow the program break, as it does under qemu-user. If glibc's
+     * first attempt to move the break has failed for that reason, it leaves the break unaligned,
+     * and malloc aborts after a smaller attempt succeeds. The rest of the page is always mapped. */
+    (void)sbrk((intptr_t)(-(uintptr_t)sbrk(0) % page));
+
+    /* Do not load the modules that this machine's nsswitch.conf and openssl.cnf name. They belong
+     * to other versions of the libraries, and can crash the program. These calls fail only without
+     * memory, which the command then reports. */
     for (size_t i = 0; i < ARRAY_COUNT(databases); i++) {
         (void)__nss_configure_lookup(databases[i], "files");
     }
@@ -77,7 +85,7 @@ static void main_hide_secrets(int argc, char **argv)
 int main(int argc, char **argv)
 {
     main_open_standard_streams();
-    main_refuse_modules();
+    main_prepare_static();
     main_hide_secrets(argc, argv);
     if (argc > 1 && strcmp(argv[1], BACKUP_HELPER_OPTION) == 0) {
         return backup_helper_main(argc - 2, argv + 2);

@@ -85,7 +85,7 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         cluster.wait_members()
         for number in range(100):
             # Bytes above 127 sort differently if char is signed, as it is on amd64 only.
-            server.store("k/" + urllib.parse.quote(chr(48 + number * 5)), bytes(range(256)) * number)
+            server.store("k/" + urllib.parse.quote("zé"[number % 2] + str(number)), bytes(range(256)) * number)
         session = json.loads(server.request("PUT", "/v1/session/create")[2])["ID"]
         assert server.put("leader", "pg1", "?acquire=" + session)
         service = {"Node": "pg1", "Address": "192.0.2.1", "Service": {"Service": "db", "Port": 5432, "Tags": ["primary"]}}

@@ -50,6 +50,8 @@ def wait_passing(server, check):
 def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture):
     cluster = Cluster(server_class=ConfinedServer)
     cluster.extra = {"retry_join": [server.name for server in cluster.servers]}
+    if architecture != NATIVE:
+        cluster.extra["performance"] = {}  # Emulated servers are too slow for the shortest Raft timeouts.
     with name_server(cluster, {server.name + ".site.example": server.address for server in cluster.servers}):
         for server in cluster.servers:
             server.architecture = architecture
@@ -105,7 +107,8 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         assert state() == written
         assert server.request("DELETE", "/v1/kv/?recurse")[0] == 200
         assert server.request("PUT", "/v1/snapshot", backup)[0] == 200
-        assert state() == written
+        # A restore raises the indexes.
+        assert [{**entry, "ModifyIndex": 0} for entry in state()[0]] == [{**entry, "ModifyIndex": 0} for entry in written[0]]
 
 
 def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):

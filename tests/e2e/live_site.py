@@ -193,6 +193,15 @@ class Site(NetworkCluster):
         assert primary.sql("SELECT pg_is_in_recovery()") == "f"
         return primary
 
+    def wait_healthy(self):
+        """Waits until the doctor finds nothing. A busy test machine can have slow disks and lose packets."""
+        def healthy():
+            done = self.app.attempt("proconsul doctor -format=json -settle=0s -ignore=disk-slow -ignore=packet-loss")
+            if done.returncode != 0 or json.loads(done.stdout)["Findings"]:
+                raise ValueError(done.stdout + done.stderr)
+            return True
+        wait_for("a healthy site", healthy, 90)
+
     @contextlib.contextmanager
     def undisturbed(self):
         """Fails if the block moves or demotes the primary, or if any host denies its name or gives another address. A host that is starting

@@ -23,6 +23,8 @@ def test_deploy_a_site(site):
     assert not [host.name for host in site.running if "skipping files" in host.log()]
     for host in site.of("server"):
         wait_for("a backup", host.backups, 120)
+    site.wait_healthy()
+    assert "Audited 6 hosts and 1 Patroni cluster" in site.app.attempt("proconsul doctor -settle=0s -token-file site/monitoring.token", token="").stdout
 
 
 def test_set_up_monitoring(site):
@@ -71,3 +73,4 @@ def test_replace_the_leader(site):
 
 def test_restore_a_snapshot(site):
     site.restore_after_a_switchover(site.management)
+    site.wait_healthy()

@@ -116,6 +116,7 @@ def rebuild(site, start, token, then=lambda token: token):
 
 def test_rebuild_the_cluster_from_a_backup(site):
     rebuild(site, site.install, lambda: site.management)
+    site.wait_healthy()
 
 
 def test_add_a_second_datacenter(site):

@@ -20,31 +20,35 @@ static const struct {
     {"standby-leader", "replica"}, {"standby_leader", "replica"},
 };
 
-/* Returns the last segment of the URL's path in the output "HTTP GET URL: 503 ...", or an empty
- * slice for any other output. */
-static struct slice path_of_503(struct slice output)
+/* Returns the last path segment of the first URL in a check's output, or an empty slice. */
+static struct slice path_in(struct slice output)
 {
-    if (!slice_take_prefix(&output, SLICE_LITERAL("HTTP GET "))) {
+    const char *url = memmem(output.data, output.size, "://", strlen("://"));
+    const char *end = url;
+
+    if (url == NULL) {
         return SLICE_EMPTY;
     }
-    const char *end = memmem(output.data, output.size, ": 503 ", strlen(": 503 "));
-
-    if (end == NULL) {
-        return SLICE_EMPTY;
+    while (end < output.data + output.size && *end != ' ' && *end != '"' && *end != '?') {
+        end++;
     }
-    const char *query = memchr(output.data, '?', (size_t)(end - output.data));
+    const char *slash = memrchr(url, '/', (size_t)(end - url));
+    struct slice path = slice_from(slash + 1, (size_t)(end - slash - 1));
 
-    end = query != NULL ? query : end;
-    const char *slash = memrchr(output.data, '/', (size_t)(end - output.data));
-
-    return slash == NULL ? SLICE_EMPTY : slice_from(slash + 1, (size_t)(end - slash - 1));
+    (void)slice_take_suffix(&path, SLICE_LITERAL(":")); /* as in "HTTP GET URL: 503" */
+    return path;
 }
 
-/* Returns true if the check fails only because the Patroni member on its node has another role. A
- * service for replicas is defined on every database host, and fails on the primary by design. */
+/* Returns true if the check must fail because the Patroni member on its node has another role. A
+ * service for replicas is defined on every database host, and fails on the primary by design.
+ *
+ * Such a check has never changed its status, and agents defer a change of only the output for
+ * minutes. The catalog can therefore still have a connection error from before Patroni started, or
+ * no output at all. */
 static bool check_reflects_role(const struct audit_round *round, const struct catalog_check *check)
 {
-    const struct slice path = path_of_503(check->output);
+    const bool pending = check->output.size == 0 && slice_equal(check->type, SLICE_LITERAL("http"));
+    const struct slice path = pending ? SLICE_LITERAL("replica") : path_in(check->output);
     char role[AUDIT_DETAIL_BYTES_MAX];
 
     for (size_t i = 0; i < ARRAY_COUNT(role_paths) && check->service_id.size > 0; i++) {

@@ -81,6 +81,8 @@ def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
 
     # As in the tutorial, the service for replicas fails its check on the primary.
     site.main[0].register("", "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}", Service="readers", ID="readers", Tags=[])
+    # The catalog can still have the output from before Patroni started.
+    site.main[0].register("", 'Get "http://127.0.0.1:8008/replica": dial tcp: connection refused', Service="early", ID="early", Tags=[])
     before = counters()
     result = agent.cli("doctor")
     assert (result.returncode, result.stdout) == (0, "No problems found. Audited 5 hosts and 1 Patroni cluster.\n")

@@ -9,6 +9,7 @@ import pytest
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, HERE)
 import loads  # noqa: E402
+import failover_scenarios  # noqa: E402
 import naming  # noqa: E402
 import report  # noqa: E402
 from cluster import BINARY  # noqa: E402  (loads extends sys.path)
@@ -137,6 +138,29 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
 @pytest.mark.parametrize("script, word", [("soak", "level off"), ("joins", "large gossip pool")])
 def test_the_benchmarks_of_large_sites_load(script, word):
     assert word in subprocess.check_output([sys.executable, os.path.join(HERE, script), "--help"], text=True, timeout=120)
+
+
+@pytest.mark.parametrize("name, pause, moved, session_ended, lost, passed", [
+    ("host-cut", 8, True, 5.5, {"local": 90, "cancel": 9}, True),
+    ("host-cut", 8, True, 5.5, {"plain": 1}, False),
+    ("host-cut", 29, True, 26, {}, False),
+    ("host-cut", 8, False, 5.5, {}, False),
+    ("cut-3s", 3, False, None, {}, True),
+    ("cut-3s", 9, False, 5.5, {}, False),
+    ("cut-3s", 29, True, 26, {}, False),
+    ("host-cut-async", 29, True, 26, {"plain": 90}, True),
+    ("host-cut-async", 8, True, 5.5, {}, False),
+    ("host-dies-quorum", 29, True, 26, {"app": 1}, False),
+    ("sync-write-in-flight", 40, True, 5.5, {}, True),
+    ("sync-write-in-flight", 10, True, 5.5, {"plain": 130}, False),
+])
+def test_the_early_failover_benchmark_evaluates_its_scenarios(name, pause, moved, session_ended, lost, passed):
+    outcome = failover_scenarios.Outcome(pause, moved, session_ended, lost)
+    assert failover_scenarios.passes(failover_scenarios.SCENARIOS[name], outcome) is passed
+
+
+def test_the_early_failover_benchmark_loads():
+    assert "--deaths" in subprocess.check_output([sys.executable, os.path.join(HERE, "early-failover"), "--help"], text=True, timeout=120)
 
 
 def test_the_primary_name_benchmark_loads():

@@ -1,0 +1,166 @@
+"""The faults of tests/bench/early-failover, and the result that each must have."""
+import collections
+import subprocess
+import time
+
+from failover_site import SERVERS, poll, require
+
+# A scenario expects either the longest permitted pause in seconds, or one of these results.
+STAYS = "the primary stays"
+TTL = "the lock lasts until its TTL"
+SAFE = "no row is lost"
+
+# The TTL cannot end a session sooner than ttl - loop_wait after the fault.
+EARLIEST_EXPIRY = 19.5
+# These writers do not wait for a standby, so early failover may lose their rows.
+UNPROTECTED = {"local", "cancel"}
+
+Scenario = collections.namedtuple("Scenario", "fault expected seconds settings replica_tags", defaults=({}, None))
+Outcome = collections.namedtuple("Outcome", "pause moved session_ended lost")
+
+
+def passes(scenario, outcome):
+    early = outcome.session_ended is not None and outcome.session_ended < EARLIEST_EXPIRY
+    harmed = bool(set(outcome.lost) - UNPROTECTED)
+    if scenario.expected == STAYS:
+        return not (outcome.moved or early or harmed)
+    if scenario.expected == TTL:
+        return not early and not (harmed and scenario.settings.get("synchronous_mode", True))
+    if scenario.expected == SAFE:
+        return not harmed
+    return outcome.moved and outcome.pause <= scenario.expected and not harmed
+
+
+def processes_die(site):
+    site.begin_fault()
+    site.old.kill("patroni", "postgres")
+
+
+def host_dies(site):
+    site.begin_fault()
+    site.old.die()
+
+
+def host_cut(site):
+    site.begin_fault()
+    site.old.cut()
+
+
+def both_restart(site):
+    processes_die(site)
+    site.sleep_until(0.1)
+    site.old.start_patroni()
+
+
+def patroni_upgrade(site):
+    site.begin_fault()
+    site.old.kill("patroni")
+    site.sleep_until(10)
+    site.old.start_patroni()
+
+
+def postgres_crashes(site):
+    site.begin_fault()
+    site.old.kill("postgres")
+
+
+def agent_dies(site):
+    site.begin_fault()
+    site.old.kill("agent")
+    site.sleep_until(8)
+    site.old.start_agent()
+
+
+def servers_unreachable(site):
+    site.begin_fault()
+    site.old.filter("ip saddr { %s } drop" % ", ".join(SERVERS))
+    site.sleep_until(15)
+    site.old.filter()
+
+
+def cut_for(seconds):
+    def fault(site):
+        host_cut(site)
+        site.sleep_until(seconds)
+        site.old.reconnect()
+    return fault
+
+
+def cut_while_paused(site):
+    site.configure(pause=True)
+    time.sleep(site.settings["loop_wait"] + 1)
+    cut_for(8)(site)
+
+
+def quick_reboot(site):
+    """The replicas are a second behind, and the host returns after 5 s."""
+    ports = ", ".join(str(port) for port, in site.old.sql("SELECT client_port FROM pg_stat_replication"))
+    for host in (site.standby, site.other):
+        host.filter("tcp dport { %s } drop" % ports)
+    time.sleep(1)
+    host_dies(site)
+    site.sleep_until(5)
+    site.old.boot()
+
+
+def partly_healed(site):
+    """After 10 s, the primary reaches one replica again. That replica's Patroni cannot reach its
+    agent, so the replica goes on streaming."""
+    site.other.filter("tcp dport 8500 drop")
+    host_cut(site)
+    site.sleep_until(10)
+    site.old.filter("iif eth0 ip saddr != %s drop" % site.other.address)
+    site.old.reconnect()
+    site.sleep_until(22)
+    site.other.filter()
+
+
+def sync_write_in_flight(site):
+    """The primary loses both replicas, and is cut off while it writes this to the sync key. The
+    write arrives after the session has ended."""
+    def write_was_attempted():
+        with site.old.inside():
+            return "packets 0 " not in subprocess.check_output(["nft", "list", "ruleset"], text=True)
+
+    no_replicas = "ip saddr { %s, %s } drop" % (site.standby.address, site.other.address)
+    # This matches "PUT /v1/kv/service/db/sync". Patroni retries the rejected request.
+    sync_write = "tcp dport 8500 @ih,0,32 0x%s @ih,176,32 0x%s" % (b"PUT ".hex(), b"sync".hex())
+    site.old.filter(no_replicas, sync_write + " counter reject with tcp reset")
+    site.old.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+    require("a write to the sync key", write_was_attempted)
+    host_cut(site)
+    poll(site.session_ended, 7)
+    site.old.reconnect()
+    site.old.filter(no_replicas)
+    site.sleep_until(15)
+    site.old.filter()
+
+
+ASYNC = {"synchronous_mode": False}
+QUORUM = {"synchronous_mode": "quorum"}
+FAILSAFE = {"failsafe_mode": True}
+
+SCENARIOS = {
+    "processes-die": Scenario(processes_die, 8, 8),
+    "processes-die-async": Scenario(processes_die, TTL, 8, ASYNC),
+    "host-dies": Scenario(host_dies, 11, 10),
+    "host-dies-failsafe": Scenario(host_dies, 11, 10, FAILSAFE),
+    "host-dies-strict": Scenario(host_dies, 14, 10, {"synchronous_mode_strict": True}),
+    "host-dies-quorum": Scenario(host_dies, TTL, 10, QUORUM),
+    "host-cut": Scenario(host_cut, 11, 25),
+    "host-cut-async": Scenario(host_cut, TTL, 25, ASYNC),
+    "both-restart": Scenario(both_restart, STAYS, 15),
+    "patroni-upgrade": Scenario(patroni_upgrade, STAYS, 35),
+    "postgres-crashes": Scenario(postgres_crashes, STAYS, 20),
+    "agent-dies": Scenario(agent_dies, STAYS, 20),
+    "failsafe-no-servers": Scenario(servers_unreachable, STAYS, 20, FAILSAFE),
+    "cut-3s": Scenario(cut_for(3), STAYS, 15),
+    "cut-8s": Scenario(cut_for(8), SAFE, 25),
+    "cut-8s-async": Scenario(cut_for(8), STAYS, 20, ASYNC),
+    "cut-8s-nofailover": Scenario(cut_for(8), STAYS, 20, replica_tags={"nofailover": True}),
+    "cut-8s-commit-local": Scenario(cut_for(8), STAYS, 20, {"postgresql": {"parameters": {"synchronous_commit": "local"}}}),
+    "cut-8s-paused": Scenario(cut_while_paused, STAYS, 20),
+    "reboot-async": Scenario(quick_reboot, STAYS, 20, ASYNC),
+    "quorum-partly-healed": Scenario(partly_healed, TTL, 30, QUORUM),
+    "sync-write-in-flight": Scenario(sync_write_in_flight, SAFE, 25),
+}

@@ -173,6 +173,13 @@ static const struct kind {
                                     "tag from one."},
     [AUDIT_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
                               "Patroni does not fail over until you run patronictl resume."},
+    [AUDIT_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
+                               "Early failover is not armed for Patroni cluster %c: %s.",
+                               "A failover waits for the TTL. The web UI and "
+                               "docs/reference/early-failover.md#status explain this state."},
+    [AUDIT_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
+                           "Early failover is armed for Patroni cluster %c.",
+                           "The lock ends early if the primary is out of service."},
     [AUDIT_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
                               "The check %s is critical on %n.",
                               "Instances with a critical check are excluded from DNS. Run "

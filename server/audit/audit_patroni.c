@@ -77,6 +77,21 @@ static void cluster_check_settings(const struct cluster *cluster, const json_t *
     }
 }
 
+static void cluster_check_early_failover(const struct cluster *cluster)
+{
+    const json_t *early = json_object_get(cluster->status, "EarlyFailover");
+    const char *state = early == NULL ? "off" : json_get_text(early, "State");
+
+    if (strcmp(state, "off") != 0) {
+        const bool armed = strcmp(state, "armed") == 0;
+
+        cluster_need_key(cluster, PATRONI_SYNC, SLICE_EMPTY);
+        cluster_need_key(cluster, PATRONI_FAILOVER, SLICE_EMPTY);
+        audit_add(&cluster->round->findings, armed ? AUDIT_EARLY_ARMED : AUDIT_EARLY_NOT_ARMED,
+                  cluster->subject, "%s", armed ? "" : state);
+    }
+}
+
 /* Returns false if the tags in a member key exclude that member from a failover. */
 static bool member_may_lead(const struct kv_entry *entry)
 {
@@ -224,6 +239,7 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
 
         cluster_need_key(&cluster, PATRONI_CONFIG, SLICE_EMPTY);
         cluster_check_settings(&cluster, config);
+        cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster);
         json_decref(config);
     }

@@ -141,6 +141,7 @@ static json_t *audit_settings(void *context)
         json_t *value;
     } more[] = {
         {"primary_follows_lock", json_boolean(config->primary_follows_lock)},
+        {"allow_early_failover", json_boolean(config->allow_early_failover)},
         {"leave_ends_sessions", json_boolean(config->reloadable.leave_ends_sessions)},
         {"session_check_grace", json_sprintf("%ums", config->reloadable.session_check_grace_ms)},
         {"disable_journal", json_boolean(config->disable_journal)},

@@ -13,6 +13,7 @@ import pytest
 
 from browser import Browser
 from cluster import DNS_PORT, PATIENT, Cluster, wait_for
+from doctor import finds
 from test_primary_name import ACL, MASTER, READ_CATALOG, grant, put, wait_rule
 
 DELAY = 3
@@ -116,6 +117,7 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     dead, patroni_runs, postgres_runs, renews, restarted = (one.expect() for one in armed)
     assert (off.state(), asynchronous.state(), dead.status()["DelayMillis"]) == ("off", "asynchronous", 3000)
     firewalled.expect("unreached")
+    finds(dead.server, "early-failover-armed early-failover-not-armed", exactly=False)
     sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
     assert off.postgres.connections == off.api.connections == asynchronous.postgres.connections == 0
 

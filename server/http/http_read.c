@@ -26,8 +26,8 @@ enum {
     WAIT_MS_MAX = 10 * 60 * 1000,
 
     BODY_KEEP_BYTES = 1024 * 1024,
-    /* A server whose store may be older than this cannot tell that an index is void. */
-    READ_CURRENT_MS = 300,
+    /* A query whose index may be void waits this long, in case this server is merely behind. */
+    READ_VOID_WAIT_MS = 1000,
 };
 
 /* --- parameters --- */
@@ -353,24 +353,34 @@ void http_read_park(struct http_request *request)
     }
 }
 
-/* Returns true if a client's index that is ahead of the result must come from before this cluster
- * was rebuilt. The client would keep that cluster's data until the wait ends. This applies to the
- * mirror of another datacenter, and to the cache of a Consul agent, which uses stale reads. Other
- * clients may pass any index, as with Consul. */
-static bool read_index_is_void(const struct http_request *request)
+/* Limits the remaining wait of a parked request. */
+static void read_shorten_wait(struct http_request *request, uint64_t wait_ms)
 {
-    if (http_is_remote(request)) {
-        return request->private->route->agents_only;
+    struct http_conn *conn = request->conn;
+
+    if (uv_now(conn->http->loop) + wait_ms < conn->deadline_ms) {
+        http_conn_set_deadline(conn, wait_ms);
     }
-    return http_is_from_consul(request) && http_has_param(request, "stale") &&
-           replica_lag_ms(request->conn->http->options.replica) < READ_CURRENT_MS;
+}
+
+/* Returns true if the request may come from the cache of a Consul agent, which always uses stale
+ * reads, and has an index from before this cluster was rebuilt. The cache would keep that cluster's
+ * data until the wait ends. Other clients may pass any index, as with Consul. */
+static bool read_index_may_be_void(const struct http_request *request, uint64_t index)
+{
+    return (index > 0 ? index : 1) < request->private->min_index && http_is_from_consul(request) &&
+           http_has_param(request, "stale") &&
+           replica_lag_ms(request->conn->http->options.replica) < READ_VOID_WAIT_MS / 2;
 }
 
 bool http_read_blocks(const struct http_request *request, uint64_t index)
 {
     const struct http_request_private *private = request->private;
 
-    if ((index > 0 ? index : 1) < private->min_index && read_index_is_void(request)) {
+    /* An agent of another datacenter that has a later index got it before this cluster was rebuilt.
+     * It would keep that cluster's data until the wait ends. */
+    if ((index > 0 ? index : 1) < private->min_index && http_is_remote(request) &&
+        private->route->agents_only) {
         return false;
     }
     return private->min_index > 0 && (index > 0 ? index : 1) <= private->min_index &&
@@ -458,9 +468,7 @@ static bool read_hold(struct http_request *request)
         return false;
     }
     http_read_park(request);
-    if (uv_now(conn->http->loop) + hold_ms < conn->deadline_ms) {
-        http_conn_set_deadline(conn, hold_ms);
-    }
+    read_shorten_wait(request, hold_ms);
     return true;
 }
 
@@ -502,6 +510,9 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     } else if (!result.error && http_read_blocks(request, result.index)) {
         if (http_read_watch(request)) {
             http_read_park(request);
+            if (read_index_may_be_void(request, result.index)) {
+                read_shorten_wait(request, READ_VOID_WAIT_MS);
+            }
             /* There is no memory for the watch, so the query cannot wait. The client already has
              * the current result, so respond with an error instead of repeating it. */
         } else {

@@ -46,7 +46,7 @@ haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared 
 buildah netavark ca-certificates debootstrap file git lintian chromium chromium-driver fonts-dejavu-core
 python3-consul python3-cryptography python3-dnspython python3-msgpack python3-psycopg2
 python3-requests python3-selenium python3-aiodns python3-grpcio python3-h2 python3-protobuf pgpool2
-e2fsprogs mold"
+python3-yaml e2fsprogs mold"
 # Installing systemd-resolved would replace /etc/resolv.conf, so it is only unpacked, together
 # with the matching version of its library. An installed nscd would cache this machine's lookups.
 packages_unpacked="systemd-resolved libsystemd-shared nscd"

@@ -562,13 +562,13 @@ enum http_read_flags {
 
 struct http_read_spec {
     unsigned flags;
+    unsigned watch_count;
     /* The keys or key prefixes whose changes wake a blocking query (?index). */
     struct {
         struct slice key; /* Borrowed from the request. */
         enum store_topic topic;
         bool prefix;
     } watches[HTTP_WATCHES_MAX];
-    size_t watch_count;
     /* Used instead of `run` if the response is a listing that may have many entries. Each call
      * reads a bounded chunk, starting where the previous call stopped. All chunks come from the
      * same read transaction. */

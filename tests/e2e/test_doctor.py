@@ -20,7 +20,7 @@ from test_journal import grant, put
 from test_patroni_status import wait_ties
 from test_tls import CertificateAuthority
 
-KEY, SECOND_KEY = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2))
+KEY, SECOND_KEY, THIRD_KEY = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3))
 ROOT_TOKEN = "secret-of-the-root"
 
 
@@ -211,6 +211,10 @@ def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
     server, agent = site.servers[0], site.agents[1]
     assert server.cli("keyring", "-install", SECOND_KEY).returncode == 0
     assert len(finds(server, "keyring-rotation")["keyring-rotation"]["Nodes"]) == 5
+        # Gossip may still deliver the second key to a new agent, so it gets one that no other member has.
+    keyring = pathlib.Path(site.dir, "agent-%d" % (100 + len(site.agents)), "serf", "local.keyring")
+    keyring.parent.mkdir(parents=True)
+    keyring.write_text(json.dumps([KEY, THIRD_KEY]))
     late = site.start_agent({"leave_on_terminate": True, "encrypt_verify_incoming": False, "domain": "example"})
     found = finds(server, "keyring-rotation keyring-differs gossip-unverified dns-wrong")
     assert found["keyring-differs"]["Nodes"] == found["gossip-unverified"]["Nodes"] == [late.name] and "REFUSED" in found["dns-wrong"]["Summary"]
@@ -243,7 +247,9 @@ def test_certificates_and_backups(site, tmp_path):
 def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
     server = site.servers[1]
     with reloaded(site.agents[0], **acl(dns="")), Browser(server) as page:
+        finds(server, "dns-denied")  # The page shows the server's last audit if it is recent.
         page.sees("does not have permission")
+
         page.execute_script("sessionStorage.setItem('token', arguments[0]); location.reload()", ROOT_TOKEN)
         page.sees("DNS on agent-100 does not resolve primary.main.service.consul.")
         assert "The cluster is healthy" not in page.texts("main")[0]

@@ -25,7 +25,9 @@ NOT_SECURITY = (r"services?|checks?|watches|recursors|log_level|dns_config\..*|l
 SECURITY = r"auto_encrypt\.(allow_tls|.*_san)|acl.*|tls.*|verify_.*|encrypt.*|.*_cidrs|http_config\..*|.*_script_checks"
 BY_KIND = {"BOOL": True, "INT": 7, "NUMBER": 7, "STRING": "changed", "DURATION": "9h", "STRINGS": ["10.0.0.0/8"], "MAP": {"a": "b"}, "ANY": {"a": "b"}}
 VALUES = {"encrypt": KEY, "acl.enabled": False, "acl.default_policy": "allow", "acl_default_policy": "allow", "acl.down_policy": "deny",
-          "acl_down_policy": "deny", "auto_encrypt.ip_san": ["10.0.0.1"]}
+          "acl_down_policy": "deny", "auto_encrypt.ip_san": ["10.0.0.1"], "acl.tokens.site_key": "3f6c1b0e-8d52-4c7a-9e14-5b2a7d90c6f3"}
+
+
 
 
 @pytest.fixture(scope="module")

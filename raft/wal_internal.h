@@ -310,6 +310,7 @@ struct wal_writer {
     uint64_t segment_bytes;   /* size of a normal segment, as on_allocate last limited it */
     bool awaits_trim;         /* the next segment exceeds wal_allowance.growth_bytes */
     uint64_t awaits_trim_us;  /* since when */
+    bool trimmed;             /* the last step deleted a segment */
     struct wal_batch current; /* the batch being written; retained while the disk is full */
     bool full;                /* on_full has reported a full disk */
     bool stuck;               /* `current` is waiting for disk space or a file descriptor */

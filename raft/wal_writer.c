@@ -326,31 +326,33 @@ static void wal_writer_full_set(struct wal *wal, bool full)
     }
 }
 
-/* Deletes trimmed segments, oldest first. Syncs the directory after each deletion, so that a crash
- * cannot leave a gap between the remaining segments. */
-static int wal_writer_trim(struct wal *wal, bool *worked)
+/* Deletes the oldest trimmed segment, and syncs the directory, so that a crash cannot leave a gap
+ * between the remaining segments. On a slow disk, a series of these syncs would stop all commits.
+ * Deletions therefore alternate with waiting writes, unless the log needs the space. */
+static int wal_writer_trim(struct wal *wal)
 {
     const struct wal_files *files = wal->files;
+    struct wal_writer *writer = &wal->writer;
+    const bool may_yield =
+        writer->trimmed && writer->spare_fd >= 0 && !writer->full && !writer->stuck;
     char name[WAL_NAME_BYTES_MAX];
 
     (void)pthread_mutex_lock(&wal->shared.lock);
-    uint64_t from = wal->shared.trim_from;
-    uint64_t to = wal->shared.trim_to;
-    wal->shared.trim_from = to;
+    const uint64_t id = wal->shared.trim_from;
+    writer->trimmed = id < wal->shared.trim_to && !(may_yield && wal->shared.queue.head != NULL);
+    wal->shared.trim_from += writer->trimmed;
     (void)pthread_mutex_unlock(&wal->shared.lock);
-
-    *worked = from < to;
-    for (uint64_t id = from; id < to; id++) {
-        wal_segment_name(id, name);
-        int error = files->unlink(files->context, wal->dir_fd, name);
-        if (error == 0 || error == -ENOENT) {
-            error = files->dir_sync(files->context, wal->dir_fd);
-        }
-        if (error != 0) {
-            return wal_error(wal->writer.message, WAL_EIO,
-                             "%s/%s: failed to delete the segment: %s", wal->options.dir, name,
-                             strerror(-error));
-        }
+    if (!writer->trimmed) {
+        return WAL_OK;
+    }
+    wal_segment_name(id, name);
+    int error = files->unlink(files->context, wal->dir_fd, name);
+    if (error == 0 || error == -ENOENT) {
+        error = files->dir_sync(files->context, wal->dir_fd);
+    }
+    if (error != 0) {
+        return wal_error(writer->message, WAL_EIO, "%s/%s: failed to delete the segment: %s",
+                         wal->options.dir, name, strerror(-error));
     }
     return WAL_OK;
 }
@@ -792,11 +794,10 @@ static int wal_writer_work(struct wal *wal, enum wal_progress *progress)
 {
     struct wal_shared *shared = &wal->shared;
     struct wal_writer *writer = &wal->writer;
-    bool trimmed;
 
     *progress = WAL_PROGRESS_WORKED;
-    int rc = wal_writer_trim(wal, &trimmed);
-    if (rc != WAL_OK || trimmed) {
+    int rc = wal_writer_trim(wal);
+    if (rc != WAL_OK || writer->trimmed) {
         /* Deleting segments may have freed disk space, so retry any waiting write at once. */
         writer->retry_at_us = 0;
         return rc;

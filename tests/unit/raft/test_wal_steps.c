@@ -488,6 +488,31 @@ static void test_a_log_that_may_not_grow_waits_for_a_trim(void **state)
     test_log_close(&log);
 }
 
+static void test_writes_alternate_with_the_deletions_of_a_trim(void **state)
+{
+    (void)state;
+    struct test_log log;
+    init(&log);
+    test_log_open_ok(&log);
+    for (unsigned i = 0; i < 6; i++) {
+        assert_int_equal(test_log_write(&log, 0, 1 + 100 * i, 100, 1), WAL_OK);
+        (void)run(&log);
+    }
+    assert_int_equal(test_log_write(&log, 0, 601, 1, 1), WAL_OK);
+    (void)run(&log);
+    wal_snapshot_synced(log.wal, 600, 1);
+    assert_int_equal(wal_trim(log.wal, 601, log.message), WAL_OK);
+    const unsigned dir_syncs = world.dir_syncs;
+    for (unsigned i = 1; i <= 3; i++) {
+        assert_int_equal(test_log_write(&log, 0, 601 + i, 1, 1), WAL_OK);
+        assert_true(wal_step(log.wal) && wal_step(log.wal));
+        assert_int_equal(log.durable, 7 + i);
+        assert_int_equal(world.dir_syncs, dir_syncs + i);
+    }
+    assert_true(run(&log) > 0); /* The remaining segments are deleted without further writes. */
+    test_log_close(&log);
+}
+
 /* The waiting entries might be the ones that must be committed before the log can be trimmed. */
 static void test_the_wait_for_a_trim_ends(void **state)
 {
@@ -516,6 +541,7 @@ int main(int argc, char **argv)
         TEST(test_a_seal_is_synced_before_the_log_continues),
         TEST(test_a_full_disk_is_tried_again_when_due),
         TEST(test_a_log_that_may_not_grow_waits_for_a_trim),
+        TEST(test_writes_alternate_with_the_deletions_of_a_trim),
         TEST(test_the_wait_for_a_trim_ends),
         TEST(test_a_failed_sync_ends_the_steps),
         TEST(test_an_abandoned_log_keeps_what_was_durable),

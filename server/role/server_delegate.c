@@ -183,13 +183,38 @@ static void delegate_on_tested(void *context, const struct upstream_response *re
     }
 }
 
+static void delegate_on_confirmed(void *context, enum replica_error error,
+                                  const struct replica_freshness *freshness)
+{
+    struct server_delegate *delegate = context;
+
+    (void)freshness;
+    delegate->confirming = false;
+    if (error == REPLICA_OK && replica_lag_ms(delegate->replica) < DELEGATE_CURRENT_MS) {
+        delegate_set_state(delegate, DELEGATE_OFF);
+    }
+}
+
+/* A small lag does not prove that the store has caught up with the mirror. When a partition heals,
+ * TCP first delivers old heartbeats, which look like new ones. A read needs a round trip. */
+static void delegate_confirm(struct server_delegate *delegate)
+{
+    if (!delegate->confirming) {
+        delegate->confirming = true;
+        replica_read(delegate->replica, &delegate->confirmation, REPLICA_DEFAULT,
+                     delegate_on_confirmed, delegate);
+    }
+}
+
 static enum delegate_state delegate_next_state(const struct server_delegate *delegate,
                                                uint64_t lag_ms)
 {
     /* During a migration, the store is only a copy of Consul's and serves no lookups. */
-    if (lag_ms < DELEGATE_CURRENT_MS || delegate->daemon->v1.standby) {
+    if ((lag_ms < DELEGATE_CURRENT_MS && delegate->state != DELEGATE_ON) ||
+        delegate->daemon->v1.standby) {
         return DELEGATE_OFF;
     }
+
     if ((delegate->state == DELEGATE_OFF && lag_ms >= DELEGATE_BEHIND_MS) ||
         (delegate->state == DELEGATE_STARTING &&
          uv_now(delegate->daemon->loop) >= delegate->starting_until_ms)) {
@@ -214,7 +239,11 @@ void server_delegate_tick(struct server_delegate *delegate)
     }
     const uint64_t lag_ms = replica_lag_ms(delegate->replica);
 
+    if (delegate->state == DELEGATE_ON && lag_ms < DELEGATE_CURRENT_MS) {
+        delegate_confirm(delegate);
+    }
     delegate_set_state(delegate, delegate_next_state(delegate, lag_ms));
+
     /* The connections stay until the last relayed request has ended. */
     const bool listed =
         delegate->state != DELEGATE_OFF || upstream_exchange_count(delegate->upstream) > 0;
@@ -275,6 +304,9 @@ void server_delegate_stop(struct server_delegate *delegate)
     if (delegate->test != NULL) {
         upstream_cancel(delegate->test);
         delegate->test = NULL;
+    }
+    if (delegate->confirming) {
+        replica_read_cancel(delegate->replica, &delegate->confirmation);
     }
     delegate_release_waiters(delegate);
     uv_close((uv_handle_t *)&delegate->timer, NULL);

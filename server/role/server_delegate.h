@@ -28,9 +28,11 @@ struct server_delegate {
     struct remote_dns *dns;    /* NULL if DNS is off. */
     enum delegate_state state;
     uint64_t starting_until_ms;
-    uint64_t fit_ms;            /* When the upstream last had a fit server. */
-    bool listed;                /* The upstream has the list of servers. */
-    struct upstream_call *test; /* The read that tests whether another server is current. */
+    uint64_t fit_ms;                  /* When the upstream last had a fit server. */
+    bool listed;                      /* The upstream has the list of servers. */
+    struct upstream_call *test;       /* The read that tests whether another server is current. */
+    bool confirming;                  /* `confirmation` is pending. */
+    struct replica_read confirmation; /* The read that proves that this server is current again. */
     LIST_HEAD(, delegate_waiter) waiters; /* The HTTP requests that wait during the start. */
     uv_timer_t timer;
 };

@@ -101,7 +101,11 @@ add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-setting
 add_test(NAME sim_site_mixed COMMAND site_sim --probes --random-settings --seeds 6)
 # In this seed, the leader takes a snapshot while the disk of a follower is frozen.
 add_test(NAME sim_site_trim COMMAND site_sim --probes --random-settings --seed 2185)
-add_test(NAME sim_site_fence COMMAND site_sim --fault fence --acl --seeds 6)
+# In this seed, old heartbeats reach a server that is behind when its partition heals.
+add_test(NAME sim_site_old_heartbeats COMMAND site_sim --probes --seed 75261)
+# In this seed, a server without a leader holds a registration that the agent then sends elsewhere.
+add_test(NAME sim_site_delayed_write COMMAND site_sim --probes --random-settings --seed 73822)
+add_test(NAME sim_site_fence  COMMAND site_sim --fault fence --acl --seeds 6)
 add_test(NAME sim_site_move COMMAND site_sim --fault move --seeds 2)
 add_test(NAME sim_site_reuse COMMAND site_sim --fault reuse --seeds 3)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)

@@ -221,6 +221,7 @@ struct upstream_response {
     struct slice body;  /* The complete response body. */
     const char *server; /* Name of the server that responded, or NULL. */
     bool hidden;        /* ACLs may have removed records from the response. */
+    bool resent; /* The request was sent more than once. An earlier copy may still take effect. */
 };
 
 struct upstream_call;

@@ -64,6 +64,7 @@ static void call_on_end(void *context, const char *problem)
     struct upstream_call *call = context;
     struct http_response parsed = {0};
     const char *server = upstream_exchange_server(call->exchange);
+    const bool resent = call->exchange->resent;
 
     call->exchange = NULL;
     if (problem != NULL) {
@@ -81,6 +82,8 @@ static void call_on_end(void *context, const char *problem)
                                                    .index = http_response_index(&parsed),
                                                    .body = http_response_body(&parsed),
                                                    .hidden = parsed.filtered,
+                                                   .resent = resent,
+
                                                    .server = server});
     }
     http_response_deinit(&parsed);

@@ -303,6 +303,7 @@ static void exchange_start(struct upstream_exchange *exchange)
         return;
     }
     exchange->state = EXCHANGE_SENT;
+    exchange->resent = exchange->try_ms != 0;
     exchange->try_ms = uv_now(exchange->upstream->options.loop);
     exchange->server = line->server;
     if (!remote && !exchange->waits) {

@@ -78,6 +78,7 @@ struct upstream_exchange {
     /* The connection of the last attempt. It may be gone, so it is only compared. */
     const struct mux_conn *mux_conn;
     unsigned tries;
+    bool resent;           /* An earlier attempt may have reached a server. */
     uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
     uint64_t try_ms;       /* Time of the last attempt. */
     uint64_t give_up_ms;   /* Deadline for finding a server. */

@@ -310,6 +310,9 @@ static void client_on_written(void *context, const struct upstream_response *res
         if (catalog->rechecks < CLIENT_WATCH_RECHECKS) {
             catalog->watched_hash = 0;
         }
+        /* A server without a leader may hold an earlier copy, and commit it after a later write.
+         * The agent expects that of every write that it has to repeat. */
+        result.status = response->resent ? COMMAND_OUTDATED : COMMAND_DONE;
         client_write_end(write, 0, &result);
     } else if (response->status == CLIENT_HTTP_REFUSED || response->status == 413 ||
                response->status == 403) {

@@ -7,6 +7,7 @@
 
 #include "server/replica/replica_probe.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "kv/util/macros.h"
@@ -53,6 +54,8 @@ static void cluster_list(struct replica *replica, struct slice leader_key)
 static void cluster_remove(struct replica *replica, struct replica_probed *cluster)
 {
     TAILQ_REMOVE(&replica->probes.clusters, cluster, entry);
+    assert(TAILQ_FIRST(&replica->probes.clusters) != cluster);
+
     replica->probes.count--;
     /* Another cluster may have been waiting for the space. */
     replica->probes.changed |= replica->probes.count == EARLY_CLUSTERS_MAX - 1;

@@ -24,6 +24,7 @@ struct raft_view {
     bool hands_over;       /* It is transferring its leadership, or was when it lost it. */
     uint64_t started_at;   /* when the process took its first step */
     uint64_t led_at;       /* when it last took a step as the leader */
+    uint64_t term_at;      /* when it entered `term` */
 };
 
 /* The latest leader that has committed an entry of its own term. */
@@ -135,11 +136,13 @@ static void find_incumbent(void)
             (raft->process == incumbent.process && raft->term == incumbent.term)) {
             continue;
         }
-        /* A handover has failed if the successor has started since. */
+        /* A handover has failed if the successor has started since, or if it was elected only
+         * after a timeout. */
         const struct raft_view *former =
             incumbent.node == NULL ? NULL : &rafts[incumbent.node->host->index];
         const bool planned = former != NULL && raft->term == incumbent.term + 1 &&
-                             former->hands_over && raft->started_at <= former->led_at;
+                             former->hands_over && raft->started_at <= former->led_at &&
+                             raft->term_at <= former->led_at + SECOND;
 
         trace("%s has committed in term %" PRIu64 " after %s", server->host->name, raft->term,
               planned ? "a handover" : "an election");
@@ -290,6 +293,8 @@ WRAP(int, raft_step,
     }
     view->process = process_current();
     view->term = raft_term_now(raft);
+    view->term_at = view->term != before.term ? now : view->term_at;
+
     view->leads = raft_role(raft) == RAFT_LEADER;
     view->committed = view->leads && raft_term_at(raft, raft_commit_index(raft)) == view->term;
     if (view->leads) {

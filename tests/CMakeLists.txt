@@ -105,7 +105,7 @@ add_test(NAME sim_site_trim COMMAND site_sim --probes --random-settings --seed 2
 add_test(NAME sim_site_old_heartbeats COMMAND site_sim --probes --seed 75261)
 # In this seed, a server without a leader holds a registration that the agent then sends elsewhere.
 add_test(NAME sim_site_delayed_write COMMAND site_sim --probes --random-settings --seed 73822)
-add_test(NAME sim_site_fence  COMMAND site_sim --fault fence --acl --seeds 6)
+add_test(NAME sim_site_fence COMMAND site_sim --fault fence --acl --seeds 6)
 add_test(NAME sim_site_move COMMAND site_sim --fault move --seeds 2)
 add_test(NAME sim_site_reuse COMMAND site_sim --fault reuse --seeds 3)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)

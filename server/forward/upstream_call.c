@@ -83,7 +83,6 @@ static void call_on_end(void *context, const char *problem)
                                                    .body = http_response_body(&parsed),
                                                    .hidden = parsed.filtered,
                                                    .resent = resent,
-
                                                    .server = server});
     }
     http_response_deinit(&parsed);

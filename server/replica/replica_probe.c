@@ -55,7 +55,6 @@ static void cluster_remove(struct replica *replica, struct replica_probed *clust
 {
     TAILQ_REMOVE(&replica->probes.clusters, cluster, entry);
     assert(TAILQ_FIRST(&replica->probes.clusters) != cluster);
-
     replica->probes.count--;
     /* Another cluster may have been waiting for the space. */
     replica->probes.changed |= replica->probes.count == EARLY_CLUSTERS_MAX - 1;

@@ -214,7 +214,6 @@ static enum delegate_state delegate_next_state(const struct server_delegate *del
         delegate->daemon->v1.standby) {
         return DELEGATE_OFF;
     }
-
     if ((delegate->state == DELEGATE_OFF && lag_ms >= DELEGATE_BEHIND_MS) ||
         (delegate->state == DELEGATE_STARTING &&
          uv_now(delegate->daemon->loop) >= delegate->starting_until_ms)) {
@@ -243,7 +242,6 @@ void server_delegate_tick(struct server_delegate *delegate)
         delegate_confirm(delegate);
     }
     delegate_set_state(delegate, delegate_next_state(delegate, lag_ms));
-
     /* The connections stay until the last relayed request has ended. */
     const bool listed =
         delegate->state != DELEGATE_OFF || upstream_exchange_count(delegate->upstream) > 0;

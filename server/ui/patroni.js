@@ -29,13 +29,12 @@ export const ruling = (cluster, instance) => instance.StaleClaim
 export const problemsOf = clusters => clusters.map(complete).flatMap(troubles).sort((a, b) => rank(a) - rank(b)).map(one => [one.Severity, one.Summary, one.Advice]);
 
 /** Returns the critical checks that mean trouble. A service for replicas fails its check on the primary, and the reverse, by design:
-  * Patroni answers 503 on the path of a role that the member does not have. The rule is that of check_reflects_role in the audit. */
+ * Patroni answers 503 on the path of a role that the member does not have. The rule is that of check_reflects_role in the audit. */
 export function unexpected(failing, clusters) {
   const expected = new Set(clusters.flatMap(({ Holder, Members }) => Members.map(member => `${member.Name === Holder ? 'replica' : 'primary'} ${member.Node}`)));
   return failing.filter(check => {
-        const url = !check.Output && check.Type === 'http' ? '/replica' : check.Output.match(/:\/\/[^ "?]*/)?.[0] ?? '';
+    const url = !check.Output && check.Type === 'http' ? '/replica' : check.Output.match(/:\/\/[^ "?]*/)?.[0] ?? '';
     const [, replica, primary] = url.match(/\/(?:(replica|a?sync(?:hronous)?)|(primary|master|leader|read-write|standby.leader)):?$/) ?? [];
-
     return !(check.ServiceID && (replica || primary) && expected.has(`${replica ? 'replica' : 'primary'} ${check.Node}`));
   });
 }

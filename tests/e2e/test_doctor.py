@@ -211,7 +211,7 @@ def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
     server, agent = site.servers[0], site.agents[1]
     assert server.cli("keyring", "-install", SECOND_KEY).returncode == 0
     assert len(finds(server, "keyring-rotation")["keyring-rotation"]["Nodes"]) == 5
-        # Gossip may still deliver the second key to a new agent, so it gets one that no other member has.
+    # Gossip may still deliver the second key to a new agent, so it gets one that no other member has.
     keyring = pathlib.Path(site.dir, "agent-%d" % (100 + len(site.agents)), "serf", "local.keyring")
     keyring.parent.mkdir(parents=True)
     keyring.write_text(json.dumps([KEY, THIRD_KEY]))
@@ -249,7 +249,6 @@ def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
     with reloaded(site.agents[0], **acl(dns="")), Browser(server) as page:
         finds(server, "dns-denied")  # The page shows the server's last audit if it is recent.
         page.sees("does not have permission")
-
         page.execute_script("sessionStorage.setItem('token', arguments[0]); location.reload()", ROOT_TOKEN)
         page.sees("DNS on agent-100 does not resolve primary.main.service.consul.")
         assert "The cluster is healthy" not in page.texts("main")[0]

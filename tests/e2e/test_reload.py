@@ -28,8 +28,6 @@ VALUES = {"encrypt": KEY, "acl.enabled": False, "acl.default_policy": "allow", "
           "acl_down_policy": "deny", "auto_encrypt.ip_san": ["10.0.0.1"], "acl.tokens.site_key": "3f6c1b0e-8d52-4c7a-9e14-5b2a7d90c6f3"}
 
 
-
-
 @pytest.fixture(scope="module")
 def authorities(tmp_path_factory):
     return [CertificateAuthority(tmp_path_factory.mktemp(name)) for name in ("ours", "theirs")]

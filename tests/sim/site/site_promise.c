@@ -294,7 +294,6 @@ WRAP(int, raft_step,
     view->process = process_current();
     view->term = raft_term_now(raft);
     view->term_at = view->term != before.term ? now : view->term_at;
-
     view->leads = raft_role(raft) == RAFT_LEADER;
     view->committed = view->leads && raft_term_at(raft, raft_commit_index(raft)) == view->term;
     if (view->leads) {

@@ -41,6 +41,11 @@ enum store_error {
 };
 /* Returns a static message for an enum store_error. Unknown codes get a generic message. */
 const char *store_strerror(int code);
+/* Returns `rc`, but STORE_OK in place of STORE_ENOTFOUND, for a record that need not exist. */
+static inline int store_ignore_missing(int rc)
+{
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
 
 /* LMDB limits the size of keys, so a key of this size or longer is stored as a series of chunks of
  * this size. */

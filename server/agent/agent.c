@@ -47,14 +47,15 @@ void agent_set_config(struct agent *agent, const struct config *config)
                                             .local = config->reloadable.local_script_checks};
 }
 
-/* Marks the checks as having had no result since startup (`unjudged`). Until such a check runs, it
- * takes the status that the catalog recorded before the restart. */
+/* Marks the checks as having had no result since startup (`awaits_result`). Until such a check
+ * runs, it takes the status that the catalog recorded before the restart. */
 static void agent_await_results(struct agent *agent)
 {
     for (size_t i = 0; i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
 
-        check->unjudged = check->type != AGENT_CHECK_NONE && check->type != AGENT_CHECK_MAINTENANCE;
+        check->awaits_result =
+            check->type != AGENT_CHECK_NONE && check->type != AGENT_CHECK_MAINTENANCE;
     }
 }
 

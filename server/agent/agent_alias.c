@@ -80,7 +80,7 @@ static bool alias_look_here(const struct agent_check *check, struct alias_status
             !alias_concerns(service_id, other->spec.service_id, type)) {
             continue;
         }
-        if (other->unjudged) {
+        if (other->awaits_result) {
             return false;
         }
         if (alias_add(summary, other->spec.name, type, status, buffer_slice(&other->output))) {

@@ -65,7 +65,7 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     const uint64_t now_ms = uv_now(agent->loop);
     const bool same_status = check->status == status;
 
-    check->unjudged = false;
+    check->awaits_result = false;
     if (agent->discard_output) {
         output = SLICE_EMPTY;
     }

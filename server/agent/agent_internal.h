@@ -176,7 +176,7 @@ struct agent_check {
     bool reported; /* A client has updated this TTL check since it was registered. */
     /* True if the check has had no result since the agent started. The catalog may still have the
      * result from before the restart. */
-    bool unjudged;
+    bool awaits_result;
     struct agent_sync sync;
     uint64_t output_due_ms;
     /* Until this time, the check is repeated every AGENT_HURRY_MS while it fails, because its

@@ -211,7 +211,7 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
         check->sync.state = AGENT_SYNC_DIRTY;
         return;
     }
-    if (check->unjudged) {
+    if (check->awaits_result) {
         agent_check_recall(check, theirs);
     }
     agent_check_record(agent, check, &local);
@@ -222,15 +222,15 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
 /* Finishes the first comparison with the catalog after startup. A check that has not run yet keeps
  * the status that the catalog has for it. However, if the catalog shows this node as failed, that
  * status is too old to trust. The check is then critical until it runs. */
-static void agent_compare_unjudged(struct agent *agent)
+static void agent_compare_awaiting_checks(struct agent *agent)
 {
     for (size_t i = 0; i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
 
-        if (check->unjudged && agent->node_failed) {
+        if (check->awaits_result && agent->node_failed) {
             agent_check_update(check, PROBE_CRITICAL, SLICE_EMPTY);
         }
-        check->unjudged = false;
+        check->awaits_result = false;
     }
     agent_check_kick_aliases(agent);
 }
@@ -242,7 +242,7 @@ static void agent_compare_unjudged(struct agent *agent)
 static void agent_compare_rest(struct agent *agent)
 {
     if (!agent->compared) {
-        agent_compare_unjudged(agent);
+        agent_compare_awaiting_checks(agent);
     }
     if (!agent->node.seen) {
         agent->node.state = AGENT_SYNC_DIRTY;
@@ -385,7 +385,7 @@ static bool agent_sync_complete(struct agent_sync *sync, uint64_t generation,
 
 static bool agent_check_has_failed(const struct agent_check *check)
 {
-    return !check->deleted && !check->unjudged && check->status == PROBE_CRITICAL;
+    return !check->deleted && !check->awaits_result && check->status == PROBE_CRITICAL;
 }
 
 size_t agent_unreported_checks(const struct agent *agent)

@@ -61,7 +61,7 @@ static bool check_reflects_role(const struct audit_round *round, const struct ca
     return false;
 }
 
-static void check_judge(struct audit_round *round, const struct catalog_check *check)
+static void check_evaluate(struct audit_round *round, const struct catalog_check *check)
 {
     char node[AUDIT_DETAIL_BYTES_MAX];
 
@@ -92,7 +92,7 @@ static int checks_scan(struct audit_round *round, struct catalog_scan *scan)
 
     for (int i = 0; i < STEP_CHECKS && rc == STORE_OK; i++) {
         if ((rc = catalog_checks_next(scan, &check)) == STORE_OK) {
-            check_judge(round, &check);
+            check_evaluate(round, &check);
         }
     }
     if (rc == STORE_OK) {

@@ -21,11 +21,6 @@ struct replication {
     json_int_t position; /* The leader's position in the WAL, or 0 if it is unknown. */
 };
 
-static int unless_missing(int rc)
-{
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
-
 /* Returns the parsed value, which the caller releases, or NULL. */
 static json_t *cluster_parse(struct patroni_cluster *cluster, struct slice value)
 {
@@ -46,7 +41,7 @@ static int cluster_get(const struct patroni_cluster *cluster, struct slice suffi
     const int rc = patroni_sees(cluster, key) ? kv_get(cluster->txn, key, &entry) : STORE_ENOTFOUND;
 
     *value = rc == STORE_OK ? entry.value : SLICE_EMPTY;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static void cluster_put_node(const struct patroni_cluster *cluster, const char *name,
@@ -74,7 +69,7 @@ static int cluster_read_holder(struct patroni_cluster *cluster)
     }
     if (rc != STORE_OK || uuid_is_zero(&entry.session) ||
         (rc = session_get(cluster->txn, &entry.session, &session)) != STORE_OK) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     cluster->held = true;
     cluster->holder = entry.value;
@@ -134,7 +129,7 @@ static int cluster_check_claims(struct patroni_cluster *cluster, enum claim_stat
         }
     }
     primary_scan_end(&scan);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static int cluster_check_formers(struct patroni_cluster *cluster)
@@ -228,7 +223,7 @@ static int cluster_put_member(struct patroni_cluster *cluster,
         }
     }
     buffer_append_char(out, '}');
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static int cluster_check_members(struct patroni_cluster *cluster,
@@ -242,7 +237,7 @@ static int cluster_check_members(struct patroni_cluster *cluster,
     int rc = prefix.size > 0 ? kv_scan_begin(&scan, cluster->txn, prefix) : STORE_ENOTFOUND;
 
     if (rc != STORE_OK) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
                     (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
@@ -264,14 +259,14 @@ static int cluster_check_members(struct patroni_cluster *cluster,
         }
     }
     kv_scan_end(&scan);
-    rc = unless_missing(rc);
+    rc = store_ignore_missing(rc);
     /* A cluster that has always had one member is not missing anything. */
     if (rc == STORE_OK && cluster->held && !replicated &&
         (rc = claim_find(cluster->txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY)) ==
             STORE_OK) {
         patroni_flag(cluster, PATRONI_NO_REPLICA, SLICE_EMPTY);
     }
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* --- the whole cluster --- */

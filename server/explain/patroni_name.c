@@ -33,11 +33,6 @@ struct instance {
     bool claims; /* It is under the primary's name, unless it is omitted or unhealthy. */
 };
 
-static int unless_missing(int rc)
-{
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
-
 static unsigned names_of(struct strings tags)
 {
     struct reader it = strings_begin(tags);
@@ -132,7 +127,7 @@ static int instance_check_health(const struct patroni_cluster *cluster,
         }
     }
     catalog_scan_end(&cursor);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static void instance_put(struct buffer *out, const struct instance *instance)
@@ -158,7 +153,7 @@ static void instance_put(struct buffer *out, const struct instance *instance)
 }
 
 /* Appends the instance to the report, and records what it means for the primary's name. */
-static int instance_judge(struct naming *naming, const struct instance *instance)
+static int instance_evaluate(struct naming *naming, const struct instance *instance)
 {
     struct patroni_cluster *cluster = naming->cluster;
     struct buffer *out = cluster->out;
@@ -216,7 +211,7 @@ static int instance_find_reason(const struct patroni_cluster *cluster,
     } else if (!patroni_member_is_at(value, instance->address, instance->service.port)) {
         *reason = REASON_ADDRESS;
     }
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Guesses whose instance an untied one is. Returns STORE_ENOTFOUND if it does not concern the
@@ -238,7 +233,7 @@ static int instance_attribute(const struct naming *naming, struct instance *inst
         instance->of_holder = slice_equal(name, cluster->holder);
         return instance_find_reason(cluster, instance, name, member.value, reason);
     }
-    if (unless_missing(rc) != STORE_OK) {
+    if (store_ignore_missing(rc) != STORE_OK) {
         return rc;
     }
     instance->of_holder = !naming->holder_tied &&
@@ -297,7 +292,8 @@ static int instance_check(struct naming *naming, struct instance *instance)
     if (reason != REASON_NONE) {
         naming_unprotected(naming, reason, service->id);
     }
-    return instance->claims || cluster->out != NULL ? instance_judge(naming, instance) : STORE_OK;
+    return instance->claims || cluster->out != NULL ? instance_evaluate(naming, instance)
+                                                    : STORE_OK;
 }
 
 /* --- the cluster's services --- */
@@ -320,16 +316,16 @@ static int naming_check_service(struct naming *naming, struct slice name)
 
     naming_depend(naming, name);
     if (rc != STORE_OK) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
                     (rc = catalog_instances_next(&cursor, &service, NULL)) == STORE_OK;
          i++) {
         naming->cluster->health->records += 3;
-        rc = unless_missing(instance_check(naming, &(struct instance){.service = service}));
+        rc = store_ignore_missing(instance_check(naming, &(struct instance){.service = service}));
     }
     catalog_scan_end(&cursor);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Notes the service of a tie. A declared instance also shows how the primary is looked up. */
@@ -357,7 +353,7 @@ static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
         naming->names = names_of(service.tags);
         naming->tags = service.tags;
     }
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static int naming_read_ties(struct naming *naming)
@@ -374,7 +370,7 @@ static int naming_read_ties(struct naming *naming)
         rc = naming_add_tie(naming, &tie);
     }
     primary_scan_end(&cursor);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static int naming_check_guessed_service(struct naming *naming)

@@ -9,11 +9,6 @@
 
 enum { CLAIM_KEY_HEAD_BYTES = 3 };
 
-static int unless_missing(int rc)
-{
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
-
 /* --- records --- */
 
 /* Builds a record's key in `key`. If the names are too long, the result matches no record. */
@@ -172,7 +167,7 @@ static int member_get_claim(const struct cluster *cluster, struct slice member, 
     }
     out->prefix = cluster->prefix;
     out->member = member;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Gets the member that holds the leader lock, which borrows from the store, or an empty slice. */
@@ -183,7 +178,7 @@ static int cluster_get_holder(const struct cluster *cluster, struct slice *holde
         patroni_get(cluster->write->txn, cluster->prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
 
     *holder = rc == STORE_OK && !uuid_is_zero(&entry.session) ? entry.value : SLICE_EMPTY;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Records an event of a former primary in the journal and the log. Returns the time of the command,
@@ -210,7 +205,7 @@ static uint64_t member_announce(const struct cluster *cluster, enum journal_kind
 }
 
 /* Returns the next state of a claim whose member has no member key. */
-static enum claim_state member_judge_silent(const struct claim *claim, struct slice holder)
+static enum claim_state member_evaluate_silent(const struct claim *claim, struct slice holder)
 {
     if (claim->state == CLAIM_NONE) {
         return CLAIM_NONE;
@@ -231,7 +226,7 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
     int rc = patroni_member_get(cluster->write->txn, cluster->prefix, member, &report);
 
     *running = rc == STORE_OK;
-    rc = unless_missing(rc);
+    rc = store_ignore_missing(rc);
     rc = rc != STORE_OK ? rc : member_get_claim(cluster, member, &old);
     rc = rc != STORE_OK ? rc : cluster_get_holder(cluster, &holder);
     if (rc != STORE_OK) {
@@ -247,7 +242,7 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
         claim.node = journal_cut(report.node);
         claim.address = journal_cut(patroni_member_address(report.value));
     } else {
-        claim.state = member_judge_silent(&old, holder);
+        claim.state = member_evaluate_silent(&old, holder);
     }
     if (slice_equal(holder, member)) {
         claim.since_ms = 0;
@@ -288,7 +283,7 @@ static int cluster_count_members(const struct cluster *cluster)
     rc = rc != STORE_OK ? rc : kv_scan_next(&scan, &entry);
     kv_scan_end(&scan);
     if (rc != STORE_OK) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     return claim_replace(txn, CLAIM_NONE,
                          &(struct claim){.state = CLAIM_REPLICATED,
@@ -468,5 +463,5 @@ int claim_dismiss(const struct primary_write *write, const struct claim_dismissa
     const int rc = store_get(write->txn, STORE_CLAIM, key, &value);
 
     *found = rc == STORE_OK;
-    return *found ? visit_dismiss(write->txn, key, value, &cluster) : unless_missing(rc);
+    return *found ? visit_dismiss(write->txn, key, value, &cluster) : store_ignore_missing(rc);
 }

@@ -25,7 +25,7 @@ struct keys {
 /* Returns true if a lookup has succeeded, and saves any real error. */
 static bool found(struct keys *keys, int rc)
 {
-    keys->error = keys->error != STORE_OK ? keys->error : unless_missing(rc);
+    keys->error = keys->error != STORE_OK ? keys->error : store_ignore_missing(rc);
     return rc == STORE_OK;
 }
 
@@ -400,7 +400,7 @@ int early_has_namesake(struct store_txn *txn, const struct uuid *session, bool *
         *namesake = slice_equal(other.name, own.name) && !uuid_equal(&other.id, session);
     }
     session_scan_end(&scan);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 int early_end_apply(const struct primary_write *write, uint64_t term, const struct early_end *end,

@@ -38,7 +38,8 @@ int early_record_get(struct store_txn *txn, struct slice leader_key, struct earl
                              primary_key_of_member(&key, PRIMARY_RECORD_EARLY, leader_key), &value);
 
     *out = (struct early_record){.leader_key = leader_key, .detail = SLICE_EMPTY};
-    return rc == STORE_OK && !early_record_decode(value, out) ? STORE_ECORRUPT : unless_missing(rc);
+    return rc == STORE_OK && !early_record_decode(value, out) ? STORE_ECORRUPT
+                                                              : store_ignore_missing(rc);
 }
 
 /* Wakes the blocking queries with which the cluster's agents follow their ties. */
@@ -76,7 +77,7 @@ int early_record_apply(const struct primary_write *write, const struct early_rec
         return rc;
     }
     if (record->phase == EARLY_PHASE_NONE) {
-        rc = unless_missing(store_delete(write->txn, STORE_PRIMARY, key));
+        rc = store_ignore_missing(store_delete(write->txn, STORE_PRIMARY, key));
     } else {
         early_record_encode(&value, record);
         rc = value.failed ? STORE_ENOMEM

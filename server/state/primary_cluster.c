@@ -58,7 +58,7 @@ static int cluster_read_ties(struct cluster *cluster, struct slice leader_key)
     primary_scan_end(&scan);
     buffer_deinit(&record);
     if (rc != STORE_ENOTFOUND || cluster->count == 0) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     cluster->ties = calloc(cluster->count, sizeof(*cluster->ties));
     cluster->proven = calloc(cluster->count, sizeof(*cluster->proven));
@@ -89,7 +89,7 @@ static int cluster_read_holder(struct cluster *cluster, struct slice leader_key)
         cluster->session = session.id;
         cluster->node = session.node;
     }
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 int primary_node_is_server(struct store_txn *txn, struct slice node, bool *is)
@@ -102,7 +102,7 @@ int primary_node_is_server(struct store_txn *txn, struct slice node, bool *is)
         valid ? store_get(txn, STORE_SERVICE, catalog_key_slice(&key), &value) : STORE_ENOTFOUND;
 
     *is = rc == STORE_OK;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Returns true if the flags say that Patroni registered the instance in a leader's role. */
@@ -160,7 +160,7 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
         }
     }
     buffer_deinit(&key);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Returns true if the tie's instance certainly belongs to the member that holds the leader key. The
@@ -200,7 +200,7 @@ static int node_failed_index(struct store_txn *txn, struct slice node, uint64_t 
     const int rc = catalog_check_get(txn, node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check);
 
     *index = rc == STORE_OK && catalog_check_is_critical(&check) ? check.modify_index : 0;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 int primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie,
@@ -217,7 +217,7 @@ int primary_own_check_is_critical(struct store_txn *txn, const struct primary_ti
         catalog_check_get(txn, tie->node, slice_from(id, head + tie->service_id.size), &check);
 
     *critical = rc == STORE_OK && catalog_check_is_critical(&check);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Marks the moved instance `moved` as outdated if its member has a healthy instance on a real node
@@ -272,7 +272,7 @@ static int cluster_omit(const struct cluster *cluster, struct primary_tie *tie)
         named = rc == STORE_OK && flags_claim_leader(primary_tag_flags(service.tags));
     }
     tie->flags |= named ? PRIMARY_OMITTED : 0;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Returns the session whose renewals may keep the instance in DNS if its node fails, or zero.
@@ -395,7 +395,7 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
     rc = rc != STORE_OK ? rc : node_failed_index(write->txn, keep->node, &failed_index);
     if (rc != STORE_OK || uuid_is_zero(&tie.session) || !uuid_equal(&tie.session, &keep->session) ||
         (keep->kept && (failed_index == 0 || failed_index != keep->check_index))) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     const bool accepting = keep->accepting && (tie.flags & PRIMARY_HOLDER) != 0;
 

@@ -47,7 +47,7 @@ int primary_instance_copies(struct store_txn *txn, struct slice service, struct 
         }
     }
     catalog_scan_end(&scan);
-    return nodes->failed ? STORE_ENOMEM : unless_missing(rc);
+    return nodes->failed ? STORE_ENOMEM : store_ignore_missing(rc);
 }
 
 /* Fills in what the catalog says about an instance. The leader key and the member are set only for
@@ -111,7 +111,7 @@ static int instance_inherit_copy(struct store_txn *txn, struct primary_tie *tie)
          rc == STORE_OK && !found && !reader_done(&it);) {
         rc = primary_tie_get(txn, reader_string(&it), tie->service_id, &other);
         found = rc == STORE_OK && instance_inherit(tie, &other);
-        rc = unless_missing(rc);
+        rc = store_ignore_missing(rc);
     }
     buffer_deinit(&nodes);
     return rc == STORE_OK && !found ? STORE_ENOTFOUND : rc;
@@ -160,7 +160,7 @@ int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, 
     }
     primary_scan_end(&scan);
     *fits = of_kind < PRIMARY_CLUSTER_TIES_MAX && of_service < PRIMARY_SERVICE_TIES_MAX;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static bool instance_continues(const struct primary_update *update, const struct primary_tie *old,
@@ -209,13 +209,14 @@ int primary_instance_update(struct primary_update *update, struct slice node,
     const bool stored = rc == STORE_OK;
     const struct primary_tie *old = stored ? &before : NULL;
 
-    rc = stored ? primary_tie_detach(&before, &old_bytes) : unless_missing(rc);
+    rc = stored ? primary_tie_detach(&before, &old_bytes) : store_ignore_missing(rc);
     rc = rc != STORE_OK ? rc : instance_read(update, node, service_id, &wanted);
     if (rc == STORE_OK && !stored && !update->legacy) {
         rc = primary_node_recall(update->txn, node, service_id, &old_bytes, &before);
         old = rc == STORE_OK ? &before : NULL;
         /* Deleting the remembered tie has invalidated the slices that point into the store. */
-        rc = rc == STORE_OK ? instance_read(update, node, service_id, &wanted) : unless_missing(rc);
+        rc = rc == STORE_OK ? instance_read(update, node, service_id, &wanted)
+                            : store_ignore_missing(rc);
     }
     if (rc == STORE_OK && (wanted.flags & PRIMARY_DECLARED) == 0) {
         rc = instance_infer(update, old, &matches, &wanted);

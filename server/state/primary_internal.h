@@ -42,11 +42,6 @@ struct primary_member {
     struct uuid session;
 };
 
-static inline int unless_missing(int rc)
-{
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
-
 /* Returns true if two ties have the same address and port. */
 static inline bool primary_same_address(const struct primary_tie *a, const struct primary_tie *b)
 {

@@ -145,7 +145,7 @@ static int mark_get(struct store_txn *txn, enum primary_record mark, struct slic
     const int rc = store_get(txn, STORE_PRIMARY, primary_key_of_member(&bytes, mark, key), &value);
 
     *set = rc == STORE_OK;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Sets or clears a mark on a member key. With `note`, a change is reported as a change of the key,
@@ -285,7 +285,7 @@ static int index_key(const struct primary_update *update, struct slice key, stru
 static int index_replace(struct store_txn *txn, struct slice at, struct slice old,
                          struct slice wanted)
 {
-    int rc = old.size > 0 ? unless_missing(store_delete(txn, STORE_PRIMARY, old)) : STORE_OK;
+    int rc = old.size > 0 ? store_ignore_missing(store_delete(txn, STORE_PRIMARY, old)) : STORE_OK;
 
     if (rc != STORE_OK || wanted.size == 0) {
         return rc != STORE_OK ? rc : store_delete(txn, STORE_PRIMARY, at);
@@ -300,9 +300,9 @@ static int index_update(const struct primary_update *update, struct slice key)
     const struct slice at = primary_key_of_member(&bytes, PRIMARY_RECORD_MEMBER_KEY, key);
     struct buffer old = {0}, wanted = {0};
     struct slice stored = SLICE_EMPTY;
-    int rc = unless_missing(store_get(update->txn, STORE_PRIMARY, at, &stored));
+    int rc = store_ignore_missing(store_get(update->txn, STORE_PRIMARY, at, &stored));
 
-    rc = rc != STORE_OK ? rc : unless_missing(index_key(update, key, &wanted));
+    rc = rc != STORE_OK ? rc : store_ignore_missing(index_key(update, key, &wanted));
     if (rc == STORE_OK && !slice_equal(stored, buffer_slice(&wanted))) {
         buffer_append_slice(&old, stored);
         rc = old.failed ? STORE_ENOMEM
@@ -346,7 +346,7 @@ int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *
     }
     buffer_deinit(&prefix);
     *exists = rc == STORE_OK;
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Examines up to `limit` records of `table` whose keys consist of `prefix` and a member key. */
@@ -374,10 +374,10 @@ static int find_below(const struct primary_update *update, enum store_table tabl
             buffer_append_slice(&matches->leader_key, member.prefix);
             buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
         }
-        rc = matches->leader_key.failed ? STORE_ENOMEM : unless_missing(rc);
+        rc = matches->leader_key.failed ? STORE_ENOMEM : store_ignore_missing(rc);
     }
     store_scan_end(&scan);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Searches the keys of all sessions on the instance's node, as version 0.4.0 does. */
@@ -401,7 +401,7 @@ static int find_by_sessions(const struct primary_update *update, const struct pr
         }
     }
     session_scan_end(&scan);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static int find_in_index(const struct primary_update *update, const struct primary_tie *tie,

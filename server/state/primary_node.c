@@ -191,7 +191,7 @@ int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *i
 
     *is = false;
     rc = rc != STORE_OK ? rc : catalog_node_read_retired(txn, &found, is);
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 /* Returns true if the tie describes the current registration of a running member that does not
@@ -227,10 +227,10 @@ int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
         } else {
             buffer_put_string(obsolete, service.id);
         }
-        rc = unless_missing(rc);
+        rc = store_ignore_missing(rc);
     }
     catalog_scan_end(&services);
-    return obsolete->failed ? STORE_ENOMEM : unless_missing(rc);
+    return obsolete->failed ? STORE_ENOMEM : store_ignore_missing(rc);
 }
 
 /* Sets `*moves` if the instance must be moved to the node `substitute`. It loses its checks there,
@@ -264,7 +264,7 @@ static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
     /* Never take over a real node that happens to have this name. */
     rc = catalog_node_get(txn, substitute, &node);
     *moves = rc == STORE_ENOTFOUND;
-    return rc == STORE_OK ? catalog_node_read_retired(txn, &node, moves) : unless_missing(rc);
+    return rc == STORE_OK ? catalog_node_read_retired(txn, &node, moves) : store_ignore_missing(rc);
 }
 
 /* Remembers a tie, which must not borrow from the store. If its instance must be moved, copies that
@@ -312,7 +312,7 @@ static int node_copy_ties(struct store_txn *txn, struct slice node, struct buffe
     }
     primary_scan_end(&scan);
     buffer_deinit(&record);
-    return out->failed ? STORE_ENOMEM : unless_missing(rc);
+    return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
 }
 
 int primary_node_departs(const struct catalog_change *change, struct slice node, bool *moved)

@@ -61,7 +61,8 @@ static int follow_copy(struct primary_update *update, struct slice prefix, struc
         patroni_leader_key(tie.leader_key, &tied_prefix) && slice_equal(tied_prefix, prefix)) {
         return STORE_OK;
     }
-    return unless_missing(rc) != STORE_OK ? rc : primary_instance_update(update, node, service_id);
+    return store_ignore_missing(rc) != STORE_OK ? rc
+                                                : primary_instance_update(update, node, service_id);
 }
 
 static int follow_member_key(struct primary_update *update, struct slice key)
@@ -79,7 +80,7 @@ static int follow_member_key(struct primary_update *update, struct slice key)
     int rc = primary_member_get(update, key, &member);
 
     if (rc != STORE_OK) {
-        return unless_missing(rc);
+        return store_ignore_missing(rc);
     }
     const struct slice service_id = primary_member_service_id(&member, id);
 
@@ -119,7 +120,7 @@ static int follow_node(struct primary_update *update, enum store_topic topic, st
         }
     }
     primary_scan_end(&scan);
-    rc = ids.failed ? STORE_ENOMEM : unless_missing(rc);
+    rc = ids.failed ? STORE_ENOMEM : store_ignore_missing(rc);
     for (struct reader it = reader_from(buffer_slice(&ids)); rc == STORE_OK && !reader_done(&it);) {
         rc = primary_instance_update(update, node, reader_string(&it));
     }
@@ -144,7 +145,7 @@ static int follow_health(struct primary_update *update, struct slice key)
     if (rc == STORE_OK && !update->legacy) {
         primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
     }
-    return unless_missing(rc);
+    return store_ignore_missing(rc);
 }
 
 static int follow_change(struct primary_update *update, enum store_topic topic, struct slice key)

@@ -299,10 +299,12 @@ class Site(NetworkCluster):
         wait_for("a switchover", lambda: "Successfully switched over" in old.attempt(test_guides.BLOCKS["switchover"]).stdout, 120)
         return self.wait_primary(next(host for host in self.of("db") if host is not old))
 
-    def restore(self, primary, token, then=lambda token: token):
-        """Follows the steps of a restore from the fourth on. `then` runs directly after that step, and returns the token for the next."""
-        self.app.run(guide("backup", "restore"), token)
-        self.app.run(guide("backup", "delete-leader", SCOPE="patroni"), then(token))
+    def restore(self, primary, token, then=lambda token: token, where=None):
+        """Follows the steps of a restore from the fourth on. `then` runs directly after that step, and returns the token for the next.
+        The commands run on the host `where`, or on the application host."""
+        where = where or self.app
+        where.run(guide("backup", "restore"), token)
+        where.run(guide("backup", "delete-leader", SCOPE="patroni"), then(token))
         cycles = primary.patroni_log().count("the leader with the lock")
         primary.run("systemctl start patroni")
         wait_for("the leader", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 120)

@@ -109,13 +109,14 @@ def rebuild(site, start, token, then=lambda token: token):
         host.run("systemctl stop patroni")
     for server in servers:
         start(server)
-    wait_for("a leader", lambda: site.app.api("/v1/status/leader"), 120)
-    site.restore(primary, token(), then)
+    shutil.copy(site.app.directory / "backup.snap", servers[0].directory)
+    wait_for("a leader", lambda: servers[0].api("/v1/status/leader"), 120)
+    site.restore(primary, token(servers[0]), then, servers[0])
     site.wait_servers()
 
 
 def test_rebuild_the_cluster_from_a_backup(site):
-    rebuild(site, site.install, lambda: site.management)
+    rebuild(site, site.install, lambda _: site.management)
     site.wait_healthy()
 
 
@@ -302,15 +303,15 @@ def replace_by_hand(site, server):
     server.run("chown consul /etc/proconsul.d/*\n" + guide("deploy", "start"))
 
 
-def give_tokens(site, server):
-    agent, dns = re.findall(r"SecretID: +(\S+)", site.app.run(guide("servers", "new-tokens", **{"server-3": server.name}), site.management))
+def give_tokens(site, server, where):
+    agent, dns = re.findall(r"SecretID: +(\S+)", where.run(guide("servers", "new-tokens", **{"server-3": server.name}), site.management))
     return guide("servers", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns)
 
 
 def test_replace_a_server_by_hand(manual):
     with manual.undisturbed():
         leader = manual.leader()
-        leader.configure("tokens.json", give_tokens(manual, leader))
+        leader.configure("tokens.json", give_tokens(manual, leader, manual.app))
         shutil.copytree(leader.config_dir, manual.dir + "/" + leader.name + ".saved")
         manual.lose(leader)
         replace_by_hand(manual, leader)
@@ -324,10 +325,10 @@ def test_restore_with_the_backup_token(manual):
 def test_rebuild_with_a_temporary_token(manual):
     def then(_):
         for server in manual.of("server"):
-            server.configure("tokens.json", give_tokens(manual, server))
+            server.configure("tokens.json", give_tokens(manual, server, server))
             server.run("proconsul reload", manual.management)
         return manual.management
 
     for server in manual.of("server"):
         shutil.copytree(server.config_dir, manual.dir + "/" + server.name + ".saved", dirs_exist_ok=True)
-    rebuild(manual, lambda server: replace_by_hand(manual, server), lambda: secret_in(manual.app.run(guide("recovery", "bootstrap"), "")), then)
+    rebuild(manual, lambda server: replace_by_hand(manual, server), lambda server: secret_in(server.run(guide("recovery", "bootstrap"), "")), then)

@@ -9,9 +9,11 @@
 #include <cmocka.h>
 
 #include <jansson.h>
+#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "server/check/script.h"
@@ -139,8 +141,14 @@ static void a_failed_start_is_critical_with_gos_message(void **state)
         {"", "fork/exec : no such file or directory"},
     };
     struct outcome outcome;
+    char missing[] = "/no/such/program";
+    pid_t pid;
 
     (void)state;
+    if (posix_spawn(&pid, missing, NULL, NULL, (char *[]){missing, NULL}, environ) == 0) {
+        assert_int_equal(waitpid(pid, NULL, 0), pid);
+        SKIP_BECAUSE("posix_spawn does not report a failed start here, as under qemu-user");
+    }
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         run(&outcome, json_pack("[s]", cases[i].program), 60000, 4096);
         assert_int_equal(outcome.status, PROBE_CRITICAL);

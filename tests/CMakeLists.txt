@@ -97,6 +97,7 @@ add_test(NAME sim_site_slow COMMAND site_sim --fault slow --seeds 6)
 add_test(NAME sim_site_lag COMMAND site_sim --fault lag --seeds 2)
 add_test(NAME sim_site_stall COMMAND site_sim --fault stall --seeds 6)
 add_test(NAME sim_site_frozen COMMAND site_sim --fault frozen --seeds 4)
+add_test(NAME sim_site_star COMMAND site_sim --fault star --seeds 4)
 add_test(NAME sim_site_settings COMMAND site_sim --fault reboot --random-settings --seeds 4)
 add_test(NAME sim_site_mixed COMMAND site_sim --probes --random-settings --seeds 6)
 # In this seed, the leader takes a snapshot while the disk of a follower is frozen.

@@ -251,6 +251,27 @@ bool message_get_vitals(struct slice payload, struct replica_condition *out)
     return reader_done(&reader) && slice_copy_text(version, out->version, sizeof(out->version));
 }
 
+void message_put_unreached(struct buffer *out, const struct message_unreached *unreached)
+{
+    for (size_t i = 0; i < unreached->count; i++) {
+        buffer_put_u64(out, unreached->ids[i]);
+    }
+}
+
+bool message_get_unreached(struct slice payload, struct message_unreached *out)
+{
+    struct reader reader = reader_from(payload);
+
+    if (payload.size % sizeof(raft_id) != 0 || payload.size > sizeof(out->ids)) {
+        return false;
+    }
+    out->count = payload.size / sizeof(raft_id);
+    for (size_t i = 0; i < out->count; i++) {
+        out->ids[i] = reader_u64(&reader);
+    }
+    return true;
+}
+
 bool message_failure_report_valid(struct slice payload)
 {
     if (payload.size % UUID_BYTES != 0) {

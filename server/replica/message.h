@@ -62,6 +62,9 @@ enum message_type {
     /* The stamp, one byte that says whether the sender has allow_early_failover set, and a list of
      * struct early_report. */
     MESSAGE_PROBE_REPORT,
+    /* The voters with which the sender cannot exchange messages. It is sent to the leader when it
+     * changes, and as often as MESSAGE_PEER_STATUS. */
+    MESSAGE_UNREACHED,
 };
 
 enum {
@@ -168,6 +171,15 @@ void message_put_vitals(struct buffer *out, const struct replica_condition *cond
 /* Decodes a MESSAGE_VITALS. Returns false if the message is malformed, in which case `*out` may be
  * partly overwritten. */
 bool message_get_vitals(struct slice payload, struct replica_condition *out);
+
+struct message_unreached {
+    raft_id ids[RAFT_SERVERS_MAX];
+    size_t count;
+};
+/* Appends the payload of a MESSAGE_UNREACHED. */
+void message_put_unreached(struct buffer *out, const struct message_unreached *unreached);
+/* Decodes a MESSAGE_UNREACHED. Returns false, and leaves `*out` unchanged, if it is malformed. */
+bool message_get_unreached(struct slice payload, struct message_unreached *out);
 
 /* Returns whether `payload` is a valid MESSAGE_FAILURE_REPORT, which consists of 16-byte node IDs
  * in strictly ascending order. */

@@ -139,7 +139,8 @@ static bool peers_hears(const struct peers *peers, const struct link_identity *i
 static bool peers_is_announcement(uint8_t type)
 {
     return type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
-           type == MESSAGE_ACL || type == MESSAGE_SPACE || type == MESSAGE_FEATURE_LEVEL;
+           type == MESSAGE_ACL || type == MESSAGE_SPACE || type == MESSAGE_FEATURE_LEVEL ||
+           type == MESSAGE_UNREACHED;
 }
 
 static void peers_on_frame(void *context, struct link *link, uint8_t type, struct slice payload)

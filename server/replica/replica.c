@@ -645,6 +645,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
     case MESSAGE_VITALS:
         replica_on_vitals(replica, from, payload);
         break;
+    case MESSAGE_UNREACHED:
+        replica_on_unreached(replica, from, payload);
+        break;
     case MESSAGE_PRIMARY:
         replica_on_primary(replica, from, payload);
         break;

@@ -24,7 +24,7 @@ static int handover_step(struct replica *replica, const raft_id *avoid, size_t a
     return rc;
 }
 
-int replica_transfer(struct replica *replica, bool short_too)
+int replica_transfer(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     raft_id avoid[2 * RAFT_SERVERS_MAX];
@@ -48,7 +48,7 @@ int replica_transfer(struct replica *replica, bool short_too)
         }
     }
     rc = handover_step(replica, avoid, count);
-    if (rc == RAFT_EINVAL && short_too && count > catching_up_count) {
+    if (rc == RAFT_EINVAL && count > catching_up_count) {
         rc = handover_step(replica, avoid, catching_up_count);
     }
     assert(rc != RAFT_ENOTLEADER);
@@ -61,7 +61,7 @@ void replica_hand_over(struct replica *replica, void (*done)(void *context), voi
     replica->hand_over.done = done;
     replica->hand_over.context = context;
     replica->hand_over.deadline_ms = replica_clock_ms(replica);
-    if (replica->role == RAFT_LEADER && replica_transfer(replica, true) == RAFT_OK) {
+    if (replica->role == RAFT_LEADER && replica_transfer(replica) == RAFT_OK) {
         const uint64_t wait_ms = replica_extended_ms(replica, REPLICA_HAND_OVER_MS);
 
         replica->hand_over.started = true;
@@ -97,36 +97,64 @@ void replica_hand_over_check(struct replica *replica, uint64_t now_ms)
 
 /* --- transfers away from a faulty disk --- */
 
-/* Returns whether a majority can vote and has stored the log up to `index`, and includes another
- * server with enough space to lead. */
-static bool handover_has_majority(const struct replica *replica, raft_index index, uint64_t now_ms)
+struct handover_avoid {
+    raft_id ids[RAFT_SERVERS_MAX];
+    size_t count;
+};
+
+/* Returns whether `server` can store a vote, and has stored the log up to `index`. */
+static bool handover_can_vote(const struct replica *replica, const struct raft_server *server,
+                              raft_index index, uint64_t now_ms)
+{
+    const uint64_t election_ms = REPLICA_ELECTION_MS * (uint64_t)replica->options.raft_multiplier;
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, server->id);
+    struct raft_progress progress;
+
+    if (!server->voter || !raft_progress(replica->raft, server->id, now_ms, &progress) ||
+        progress.match_index < index) {
+        return false;
+    }
+    if (server->id == replica->id) {
+        return !replica->disk.stalled && !atomic_load(&replica->log.full);
+    }
+    return progress.last_contact_ms < election_ms &&
+           (peer_status == NULL || !peer_status->status.catching_up);
+}
+
+/* Returns whether `candidate` has enough space to lead, and reaches a majority that can vote. */
+static bool handover_can_succeed(const struct replica *replica, const struct raft_server *candidate,
+                                 raft_index index, uint64_t now_ms)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
-    const uint64_t election_ms = REPLICA_ELECTION_MS * (uint64_t)replica->options.raft_multiplier;
-    size_t voters = 0, able = 0;
-    bool successor = false;
+    size_t voters = 0, votes = 0;
 
+    if (candidate->id == replica->id || replica_space_is_short(replica, candidate->id) ||
+        !handover_can_vote(replica, candidate, index, now_ms)) {
+        return false;
+    }
     for (size_t i = 0; i < configuration->count; i++) {
-        const raft_id id = configuration->servers[i].id;
-        const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
-        struct raft_progress progress;
+        const struct raft_server *server = &configuration->servers[i];
 
-        if (!configuration->servers[i].voter) {
-            continue;
-        }
-        voters++;
-        if (!raft_progress(replica->raft, id, now_ms, &progress) || progress.match_index < index) {
-            continue;
-        }
-        if (id == replica->id) {
-            able += !replica->disk.stalled && !atomic_load(&replica->log.full);
-        } else if (progress.last_contact_ms < election_ms &&
-                   (peer_status == NULL || !peer_status->status.catching_up)) {
-            able++;
-            successor = successor || !replica_space_is_short(replica, id);
+        voters += server->voter;
+        votes += handover_can_vote(replica, server, index, now_ms) &&
+                 replica_peer_reaches(replica, candidate->id, server->id);
+    }
+    return votes > voters / 2;
+}
+
+/* Lists the servers that cannot succeed this leader, and returns whether any other remains. */
+static bool handover_has_successor(const struct replica *replica, raft_index index, uint64_t now_ms,
+                                   struct handover_avoid *avoid)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+
+    avoid->count = 0;
+    for (size_t i = 0; i < configuration->count; i++) {
+        if (!handover_can_succeed(replica, &configuration->servers[i], index, now_ms)) {
+            avoid->ids[avoid->count++] = configuration->servers[i].id;
         }
     }
-    return successor && able > voters / 2;
+    return avoid->count < configuration->count;
 }
 
 /* Returns how quickly the servers must store the probe. They must be clearly faster than a disk
@@ -156,13 +184,14 @@ bool replica_hand_over_if_helpful(struct replica *replica, const char *reason)
     /* A probe delays other writes. It is pointless unless the majority has stored the previous
      * probe, and the entry for which a stalled disk keeps this server waiting. */
     raft_index index = replica->disk.stalled ? raft_durable_index(replica->raft) + 1 : 0;
+    struct handover_avoid avoid;
     int rc;
 
     assert(replica->role == RAFT_LEADER);
     if (probe->term == replica->term && probe->index > index) {
         index = probe->index;
     }
-    if (!handover_has_majority(replica, index, event.now_ms)) {
+    if (!handover_has_successor(replica, index, event.now_ms, &avoid)) {
         return false;
     }
     replica_step(replica, &event, &rc);
@@ -178,13 +207,15 @@ bool replica_hand_over_if_helpful(struct replica *replica, const char *reason)
 void replica_hand_over_probe_check(struct replica *replica, uint64_t now_ms)
 {
     struct replica_probe *probe = &replica->hand_over.probe;
+    struct handover_avoid avoid;
 
     if (now_ms > probe->deadline_ms || replica->role != RAFT_LEADER ||
-        probe->term != replica->term || !handover_has_majority(replica, probe->index, now_ms)) {
+        probe->term != replica->term ||
+        !handover_has_successor(replica, probe->index, now_ms, &avoid)) {
         return;
     }
     probe->deadline_ms = 0;
-    if (replica_transfer(replica, false) == RAFT_OK) {
+    if (handover_step(replica, avoid.ids, avoid.count) == RAFT_OK) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", probe->reason);
     }
 }

@@ -41,14 +41,15 @@ struct replica_hand_over {
 
 /* Starts a leadership transfer to the best follower. Followers that are catching up are skipped,
  * because they cannot stand for election. Followers that are short of disk space are skipped too,
- * unless `short_too` is true and no other follower qualifies. Returns RAFT_OK if the transfer has
- * started, RAFT_EINVAL if no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
-int replica_transfer(struct replica *replica, bool short_too);
+ * unless no other follower qualifies. Returns RAFT_OK if the transfer has started, RAFT_EINVAL if
+ * no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
+int replica_transfer(struct replica *replica);
 /* Transfers leadership away from a faulty disk, but only if that helps. There is no leader until a
  * majority has stored its votes and an entry, whereas this leader can still serve reads and
  * renewals. The leader therefore first appends an empty entry. It starts the transfer, and logs the
- * static text `reason`, only if a majority stores that entry promptly. Returns false if no server
- * with enough space is likely to be elected, and true if the test has begun. */
+ * static text `reason`, only if a successor reaches a majority that has stored that entry promptly.
+ * Returns false if no server with enough space is likely to be elected, and true if the test has
+ * begun. */
 bool replica_hand_over_if_helpful(struct replica *replica, const char *reason);
 /* Continues replica_hand_over_if_helpful. Call it in every iteration. */
 void replica_hand_over_probe_check(struct replica *replica, uint64_t now_ms);

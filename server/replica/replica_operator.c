@@ -182,7 +182,7 @@ static void operator_transfer(struct replica *replica, struct replica_request *r
 
         replica_step(replica, &event, &rc);
     } else {
-        rc = replica_transfer(replica, true);
+        rc = replica_transfer(replica);
     }
     if (rc == RAFT_OK) {
         request->state = REQUEST_TRANSFERRING;

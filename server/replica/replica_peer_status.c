@@ -51,6 +51,33 @@ static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_
     }
 }
 
+/* Reports to the leader which voters this server cannot reach, if their number has changed or
+ * `repeat` is set. The leader sees only its own links, but its successor needs the others. */
+static void peer_status_send_unreached(struct replica *replica, bool repeat)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct message_unreached unreached = {0};
+
+    if (replica->leader == 0 || replica->leader == replica->id) {
+        return;
+    }
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+
+        if (configuration->servers[i].voter && id != replica->id &&
+            !(peers_reaches(replica->peers, id) &&
+              replica_peer_status_is_recent(replica, replica_peer_status_of(replica, id)))) {
+            unreached.ids[unreached.count++] = id;
+        }
+    }
+    if (repeat || unreached.count != replica->peer_statuses.unreached_count) {
+        replica->peer_statuses.unreached_count = unreached.count;
+        buffer_clear(&replica->scratch);
+        message_put_unreached(&replica->scratch, &unreached);
+        peer_status_send_scratch(replica, replica->leader, MESSAGE_UNREACHED);
+    }
+}
+
 /* Sends this server's status and health data to server `to`, or to all connected servers if `to` is
  * 0. */
 static void peer_status_send(struct replica *replica, raft_id to,
@@ -89,10 +116,12 @@ void replica_peer_status_tick(struct replica *replica, uint64_t now_ms)
     const struct message_peer_status *last = &replica->peer_statuses.announced;
     const uint64_t interval_ms =
         REPLICA_PEER_STATUS_ANNOUNCE_MS * (now.led && !now.catching_up ? 2 : 1);
+    const bool due = now.catching_up != last->catching_up || now.led != last->led ||
+                     now.choice != last->choice ||
+                     duration_since_ms(replica->peer_statuses.announced_ms, now_ms) >= interval_ms;
 
-    if (now.catching_up != last->catching_up || now.led != last->led ||
-        now.choice != last->choice ||
-        duration_since_ms(replica->peer_statuses.announced_ms, now_ms) >= interval_ms) {
+    peer_status_send_unreached(replica, due);
+    if (due) {
         replica->peer_statuses.announced = now;
         replica->peer_statuses.announced_ms = now_ms;
         peer_status_send(replica, 0, &now);
@@ -207,6 +236,26 @@ void replica_on_vitals(struct replica *replica, raft_id from, struct slice paylo
     peer_status->outdated = outdated;
 }
 
+void replica_on_unreached(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_peer_status_of(replica, from) != NULL &&
+        !message_get_unreached(payload, &peer_status_slot(replica, from)->unreached)) {
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed list of unreachable servers");
+    }
+}
+
+bool replica_peer_reaches(const struct replica *replica, raft_id from, raft_id to)
+{
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, from);
+
+    for (size_t i = 0; peer_status != NULL && i < peer_status->unreached.count; i++) {
+        if (peer_status->unreached.ids[i] == to) {
+            return false;
+        }
+    }
+    return true;
+}
+
 bool replica_peer_is_outdated(const struct replica *replica, raft_id id)
 {
     const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
@@ -248,6 +297,7 @@ bool replica_vitals_forget(struct replica *replica, raft_id id)
         peer_status_slot(replica, id)->has_vitals = false;
         peer_status_slot(replica, id)->knows_primary = false;
         peer_status_slot(replica, id)->accepted_level = 0;
+        peer_status_slot(replica, id)->unreached.count = 0;
     }
     return had;
 }

@@ -29,6 +29,7 @@ struct replica_peer_status {
     uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
     bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
     struct replica_condition condition;
+    struct message_unreached unreached; /* Versions before 0.5.0 report none. */
     bool outdated; /* Its version is older than 0.4.0. Only its MESSAGE_VITALS are handled. */
     /* The highest feature level that it accepts, or 0 if it has not said since it last connected.
      */
@@ -49,7 +50,8 @@ struct replica_peer_statuses {
     size_t count;
     struct message_peer_status announced; /* the status that this server last sent to its peers */
     uint64_t announced_ms;
-    raft_id choice; /* the server that this one chose to bootstrap the cluster, or 0 */
+    size_t unreached_count; /* the number of voters in this server's last MESSAGE_UNREACHED */
+    raft_id choice;         /* the server that this one chose to bootstrap the cluster, or 0 */
     /* earliest time at which `choice` may be set again after it was withdrawn */
     uint64_t choose_from_ms;
 };
@@ -67,6 +69,10 @@ bool replica_peer_status_is_recent(const struct replica *replica,
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_UNREACHED from server `from`. */
+void replica_on_unreached(struct replica *replica, raft_id from, struct slice payload);
+/* Returns false if server `from` has reported that it cannot exchange messages with `to`. */
+bool replica_peer_reaches(const struct replica *replica, raft_id from, raft_id to);
 /* Marks the health data of a disconnected server as outdated, because the server may restart with a
  * different version. Returns false if the data was missing or already outdated. */
 bool replica_vitals_forget(struct replica *replica, raft_id id);

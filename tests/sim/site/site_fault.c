@@ -684,8 +684,8 @@ static void fault_lag(void)
         const char digit = (char)('0' + i);
         const struct slice value = slice_from(&digit, 1);
 
-        if (http_call(leader->host, "PUT", "/v1/kv/lag", value, OPERATOR_TIMEOUT, NULL) == 200 &&
-            i > 0 &&
+        operate("PUT", "/v1/kv/lag", value, NULL);
+        if (i > 0 &&
             (http_call(follower, "GET", "/v1/kv/lag?raw", SLICE_EMPTY, 100 * MS, &response) !=
                  200 ||
              !slice_equal(buffer_slice(&response), value)) &&
@@ -755,6 +755,28 @@ static void fault_stall(void)
 static void fault_frozen(void)
 {
     stall_together(true);
+}
+
+/* Cuts links between the followers, and then stalls the leader's disk. The leader may hand over
+ * only to a follower that still reaches a majority. */
+static void fault_star(void)
+{
+    const struct node *leader = check_leader();
+    const bool all = one_in(2);
+
+    for (size_t a = 0; leader != NULL && a < site.server_count; a++) {
+        for (size_t b = 0; b < a; b++) {
+            if (&hosts[a] != leader->host && &hosts[b] != leader->host && (all || !one_in(3))) {
+                trace("%s is cut off from %s", hosts[a].name, hosts[b].name);
+                hosts[a].blocked[b] = hosts[b].blocked[a] = TRAFFIC_ALL;
+                site.partitioned = true;
+            }
+        }
+    }
+    thread_sleep(pick(5 * SECOND, 20 * SECOND));
+    stall(leader == NULL ? 0 : node_bit(leader), one_in(2), pick(20 * SECOND, 45 * SECOND));
+    trace("the partition ends");
+    block(0, 0);
 }
 
 /* Overwrites one key until more has been written than the servers' volumes hold. */
@@ -906,7 +928,7 @@ static struct fault server_faults[] = {
     {"lag", fault_lag, KIND_ALONE},
 };
 
-/* These faults run with the probes. `small` is the last, because it runs only if it is selected. */
+/* These faults run with the probes. The last two run only if they are selected. */
 static struct fault probed_faults[] = {
     {"slow", fault_slow, KIND_DISK},
     {"election", fault_election, KIND_DISK},
@@ -916,6 +938,7 @@ static struct fault probed_faults[] = {
     {"reboot", fault_reboot, KIND_ALONE},
     {"gossip", fault_gossip, KIND_NETWORK},
     {"isolate", fault_isolate, KIND_ALONE},
+    {"star", fault_star, KIND_ALONE},
     {"small", fault_small, KIND_ALONE},
 };
 
@@ -945,7 +968,7 @@ static struct fault *fault_named(const char *name)
 
 static struct fault *pick_fault(void)
 {
-    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 2)]
+    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 3)]
                                     : &faults[pick(0, FAULTS - 1)];
 }
 

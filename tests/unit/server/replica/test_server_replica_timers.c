@@ -135,7 +135,7 @@ static struct replica *start_transfer(struct cluster *cluster)
     struct replica *former = leader(cluster);
 
     cluster->target = leader_of(cluster);
-    assert_int_equal(replica_transfer(former, true), RAFT_OK);
+    assert_int_equal(replica_transfer(former), RAFT_OK);
     cluster_wait(cluster, has_offered);
     return former;
 }

@@ -112,7 +112,6 @@ add_test(NAME sim_site_reuse COMMAND site_sim --fault reuse --seeds 3)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
 
 add_test(NAME model_early_failover COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/model/check.sh)
-set_tests_properties(model_early_failover PROPERTIES SKIP_RETURN_CODE 77)
 
 # gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim gossip/gossip_sim.c)

@@ -39,10 +39,10 @@ unthreaded_tests="^test_($unthreaded_tests|wal_damage)\$"
 
 # Versions of clang-format disagree about the same style file. Both releases have this one.
 clang_format=clang-format-19
-packages="$(build_packages) libcmocka-dev $clang_format python3 python3-pytest python3-pytest-xdist"
+packages="$(build_packages) libcmocka-dev $clang_format python3 python3-pytest python3-pytest-xdist spin"
 packages_full="clang clang-tidy libclang-rt-dev curl bind9-dnsutils ldnsutils iproute2 procps
 nftables musl-tools patroni postgresql pgbouncer dnsmasq-base unbound prometheus bind9 dnsdist
-haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared spin systemd strace
+haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared systemd strace
 buildah netavark ca-certificates debootstrap file git lintian chromium chromium-driver fonts-dejavu-core
 python3-consul python3-cryptography python3-dnspython python3-msgpack python3-psycopg2
 python3-requests python3-selenium python3-aiodns python3-grpcio python3-h2 python3-protobuf pgpool2

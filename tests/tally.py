@@ -24,7 +24,7 @@ import sys
 import xml.etree.ElementTree
 
 AGAIN_MAX = 10  # More failures than this point to the program, not to a busy machine.
-NO_ACCIDENT = "Sanitizer|Assertion `"  # These messages always mean a bug, however rarely they appear.
+NO_ACCIDENT = "Sanitizer|Assertion `|was disturbed"  # These messages always mean a bug, however rarely they appear.
 TEST_SECONDS_MAX = 900
 
 # why: None if nothing failed. not_tested: a text "name, because why" for each case that did not run.

@@ -129,7 +129,8 @@ def sync_write_in_flight(site):
     site.old.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
     require("a write to the sync key", write_was_attempted)
     host_cut(site)
-    poll(site.session_ended, 7)
+    if not poll(site.session_ended, 10):
+        raise TimeoutError("the session has not ended early, so the write was not late")
     site.old.reconnect()
     site.old.filter(no_replicas)
     site.sleep_until(15)

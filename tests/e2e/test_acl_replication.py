@@ -268,11 +268,12 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
         everywhere(sites, token, 200)
         return token
 
-    restored = time.time()
     save_and_restore(lambda: None)
+    restored = time.time()
     for name in ("dc2", "dc3"):
         caught_up(sites, name)
-    wait_for("a round in dc4", lambda: datetime.datetime.fromisoformat(report(sites.agents[2])["LastSuccess"]).timestamp() > restored - 1, 90)
+    wait_for("a round in dc4", lambda: datetime.datetime.fromisoformat(report(sites.agents[2])["LastSuccess"]).timestamp() > restored, 90)
+    assert all(report(agent)["Running"] for agent in sites.agents)
 
     token = save_and_restore(new_token)
     later = grant(sites.primary, PATRONI)

@@ -100,7 +100,7 @@ def test_a_failover_is_seen_within_milliseconds(cluster, agent):
         while resolve(agent, MASTER) != [address]:
             assert time.monotonic() < begin + 10
         delays.append(time.monotonic() - begin)
-        time.sleep(0.11)  # the agent updates its mirror at most twenty times per second
+        time.sleep(0.11)  # Changes that follow each other more closely are sent together.
     delays.sort()
     print("ms until the new address is told: median %.1f, most %.1f" % (delays[20] * 1e3, delays[-1] * 1e3))
     assert delays[20] < 0.05

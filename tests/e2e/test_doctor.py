@@ -83,11 +83,10 @@ def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
     site.main[0].register("", "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}", Service="readers", ID="readers", Tags=[])
     # The catalog can still have the output from before Patroni started.
     site.main[0].register("", 'Get "http://127.0.0.1:8008/replica": dial tcp: connection refused', Service="early", ID="early", Tags=[])
-    before = counters()
     result = agent.cli("doctor")
     assert (result.returncode, result.stdout) == (0, "No problems found. Audited 5 hosts and 1 Patroni cluster.\n")
     assert json.loads(agent.cli("doctor", "-format=json").stdout)["Status"] == "ok"
-    assert counters() == before
+    assert counters() == [set(), set()]
     for query in ("settle=soon", "max_age=-1s"):
         assert agent.request("GET", "/v1/operator/doctor?" + query)[0] == 400
     for method, path in (("GET", "check"), ("PUT", "report")):
@@ -185,7 +184,7 @@ def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
     stuck.register("primary", "connection refused")
 
     def rounds():
-        """Returns how many reports the server has sent to itself."""
+        """Returns the number of audits. In each, the server requests its own report through a connection that it then closes."""
         return server.log().count("client agent disconnected: node=" + server.name)
 
     with reloaded(server, log_level="debug"), concurrent.futures.ThreadPoolExecutor() as pool:

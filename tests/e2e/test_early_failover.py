@@ -198,8 +198,13 @@ def test_a_primary_keeps_its_name_while_only_its_agent_is_down(cluster):
     put(agent, "/v1/session/renew/" + pg.sessions[0])
     assert pg.postgres.connections == 0
     agent.kill()
-    wait_for("the node to fail", lambda: not named("gone"), 60)
-    wait_for("the name to be kept", lambda: named("serving"), 60)
+
+    def has_failed():
+        failed = not named("gone")
+        assert named("serving"), "the primary was disturbed: it has lost its name"
+        return failed
+
+    wait_for("the node to fail", has_failed, 60)
     entries = server.get_json("/v1/operator/journal?service=serving")
     assert [entry["Cause"] for entry in entries if entry["Kind"] == "primary-kept"] == ["port-open"]
     assert pg.api.connections == 0

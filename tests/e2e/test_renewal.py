@@ -3,6 +3,7 @@ library moves the wall clock of each host. tests/release/test_unattended.py has 
 import datetime
 import gzip
 import json
+import math
 import os
 import pathlib
 import re
@@ -129,8 +130,8 @@ def run_for_three_years(site, step_days, steps_between_restarts):
     """Each step is so long that both agents renew. One server and one agent are off for a while."""
     holder, other = site.add_agent(), site.add_agent()
     lock, absent = Lock(holder), (site.servers[2], other)
-    steps = -(-3 * 365 // step_days)
-    leaves, returns = steps // 2, steps // 2 - (-31 // step_days)
+    steps = math.ceil(3 * 365 / step_days)
+    leaves, returns = steps // 2, steps // 2 + math.ceil(31 / step_days)
     for step in range(1, steps + 1):
         counts = {agent: agent.renewals() for agent in site.agents if agent.alive()}
         site.set_clocks(step * step_days)

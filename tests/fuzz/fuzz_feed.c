@@ -2,6 +2,7 @@
  * request, and as a response that a mirror receives several times. */
 
 #include <assert.h>
+#include <stdlib.h>
 
 #include "server/feed/subscription.h"
 #include "server/mirror/mirror.h"
@@ -100,7 +101,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     if (store == NULL &&
         store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, &wiped, NULL) != 0) {
-        return 0;
+        abort();
     }
     fuzz_edits(store, input);
     fuzz_response(store, input);

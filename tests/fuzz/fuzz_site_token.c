@@ -15,15 +15,14 @@ static struct store_txn *fuzz_txn(void)
 {
     static struct store *store;
     static struct store_txn txn;
-    static char dir[] = "/tmp/proconsul-fuzz-site-XXXXXX";
-    const struct store_options options = {.dir = dir, .bytes_max = 64 << 20};
+    const struct store_options options = {.bytes_max = 64 << 20};
     char id[UUID_TEXT_BYTES + 1];
     struct errmsg err;
     bool wiped;
 
     if (store == NULL &&
-        (mkdtemp(dir) == NULL || store_open(&options, &store, &wiped, &err) != 0 ||
-         store_write_begin(store, &txn) != 0 || !site_token_key_id(KEY, id) ||
+        (store_open(&options, &store, &wiped, &err) != 0 || store_write_begin(store, &txn) != 0 ||
+         !site_token_key_id(KEY, id) ||
          acl_apply(&txn, 1, ACL_CREATE,
                    &(struct acl_record){.kind = ACL_TOKEN, .id = slice_from_text(id), .name = KEY},
                    &err) != 0)) {

@@ -1,8 +1,7 @@
 #!/bin/sh
 # Checks early_failover.pml exhaustively with Spin. The model must keep its invariant, and each of
-# its two unsafe variants must break it. Exits with 77 if Spin is not installed.
+# its two unsafe variants must break it.
 set -eu
-command -v spin >/dev/null || exit 77
 model=$(cd "$(dirname "$0")" && pwd)/early_failover.pml
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
@@ -16,6 +15,9 @@ check() {
     if ! grep -q "$2" output || grep -q 'max search depth too small' output; then
         cat output
         echo "FAIL $1: expected \"$2\""
+        exit 1
+    fi
+    if [ "$1" = SAFE ] && grep 'Search not completed' output; then
         exit 1
     fi
     echo "ok $1:$(grep 'states, stored' output)"

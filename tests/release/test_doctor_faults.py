@@ -4,6 +4,8 @@ import concurrent.futures
 import http.client
 import json
 import pathlib
+import re
+import subprocess
 import time
 
 import lossy
@@ -111,12 +113,12 @@ def test_packet_loss():
 
 def test_other_versions(former, tmp_path):
     later = tmp_path / "proconsul"
-    later.write_bytes(pathlib.Path(BINARY).read_bytes().replace(b"0.5.0\0", b"0.9.9\0"))
+    version = re.search(rb"v([\d.]+)", subprocess.check_output([BINARY, "version"], timeout=60))[1]
+    later.write_bytes(pathlib.Path(BINARY).read_bytes().replace(version + b"\0", re.sub(rb"\d", b"9", version) + b"\0"))
     later.chmod(0o755)
     with Cluster(3, STEADY) as cluster:
-        new, old = cluster.servers[0], cluster.servers[2]
         agent = start_as(cluster, str(later), cluster.start_agent)
-        assert finds(new, "agent-versions")["agent-versions"]["Nodes"] == [agent.name]
+        assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [agent.name]
     cluster = Cluster(3, {**STEADY, "feature_level_max": 4})
     new, old = cluster.servers[0], cluster.servers[2]
     try:
@@ -143,7 +145,7 @@ def test_a_consul_agent_is_only_noted():
 
 
 def test_a_large_site(agents=100, clusters=1000):
-    """The audit must cover every host and name, and leave the agents' mirrors alone."""
+    """The audit must cover every host and name."""
     with Cluster(1, {"performance": {"raft_multiplier": 10}}, parent_dir="/dev/shm") as cluster:
         server = cluster.servers[0]
         wait_ties(server)

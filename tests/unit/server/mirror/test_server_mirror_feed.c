@@ -373,7 +373,6 @@ static void a_missed_response_is_repeated(void **state)
     assert_int_equal(healthy("db"), 0);
 }
 
-/* Without a change feed, the number of names is limited. The mirror notices an upgrade. */
 static void thousands_of_names_are_kept(void **state)
 {
     enum { COUNT = 3000 }; /* Their digests do not fit in one request. */
@@ -382,7 +381,9 @@ static void thousands_of_names_are_kept(void **state)
     for (unsigned i = 0; i < COUNT; i++) {
         put(numbered("host", i), numbered("pg", i), "passing");
         want(DNS_MIRROR_SERVICE, numbered("pg", i));
-        (void)(i % 50 == 49 && settle());
+        if (i % 50 == 49) {
+            (void)settle();
+        }
     }
     restart_server();
     put(numbered("host", COUNT - 1), numbered("pg", COUNT - 1), "critical");
@@ -393,6 +394,7 @@ static void thousands_of_names_are_kept(void **state)
     for (unsigned i = 0; i < COUNT; i++) {
         assert_int_equal(healthy(numbered("pg", i)), i < COUNT - 1);
     }
+    /* Without a change feed, the number of names is limited. The mirror notices an upgrade. */
     deliver(&world.calls[0], MIRROR_UNSUPPORTED);
     (void)settle();
     assert_int_equal(world.queries, MIRROR_QUERIES_MAX);

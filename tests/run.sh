@@ -30,12 +30,13 @@ esac
 logs=$root/build/test-logs
 jobs=$(nproc)
 fuzz_seconds=5
-[ $for_release = no ] || fuzz_seconds=30
+analyzer_states=15000 # per function; clang's default of 225,000 takes too long
+[ $for_release = no ] || fuzz_seconds=30 analyzer_states=60000
 sim_seeds_asan=100
 threaded_tests='^test_(wal|kv_store|dns|server)' # These also run under ThreadSanitizer.
 # These are slow under ThreadSanitizer, and add no threads to those of the other tests.
 unthreaded_tests='dns_(cache|classes|primary|resolver)|server_(http_(gzip|listing|stream)|repair)'
-unthreaded_tests="^test_($unthreaded_tests|wal_damage)\$"
+unthreaded_tests="^test_($unthreaded_tests|server_mirror_feed|wal_damage)\$"
 
 # Versions of clang-format disagree about the same style file. Both releases have this one.
 clang_format=clang-format-19
@@ -122,13 +123,11 @@ check_ages() {
 
 # The compile commands are gcc's, so the options that only clang needs are added here.
 # _FORTIFY_SOURCE is off, because it hides the C library's functions from the checks.
-# The static analyzer explores 60,000 states per function. Its default of 225,000 takes most of the
-# suite's CPU time.
 check_tidy() {
     find raft kv session dns server -name '*.c' | xargs -P "$jobs" -n 4 clang-tidy --quiet \
         --extra-arg=-Wno-ignored-optimization-argument --extra-arg=-Wno-enum-float-conversion \
         --extra-arg=-U_FORTIFY_SOURCE --extra-arg=-Xclang --extra-arg=-analyzer-config \
-        --extra-arg=-Xclang --extra-arg=max-nodes=60000 \
+        --extra-arg=-Xclang --extra-arg=max-nodes=$analyzer_states \
         -p build/release >"$logs/tidy-all.log" 2>&1
     status=$?
     grep ' error: ' "$logs/tidy-all.log" | sed "s|^$root/|FAIL |" | sort -u
@@ -280,6 +279,8 @@ release_steps() {
     step arm64-build status sh tests/root.sh run build/static sh tests/release/arm64.sh build
     step arm64-unit runner sh tests/root.sh run build/static sh tests/release/arm64.sh unit
     step static-e2e runner static_e2e
+    step early-failover status tests/bench/early-failover --parallel "$jobs" \
+        --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,sync-write-in-flight
     # These tests compile and install much, so they do not run beside those that have deadlines.
     suite release-packages pytest tests/release/test_release_files.py
     suite release pytest -n "$jobs" --dist loadfile --ignore=tests/release/test_release_files.py tests/release

@@ -4,7 +4,7 @@ import os
 import pytest
 
 # These files take minutes. They start first, so that none of them is still running alone at the end.
-SLOW_FILES = ("container", "fleet", "disk", "explain", "failure_detection", "patroni", "network", "linearizable", "pause", "package",
+SLOW_FILES = ("container", "doctor", "fleet", "disk", "explain", "failure_detection", "patroni", "network", "linearizable", "pause", "package",
               "upgrade", "acl", "tls", "guides", "live_guides", "standby_guide", "soak")
 
 

@@ -2,6 +2,7 @@
 
 Each host is a network namespace with its own /etc/proconsul.d, /etc/patroni, /var/lib and /run. Scripts stand in for systemctl and
 apt-get. There is no socket unit, so clients get connection errors while an agent restarts."""
+import concurrent.futures
 import contextlib
 import json
 import pathlib
@@ -10,6 +11,7 @@ import shutil
 import socket
 import subprocess
 import threading
+import time
 
 import dns.message
 import dns.rcode
@@ -23,6 +25,7 @@ from patroni_nodes import pg_bin
 PRIMARY_NAME = "master.patroni.service.consul"
 UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service").read_text()
 CONSUL_ID = 64321
+DEMOTED = "demoting self because DCS is not accessible and I was a leader"
 
 SYSTEMCTL = r"""#!/bin/sh -e
 verb=$1
@@ -60,6 +63,10 @@ def guide(page, block, **replacements):
         assert placeholder in text, placeholder
         text = text.replace(placeholder, value)
     return text.replace("10.0.0.", SUBNET)
+
+
+def secret_in(output):
+    return re.search(r"SecretID: +(\S+)", output)[1]
 
 
 class Host(test_guides.Host):
@@ -142,6 +149,7 @@ class Site(NetworkCluster):
         self.app = self.named["app-21"]  # It also serves as the operator's own machine.
         self.operator = self.management = ""
         self.wrong_responses = []
+        self.max_silence = 60  # An agent starts within seconds, but the test machine can be busy.
 
     def start(self):
         self.build()
@@ -205,7 +213,7 @@ class Site(NetworkCluster):
     @contextlib.contextmanager
     def undisturbed(self):
         """Fails if the block moves or demotes the primary, or if any host denies its name or gives another address. A host that is starting
-        may respond with SERVFAIL, until it has given the address once."""
+        may be silent or respond with SERVFAIL until it has given the address once, but for no longer than `max_silence` seconds."""
         primary, self.wrong_responses, done = self.wait_primary(), [], threading.Event()
 
         def state():
@@ -213,28 +221,33 @@ class Site(NetworkCluster):
                     [re.findall("(?i).*(?:demot|promot|acquired session lock).*", host.patroni_log()) for host in databases])
 
         def watch():
-            serving = set(self.running)
+            serving, last_served = set(self.running), {}
             while not done.wait(0.1):
-                for host in list(self.running):
+                last_served = {host: last_served.get(host, time.monotonic()) for host in list(self.running)}
+                for host in last_served:
                     response = host.lookup()
                     if response == [primary.address]:
                         serving.add(host)
+                        last_served[host] = time.monotonic()
+                    elif time.monotonic() - last_served[host] > self.max_silence:
+                        self.wrong_responses.append((host.name, response, "for more than %d s" % self.max_silence))
                     elif response is None:
                         serving.discard(host)
                     elif response != "SERVFAIL" or host in serving:
                         self.wrong_responses.append((host.name, response))
 
         databases = self.of("db")
-        before, watcher = state(), threading.Thread(target=watch)
-        watcher.start()
-        try:
-            yield primary
-            self.wait_primary(primary)
-            cycles = primary.patroni_log().count("the leader with the lock")
-            wait_for("another cycle of Patroni", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 60)
-        finally:
-            done.set()
-            watcher.join()
+        before = state()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            watcher = pool.submit(watch)
+            try:
+                yield primary
+                self.wait_primary(primary)
+                cycles = primary.patroni_log().count("the leader with the lock")
+                wait_for("another cycle of Patroni", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 60)
+            finally:
+                done.set()
+                watcher.result()  # A watcher that has failed has missed responses, so its exception must fail the test.
         assert state() == before, "the primary was disturbed"
         assert not self.wrong_responses, "the primary lost its name: %r" % self.wrong_responses[:20]
 
@@ -293,6 +306,23 @@ class Site(NetworkCluster):
             host.run(script)
             host.run(guide("upgrade", "wait"))
 
+    def reload_all(self, name, content, kind=""):
+        for host in self.of(kind):
+            host.configure(name, content)
+            host.run("systemctl reload proconsul")
+
+    def policy_token(self, name):
+        script = guide("security", "patroni-token", patroni=name)
+        (self.app.directory / (name + ".hcl")).write_text(guide("security", name + ".hcl"))
+        return secret_in(self.app.run(script, self.management))
+
+    def give_patroni(self, token):
+        for host in self.of("db"):
+            registrations = host.patroni_log().count("Register service")
+            host.configure_patroni({}, token=token)
+            host.run(guide("security", "reload-patroni"))
+            wait_for("a registration", lambda host=host, count=registrations: host.patroni_log().count("Register service") > count, 60)
+
     def switch_over(self):
         """Returns the new primary."""
         old = self.wait_primary()
@@ -324,3 +354,27 @@ class Site(NetworkCluster):
             host.run("systemctl stop patroni")
         self.restore(primary, token)
         assert primary.sql("SELECT pg_postmaster_start_time()") == started
+
+    def lose_servers(self, servers):
+        """Returns the primary after Patroni has demoted it."""
+        primary = self.wait_primary()
+        demotions = primary.patroni_log().count(DEMOTED)
+        for server in servers:
+            self.lose(server)
+        wait_for("the demotion", lambda: primary.patroni_log().count(DEMOTED) > demotions and primary.sql("SELECT pg_is_in_recovery()") == "t", 120)
+        return primary
+
+    def rebuild(self, start, token, then=lambda token: token):
+        """Rebuilds the cluster from a backup that names the former primary."""
+        self.app.run(guide("backup", "save"), self.management)
+        self.switch_over()
+        servers = self.of("server")
+        primary = self.lose_servers(servers)
+        for host in self.of("db"):
+            host.run("systemctl stop patroni")
+        for server in servers:
+            start(server)
+        shutil.copy(self.app.directory / "backup.snap", servers[0].directory)
+        wait_for("a leader", lambda: servers[0].api("/v1/status/leader"), 120)
+        self.restore(primary, token(servers[0]), then, servers[0])
+        self.wait_servers()

@@ -1,5 +1,5 @@
 """Follows the guides that change a running site, with TLS, ACLs and real Patroni. The tests share one site from `proconsul site create`.
-tests/release/test_long_guides.py has the procedures that take longer."""
+The files tests/release/test_*_guides.py have the procedures that take longer."""
 import re
 
 import pytest

@@ -1,0 +1,184 @@
+"""Follows the guides that secure, upgrade and repair a site that is configured by hand, with real Patroni. See tests/e2e/live_site.py."""
+import json
+import re
+import shutil
+
+import pytest
+
+from cluster import BINARY, wait_for
+from live_site import Site, guide, secret_in
+from test_upgrade import build_last_release  # the fixture `former`
+
+
+def start_by_hand(host):
+    """Starts an agent without the gossip key, which the security guide adds."""
+    server = host.name.startswith("server")
+    config = json.loads(guide("deploy", "server.json" if server else "agent.json"))
+    del config["encrypt"]
+    host.configure("agent.json", {**config, **({"bind_addr": host.address} if server else {})})
+    if server:
+        host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
+    host.run(guide("deploy", "start"))
+
+
+@pytest.fixture(name="manual", scope="module")
+def deploy_by_hand():
+    """Each test continues from the state that the previous one has left."""
+    with Site() as site:
+        for host in site.of("db"):
+            site.define_replica_service(host)
+            host.configure_patroni({})
+        for host in site.running:
+            start_by_hand(host)
+        for host in site.of("db"):
+            host.run("systemctl start patroni")
+        site.wait_servers()
+        yield site
+
+
+def test_encrypt_gossip(manual):
+    settings = json.loads(guide("security", "encrypt.json", KEY=manual.app.run("proconsul keygen").strip()))
+    with manual.undisturbed():
+        for removed in (None, "encrypt_verify_outgoing", "encrypt_verify_incoming"):
+            settings.pop(removed, None)
+            manual.restart_all(prepare=lambda host: host.configure("encrypt.json", settings))
+            wait_for("all members", lambda: manual.app.run("proconsul members").count("alive") == 6, 60)
+        assert "[6/6]" in manual.app.run("proconsul keyring -list")
+
+
+TLS = {"ca_file": "/etc/proconsul.d/trusted.pem", "cert_file": "/etc/proconsul.d/own.pem", "key_file": "/etc/proconsul.d/own-key.pem"}
+
+
+def create_ca(site, name):
+    site.app.run("mkdir %s; cd %s\n%s" % (name, name, guide("security", "certificates")))
+    return site.app.directory / name
+
+
+def install_certificate(host, ca):
+    """All hosts of one kind share a certificate here."""
+    kind = "dc1-%s-consul-0" % ("server" if host.name.startswith("server") else "client")
+    for source, target in (("consul-agent-ca", "consul-agent-ca"), (kind, "own"), (kind + "-key", "own-key")):
+        shutil.copy(ca / (source + ".pem"), host.directory / (target + ".pem"))
+    host.run(guide("security", "install-certificate", **{"dc1-server-consul-0": "own"}))
+
+
+def test_enable_tls_and_replace_the_ca(manual):
+    old, new = create_ca(manual, "old"), create_ca(manual, "new")
+    old_pem, new_pem = [(ca / "consul-agent-ca.pem").read_text() for ca in (old, new)]
+    with manual.undisturbed():
+        for host in manual.running:
+            install_certificate(host, old)
+            host.configure("trusted.pem", old_pem)
+        settings = {}
+        for more in (TLS, {"verify_outgoing": True, "verify_server_hostname": True}, {"verify_incoming": True}):
+            settings.update(more)
+            manual.reload_all("tls.json", settings)
+        manual.app.run("proconsul kv put tls-test ok")
+    with manual.undisturbed():
+        manual.reload_all("trusted.pem", old_pem + new_pem)
+        for host in manual.running:
+            install_certificate(host, new)
+            host.run("systemctl reload proconsul")
+        manual.reload_all("trusted.pem", new_pem)
+
+
+def test_enable_acls_and_rotate_a_token(manual):
+    site, settings = manual, json.loads(guide("security", "acl.json"))
+    with site.undisturbed():
+        site.restart_all(prepare=lambda host: host.configure("acl.json", settings))
+        site.management = secret_in(site.app.run(guide("security", "bootstrap")))
+        services, dns, patroni = secret_in(site.app.run(guide("security", "service-token"), site.management)), site.policy_token("dns"), site.policy_token("patroni")
+        site.operator = site.policy_token("operator")
+        for host in site.running:
+            host.run(guide("security", "set-node-token"), stdin=secret_in(host.run(guide("security", "node-token", db1=host.name), site.management)))
+            host.run("proconsul acl set-agent-token dns -", stdin=dns)
+        for host in site.of("db"):
+            host.run(guide("security", "set-service-token"), stdin=services)
+        site.give_patroni(patroni)
+        settings["acl"]["default_policy"] = "deny"
+        site.restart_all(prepare=lambda host: host.configure("acl.json", settings))
+        assert "Permission denied" in site.app.attempt("proconsul kv put acl-test ok", token="").stderr
+    with site.undisturbed():
+        old = re.search(r"AccessorID: +(\S+)", site.app.run("proconsul acl token read -self", patroni))[1]
+        site.give_patroni(secret_in(site.app.run("proconsul acl token clone -id " + old, site.management)))
+        site.app.run("proconsul acl token delete -id " + old, site.management)
+        server = site.of("server")[0]
+        index = re.search(r"reset index: (\d+)", server.attempt("proconsul acl bootstrap").stderr)[1]
+        site.management = secret_in(server.run("echo %s >/var/lib/proconsul/acl-bootstrap-reset; proconsul acl bootstrap" % index))
+
+
+def test_downgrade_and_upgrade(manual, former):
+    def install(binary, trial):
+        def prepare(host):
+            (host.directory / "proconsul_0.deb").unlink(missing_ok=True)
+            (host.directory / "proconsul_0.deb").symlink_to(manual.program(binary))
+            (host.config_dir / "trial.hcl").unlink(missing_ok=True)
+            if trial and host.name.startswith("server"):
+                host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
+        manual.restart_all(guide("upgrade", "install"), prepare)
+
+    def level():
+        return re.search(r'"Value": (\d+)', manual.leader().attempt(guide("upgrade", "level")).stdout + '"Value": 0')[1]
+
+    with manual.undisturbed():
+        install(former, False)
+        assert "0.4.0" in manual.app.run("proconsul version")
+        install(BINARY, True)
+        wait_for("level 4", lambda: level() == "4", 60)
+        install(BINARY, False)
+        wait_for("level 5", lambda: level() == "5", 60)
+
+
+def test_enable_renewal_and_backups(manual):
+    def prepare(host):
+        settings = json.loads((host.config_dir / "tls.json").read_text())
+        host.configure("tls.json", {key: value for key, value in settings.items() if key not in ("cert_file", "key_file")})
+        if host.name.startswith("server"):
+            shutil.copy(manual.app.directory / "new" / "consul-agent-ca-key.pem", host.directory)
+            host.run(guide("certificates", "install-key"))
+            host.configure("renewal.hcl", guide("certificates", "renewal.hcl"))
+        else:
+            host.configure("renewal.hcl", guide("security", "auto-encrypt-agent.hcl"))
+
+    with manual.undisturbed():
+        manual.restart_all(prepare=prepare)
+        manual.reload_all("backups.hcl", guide("backup", "scheduled-backups.hcl"), "server")
+        wait_for("the backups", lambda: all(host.backups() for host in manual.of("server")), 120)
+
+
+def replace_by_hand(site, server):
+    """Starts a server with an empty disk, which has the configuration that its predecessor had."""
+    shutil.copytree(site.dir + "/" + server.name + ".saved", server.config_dir, dirs_exist_ok=True)
+    site.running.append(server)
+    server.run("chown consul /etc/proconsul.d/*\n" + guide("deploy", "start"))
+
+
+def give_tokens(site, server, where):
+    agent, dns = re.findall(r"SecretID: +(\S+)", where.run(guide("servers", "new-tokens", **{"server-3": server.name}), site.management))
+    return guide("servers", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns)
+
+
+def test_replace_a_server_by_hand(manual):
+    with manual.undisturbed():
+        leader = manual.leader()
+        leader.configure("tokens.json", give_tokens(manual, leader, manual.app))
+        shutil.copytree(leader.config_dir, manual.dir + "/" + leader.name + ".saved")
+        manual.lose(leader)
+        replace_by_hand(manual, leader)
+        manual.wait_servers()
+
+
+def test_restore_with_the_backup_token(manual):
+    manual.restore_after_a_switchover(manual.policy_token("backup"))
+
+
+def test_rebuild_with_a_temporary_token(manual):
+    def then(_):
+        for server in manual.of("server"):
+            server.configure("tokens.json", give_tokens(manual, server, server))
+            server.run("proconsul reload", manual.management)
+        return manual.management
+
+    for server in manual.of("server"):
+        shutil.copytree(server.config_dir, manual.dir + "/" + server.name + ".saved", dirs_exist_ok=True)
+    manual.rebuild(lambda server: replace_by_hand(manual, server), lambda server: secret_in(server.run(guide("recovery", "bootstrap"), "")), then)

@@ -1,0 +1,113 @@
+"""Follows the longer procedures of the guides on a site from `proconsul site create`. See tests/e2e/test_live_guides.py."""
+import json
+import re
+import shutil
+from unittest import mock
+
+import pytest
+
+from cluster import wait_for
+from live_site import guide, secret_in
+from test_live_guides import deploy_site  # the fixture `site`
+
+
+def test_the_guard_notices_a_lost_name_and_a_restarted_primary(site):
+    server = site.named["server-1"]
+    with pytest.raises(AssertionError, match="lost its name"), site.undisturbed():
+        server.run("proconsul acl set-agent-token dns anonymous", site.management)
+        wait_for("NXDOMAIN", lambda: site.wrong_responses, 60)
+        server.run("systemctl restart proconsul")
+    with pytest.raises(AssertionError, match="was disturbed"), site.undisturbed() as primary:
+        primary.run("patronictl -c /etc/patroni/config.yml restart --force patroni " + primary.name)
+
+
+def test_the_guard_notices_a_silent_agent_and_its_own_failure(site, monkeypatch):
+    server = site.named["server-1"]
+    monkeypatch.setattr(site, "max_silence", 2)
+    with pytest.raises(AssertionError, match="None, 'for more than 2 s'"), site.undisturbed():
+        server.run("systemctl stop proconsul")
+        wait_for("the limit", lambda: site.wrong_responses, 60)
+        server.run("systemctl start proconsul")
+    with pytest.raises(RuntimeError), site.undisturbed(), mock.patch.object(server, "lookup", side_effect=RuntimeError) as lookup:
+        wait_for("a lookup", lambda: lookup.called, 60)
+
+
+def test_add_and_remove_hosts(site):
+    database, application = site.named["db-13"], site.named["app-22"]
+    with site.undisturbed() as primary:
+        site.app.run(guide("deploy", "add"))
+        site.install(database)
+        site.install(application)
+        site.wait_primary(primary)
+        database.run("systemctl stop patroni")
+        site.remove(database)
+        site.remove(application)
+        wait_for("six nodes", lambda: len(site.app.api("/v1/catalog/nodes")) == 6, 60)
+
+
+@pytest.mark.parametrize("line", [0, 1], ids=["force-leave", "remove-peer"])
+def test_remove_a_dead_server_and_add_it_again(site, line):
+    with site.undisturbed():
+        dead = site.leader()
+        site.lose(dead)
+        wait_for("its failure", lambda: re.search(dead.name + " .* failed", site.app.run("proconsul members")), 60)
+        site.app.run(guide("servers", "remove-dead", **{"NAME": dead.name, "10.0.0.3": dead.address}).splitlines()[line])
+        site.wait_servers()
+        site.install(dead)
+        site.wait_servers()
+        assert "MinQuorum = 3" in site.app.run(guide("servers", "min-quorum", **{"=5": "=3"}))
+
+
+def test_recover_a_server_that_lost_its_data(site):
+    with site.undisturbed():
+        site.leader().run("systemctl stop proconsul.service; mv /var/lib/proconsul /var/lib/damaged; systemctl start proconsul.service")
+        site.wait_servers()
+
+
+def test_replace_the_ca_of_a_site(site):
+    with site.undisturbed():
+        site.app.run(guide("certificates", "new-ca"))
+        old, new, key = [(site.app.directory / name).read_text() for name in ("site/ca.pem", "consul-agent-ca.pem", "consul-agent-ca-key.pem")]
+        site.reload_all("ca.pem", old + new)
+        site.reload_all("ca-key.pem", key, "server")
+        site.reload_all("ca.pem", new)
+        site.app.run(guide("certificates", "update-ca"))
+        site.restart_all()
+
+
+def test_recover_from_a_lost_majority(site):
+    survivor, *lost = sorted(site.of("server"), key=lambda host: host is site.leader())
+    primary = site.lose_servers(lost)
+    survivor.run(guide("recovery", "stop"))
+    entry = {**json.loads(guide("recovery", "peers.json"))[0], "id": survivor.run(guide("recovery", "node-id")).strip(), "address": survivor.address + ":8300"}
+    survivor.run("cat >/var/lib/proconsul/raft/peers.json\n" + guide("recovery", "start"), stdin=json.dumps([entry]))
+    wait_for("a leader", lambda: "leader" in survivor.attempt(guide("recovery", "list-peers")).stdout, 60)
+    site.wait_primary(primary)
+    with site.undisturbed():
+        for server in lost:
+            site.install(server)
+            site.wait_servers()
+
+
+def test_rebuild_the_cluster_from_a_backup(site):
+    site.rebuild(site.install, lambda _: site.management)
+    site.wait_healthy()
+
+
+def test_add_a_second_datacenter(site):
+    second = site.named["server-4"]
+    with site.undisturbed() as primary:
+        site.app.run(re.sub("-server .*", "-server server-4=" + second.address, guide("standby-datacenter", "second-site")))
+        (site.app.directory / "replication.hcl").write_text(guide("acl-replication", "replication.hcl"))
+        replication = secret_in(site.app.run(guide("acl-replication", "replication-token"), site.management))
+        shutil.copytree(site.app.directory / "site2" / "hosts" / second.name, second.directory / "files")
+        second.configure("secondary.hcl", guide("acl-replication", "secondary.hcl", SECRET=replication))
+        second.configure("wan.hcl", guide("standby-datacenter", "wan.hcl"))
+        second.run("cd files; sed -i '/^ *dns /s/\".*\"/\"%s\"/' host.hcl\n" % site.policy_token("dns") + guide("deploy", "install"))
+        wait_for("the name in dc2", lambda: second.lookup("master.patroni.service.dc1.consul") == [primary.address], 120)
+        assert "running" in second.run(guide("acl-replication", "status"), site.management)
+        own = (site.app.directory / "site2" / "operator.token").read_text().strip()
+        wait_for("dc2's own token", lambda: second.attempt("proconsul acl token read -self", own).returncode == 0, 60)
+        assert second.attempt("proconsul acl token read -self", site.operator).returncode == 1
+        second.run("proconsul acl token delete -id " + own.split(":")[4], site.management)
+        assert second.attempt("proconsul acl token read -self", own).returncode == 1

@@ -22,7 +22,6 @@ from cluster import BINARY, DNS_PORT, ROOT, blocks, wait_for
 from network import SUBNET, NetworkCluster, inside
 from patroni_nodes import pg_bin
 
-PRIMARY_NAME = "master.patroni.service.consul"
 UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service").read_text()
 CONSUL_ID = 64321
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
@@ -111,12 +110,18 @@ class Host(test_guides.Host):
     def configure(self, name, content):
         (self.config_dir / name).write_text(content if isinstance(content, str) else json.dumps(content))
 
-    def configure_patroni(self, more, **consul):
-        """Writes the tutorial's configuration of Patroni, in which `more` replaces whole sections, and `consul` single settings."""
+    def configure_patroni(self, more):
+        """Writes the tutorial's configuration of Patroni, in which `more` replaces whole sections."""
         text = test_guides.BLOCKS["config.yml"].replace("db-11", self.name).replace("10.0.0.11", self.address)
         config = {**yaml.safe_load(text.replace("/usr/lib/postgresql/15/bin", pg_bin())), **more}
-        config["consul"].update(consul)
         (self.directory / "etc" / "patroni" / "config.yml").write_text(yaml.safe_dump(config))
+
+    def edit_patroni(self, change):
+        """Calls `change` with Patroni's configuration, and saves the result."""
+        path = self.directory / "etc" / "patroni" / "config.yml"
+        config = yaml.safe_load(path.read_text())
+        change(config)
+        path.write_text(yaml.safe_dump(config))
 
     def backups(self):
         return sorted((self.directory / "lib" / "proconsul-backups").glob("*.snap"))
@@ -127,8 +132,9 @@ class Host(test_guides.Host):
     def sql(self, query):
         return self.attempt("PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atc '%s'" % query).stdout.strip()
 
-    def lookup(self, name=PRIMARY_NAME):
-        """Returns the addresses that the host's agent gives, "SERVFAIL", or None if it does not respond."""
+    def lookup(self, name=None):
+        """Returns the addresses that the host's agent gives, "SERVFAIL", or None if it does not respond. The default is the primary's name."""
+        name = name or "%s.patroni.service.consul" % ("standby-leader" if self.cluster.standby else "master")
         with inside(self.namespace), socket.socket(type=socket.SOCK_DGRAM) as client, contextlib.suppress(OSError):
             client.settimeout(1)
             client.connect(("127.0.0.1", DNS_PORT))
@@ -148,6 +154,7 @@ class Site(NetworkCluster):
         self.running = [self.named[name] for name in ("server-1", "server-2", "server-3", "db-11", "db-12", "app-21")]
         self.app = self.named["app-21"]  # It also serves as the operator's own machine.
         self.operator = self.management = ""
+        self.standby = False  # In a standby cluster, the standby leader counts as the primary.
         self.wrong_responses = []
         self.max_silence = 60  # An agent starts within seconds, but the test machine can be busy.
 
@@ -194,11 +201,12 @@ class Site(NetworkCluster):
         """Waits until every host names the primary, all other databases stream from it, and the tutorial's service lists them."""
         primary = primary or wait_for("a primary", lambda: next((host for host in self.of("db") if self.app.lookup() == [host.address]), None), 180)
         replicas = sorted(host.address for host in self.of("db") if host is not primary)
-        wait_for("the replicas", lambda: primary.sql("SELECT count(*) FROM pg_stat_replication WHERE replay_lsn IS NOT NULL") == str(len(replicas)), 180)
+        streaming = "SELECT client_addr FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND client_addr << $$%s/24$$ ORDER BY 1" % primary.address
+        wait_for("the replicas", lambda: primary.sql(streaming).split() == replicas, 180)
         for host in self.running:
             wait_for("the primary's name on " + host.name, lambda host=host: host.lookup() == [primary.address], 120)
         wait_for("db-replica", lambda: sorted(self.app.lookup("db-replica.service.consul") or []) == replicas, 120)
-        assert primary.sql("SELECT pg_is_in_recovery()") == "f"
+        assert primary.sql("SELECT pg_is_in_recovery()") == ("t" if self.standby else "f")
         return primary
 
     def wait_healthy(self):
@@ -243,8 +251,8 @@ class Site(NetworkCluster):
             try:
                 yield primary
                 self.wait_primary(primary)
-                cycles = primary.patroni_log().count("the leader with the lock")
-                wait_for("another cycle of Patroni", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 60)
+                cycles = primary.patroni_log().count("leader with the lock")
+                wait_for("another cycle of Patroni", lambda: primary.patroni_log().count("leader with the lock") > cycles, 60)
             finally:
                 done.set()
                 watcher.result()  # A watcher that has failed has missed responses, so its exception must fail the test.
@@ -298,10 +306,10 @@ class Site(NetworkCluster):
         host.kill()
         host.provision()
 
-    def restart_all(self, script="systemctl restart proconsul.service", prepare=lambda host: None):
+    def restart_all(self, script="systemctl restart proconsul.service", prepare=lambda host: None, kind=""):
         """Restarts the agents in the order of the upgrade guide."""
         leader = self.leader()
-        for host in sorted(self.running, key=lambda host: (not host.name.startswith("server"), host is leader)):
+        for host in sorted(self.of(kind), key=lambda host: (not host.name.startswith("server"), host is leader)):
             prepare(host)
             host.run(script)
             host.run(guide("upgrade", "wait"))
@@ -319,7 +327,7 @@ class Site(NetworkCluster):
     def give_patroni(self, token):
         for host in self.of("db"):
             registrations = host.patroni_log().count("Register service")
-            host.configure_patroni({}, token=token)
+            host.edit_patroni(lambda config: config["consul"].update(token=token))
             host.run(guide("security", "reload-patroni"))
             wait_for("a registration", lambda host=host, count=registrations: host.patroni_log().count("Register service") > count, 60)
 
@@ -343,9 +351,10 @@ class Site(NetworkCluster):
                 host.run("systemctl start patroni")
         self.wait_primary(primary)
 
-    def restore_after_a_switchover(self, token):
+    def restore_after_a_switchover(self, token, after_save=lambda: None):
         """Restores a snapshot that names the former primary. PostgreSQL must keep running as the primary."""
         self.app.run(guide("backup", "save") + guide("backup", "inspect"), token)
+        after_save()
         primary = self.switch_over()
         started = primary.sql("SELECT pg_postmaster_start_time()")
         assert "service/patroni/leader" in self.app.run("proconsul snapshot restore -dry-run backup.snap", token)

@@ -1,5 +1,7 @@
 """Follows docs/how-to/early-failover.md on a site from `proconsul site create`. Each test continues from the state that the previous one
 has left. See tests/e2e/live_site.py."""
+import re
+
 from cluster import wait_for
 from live_site import guide
 from test_live_guides import deploy_site  # the fixture `site`
@@ -58,8 +60,8 @@ def test_power_off_the_primary(site):
     site.lose(old)
     new = wait_for("a new primary", lambda: next((host for host in site.of("db") if site.app.lookup() == [host.address]), None), 120)
     assert site.wait_primary(new).sql("TABLE committed") == "1"
-    explanation = site.app.run("proconsul explain service/patroni/leader")
-    assert "early failover" in explanation and new.name in explanation
+    explanation = " ".join(site.app.run("proconsul explain service/patroni/leader").split())
+    assert re.search(r"turned on early failover\. - The probes from [^.]*" + new.name, explanation), explanation
 
 
 def test_pause_forbid_and_turn_it_off(site):

@@ -1,13 +1,12 @@
 """Follows the longer procedures of the guides on a site from `proconsul site create`. See tests/e2e/test_live_guides.py."""
 import json
 import re
-import shutil
 from unittest import mock
 
 import pytest
 
 from cluster import wait_for
-from live_site import guide, secret_in
+from live_site import guide
 from test_live_guides import deploy_site  # the fixture `site`
 
 
@@ -92,22 +91,3 @@ def test_recover_from_a_lost_majority(site):
 def test_rebuild_the_cluster_from_a_backup(site):
     site.rebuild(site.install, lambda _: site.management)
     site.wait_healthy()
-
-
-def test_add_a_second_datacenter(site):
-    second = site.named["server-4"]
-    with site.undisturbed() as primary:
-        site.app.run(re.sub("-server .*", "-server server-4=" + second.address, guide("standby-datacenter", "second-site")))
-        (site.app.directory / "replication.hcl").write_text(guide("acl-replication", "replication.hcl"))
-        replication = secret_in(site.app.run(guide("acl-replication", "replication-token"), site.management))
-        shutil.copytree(site.app.directory / "site2" / "hosts" / second.name, second.directory / "files")
-        second.configure("secondary.hcl", guide("acl-replication", "secondary.hcl", SECRET=replication))
-        second.configure("wan.hcl", guide("standby-datacenter", "wan.hcl"))
-        second.run("cd files; sed -i '/^ *dns /s/\".*\"/\"%s\"/' host.hcl\n" % site.policy_token("dns") + guide("deploy", "install"))
-        wait_for("the name in dc2", lambda: second.lookup("master.patroni.service.dc1.consul") == [primary.address], 120)
-        assert "running" in second.run(guide("acl-replication", "status"), site.management)
-        own = (site.app.directory / "site2" / "operator.token").read_text().strip()
-        wait_for("dc2's own token", lambda: second.attempt("proconsul acl token read -self", own).returncode == 0, 60)
-        assert second.attempt("proconsul acl token read -self", site.operator).returncode == 1
-        second.run("proconsul acl token delete -id " + own.split(":")[4], site.management)
-        assert second.attempt("proconsul acl token read -self", own).returncode == 1

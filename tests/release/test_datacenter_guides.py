@@ -181,9 +181,10 @@ def test_change_the_replication_token(site, second, third, tokens):
         second.reload_all("secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"]), "server")
         third.app.run("proconsul acl set-agent-token replication -", stdin=tokens["replication"])
         site.app.run("proconsul acl token delete -id " + old, site.management)
+        before = {secondary: secondary.app.api("/v1/acl/replication")["ReplicatedIndex"] for secondary in (second, third)}
         site.policy_token("backup")
-        for secondary in (second, third):
-            wait_policy(secondary, "backup")
+        for secondary, index in before.items():  # A list of the policies would prove nothing, because it can be forwarded.
+            wait_for("a copy", lambda app=secondary.app, index=index: app.api("/v1/acl/replication")["ReplicatedIndex"] > index, 60)
 
 
 @pytest.mark.parametrize("kind", ["global", "local"])

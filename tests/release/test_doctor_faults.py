@@ -113,7 +113,7 @@ def test_packet_loss():
 
 def test_other_versions(former, tmp_path):
     later = tmp_path / "proconsul"
-    version = re.search(rb"v([\d.]+)", subprocess.check_output([BINARY, "version"], timeout=60))[1]
+    version = re.search(rb"Proconsul v([\d.]+)", subprocess.check_output([BINARY, "version"], timeout=60))[1]
     later.write_bytes(pathlib.Path(BINARY).read_bytes().replace(version + b"\0", re.sub(rb"\d", b"9", version) + b"\0"))
     later.chmod(0o755)
     with Cluster(3, STEADY) as cluster:

@@ -2,6 +2,7 @@
 
 The site has Consul's and Patroni's default timing, gossip encryption, TLS, and ACLs that deny by default."""
 import base64
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -11,7 +12,12 @@ import subprocess
 import threading
 import time
 
-from cluster import BINARY, HTTP_PORT, Agent, Cluster, Server, blocks, wait_for
+import dns.exception
+import dns.message
+import dns.query
+import dns.rcode
+
+from cluster import BINARY, DNS_PORT, HTTP_PORT, Agent, Cluster, Server, blocks, wait_for
 from patroni_nodes import SCOPE, Group, Node
 from test_gossip import CONSUL, KEY
 
@@ -62,48 +68,63 @@ class Patroni(Node):
         return config
 
 
-class Writer(threading.Thread):
+@contextlib.contextmanager
+def repeating(action, pause_s):
+    """Calls `action` repeatedly in a thread until the block ends. An exception in `action` is raised at that point."""
+    def repeat():
+        while not done.wait(pause_s):
+            action()
+    done = threading.Event()
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        thread = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            done.set()
+            thread.result()
+
+
+class Writer:
     """Increments a counter with check-and-set. `longest` is the longest time between two acknowledged writes."""
 
     def __init__(self, agent):
-        super().__init__(daemon=True)
-        self.agent, self.longest, self.count, self.lost, self.errors, self.over = agent, 0, 0, 0, [], False
         agent.store("count", "")
-        self.start()
+        self.agent, self.longest, self.count, self.errors, self.last = agent, 0, 0, [], time.monotonic()
 
-    def run(self):
-        last = time.monotonic()
-        while not self.over:
-            time.sleep(0.05)
-            try:
-                entry = self.agent.get_json("/v1/kv/count")[0]
-                self.lost += entry["Flags"] < self.count
-                if self.agent.put("count", "", "?flags=%d&cas=%d" % (entry["Flags"] + 1, entry["ModifyIndex"])):
-                    self.count, self.longest, last = entry["Flags"] + 1, max(self.longest, time.monotonic() - last), time.monotonic()
-            except (ValueError, OSError) as error:
-                self.errors.append(str(error))
+    def write(self):
+        try:
+            entry = self.agent.get_json("/v1/kv/count")
+            assert entry and entry[0]["Flags"] >= self.count, "the site was disturbed: write %d is lost: %r" % (self.count, entry)
+            count = entry[0]["Flags"] + 1
+            if self.agent.put("count", "", "?flags=%d&cas=%d" % (count, entry[0]["ModifyIndex"])):
+                self.count, self.longest, self.last = count, max(self.longest, time.monotonic() - self.last), time.monotonic()
+        except (ValueError, OSError) as error:
+            self.errors.append(str(error))
 
-    def stop(self):
-        count = self.count
-        wait_for("another write", lambda: self.count > count, 60)
-        self.over = True
-        self.join()
+    @contextlib.contextmanager
+    def running(self):
+        """Writes throughout the block, and until a write that began after it has been acknowledged."""
+        with repeating(self.write, 0.05):
+            yield
+            count = self.count
+            wait_for("another write", lambda: self.count > count + 1, 60)
 
 
 def tunnel(listener, target, delay_s):
-    """Passes the connections to `listener` on to `target()`, and delays everything that they send."""
+    """Passes the connections to `listener` on to `target()`, and delays everything that they send. Returns when `listener` is shut down."""
     def carry(source, sink, delay):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
                 time.sleep(delay)
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
-    while True:
-        near = listener.accept()[0]
-        with contextlib.suppress(ConnectionError):
-            far = socket.create_connection(target())
-            for ends in (near, far, delay_s), (far, near, 0):
-                threading.Thread(target=carry, args=ends, daemon=True).start()
+    with listener, contextlib.suppress(OSError):
+        while True:
+            near = listener.accept()[0]
+            with contextlib.suppress(ConnectionError):
+                far = socket.create_connection(target())
+                for ends in (near, far, delay_s), (far, near, 0):
+                    threading.Thread(target=carry, args=ends, daemon=True).start()
 
 
 class Site(Cluster):
@@ -116,7 +137,8 @@ class Site(Cluster):
                                 "acl": {"enabled": True, "default_policy": "deny", "enable_token_replication": bool(primary), "tokens": tokens}},
                          CONSUL, server_class=ConsulServer)
         self.token, self.old, self.new, self.group, self.transcript, self.primary = MASTER, list(self.servers), [], None, "", primary
-        self.source = self.entrance = None  # Consul's leader, and the address of a tunnel to its HTTP port
+        self.source = self.listener = None  # Consul's leader, and the socket of a tunnel to its HTTP port
+        self.key = KEY  # the gossip key that is in use
         self.pki = primary.pki if primary else self.dir
         if primary:
             self.extra["retry_join_wan"] = [primary.old[0].address]
@@ -135,6 +157,8 @@ class Site(Cluster):
         self.wait_members(120)
 
     def close(self, failed=False):
+        if self.listener:
+            self.listener.shutdown(socket.SHUT_RDWR)  # close() would not interrupt accept().
         if self.group:
             self.group.close(failed)
         self.servers = self.old + self.new
@@ -169,10 +193,18 @@ class Site(Cluster):
     def locks(self, agent):
         return {one["Key"].rpartition("/")[2]: (one["Session"], one["LockIndex"]) for one in agent.get_json("/v1/kv/service/?recurse") or [] if "Session" in one}
 
+    def lookup(self, datacenter=None):
+        """Returns the addresses of the primary according to the last agent, "SERVFAIL", or None if that agent does not respond."""
+        query = dns.message.make_query("master.%s.service.%s.consul" % (SCOPE, datacenter or self.extra["datacenter"]), "A")
+        with contextlib.suppress(dns.exception.Timeout):
+            response = dns.query.udp(query, self.agents[-1].address, 2, DNS_PORT)
+            return "SERVFAIL" if response.rcode() == dns.rcode.SERVFAIL else [item.address for records in response.answer for item in records]
+        return None
+
     def rotate_key(self):
-        key = base64.b64encode(os.urandom(32)).decode()
-        for option in ("-install=" + key, "-use=" + key, "-remove=" + KEY):
-            wait_for(option, lambda: self.shell("consul keyring " + option, self.old[0]).returncode == 0, 60)
+        old, self.key = self.key, base64.b64encode(os.urandom(32)).decode()
+        for option in ("-install=" + self.key, "-use=" + self.key, "-remove=" + old):
+            wait_for(option, lambda: self.shell("consul keyring " + option, (self.new or self.old)[0]).returncode == 0, 60)
 
     def register_services(self, count):
         for number in range(count):
@@ -180,16 +212,16 @@ class Site(Cluster):
             assert self.old[0].request("PUT", "/v1/catalog/register", json.dumps(body))[0] == 200
 
     def open_tunnel(self, delay_s):
-        self.entrance = self.network + "200:8500"
-        listener = socket.create_server((self.network + "200", HTTP_PORT))
-        threading.Thread(target=tunnel, args=(listener, lambda: (self.source.address, HTTP_PORT), delay_s), daemon=True).start()
+        self.listener = socket.create_server((self.network + "200", HTTP_PORT))
+        threading.Thread(target=tunnel, args=(self.listener, lambda: (self.source.address, HTTP_PORT), delay_s), daemon=True).start()
 
     # --- the guide ---
 
     def spawn(self, script, host):
         script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, script)
-        script = script.replace("10.0.0.1:8500", self.entrance or "10.0.0.1:8500")
-        script = script.replace("127.0.0.1", host.address).replace("patronictl", "patronictl -c pg1.yml")
+        if self.listener:
+            script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())
+        script = script.replace("127.0.0.1", host.address).replace("patronictl", "patronictl -c pg1.yml").replace("/opt/consul", host.data_dir)
         script = re.sub(r"\b10\.0\.0\.1\b", lambda _: self.source.address, script)
         self.transcript += "%s$ %s\n" % (host.name, script.strip())
         return subprocess.Popen(["sh", "-ec", script], cwd=self.dir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True,
@@ -201,9 +233,9 @@ class Site(Cluster):
         self.transcript += process.output
         return process
 
-    def run(self, name, host):
+    def run(self, name, host, guide=GUIDE):
         """Runs a block of the guide, which must succeed. Returns its output."""
-        done = self.shell(GUIDE[name], host)
+        done = self.shell(guide[name], host)
         assert done.returncode == 0, done.output
         return done.output
 
@@ -214,11 +246,12 @@ class Site(Cluster):
         key, = set(re.findall(r"(\S+=) \[", self.run("key", self.old[0])))
         return key
 
-    def start_new_servers(self):
-        """Follows step 1."""
+    def start_new_servers(self, *more):
+        """Follows step 1. `more` are further blocks of configuration."""
         key = self.find_leader_and_key()
         self.new = [NewServer(self, 11 + number, key) for number in range(self.size)]
         for server in self.new:
+            server.blocks += more
             server.start()
         wait_for("a leader", lambda: " leader " in self.shell("proconsul operator raft list-peers", self.new[0]).output, 120)
         self.run("join", self.new[0])
@@ -233,6 +266,54 @@ class Site(Cluster):
                 self.run("shrink", next(one for one in self.old if one.name == name))
 
 
+def wait_cycles(sites, count):
+    nodes = [node for site in sites for node in site.group.nodes]
+    before = [node.log().count("INFO: no action") for node in nodes]
+    wait_for("Patroni's cycles", lambda: all(node.log().count("INFO: no action") >= one + count for node, one in zip(nodes, before)), 120)
+
+
+@contextlib.contextmanager
+def same_primary(*sites):
+    """Fails if the primary of a site moves, is demoted or is restarted in the block.
+
+    Afterwards, each Patroni must be active, and the primary must have the lock and its name."""
+    def state():
+        return [([node.name for node in site.group.primaries(30)], [node.postmaster() for node in site.group.nodes],
+                 re.findall("(?i).*demot.*", site.group.nodes[0].log())) for site in sites]
+    before = state()
+    try:
+        yield
+        # Four cycles of each Patroni last longer than a session that is not renewed.
+        wait_cycles(sites, 4)
+    finally:  # A step that fails after a failover must not hide the failover.
+        after = state()
+        assert after == before, "the primary was disturbed: %r became %r" % (before, after)
+    for site in sites:
+        primary = site.group.nodes[0]
+        found = site.agents[0].request("GET", "/v1/kv/service/%s/leader?raw" % SCOPE)[2].decode(), site.lookup()
+        assert found == (primary.name, [primary.address]), "the primary was disturbed: its lock and its name are %r" % (found,)
+
+
+def same_name(*sites, tolerated=(None,)):
+    """Fails if a lookup in the block has a result other than the primary's address or one of `tolerated`."""
+    def look():
+        for site in sites:
+            found = site.lookup()
+            assert found in ([site.group.nodes[0].address], *tolerated), "the primary was disturbed: its name resolved to %r" % found
+    return repeating(look, 0.1)
+
+
+@contextlib.contextmanager
+def undisturbed(*sites):
+    """Combines `same_primary` and `same_name`, and also fails if a lock or its session changes."""
+    before = [site.locks(site.agents[0]) for site in sites]
+    assert [len(locks) for locks in before] == [len(site.group.nodes) + 1 for site in sites]
+    with same_name(*sites), same_primary(*sites):
+        yield
+    after = [site.locks(site.agents[0]) for site in sites]
+    assert after == before, "the primary was disturbed: the locks %r became %r" % (before, after)
+
+
 def migrate_under_patroni(switch=lambda site: site.run("switch", site.new[0]), services=0, delay_ms=0):
     """Migrates a site with a Patroni cluster, and checks that Patroni has not noticed. Returns the Writer that ran meanwhile."""
     with Site() as site:
@@ -241,18 +322,12 @@ def migrate_under_patroni(switch=lambda site: site.run("switch", site.new[0]), s
         site.register_services(services)
         if delay_ms:
             site.open_tunnel(delay_ms / 1000)
-        primary = site.start_patroni(agents)
-        held, postmaster, writer = site.locks(agents[0]), primary.postmaster(), Writer(agents[0])
-        site.start_new_servers()
-        site.remove_followers()
-        switch(site)
-        site.source.process.wait(60)
-        # Four cycles of each Patroni last longer than a session that is not renewed.
-        cycles = [node.log().count("no action") for node in site.group.nodes]
-        wait_for("Patroni's cycles", lambda: all(node.log().count("no action") >= count + 4 for node, count in zip(site.group.nodes, cycles)), 120)
-        writer.stop()
+        site.start_patroni(agents)
+        writer = Writer(agents[0])
+        with writer.running(), undisturbed(site):
+            site.start_new_servers()
+            site.remove_followers()
+            switch(site)
+            site.source.process.wait(60)
         assert site.new[0].get_json("/v1/operator/takeover")["Phase"] == "switched"
-        assert (site.locks(agents[0]), site.group.primaries(30), primary.postmaster(), writer.lost) == (held, [primary], postmaster, 0)
-        assert not re.search("(?i)demot", primary.log()) and len(held) == 3
-        assert site.group.resolve(server=agents[1]) == [primary.address]
         return writer

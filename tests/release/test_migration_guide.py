@@ -1,28 +1,36 @@
 """Follows the migration guides with real Consul and real Patroni. tests/bench/migration repeats the first test."""
+import json
 import os
+import re
 import signal
 import time
 
 import pytest
 
-from cluster import blocks, wait_for
-from consul_site import GUIDE, NewServer, Site, migrate_under_patroni
-from test_gossip import needs_consul
+from cluster import BINARY, blocks, wait_for
+from consul_site import GUIDE, NewServer, Site, Writer, migrate_under_patroni, same_name, same_primary, undisturbed
+from patroni_nodes import SCOPE
+from test_gossip import CONSUL, needs_consul
 
 pytestmark = needs_consul
+DATACENTERS = blocks("how-to/migrate-datacenters.md")
+IN_STANDBY = None, "SERVFAIL"  # A lookup may fail while the data is copied back, but its result must not be wrong or empty.
 
 
 def test_patroni_does_not_notice_a_migration():
-    print("longest pause: %.1f s" % migrate_under_patroni().longest)
+    writer = migrate_under_patroni()
+    print("longest pause: %.1f s" % writer.longest)
+    # The pause depends on the machine's load. Agents retry for seven seconds, so a shorter pause must not fail a request.
+    assert not writer.errors or writer.longest > 7, writer.errors
 
 
 def test_the_servers_complete_the_switch_if_the_command_is_killed():
-    def switch(site):
+    def interrupted_switch(site):
         command = site.spawn(GUIDE["switch"], site.new[0])
         wait_for("Consul to begin to leave", lambda: "server starting leave" in site.source.log(), 120)
         os.killpg(command.pid, signal.SIGKILL)
         assert "stopped accepting" not in command.communicate()[0]
-    print("longest pause: %.1f s" % migrate_under_patroni(switch).longest)
+    print("longest pause: %.1f s" % migrate_under_patroni(interrupted_switch).longest)
 
 
 class ServerBeside(NewServer):
@@ -43,7 +51,7 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         # The worst case: the primary's Consul server leaves early.
         hosts = sorted(site.old, key=lambda one: one is site.source)
         primary = site.start_patroni(hosts)
-        connection = primary.connect(30)
+        connection, postmaster = primary.connect(30), primary.postmaster()
         site.new = [ServerBeside(one, key) for one in hosts]
         for server in site.new:
             server.start()
@@ -65,51 +73,127 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         print("without names for at most %.0f s" % (time.monotonic() - began))
         site.wait_patroni(site.new[0])
         site.run("resume", site.source)
+        assert (site.group.primaries(30), primary.postmaster(), "demot" in primary.log().lower()) == ([primary], postmaster, False), "the primary was disturbed"
         connection.cursor().execute("CREATE TABLE still_the_primary ()")
-        assert site.group.primaries(30) == [primary] and "demot" not in primary.log().lower()
 
 
-def migrate(site):
-    site.start_new_servers()
+def switch(site):
+    """Follows steps 2 to 4."""
     site.remove_followers()
     site.run("switch", site.new[0])
     site.source.process.wait(60)
+    site.servers = site.new  # This is the agents' retry_join.
     site.agents[0].store("written", "in Proconsul")
 
 
+def replace_agent(agent, binary):
+    """Follows step 5, or step 2 of "Go back to Consul" as far as it concerns the agent."""
+    agent.kill()
+    if binary == CONSUL:
+        agent.cluster.run("back-agent", agent)
+    agent.cluster.binary = binary
+    agent.start()
+    agent.cluster.binary = CONSUL
+    wait_for("the agent", lambda: agent.get_json("/v1/agent/self") and agent.get_json("/v1/kv/written"), 120)
+
+
 def start_empty_consul(site):
-    site.source.kill()
-    site.source.data_dir += ".new"
+    """Follows step 3 of "Go back to Consul"."""
+    site.extra["encrypt"], = set(re.findall(r"(\S+=) \[", site.run("back-key", site.new[0])))
     site.extra.pop("retry_join_wan", None)
-    site.source.start()
-    wait_for("Consul's leader", site.source.leader, 60)
+    for server in site.old:
+        server.kill()
+        server.data_dir += ".new"
+        server.start()
+    wait_for("Consul's leader", lambda: all(server.leader() for server in site.old), 120)
 
 
-def finish_going_back(site, other):
-    site.new[0].cli("leave")
-    site.new[0].process.wait(60)
-    for reader in (site.agents[0], other.agents[0]):
-        wait_for("the key", lambda: reader.request("GET", "/v1/kv/written?raw&dc=" + site.extra["datacenter"])[2] == b"in Proconsul", 120)
+def finish_going_back(site):
+    """Follows the steps after `migrate -back`."""
+    for server in site.new:
+        site.run("back-leave", server)
+        server.process.wait(60)
+    wait_for("the key", lambda: site.agents[0].request("GET", "/v1/kv/written?raw")[2] == b"in Proconsul", 120)
+    site.wait_patroni(site.agents[0])
+    site.run("back-resume", site.agents[0])
+
+
+def test_patroni_keeps_its_primary_when_the_site_goes_back_to_consul():
+    """The primary's host also changes its client agent in both directions. The replica's host keeps Consul's agent."""
+    with Site() as site:
+        agents = site.start_agents(2)
+        site.rotate_key()
+        primary = site.start_patroni(agents)
+        with undisturbed(site):
+            site.start_new_servers()
+            switch(site)
+            replace_agent(agents[0], BINARY)
+            site.rotate_key()
+        with Writer(agents[1]).running(), same_primary(site):
+            site.run("back-pause", agents[0])
+            replace_agent(agents[0], CONSUL)
+            # Otherwise the old registration could be mistaken for the new one.
+            wait_for("the agent to remove the service", lambda: site.lookup() == [], 120)
+            primary.process.terminate()
+            primary.process.wait(60)
+            primary.start()
+            wait_for("the name to return", lambda: site.lookup() == [primary.address], 120)
+            with same_name(site, tolerated=IN_STANDBY):
+                start_empty_consul(site)
+                site.run("back", site.new[0])
+                finish_going_back(site)
+
+
+def migrate_datacenter(site, other):
+    """Follows steps 1 to 3 of "Migrate one datacenter at a time"."""
+    site.extra.pop("retry_join_wan", None)
+    settings = DATACENTERS["federation.hcl"].replace("10.1.0.1", other.servers[0].address)
+    site.start_new_servers(re.sub(r"10\.\d\.0\.0/24", "127.0.0.0/8", settings))
+    wait_for("the other datacenter", lambda: other.extra["datacenter"] in site.run("reach", site.new[0], DATACENTERS), 60)
+    switch(site)
+    check = DATACENTERS["check"].replace("pg.service.dc2", "%s.service.%s" % (SCOPE, site.extra["datacenter"]))
+
+    def checked():
+        output = other.shell(check, other.servers[0]).output
+        alive = re.findall(r"(?m)^(\S+)\.%s .* alive " % site.extra["datacenter"], output)
+        return alive == [site.new[0].name] and re.search(r"\sA\s+%s\n" % site.group.nodes[0].address, output)
+    wait_for("the result of step 3", checked, 60)
+
+
+def resume_replication(primary, secondary):
+    """Follows step 4, and checks that a new token reaches the secondary datacenter."""
+    server = secondary.new[0]
+    wait_for("replication to stop", lambda: not server.get_json("/v1/acl/replication")["Running"], 120)
+    secondary.run("resume", server, DATACENTERS)
+    index = json.loads(primary.agents[0].request("PUT", "/v1/acl/token", "{}")[2])["CreateIndex"]
+    wait_for("the new token", lambda: server.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index, 120)
 
 
 @pytest.mark.parametrize("both", (False, True))
 def test_a_federation_with_acls_migrates_and_goes_back(both):
-    """The secondary datacenter always migrates. The primary one does so if `both` is set."""
-    guide = blocks("how-to/migrate-datacenters.md")
+    """Each datacenter has a Patroni primary. The secondary datacenter always migrates. The primary one does so if `both` is set."""
     with Site(1) as first, Site(1, "dc2", first) as second:
-        first.start_agents(1)
-        second.start_agents(1)
-        migrate(second)
-        if both:
-            first.extra["retry_join_wan"] = [second.new[0].address]
-            migrate(first)
-            start_empty_consul(first)
-            first.run("back", first.new[0])
-            assert first.shell(guide["join-wan"], first.new[0]).returncode == 0
-            finish_going_back(first, second)
-        start_empty_consul(second)
-        if not both:
-            output = second.shell(GUIDE["back"], second.new[0]).output
-            assert "proconsul join -wan" in output and "Proconsul serves the site" in output
-        assert second.shell(guide["back"], second.new[0]).returncode == 0
-        finish_going_back(second, first)
+        for site in first, second:
+            site.start_patroni(site.start_agents(1))
+        with undisturbed(first, second):
+            migrate_datacenter(second, first)
+            if both:
+                migrate_datacenter(first, second)
+                resume_replication(first, second)
+        with same_name(first, second, tolerated=IN_STANDBY), same_primary(first, second):
+            if both:
+                first.run("back-pause", first.agents[0])
+                start_empty_consul(first)
+                first.run("back", first.new[0])
+                first.run("join-wan", first.new[0], DATACENTERS)
+                finish_going_back(first)
+                resume_replication(first, second)
+            second.run("back-pause", second.agents[0])
+            start_empty_consul(second)
+            if not both:
+                output = second.shell(GUIDE["back"], second.new[0]).output
+                assert "proconsul join -wan" in output and "Proconsul serves the site" in output
+            second.run("back", second.new[0], DATACENTERS)
+            finish_going_back(second)
+        for site, other in (first, second), (second, first):
+            wait_for("the remote name", lambda: other.lookup(site.extra["datacenter"]) == [site.group.nodes[0].address], 120)

@@ -1,11 +1,11 @@
 """Tests that trouble in a datacenter that runs the real Consul does not reach a Proconsul datacenter."""
 import re
 import subprocess
-import threading
 
 import pytest
 
 from cluster import BINARY, wait_for
+from consul_site import repeating
 from federation import Federation
 from test_acl import MASTER, grant, put, settings, status
 from test_consul_datacenter import lookup, send
@@ -47,22 +47,13 @@ def test_a_leader_that_replays_its_log_changes_no_copy(pair):
     promote(consul, "192.0.2.2")
     token = new_token(consul, secondary)
     wait_for("the name", lambda: lookup(secondary, NAME) == ["192.0.2.2"], 30)
-    seen, done = set(), threading.Event()
-
-    def watch():
-        while not done.wait(0.02):
-            seen.update([status(secondary, "/v1/kv/service/a", token), str(lookup(secondary, NAME))])
-    watcher = threading.Thread(target=watch)
-    watcher.start()
-    try:
+    seen = set()
+    with repeating(lambda: seen.update([status(secondary, "/v1/kv/service/a", token), str(lookup(secondary, NAME))]), 0.02):
         for _ in range(4):
             consul.kill()
             consul.start()
             wait_for("Consul's return", lambda: status(consul, "/v1/kv/k", MASTER, "PUT", "x") == 200, 90)
             new_token(consul, secondary)
-    finally:
-        done.set()
-        watcher.join()
     assert 200 in seen and not seen & {403, "['192.0.2.1']"}
 
 

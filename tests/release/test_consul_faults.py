@@ -61,6 +61,9 @@ def test_a_restore_stops_replication_even_if_later_writes_follow(pair):
     consul, secondary = pair
     assert consul.cli("snapshot", "save", "earlier.snap").returncode == 0
     token = new_token(consul, secondary)
+    # A token works before it is replicated, because its first use fetches it. Only replication records the index that reveals a restore.
+    index = int(consul.request("GET", "/v1/acl/tokens")[1]["X-Consul-Index"])
+    wait_for("replication", lambda: secondary.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index, 30)
     assert consul.cli("snapshot", "restore", "earlier.snap").returncode == 0
     wait_for("the stop", lambda: not secondary.get_json("/v1/acl/replication")["Running"], 30)
     later = grant(consul, PATRONI)

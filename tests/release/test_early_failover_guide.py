@@ -18,7 +18,7 @@ def wait_standbys(primary, count):
     wait_for("%d synchronous standbys" % count, lambda: primary.attempt(PATRONICTL + "list").stdout.count("Sync Standby") == count, 60)
 
 
-def test_turn_it_on(site):
+def test_enable_it(site):
     with site.undisturbed() as primary:
         primary.sql("CREATE ROLE hasty; ALTER ROLE hasty SET synchronous_commit = local")
         script = "export PGHOST=127.0.0.1 PGPASSWORD=PASSWORD\nrunuser -u postgres -- " + guide(PAGE, "local-commits")
@@ -64,7 +64,7 @@ def test_power_off_the_primary(site):
     assert re.search(r"turned on early failover\. - The probes from [^.]*" + new.name, explanation), explanation
 
 
-def test_pause_forbid_and_turn_it_off(site):
+def test_pause_forbid_and_disable_it(site):
     with site.undisturbed() as primary:
         wait_state(site, "armed")
         primary.run(guide("backup", "pause"))

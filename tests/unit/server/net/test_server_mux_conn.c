@@ -197,6 +197,8 @@ static void test_all_channels_carry_long_texts(void **state)
     for (size_t i = 0; i < CHANNELS; i++) {
         send_long(&server->ends[i], i + 100);
         assert_int_equal(stream_shutdown(&server->ends[i].stream), 0);
+        /* Building all texts can take so long that unread data makes the connection time out. */
+        (void)uv_run(&fixture->loop, UV_RUN_NOWAIT);
     }
     for (size_t i = 0; i < CHANNELS; i++) {
         loop_until(&fixture->loop, server->ends[i].status != 0 && client->ends[i].status != 0);

@@ -186,10 +186,22 @@ void sync_follow(const struct node *node, const struct node *holder);
 /* Turns early failover on, and then takes the primary out of service, or only seems to. */
 void fault_fence(void);
 
-/* --- site_fault.c --- */
+/* --- site_scenario.c --- */
+
+#define OPERATOR_TIMEOUT (10 * SECOND)
 
 /* The body of the process that starts the site, injects the faults and sets site.finished. */
 void scenario_main(void *context);
+/* Sends a request to the leader, and repeats it until it succeeds. Reports a violation if it keeps
+ * failing. `response` may be NULL. */
+void operate(const char *method, const char *target, struct slice body, struct buffer *response);
+/* Gives the agents, DNS and Patroni tokens with only the permissions that they need. */
+void create_tokens(void);
+
+/* --- site_fault.c --- */
+
+/* Injects one fault, often with a second one that overlaps it. Returns when they have ended. */
+void fault_episode(void);
 /* Returns whether `name` is a kind of fault. */
 bool fault_exists(const char *name);
 /* Sets the parameters of the run that site.only_fault needs. */

@@ -1,5 +1,4 @@
-/* The scenario of a run of the site simulator: it starts the site, and then injects a few faults.
- * After each one, it repairs everything and waits until the site has settled. */
+/* The faults of the site simulator, and the choice of those that an episode injects. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -9,7 +8,6 @@
 #include "tests/sim/site/site.h"
 
 enum {
-    EPISODES = 2,
     BURSTS_MAX = 4,
     LARGE_TAG_BYTES = 7000,
     BULK_WRITES = 16,
@@ -21,8 +19,6 @@ enum {
     TEXT_BYTES = 256
 };
 
-#define SETTLE_TIME_MAX (90 * SECOND)
-#define OPERATOR_TIMEOUT (10 * SECOND)
 #define LONG_OUTAGE (60 * SECOND)
 /* Autopilot removes or promotes a server within this time, whatever the settings. */
 #define AUTOPILOT_TIME_MAX (180 * SECOND)
@@ -92,50 +88,6 @@ static void endure(uint64_t duration)
         kernel_at(now + pick(0, duration), switch_over, NULL);
     }
     thread_sleep(duration);
-}
-
-/* Sends a request to the leader, and repeats it until it succeeds. */
-static void operate(const char *method, const char *target, struct slice body,
-                    struct buffer *response)
-{
-    for (const uint64_t end = now + 2 * SETTLE_TIME_MAX; now < end; thread_sleep(200 * MS)) {
-        const struct node *leader = check_leader();
-
-        if (leader != NULL &&
-            http_call(leader->host, method, target, body, OPERATOR_TIMEOUT, response) == 200) {
-            return;
-        }
-    }
-    fail("settle: %s %s keeps failing", method, target);
-}
-
-/* Gives the agents, DNS and Patroni tokens with only the permissions that they need. */
-static void create_tokens(void)
-{
-    static const struct {
-        const char *secret, *rules;
-    } tokens[] = {
-        {TOKEN_DNS, "node_prefix '' { policy = 'read' } service_prefix '' { policy = 'read' }"},
-        {TOKEN_AGENT, "node_prefix '' { policy = 'write' } service_prefix '' { policy = 'read' }"},
-        {TOKEN_PATRONI, "key_prefix 'service/" SCOPE "/' { policy = 'write' } service '" SCOPE
-                        "' { policy = 'write' } session_prefix '' { policy = 'write' }"},
-    };
-    struct buffer body = {0};
-
-    for (size_t i = 0; site.acl && i < sizeof(tokens) / sizeof(tokens[0]); i++) {
-        buffer_clear(&body);
-        buffer_printf(&body, "{\"Name\":\"p%zu\",\"Rules\":\"", i);
-        for (const char *at = tokens[i].rules; *at != '\0'; at++) {
-            buffer_append_slice(&body, *at == '\'' ? SLICE_LITERAL("\\\"") : slice_from(at, 1));
-        }
-        buffer_append_text(&body, "\"}");
-        operate("PUT", "/v1/acl/policy", buffer_slice(&body), NULL);
-        buffer_clear(&body);
-        buffer_printf(&body, "{\"SecretID\":\"%s\",\"Policies\":[{\"Name\":\"p%zu\"}]}",
-                      tokens[i].secret, i);
-        operate("PUT", "/v1/acl/token", buffer_slice(&body), NULL);
-    }
-    buffer_deinit(&body);
 }
 
 /* --- faults --- */
@@ -998,7 +950,7 @@ void fault_prepare(void)
     site.patroni.loop_wait = site.probes && one_in(2) ? 10 * SECOND : 2 * SECOND;
 }
 
-/* --- the scenario --- */
+/* --- episodes --- */
 
 static void fault_main(void *context)
 {
@@ -1013,7 +965,7 @@ static void fault_start(struct fault *fault)
     (void)thread_start(fault_main, fault);
 }
 
-static void episode(void)
+void fault_episode(void)
 {
     struct fault *first = site.only_fault != NULL ? fault_named(site.only_fault) : pick_fault();
     struct fault *second = pick_fault();
@@ -1027,74 +979,4 @@ static void episode(void)
     while (faults_running > 0) {
         thread_sleep(100 * MS);
     }
-}
-
-/* Waits until the site has been fully healthy for one to three seconds in a row. Reports a
- * violation if it is still unhealthy after SETTLE_TIME_MAX. */
-static void settle(void)
-{
-    const uint64_t end = now + SETTLE_TIME_MAX, calm = pick(SECOND, 3 * SECOND);
-
-    for (uint64_t since = now; now - since < calm; thread_sleep(100 * MS)) {
-        const char *missing = check_unsettled();
-
-        if (missing != NULL && now > end) {
-            fail("settle: %s, although all faults have ended", missing);
-            return;
-        }
-        since = missing != NULL ? now : since;
-    }
-    trace("the site has settled");
-    check_states();
-    site.rewound = false;
-    if (site.sessions_safe_since == NEVER) {
-        site.sessions_safe_since = now;
-    }
-}
-
-/* Changes an unrelated node through the local agent, so that the catalog's indexes keep moving. */
-static void writer_main(void *context)
-{
-    char body[TEXT_BYTES];
-
-    (void)context;
-    for (unsigned count = 0;; count++) {
-        (void)snprintf(body, sizeof(body),
-                       "{\"Node\":\"batch\",\"Address\":\"10.1.0.2\",\"Service\":"
-                       "{\"Service\":\"batch\",\"Tags\":[\"run%u\"]}}",
-                       count);
-        const uint64_t began_at = now;
-
-        check_write(began_at, http_call(site.applications->host, "PUT", "/v1/catalog/register",
-                                        slice_from_text(body), 2 * SECOND, NULL) != 200);
-        thread_sleep(500 * MS);
-    }
-}
-
-void scenario_main(void *context)
-{
-    (void)context;
-    for (size_t i = 0; i < site.node_count; i++) {
-        node_start(&site.nodes[i]);
-        thread_sleep(pick(0, 100 * MS));
-    }
-    if (site.synchronous) {
-        sync_start();
-    }
-    create_tokens();
-    if (site.busy) {
-        (void)thread_start(writer_main, NULL);
-    }
-    settle();
-    if (site.probes) {
-        probes_start();
-    }
-    for (unsigned i = 0; i < EPISODES; i++) {
-        if (site.probes) {
-            thread_sleep(CONTACT_TIME_MAX); /* The probes excuse agents that have just started. */
-        }
-        episode();
-        settle();
-    }
-    site.finished = true;
 }

@@ -180,7 +180,13 @@ proconsul_module(base            server/base             kv_util PkgConfig::LIBU
 proconsul_module(net             server/net              base raft llhttp PkgConfig::OPENSSL
                                                          PkgConfig::NGHTTP2 PkgConfig::CARES)
 proconsul_module(pki             server/pki              base PkgConfig::OPENSSL)
-proconsul_module(state           server/state            session kv_acl base PkgConfig::OPENSSL)
+proconsul_module(patroni_keys    server/patroni/keys     session)
+# The state machine and the rules for Patroni call each other, so they form one layer.
+proconsul_module(patroni_rules   server/patroni/rules    state)
+proconsul_module(state           server/state            patroni_keys patroni_rules kv_acl base
+                                                         PkgConfig::OPENSSL)
+set_property(TARGET state PROPERTY LINK_INTERFACE_MULTIPLICITY 3)
+proconsul_module(patroni_status  server/patroni/status   state)
 proconsul_module(regex           server/regex            base)
 proconsul_module(filter          server/filter           regex kv_catalog)
 proconsul_module(explain         server/explain          state)
@@ -209,9 +215,9 @@ proconsul_module(rpc             server/consul/rpc       migrate records)
 proconsul_module(federation      server/federation       migrate)
 proconsul_module(acl             server/acl              acl_replication dns_transport)
 proconsul_module(auto_encrypt    server/auto_encrypt     replica config pki)
-proconsul_module(report          server/report           replica forward explain)
+proconsul_module(report          server/report           replica forward explain patroni_status)
 proconsul_module(backup          server/backup           http config check)
-proconsul_module(audit           server/audit            replica forward explain config dns_transport)
+proconsul_module(audit           server/audit            replica forward explain patroni_status config dns_transport)
 proconsul_module(v1              server/v1               agent audit backup explain feed filter pki reconcile migrate consul_snapshot)
 proconsul_module(daemon          server/daemon           v1 mirror)
 proconsul_module(role            server/role             daemon rpc subscribe sync federation acl auto_encrypt report)
@@ -234,7 +240,8 @@ endif()
 # Use link-time optimization for the modules on the hot paths, but only in the program. The tests
 # link the regular object code, because that builds faster.
 if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_COMPILER_ID STREQUAL "GNU")
-  foreach(module raft kv_util kv kv_catalog kv_acl session state dns_wire dns_resolver dns_transport)
+  foreach(module raft kv_util kv kv_catalog kv_acl session patroni_keys patroni_rules state
+                 dns_wire dns_resolver dns_transport)
     target_compile_options(${module} PRIVATE -flto -ffat-lto-objects)
   endforeach()
   target_link_options(proconsul PRIVATE -flto=auto)

@@ -90,7 +90,7 @@ enum store_table {
     STORE_PRIMARY,    /* The ties of instances to Patroni leader keys (kv/catalog/primary.h). */
     STORE_QUERY,      /* query UUID -> prepared query (kv/catalog/query.h) */
     STORE_QUERY_NAME, /* a query's name or session -> query UUID */
-    STORE_CLAIM,      /* Patroni members that may be accepting writes (server/state/claim.h). */
+    STORE_CLAIM, /* Patroni members that may be accepting writes (server/patroni/rules/claim.h). */
     STORE_TABLE_COUNT
 };
 /* Returns the static name of a table, such as "lock-delay". */

@@ -33,10 +33,13 @@ MODULES = (
     ("server/base", "*", "kv/util"),
     ("server/net", "*", BASE + " raft/crc32c.h"),
     ("server/pki", "*", "kv/util server/base/json.h"),
-    ("server/state", "*", KV + " session server/base/duration.h server/base/json.h server/base/rune.h"),
+    ("server/patroni/keys", "*", KV + " session"),
+    ("server/patroni/rules", "*", KV + " session server/patroni/keys"),
+    ("server/state", "*", KV + " session server/patroni/keys server/base/duration.h server/base/json.h server/base/rune.h"),
+    ("server/patroni/status", "patroni_scan.h", BASE + " session server/patroni/keys server/patroni/rules"),
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
-    ("server/explain", "explain.h patroni_scan.h", BASE + " session server/state"),
+    ("server/explain", "explain.h", BASE + " session server/patroni/keys server/state"),
     ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
     ("server/config", "config.h hcl.h metadata.h policy.h", BASE + " dns/dns.h server/regex server/state"),
     ("server/json", "*", BASE + " session server/state server/config/policy.h"),
@@ -46,12 +49,12 @@ MODULES = (
     ("server/consul/bridge", "bridge.h", BASE + " server/net server/state server/json server/consul/records server/gossip/events.h"),
     ("server/forward", "upstream.h router.h blocking_query.h", BASE + " server/net server/consul/bridge"),
     ("server/check", "probe.h script.h", BASE + " server/net"),
-    ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
+    ("server/replica", "replica.h", BASE + " raft session server/net server/patroni/keys server/patroni/rules server/state server/snapshot server/gossip"),
     ("server/reconcile", "reconcile.h reconcile_rules.h coordinate_batch.h", BASE + " server/state server/gossip server/replica"),
     ("server/feed", "feed.h feed_message.h subscription.h", BASE + " server/net/budget.h server/state/command.h"),
     ("server/consul/subscribe", "subscribe.h", BASE + " server/net server/state server/forward server/replica server/feed/feed.h"),
     ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
-    ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
+    ("server/http", "http.h", BASE + " server/net server/patroni/rules/primary_write.h server/state server/snapshot server/forward server/replica"),
     ("server/acl_replication", "acl_fetch.h acl_lookup.h acl_replicator.h",
      BASE + " server/state server/config/config.h server/json/acl_json.h server/forward server/replica"),
     ("server/query", "query.h query_dns.h query_fetch.h",
@@ -61,7 +64,7 @@ MODULES = (
      BASE + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"
      " server/feed/feed_message.h"),
     ("server/sync", "*",
-     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h server/net/port_watch.h"
+     BASE + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h server/net/port_watch.h server/patroni/rules/early.h"
      " server/acl_replication/acl_lookup.h"),
     ("server/consul/snapshot", "consul_state.h", BASE + " server/snapshot/archive.h server/json server/consul/records server/query/query.h"),
     ("server/consul/migrate", "admission.h server_takeover.h takeover_settings.h",
@@ -72,13 +75,13 @@ MODULES = (
     ("server/acl", "server_acl.h", "kv dns/dns.h server/base server/state/site_token.h server/replica server/acl_replication/acl_replicator.h"),
     ("server/auto_encrypt", "*", "kv server/base server/net server/pki server/state server/config/config.h server/gossip server/replica"),
     ("server/report", "*",
-     "raft/raft.h kv/util session server/base server/state server/explain server/config/config.h server/json/record_json.h server/gossip"
+     "raft/raft.h kv/util session server/base server/state server/patroni/status server/explain server/config/config.h server/json/record_json.h server/gossip"
      " server/forward/upstream.h server/replica"),
     ("server/backup", "*", BASE + " server/snapshot/archive.h server/config/config.h server/check/script.h server/replica server/http"),
     ("server/audit", "audit.h audit_findings.h audit_responder.h",
-     BASE + " dns/dns.h session server/state server/explain server/config/config.h server/gossip server/forward server/replica"),
+     BASE + " dns/dns.h session server/patroni/keys server/state server/patroni/status server/explain server/config/config.h server/gossip server/forward server/replica"),
     ("server/v1", "v1.h acl_secondary.h",
-     BASE + " session server/net server/pki server/state server/regex server/filter server/json server/explain server/snapshot server/config"
+     BASE + " session server/net server/pki server/state server/regex server/filter server/json server/patroni/status server/explain server/snapshot server/config"
      " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
      " server/audit server/feed server/backup server/acl_replication server/query server/consul/snapshot"
      " server/consul/migrate/takeover_settings.h"),
@@ -97,6 +100,8 @@ MODULES = (
      " server/state/site_token.h server/consul/snapshot server/daemon/preflight.h server/role server/cli/core server/cli/migrate"),
     ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
 )
+# These modules call each other, so each may include all headers of the other.
+STATE_MACHINE = {"server/state", "server/patroni/rules"}
 PUBLIC = {name: public.split() for name, public, _ in MODULES}
 ALLOWED = {name: allowed.split() for name, _, allowed in MODULES}
 
@@ -136,9 +141,11 @@ def include_violation(path, header, quoted):
             return "this file must not do I/O, so it must not use <%s>" % header
     elif target not in PUBLIC:
         return "%s is in no module; include paths start at the root of the tree" % header
-    elif target != module and not {target, header} & set(ALLOWED[module]):
+    elif target == module or {target, module} == STATE_MACHINE:
+        return None
+    elif not {target, header} & set(ALLOWED[module]):
         return "%s must not include %s" % (module, header)
-    elif target != module and not is_public(header):
+    elif not is_public(header):
         return "%s is private to %s" % (header, target)
     return None
 

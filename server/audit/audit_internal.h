@@ -6,8 +6,8 @@
  * the round is complete. */
 
 #include "server/audit/audit.h"
-#include "server/explain/patroni_scan.h"
 #include "server/gossip/membership.h"
+#include "server/patroni/status/patroni_scan.h"
 
 enum audit_host_state { AUDIT_HOST_CALLED, AUDIT_HOST_CONNECTED, AUDIT_HOST_DONE };
 

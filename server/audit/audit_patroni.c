@@ -10,8 +10,8 @@
 #include "server/audit/audit_internal.h"
 #include "server/base/json.h"
 #include "server/config/config.h"
+#include "server/patroni/keys/patroni_read.h"
 #include "server/replica/replica.h"
-#include "server/state/patroni_read.h"
 #include "session/session.h"
 
 enum {

@@ -13,7 +13,7 @@
 #include "server/base/wall.h"
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
-#include "server/state/primary_write.h"
+#include "server/patroni/rules/primary_write.h"
 
 enum {
     /* Associativity of the token cache: the number of slots in http->tokens in which a given secret

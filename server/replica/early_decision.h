@@ -5,7 +5,7 @@
  * primary is out of service. The function is pure: it reads no clock and no store. */
 
 #include "raft/raft.h"
-#include "server/state/early.h"
+#include "server/patroni/rules/early.h"
 
 enum {
     /* A report confirms that the primary is out of service only while it is this recent. */

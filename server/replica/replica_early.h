@@ -5,8 +5,8 @@
  * out of service (docs/reference/early-failover.md). */
 
 #include "raft/raft.h"
+#include "server/patroni/rules/early.h"
 #include "server/replica/replica.h"
-#include "server/state/early.h"
 
 struct replica_early {
     /* The term in which this leader has collected reports without a pause since `since_ms`. */

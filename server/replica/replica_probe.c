@@ -12,8 +12,8 @@
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
+#include "server/patroni/keys/patroni_read.h"
 #include "server/replica/replica_internal.h"
-#include "server/state/patroni_read.h"
 
 enum {
     PROBE_REFRESH_MS = 500, /* how often the clusters are read from a store that has changed */

@@ -4,8 +4,8 @@
 /* What a server reports to the log, the metrics and the journal without being asked. */
 
 #include "server/config/config.h"
-#include "server/explain/patroni_scan.h"
 #include "server/gossip/membership.h"
+#include "server/patroni/status/patroni_scan.h"
 #include "server/replica/replica.h"
 
 /* Set the first six members, which are borrowed, and zero the rest. */

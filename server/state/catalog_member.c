@@ -3,8 +3,8 @@
 
 #include <assert.h>
 
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
-#include "server/state/primary_write.h"
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")

@@ -4,10 +4,10 @@
 #include <assert.h>
 #include <stdio.h>
 
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/feature_level.h"
 #include "server/state/journal.h"
-#include "server/state/primary_write.h"
 
 #define STATUS_DEFAULT SLICE_LITERAL("critical")
 

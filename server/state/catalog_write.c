@@ -5,10 +5,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
-#include "server/state/primary_write.h"
 #include "server/state/session_check.h"
 
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */

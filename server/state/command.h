@@ -16,15 +16,15 @@
 #include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
+#include "server/patroni/rules/claim.h"
+#include "server/patroni/rules/early.h"
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/acl.h"
 #include "server/state/acl_replication.h"
 #include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog_write.h"
-#include "server/state/claim.h"
-#include "server/state/early.h"
 #include "server/state/journal.h"
-#include "server/state/primary_write.h"
 #include "server/state/query_write.h"
 #include "server/state/restore.h"
 #include "server/state/takeover.h"
@@ -74,7 +74,7 @@ enum command_type {
      * command, whose effects are then recorded in the journal. */
     COMMAND_ATTESTED = 16,
     /* Turns on or off the rule that only the holder of a Patroni leader key is listed as the
-     * primary (state/primary_write.h). */
+     * primary (patroni/rules/primary_write.h). */
     COMMAND_PRIMARY_SWITCH = 17,
     /* Sets whether a Patroni primary counts as healthy although its node's serfHealth check is
      * critical. That applies while the primary still renews its session. */
@@ -88,10 +88,10 @@ enum command_type {
     /* Wraps a command with the facts on which its authorization relied (state/facts.h). It can
      * itself be wrapped in a COMMAND_ATTESTED. */
     COMMAND_GUARDED = 27,
-    COMMAND_DISMISS = 30,        /* Ends a warning about a Patroni cluster (state/claim.h). */
+    COMMAND_DISMISS = 30, /* Ends a warning about a Patroni cluster (patroni/rules/claim.h). */
     COMMAND_PRIMARY_EXPIRE = 31, /* Ages the ties of removed nodes (primary_expire). */
-    COMMAND_EARLY_RECORD = 40,   /* Stores whether early failover is armed (state/early.h). */
-    COMMAND_EARLY_END = 41,      /* Ends the session of a Patroni primary that is out of service. */
+    COMMAND_EARLY_RECORD = 40, /* Stores whether early failover is armed (patroni/rules/early.h). */
+    COMMAND_EARLY_END = 41,    /* Ends the session of a Patroni primary that is out of service. */
 };
 
 enum command_kv_verb {

@@ -5,10 +5,10 @@
 #include <assert.h>
 
 #include "kv/kv.h"
+#include "server/patroni/keys/patroni_read.h"
 #include "server/state/acl.h"
 #include "server/state/feature_level.h"
 #include "server/state/journal.h"
-#include "server/state/patroni_read.h"
 #include "session/session.h"
 
 enum {

@@ -6,9 +6,9 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "server/patroni/rules/claim.h"
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
-#include "server/state/claim.h"
-#include "server/state/primary_write.h"
 #include "server/state/restore_internal.h"
 #include "server/state/state_limit.h"
 

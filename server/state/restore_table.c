@@ -5,12 +5,12 @@
 #include "kv/catalog/query.h"
 #include "kv/kv.h"
 #include "kv/util/macros.h"
+#include "server/patroni/rules/claim.h"
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
-#include "server/state/claim.h"
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
-#include "server/state/primary_write.h"
 #include "server/state/restore_internal.h"
 
 /* Maximum length of a KV key in a backup. */

@@ -8,7 +8,7 @@
 #include <openssl/sha.h>
 #include <stdio.h>
 
-#include "server/state/patroni.h"
+#include "server/patroni/keys/patroni.h"
 
 #define SITE_PREFIX "site:"
 

@@ -7,8 +7,8 @@
 
 #include "kv/kv.h"
 #include "kv/util/macros.h"
+#include "server/patroni/keys/patroni.h"
 #include "server/state/command_internal.h"
-#include "server/state/patroni.h"
 
 #define STATE_LIMIT_KEY SLICE_LITERAL("state-limit")
 

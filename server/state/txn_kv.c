@@ -1,7 +1,7 @@
 /* Transaction operations on keys, with the error messages of Consul 1.8. */
 
+#include "server/patroni/rules/primary_write.h"
 #include "server/state/feature_level.h"
-#include "server/state/primary_write.h"
 #include "server/state/txn_internal.h"
 
 #include <inttypes.h>

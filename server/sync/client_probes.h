@@ -10,7 +10,7 @@
 #include "server/config/config.h"
 #include "server/forward/upstream.h"
 #include "server/net/port_watch.h"
-#include "server/state/early.h"
+#include "server/patroni/rules/early.h"
 
 struct client_probe {
     uint64_t target_id;

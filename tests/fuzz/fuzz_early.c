@@ -4,9 +4,9 @@
 #include <assert.h>
 #include <jansson.h>
 
-#include "server/state/early.h"
-#include "server/state/patroni.h"
-#include "server/state/patroni_json.h"
+#include "server/patroni/keys/patroni.h"
+#include "server/patroni/keys/patroni_json.h"
+#include "server/patroni/rules/early.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

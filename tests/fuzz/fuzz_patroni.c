@@ -5,7 +5,7 @@
 #include <assert.h>
 
 #include "server/base/json.h"
-#include "server/explain/patroni_scan.h"
+#include "server/patroni/status/patroni_scan.h"
 #include "server/state/command.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

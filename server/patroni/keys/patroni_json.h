@@ -1,0 +1,35 @@
+#ifndef SERVER_PATRONI_KEYS_PATRONI_JSON_H
+#define SERVER_PATRONI_KEYS_PATRONI_JSON_H
+
+/* Reads JSON strictly, for decisions that are safe only if Patroni reads the same values. The
+ * functions accept any bytes, and their results borrow from their arguments. They allocate nothing,
+ * so that all servers get the same result.
+ *
+ * A "value" is the JSON text of a value, including its quotes or brackets. An empty slice stands
+ * for a missing value. */
+
+#include <stdbool.h>
+
+#include "kv/util/slice.h"
+
+enum { PATRONI_JSON_DEPTH_MAX = 64 }; /* Text with deeper nesting is treated as invalid. */
+
+/* The result of a lookup that cannot be trusted. It is not equal to any valid value. */
+#define PATRONI_JSON_UNCLEAR SLICE_LITERAL("?")
+
+/* Returns true if `text` is one JSON object, with optional white space around it (RFC 8259). */
+bool patroni_json_is_object(struct slice text);
+/* Returns the value of the member `name` of `object`. The result is empty if the member or the
+ * object is missing or null. It is PATRONI_JSON_UNCLEAR if `object` is not a valid object, if the
+ * name occurs twice, or if any name has an escape sequence. */
+struct slice patroni_json_get(struct slice object, const char *name);
+/* Like patroni_json_get, but ignores the case of the name, as PostgreSQL does for parameters. */
+struct slice patroni_json_get_nocase(struct slice object, const char *name);
+/* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has
+ * an escape sequence. */
+struct slice patroni_json_text(struct slice value);
+/* Returns true if `value` is one of the space-separated `words`, with or without quotes. Ignores
+ * case. */
+bool patroni_json_is(struct slice value, const char *words);
+
+#endif

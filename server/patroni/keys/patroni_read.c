@@ -1,0 +1,96 @@
+/* Reads the keys of a Patroni cluster from the store. */
+
+#include "server/patroni/keys/patroni_read.h"
+
+#include "session/session.h"
+
+enum { SESSION_KEYS_MAX = 2 }; /* Patroni's session holds its member key and the leader key. */
+
+struct slice patroni_key(struct patroni_key *key, struct slice prefix, struct slice suffix,
+                         struct slice name)
+{
+    const size_t size = prefix.size + suffix.size + name.size;
+
+    if (size > sizeof(key->text)) {
+        return SLICE_EMPTY;
+    }
+    memcpy(key->text, prefix.data, prefix.size);
+    memcpy(key->text + prefix.size, suffix.data, suffix.size);
+    memcpy(key->text + prefix.size + suffix.size, name.data, name.size);
+    return slice_from(key->text, size);
+}
+
+int patroni_get(struct store_txn *txn, struct slice prefix, struct slice suffix, struct slice name,
+                struct kv_entry *out)
+{
+    struct patroni_key bytes;
+    const struct slice key = patroni_key(&bytes, prefix, suffix, name);
+    const int rc = key.size > 0 ? kv_get(txn, key, out) : STORE_ENOTFOUND;
+
+    out->key = SLICE_EMPTY;
+    return rc;
+}
+
+int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
+                       struct patroni_member *out)
+{
+    struct kv_entry entry;
+    struct session session;
+    struct slice scope;
+    int rc = patroni_get(txn, prefix, PATRONI_MEMBERS, member, &entry);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc =
+        uuid_is_zero(&entry.session) ? STORE_ENOTFOUND : session_get(txn, &entry.session, &session);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!patroni_session_matches(session.name, prefix, member, &scope)) {
+        return STORE_ENOTFOUND;
+    }
+    *out = (struct patroni_member){.value = entry.value, .node = session.node};
+    return STORE_OK;
+}
+
+/* Sets `*paused` if `key` is the key of a running member, and either that key or the cluster's
+ * configuration says so. The member's own view matters if the cluster has just been resumed. */
+static int member_is_paused(struct store_txn *txn, struct slice key, bool *paused)
+{
+    struct slice prefix = SLICE_EMPTY, name;
+    struct patroni_member member;
+    struct kv_entry config;
+    int rc = STORE_ENOTFOUND;
+
+    while (rc == STORE_ENOTFOUND && key.size <= PRIMARY_KEY_BYTES_MAX &&
+           patroni_member_key_next(key, &prefix, &name)) {
+        rc = patroni_member_get(txn, prefix, name, &member);
+    }
+    if (rc == STORE_OK) {
+        rc = patroni_get(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
+        *paused |= patroni_is_set(member.value, "pause") ||
+                   (rc == STORE_OK && patroni_is_set(config.value, "pause"));
+    }
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session, bool *paused)
+{
+    struct store_scan scan;
+    struct slice key, value;
+    const struct slice id = slice_from((const char *)session->bytes, UUID_BYTES);
+    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY, id);
+
+    *paused = false;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    for (int i = 0; i < SESSION_KEYS_MAX && rc == STORE_OK &&
+                    (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
+         i++) {
+        rc = slice_take_prefix(&key, id) ? member_is_paused(txn, key, paused) : STORE_ECORRUPT;
+    }
+    store_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}

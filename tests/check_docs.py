@@ -34,8 +34,11 @@ def project_files():
     """Returns the relative path of every file, except build output and hidden directories."""
     paths = []
     for directory, subdirectories, names in os.walk(ROOT):
-        subdirectories[:] = [name for name in subdirectories
-                             if not name.startswith(".") and name not in ("build", "__pycache__")]
+        subdirectories[:] = [
+            name
+            for name in subdirectories
+            if not name.startswith(".") and name not in ("build", "__pycache__")
+        ]
         paths += [os.path.relpath(os.path.join(directory, name), ROOT) for name in names]
     return sorted(path for path in paths if (ROOT / path).is_file())
 
@@ -48,7 +51,12 @@ def concatenate(literals):
 # --- Configuration keys and metrics ---
 
 KEY_TABLES = {"config_keys": "", "config_service_keys": "service.", "config_check_keys": "check."}
-KEY_STATUS = {"HONOURED": "supported", "IGNORED": "ignored", "ALWAYS": "always true", "REFUSED": "refused"}
+KEY_STATUS = {
+    "HONOURED": "supported",
+    "IGNORED": "ignored",
+    "ALWAYS": "always true",
+    "REFUSED": "refused",
+}
 
 
 def config_rows():
@@ -58,19 +66,34 @@ def config_rows():
     for table, prefix in KEY_TABLES.items():
         body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S)[1]
         for path, kind, use, note in re.findall(
-                r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?' % STRING_LITERALS, body):
-            rows.append(("`%s%s`" % (prefix, path), kind.lower(), KEY_STATUS[use], concatenate(notes.get(note, note))))
+            r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?'
+            % STRING_LITERALS,
+            body,
+        ):
+            rows.append(
+                (
+                    "`%s%s`" % (prefix, path),
+                    kind.lower(),
+                    KEY_STATUS[use],
+                    concatenate(notes.get(note, note)),
+                )
+            )
     return rows
 
 
 def metric_rows():
     rows = []
     for kind, name, label, text in re.findall(
-            r'^METRIC\(\w+,\s*(\w+),\s*"([^"]+)",\s*"([^"]*)",\s*(%s)\)' % STRING_LITERALS,
-            read("server/base/metrics_table.h"), re.M):
-        rows.append(("`%s%s`" % (name, "{%s}" % label if label else ""), kind.lower(), concatenate(text)))
+        r'^METRIC\(\w+,\s*(\w+),\s*"([^"]+)",\s*"([^"]*)",\s*(%s)\)' % STRING_LITERALS,
+        read("server/base/metrics_table.h"),
+        re.M,
+    ):
+        rows.append(
+            ("`%s%s`" % (name, "{%s}" % label if label else ""), kind.lower(), concatenate(text))
+        )
     for name, kind, text in re.findall(
-            r'\{"(process_[^"]+)",\s*"(\w+)",\s*(%s),' % STRING_LITERALS, read("server/base/metrics.c")):
+        r'\{"(process_[^"]+)",\s*"(\w+)",\s*(%s),' % STRING_LITERALS, read("server/base/metrics.c")
+    ):
         rows.append(("`%s`" % name, kind, concatenate(text)))
     return sorted(rows)
 
@@ -91,15 +114,21 @@ def constants_in(path):
 
 @functools.cache
 def constants():
-    return sorted(constant for path in project_files()
-                  if path.split("/")[0] in SOURCE_DIRECTORIES and path.endswith((".c", ".h"))
-                  for constant in constants_in(path))
+    return sorted(
+        constant
+        for path in project_files()
+        if path.split("/")[0] in SOURCE_DIRECTORIES and path.endswith((".c", ".h"))
+        for constant in constants_in(path)
+    )
 
 
 def find_constant(name, path=None):
     """Returns the constant of that name, preferably the one in `path`, or None."""
-    return min((constant for constant in constants() if constant.name == name),
-               key=lambda constant: constant.path != path, default=None)
+    return min(
+        (constant for constant in constants() if constant.name == name),
+        key=lambda constant: constant.path != path,
+        default=None,
+    )
 
 
 def value_of(constant):
@@ -119,7 +148,8 @@ def value_of(constant):
             values[node.id] = value_of(operand) if operand not in (None, constant) else None
             if values[node.id] is None:
                 return None
-    return eval(compile(tree, constant.path, "eval"), {"__builtins__": {}}, values)  # Only arithmetic is left.
+    # Only arithmetic is left.
+    return eval(compile(tree, constant.path, "eval"), {"__builtins__": {}}, values)
 
 
 # --- Generated tables ---
@@ -139,10 +169,14 @@ def check_table(path, name, header, rows, write):
     if not end:
         yield "%s: the markers of the table '%s' are missing" % (path, name)
         return
-    lines = ["| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows]
+    lines = [
+        "| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows
+    ]
     lines.insert(1, "|" + "---|" * len(header))
     if write:
-        (ROOT / path).write_text(before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8")
+        (ROOT / path).write_text(
+            before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8"
+        )
         return
     for line in list(difflib.unified_diff(shown.splitlines(), lines, n=0))[2:]:
         if not line.startswith("@@"):
@@ -154,9 +188,12 @@ def check_table(path, name, header, rows, write):
 BYTES = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 SECONDS = {"s": 1, "minutes": 60, "hours": 3600}
 # The unit in a constant's name -> the units that the page may use for it.
-UNITS = {"BYTES": BYTES, "DAYS": {"days": 1},
-         "MS": {unit: factor * 10**3 for unit, factor in SECONDS.items()},
-         "NS": {unit: factor * 10**9 for unit, factor in SECONDS.items()}}
+UNITS = {
+    "BYTES": BYTES,
+    "DAYS": {"days": 1},
+    "MS": {unit: factor * 10**3 for unit, factor in SECONDS.items()},
+    "NS": {unit: factor * 10**9 for unit, factor in SECONDS.items()},
+}
 
 
 def check_limits():
@@ -170,11 +207,21 @@ def check_limits():
         number, _, unit = shown.replace(",", "").partition(" ")
         if constant is None:
             yield "%s: %s is not in the code" % (LIMITS_PAGE, name)
-        elif not number.isdigit() or unit not in units or int(number) * units[unit] != value_of(constant):
-            yield "%s: %s is shown as %s, but the code says %s" % (LIMITS_PAGE, name, shown, value_of(constant))
+        elif (
+            not number.isdigit()
+            or unit not in units
+            or int(number) * units[unit] != value_of(constant)
+        ):
+            yield "%s: %s is shown as %s, but the code says %s" % (
+                LIMITS_PAGE,
+                name,
+                shown,
+                value_of(constant),
+            )
 
 
 # --- Links and paths ---
+
 
 def prose_of(path):
     """Returns a Markdown file without its fenced code blocks."""
@@ -186,7 +233,9 @@ def anchors_of(path):
     """Returns the anchors that GitHub and GitLab derive from a Markdown file's headings."""
     anchors, seen = set(), collections.Counter()
     for heading in re.findall(r"^#+ +(.*?) *$", prose_of(path), re.M):
-        anchor = re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading).lower()).replace(" ", "-")
+        anchor = re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading).lower()).replace(
+            " ", "-"
+        )
         anchors.add("%s-%d" % (anchor, seen[anchor]) if seen[anchor] else anchor)
         seen[anchor] += 1
     return anchors
@@ -208,10 +257,16 @@ def check_links():
         for link in inline_links + re.findall(r"^\[[^]]+\]: +(\S+)", text, re.M):
             if not re.match(r"[a-z]+:", link):
                 name, _, anchor = link.partition("#")
-                path = os.path.normpath(os.path.join(os.path.dirname(source), name)) if name else source
+                path = (
+                    os.path.normpath(os.path.join(os.path.dirname(source), name))
+                    if name
+                    else source
+                )
                 yield from check_target(source, path, anchor)
         # Other names below raft/, kv/ and session/ are data files or endpoints.
-        for pattern in re.findall(r"`((?:server|tests)/[\w/.*-]+|(?:raft|kv|session|dns)/[\w/*-]+\.[ch])[` ]", text):
+        for pattern in re.findall(
+            r"`((?:server|tests)/[\w/.*-]+|(?:raft|kv|session|dns)/[\w/*-]+\.[ch])[` ]", text
+        ):
             if not any(ROOT.glob(pattern.rstrip("/"))):
                 yield "%s: %s does not exist" % (source, pattern)
 
@@ -220,8 +275,11 @@ def check_docs_paths():
     for source in project_files():
         text = read(source)
         if source.endswith((".c", ".h")):
-            text = re.sub(r'"\s*\n\s*"', "", text)  # The formatter may split a path between literals.
-        for path, anchor in re.findall(r"\b(docs/[\w/-]+\.(?:md|yml|json|svg|png))\b(?:#([\w-]+))?", text):
+            # The formatter may split a path between literals.
+            text = re.sub(r'"\s*\n\s*"', "", text)
+        for path, anchor in re.findall(
+            r"\b(docs/[\w/-]+\.(?:md|yml|json|svg|png))\b(?:#([\w-]+))?", text
+        ):
             yield from check_target(source, path, anchor)
 
 
@@ -239,10 +297,16 @@ def check_threat_model():
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--write", action="store_true", help="regenerate the tables before checking")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="regenerate the tables before checking"
+    )
     write = parser.parse_args().write
-    checks = [check_table(path, name, header, rows(), write) for path, name, header, rows in GENERATED]
+    checks = [
+        check_table(path, name, header, rows(), write) for path, name, header, rows in GENERATED
+    ]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     failed = 0
     for check in checks:

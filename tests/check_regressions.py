@@ -20,7 +20,9 @@ DIRECTORIES = {".c": "unit", ".py": "e2e"}
 
 def names_of_file(name):
     """Returns the names of the tests in a file, or None if the file does not exist."""
-    paths = glob.glob(os.path.join(TESTS, DIRECTORIES[os.path.splitext(name)[1]], "**", name), recursive=True)
+    paths = glob.glob(
+        os.path.join(TESTS, DIRECTORIES[os.path.splitext(name)[1]], "**", name), recursive=True
+    )
     if not paths:
         return None
     with open(paths[0], encoding="utf-8") as file:
@@ -34,11 +36,18 @@ def names_of_file(name):
 
 def rows():
     """Yields (bug, tests) for each row of the table."""
-    with open(os.path.join(os.path.dirname(TESTS), "docs", "internals", "testing.md"), encoding="utf-8") as file:
+    with open(
+        os.path.join(os.path.dirname(TESTS), "docs", "internals", "testing.md"), encoding="utf-8"
+    ) as file:
         text = file.read().split("<!-- regressions -->")[1]
     for line in text.splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
-        if line.startswith("|") and len(cells) == 3 and not set(cells[0]) <= set("-") and "`" in cells[2]:
+        if (
+            line.startswith("|")
+            and len(cells) == 3
+            and not set(cells[0]) <= set("-")
+            and "`" in cells[2]
+        ):
             yield cells[0], cells[2]
 
 

@@ -7,12 +7,13 @@
 
 RESULTS is the JUnit file to write. The retry writes RESULTS.again.
 
-A busy machine can fail a test that waits for sockets or processes, so such a test is run again alone. If it passes then,
-it counts as passed and is reported as "UNSTEADY name: why". ctest retries only tests with the label "sockets", because
-the others are deterministic. A sanitizer report or a failed assertion in the program is never retried.
+A busy machine can fail a test that waits for sockets or processes, so such a test is run again
+alone. If it passes then, it counts as passed and is reported as "UNSTEADY name: why". ctest retries
+only tests with the label "sockets", because the others are deterministic. A sanitizer report or a
+failed assertion in the program is never retried.
 
-A test that cannot run here is reported as "NOT TESTED: name, because why", and counts neither as passed nor as failed. A
-cmocka case says why with SKIP_BECAUSE.
+A test that cannot run here is reported as "NOT TESTED: name, because why", and counts neither as
+passed nor as failed. A cmocka case says why with SKIP_BECAUSE.
 
 Each failure is reported as "FAIL name: why". The last line is "N passed, M failed".
 """
@@ -24,15 +25,18 @@ import sys
 import xml.etree.ElementTree
 
 AGAIN_MAX = 10  # More failures than this point to the program, not to a busy machine.
-NO_ACCIDENT = "Sanitizer|Assertion `|was disturbed"  # These messages always mean a bug, however rarely they appear.
+# These messages always mean a bug, however rarely they appear.
+NO_ACCIDENT = "Sanitizer|Assertion `|was disturbed"
 TEST_SECONDS_MAX = 900
 
-# why: None if nothing failed. not_tested: a text "name, because why" for each case that did not run.
+# why: None if nothing failed. not_tested: a text "name, because why" for each case that did not
+# run.
 Outcome = collections.namedtuple("Outcome", "passed failed why not_tested", defaults=[()])
 
 
-# run_ctest, run_pytest and run_cases run all tests, or only those named in `again`. They return an exit status and the
-# outcomes by test name. The status is 0 if the runner finished, even if tests failed.
+# run_ctest, run_pytest and run_cases run all tests, or only those named in `again`. They return an
+# exit status and the outcomes by test name. The status is 0 if the runner finished, even if tests
+# failed.
 
 
 def run(command, results, status_of_failures):
@@ -53,20 +57,44 @@ def run_ctest(arguments, again=None):
     else:
         more = ["-L", "^sockets$", "-R", "^(%s)$" % "|".join(map(re.escape, again))]
         results += ".again"
-    status, cases = run(["ctest", "--test-dir", directory, "--output-junit", os.path.abspath(results), "--output-on-failure",
-                         "--timeout", str(TEST_SECONDS_MAX), "--test-output-size-passed", "1000000",
-                         "--test-output-size-failed", "1000000", *more], results, 8)
+    status, cases = run(
+        [
+            "ctest",
+            "--test-dir",
+            directory,
+            "--output-junit",
+            os.path.abspath(results),
+            "--output-on-failure",
+            "--timeout",
+            str(TEST_SECONDS_MAX),
+            "--test-output-size-passed",
+            "1000000",
+            "--test-output-size-failed",
+            "1000000",
+            *more,
+        ],
+        results,
+        8,
+    )
     outcomes = {}
     for case in cases:
         output = case.findtext("system-out") or ""
         passed = sum(int(count) for count in re.findall(r"\[  PASSED  \] (\d+) test", output))
         failed = sum(int(count) for count in re.findall(r"\[  FAILED  \] (\d+) test", output))
-        not_tested = ["%s %s" % (case.get("name"), text) for text in re.findall(r"^NOT TESTED: (.*)", output, re.M)]
+        not_tested = [
+            "%s %s" % (case.get("name"), text)
+            for text in re.findall(r"^NOT TESTED: (.*)", output, re.M)
+        ]
         if case.get("status") == "run" and not failed:
             # A program that does not use cmocka counts as one test.
             outcomes[case.get("name")] = Outcome(passed or int(not not_tested), 0, None, not_tested)
         else:
-            why = "\n".join(re.findall(r"^.*(?:FAILED|ERROR|error:|Assertion|Sanitizer).*", output, re.M)) or output[-300:]
+            why = (
+                "\n".join(
+                    re.findall(r"^.*(?:FAILED|ERROR|error:|Assertion|Sanitizer).*", output, re.M)
+                )
+                or output[-300:]
+            )
             outcomes[case.get("name")] = Outcome(passed, failed or 1, why, not_tested)
     return status, outcomes
 
@@ -77,13 +105,19 @@ def run_pytest(arguments, again=None):
     if again is not None:
         more += ["--last-failed", "--last-failed-no-failures=none", "-n0"]
         results += ".again"
-    status, cases = run([sys.executable, "-m", "pytest", "-q", "--junitxml", results, *more], results, 1)
+    status, cases = run(
+        [sys.executable, "-m", "pytest", "-q", "--junitxml", results, *more], results, 1
+    )
     outcomes = {}
     for case in cases:
         name = "%s.%s" % (case.get("classname"), case.get("name"))
         faults = [fault for kind in ("failure", "error", "skipped") for fault in case.findall(kind)]
-        if [fault.tag for fault in faults] == ["skipped"] and faults[0].get("message", "").startswith("because "):
-            outcomes.setdefault(name, Outcome(0, 0, None, ["%s, %s" % (name, faults[0].get("message"))]))
+        if [fault.tag for fault in faults] == ["skipped"] and faults[0].get(
+            "message", ""
+        ).startswith("because "):
+            outcomes.setdefault(
+                name, Outcome(0, 0, None, ["%s, %s" % (name, faults[0].get("message"))])
+            )
         elif faults:
             outcomes[name] = Outcome(0, 1, faults[0].get("message") or faults[0].tag)
         else:
@@ -98,9 +132,16 @@ def run_cases(arguments, again=None):
         for name in again:
             outcomes.update(run_cases([*arguments, "--only", name])[1])
         return 0, outcomes
-    output = subprocess.run([*arguments, "-v"], stdout=subprocess.PIPE, text=True, errors="replace", check=False).stdout
+    output = subprocess.run(
+        [*arguments, "-v"], stdout=subprocess.PIPE, text=True, errors="replace", check=False
+    ).stdout
     outcomes = {name: Outcome(1, 0, None) for name in re.findall(r"^ok +(\S+)", output, re.M)}
-    outcomes.update({name: Outcome(0, 1, why) for name, why in re.findall(r"^FAIL ([^\s:]+):? (.*)", output, re.M)})
+    outcomes.update(
+        {
+            name: Outcome(0, 1, why)
+            for name, why in re.findall(r"^FAIL ([^\s:]+):? (.*)", output, re.M)
+        }
+    )
     counted = r"^(FAIL|\d+ passed,) .*\n" if "-v" in arguments else r"^(FAIL|ok|\d+ passed,) .*\n"
     print(re.sub(counted, "", output, flags=re.M), end="")
     counts = re.findall(r"^(\d+) passed, (\d+) failed$", output, re.M)
@@ -134,8 +175,10 @@ def tally(kind, arguments):
     broken = status != 0 or not outcomes
     if broken:
         print("FAIL %s tests ran: see above" % ("not all" if outcomes else "no"))
-    return (sum(outcome.passed for outcome in outcomes.values()),
-            sum(outcome.failed for outcome in outcomes.values()) + broken)
+    return (
+        sum(outcome.passed for outcome in outcomes.values()),
+        sum(outcome.failed for outcome in outcomes.values()) + broken,
+    )
 
 
 def main():

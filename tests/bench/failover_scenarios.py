@@ -15,7 +15,9 @@ EARLIEST_EXPIRY = 19.5
 # These writers do not wait for a standby, so early failover may lose their rows.
 UNPROTECTED = {"local", "cancel"}
 
-Scenario = collections.namedtuple("Scenario", "fault expected seconds settings replica_tags", defaults=({}, None))
+Scenario = collections.namedtuple(
+    "Scenario", "fault expected seconds settings replica_tags", defaults=({}, None)
+)
 Outcome = collections.namedtuple("Outcome", "pause moved session_ended lost")
 
 
@@ -83,6 +85,7 @@ def cut_for(seconds):
         host_cut(site)
         site.sleep_until(seconds)
         site.old.reconnect()
+
     return fault
 
 
@@ -94,7 +97,9 @@ def cut_while_paused(site):
 
 def quick_reboot(site):
     """The replicas are a second behind, and the host returns after 5 s."""
-    ports = ", ".join(str(port) for port, in site.old.sql("SELECT client_port FROM pg_stat_replication"))
+    ports = ", ".join(
+        str(port) for port, in site.old.sql("SELECT client_port FROM pg_stat_replication")
+    )
     for host in (site.standby, site.other):
         host.filter("tcp dport { %s } drop" % ports)
     time.sleep(1)
@@ -118,9 +123,12 @@ def partly_healed(site):
 def sync_write_in_flight(site):
     """The primary loses both replicas, and is cut off while it writes this to the sync key. The
     write arrives after the session has ended."""
+
     def write_was_attempted():
         with site.old.inside():
-            return "packets 0 " not in subprocess.check_output(["nft", "list", "ruleset"], text=True)
+            return "packets 0 " not in subprocess.check_output(
+                ["nft", "list", "ruleset"], text=True
+            )
 
     no_replicas = "ip saddr { %s, %s } drop" % (site.standby.address, site.other.address)
     # This matches "PUT /v1/kv/service/db/sync". Patroni retries the rejected request.
@@ -159,7 +167,9 @@ SCENARIOS = {
     "cut-8s": Scenario(cut_for(8), SAFE, 25),
     "cut-8s-async": Scenario(cut_for(8), STAYS, 20, ASYNC),
     "cut-8s-nofailover": Scenario(cut_for(8), STAYS, 20, replica_tags={"nofailover": True}),
-    "cut-8s-commit-local": Scenario(cut_for(8), STAYS, 20, {"postgresql": {"parameters": {"synchronous_commit": "local"}}}),
+    "cut-8s-commit-local": Scenario(
+        cut_for(8), STAYS, 20, {"postgresql": {"parameters": {"synchronous_commit": "local"}}}
+    ),
     "cut-8s-paused": Scenario(cut_while_paused, STAYS, 20),
     "reboot-async": Scenario(quick_reboot, STAYS, 20, ASYNC),
     "quorum-partly-healed": Scenario(partly_healed, TTL, 30, QUORUM),

@@ -28,8 +28,13 @@ PG_BIN = max(glob.glob("/usr/lib/postgresql/*/bin"), default="")
 PREFIX = "/v1/kv/service/db/"
 SERVERS = ["10.77.0.11", "10.77.0.12", "10.77.0.13"]
 DELAY = 5  # seconds
-DEFAULTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": True,
-            "proconsul": {"early_failover": DELAY}}
+DEFAULTS = {
+    "ttl": 30,
+    "loop_wait": 10,
+    "retry_timeout": 10,
+    "synchronous_mode": True,
+    "proconsul": {"early_failover": DELAY},
+}
 QUERY = b"id\1\0\0\1\0\0\0\0\0\0\7primary\2db\7service\6consul\0\0\1\0\1"
 EXPECTED = (OSError, LookupError, ValueError, http.client.HTTPException, psycopg2.Error)
 
@@ -60,8 +65,21 @@ def require(what, condition):
 def create_template(directory):
     """Runs initdb once for all sites. pg_rewind needs the checksums."""
     shutil.chown(directory, "nobody")
-    subprocess.run([PG_BIN + "/initdb", "--no-sync", "--data-checksums", "--username=postgres", "--auth=trust",
-                    "--wal-segsize=1", "pg"], cwd=directory, user="nobody", stdout=subprocess.DEVNULL, check=True)
+    subprocess.run(
+        [
+            PG_BIN + "/initdb",
+            "--no-sync",
+            "--data-checksums",
+            "--username=postgres",
+            "--auth=trust",
+            "--wal-segsize=1",
+            "pg",
+        ],
+        cwd=directory,
+        user="nobody",
+        stdout=subprocess.DEVNULL,
+        check=True,
+    )
 
 
 class Host:
@@ -85,15 +103,32 @@ class Host:
         with open(path, "w", encoding="utf-8") as file:
             json.dump(config, file)
         with self.inside(), open("%s/%s-%s.log" % (self.site.logs, self.name, kind), "ab") as log:
-            return subprocess.Popen([*command, path], stdout=log, stderr=log, user="nobody", group="nogroup",
-                                    cwd=self.directory, start_new_session=True)
+            return subprocess.Popen(
+                [*command, path],
+                stdout=log,
+                stderr=log,
+                user="nobody",
+                group="nogroup",
+                cwd=self.directory,
+                start_new_session=True,
+            )
 
     def start_agent(self):
-        config = {"node_name": self.name, "bind_addr": self.address, "data_dir": self.directory + "/agent",
-                  "disable_update_check": True, "retry_join": SERVERS, "retry_interval": "1s"}
+        config = {
+            "node_name": self.name,
+            "bind_addr": self.address,
+            "data_dir": self.directory + "/agent",
+            "disable_update_check": True,
+            "retry_join": SERVERS,
+            "retry_interval": "1s",
+        }
         if self.address in SERVERS:
-            config.update(server=True, bootstrap_expect=len(SERVERS), performance={"raft_multiplier": 1})
-        self.agent = self.spawn("agent", config, self.site.directory + "/agent", "agent", "-config-file")
+            config.update(
+                server=True, bootstrap_expect=len(SERVERS), performance={"raft_multiplier": 1}
+            )
+        self.agent = self.spawn(
+            "agent", config, self.site.directory + "/agent", "agent", "-config-file"
+        )
 
     def agent_ready(self):
         """Returns whether the agent knows a leader, and starts it if necessary. On a busy machine,
@@ -104,18 +139,41 @@ class Host:
 
     def start_patroni(self, tags=None):
         user = {"username": "postgres"}
-        self.spawn("patroni", {
-            "scope": "db", "name": self.name, "tags": tags or {},
-            "consul": {"host": "127.0.0.1:8500", "register_service": True, "checks": []},
-            "restapi": {"listen": self.address + ":8008", "connect_address": self.address + ":8008"},
-            "bootstrap": {"dcs": self.site.settings | {"loop_wait": 2}},  # shortens the setup
-            "postgresql": {
-                "listen": self.address + ":5432", "connect_address": self.address + ":5432",
-                "data_dir": self.directory + "/pg", "bin_dir": PG_BIN, "pgpass": self.directory + "/pgpass",
-                "use_pg_rewind": True, "authentication": {"superuser": user, "replication": user},
-                "pg_hba": ["local all all trust", "host all all samenet trust", "host replication all samenet trust"],
-                "parameters": {"unix_socket_directories": self.directory, "shared_buffers": "16MB"}},
-        }, sys.executable, "-m", "patroni")
+        self.spawn(
+            "patroni",
+            {
+                "scope": "db",
+                "name": self.name,
+                "tags": tags or {},
+                "consul": {"host": "127.0.0.1:8500", "register_service": True, "checks": []},
+                "restapi": {
+                    "listen": self.address + ":8008",
+                    "connect_address": self.address + ":8008",
+                },
+                "bootstrap": {"dcs": self.site.settings | {"loop_wait": 2}},  # shortens the setup
+                "postgresql": {
+                    "listen": self.address + ":5432",
+                    "connect_address": self.address + ":5432",
+                    "data_dir": self.directory + "/pg",
+                    "bin_dir": PG_BIN,
+                    "pgpass": self.directory + "/pgpass",
+                    "use_pg_rewind": True,
+                    "authentication": {"superuser": user, "replication": user},
+                    "pg_hba": [
+                        "local all all trust",
+                        "host all all samenet trust",
+                        "host replication all samenet trust",
+                    ],
+                    "parameters": {
+                        "unix_socket_directories": self.directory,
+                        "shared_buffers": "16MB",
+                    },
+                },
+            },
+            sys.executable,
+            "-m",
+            "patroni",
+        )
 
     def processes(self, kinds):
         namespace = os.stat("/run/netns/" + self.name).st_ino
@@ -155,10 +213,16 @@ class Host:
         """Replaces the nftables rules for incoming packets."""
         chain = "".join(rule + "; " for rule in rules)
         with self.inside():
-            run("nft", "flush ruleset; table ip t { chain c { type filter hook input priority 0; %s }; }" % chain)
+            run(
+                "nft",
+                "flush ruleset; table ip t { chain c { type filter hook input priority 0; %s }; }"
+                % chain,
+            )
 
     def request(self, path, method="GET", body=None, address="127.0.0.1:8500"):
-        with self.inside(), contextlib.closing(http.client.HTTPConnection(address, timeout=5)) as connection:
+        with self.inside(), contextlib.closing(
+            http.client.HTTPConnection(address, timeout=5)
+        ) as connection:
             connection.request(method, path, body and json.dumps(body))
             response = connection.getresponse()
             if response.status not in (200, 404):
@@ -168,7 +232,9 @@ class Host:
     def connect(self, address=None, **options):
         """Connects from this host to `address`, or to its own PostgreSQL."""
         with self.inside():
-            connection = psycopg2.connect(host=address or self.directory, user="postgres", connect_timeout=2, **options)
+            connection = psycopg2.connect(
+                host=address or self.directory, user="postgres", connect_timeout=2, **options
+            )
         connection.autocommit = True
         return connection
 
@@ -179,7 +245,8 @@ class Host:
 
 
 class Site:
-    """`old` is the first primary, `standby` its synchronous standby, and `other` the third member."""
+    """`old` is the first primary, `standby` its synchronous standby, and `other` the third
+    member."""
 
     def __init__(self, binary, directory, logs, settings):
         self.directory, self.logs, self.settings = directory, logs, DEFAULTS | settings
@@ -192,8 +259,12 @@ class Site:
         os.makedirs(logs, exist_ok=True)
         shutil.copy(binary, directory + "/agent")
         run("ip", "link", "add", "br0", "up", "type", "bridge")
-        self.servers = [Host(self, "s%d" % number, address) for number, address in enumerate(SERVERS, 1)]
-        self.databases = [Host(self, "pg%d" % number, "10.77.0.2%d" % number) for number in (1, 2, 3)]
+        self.servers = [
+            Host(self, "s%d" % number, address) for number, address in enumerate(SERVERS, 1)
+        ]
+        self.databases = [
+            Host(self, "pg%d" % number, "10.77.0.2%d" % number) for number in (1, 2, 3)
+        ]
         self.app = Host(self, "app", "10.77.0.31")
         self.old, self.request = self.databases[0], self.servers[0].request
 
@@ -205,13 +276,20 @@ class Site:
         for host in self.databases:
             run("cp", "-a", template + "/pg", host.directory)
         self.old.start_patroni()
-        require("a primary", lambda: self.holder() and self.old.sql(
-            "SET synchronous_commit = local; CREATE TABLE IF NOT EXISTS t (writer text, n int); SELECT 1"))
+        require(
+            "a primary",
+            lambda: self.holder()
+            and self.old.sql(
+                "SET synchronous_commit = local; CREATE TABLE IF NOT EXISTS t (writer text, n int); SELECT 1"
+            ),
+        )
         for host in self.databases[1:]:
             host.start_patroni(replica_tags)
         require("two replicas", self.healthy)
         self.configure(loop_wait=self.settings["loop_wait"])
-        self.standby, self.other = sorted(self.databases[1:], key=lambda host: host.name not in self.standbys())
+        self.standby, self.other = sorted(
+            self.databases[1:], key=lambda host: host.name not in self.standbys()
+        )
         spawn_thread(self.write, "app", self.connect_by_name, 0.05)
         self.watch("lock", lambda: self.key("leader") or "free")
         self.watch("sync", lambda: "+".join(self.standbys()) or "nobody")
@@ -223,9 +301,16 @@ class Site:
         and of each database."""
         spawn_thread(self.write, "plain", lambda: (self.old, self.old.connect()), 0.1)
         spawn_thread(self.write, "cancel", lambda: (self.old, self.old.connect()), 0.1)
-        spawn_thread(self.write, "local", lambda: (self.old, self.old.connect(options="-c synchronous_commit=local")), 0.1)
+        spawn_thread(
+            self.write,
+            "local",
+            lambda: (self.old, self.old.connect(options="-c synchronous_commit=local")),
+            0.1,
+        )
         session = self.request(PREFIX + "leader")[0]["Session"]
-        self.watch("session", lambda: "held" if self.request("/v1/session/info/" + session) else "ended")
+        self.watch(
+            "session", lambda: "held" if self.request("/v1/session/info/" + session) else "ended"
+        )
         for host in self.databases:
             self.watch_role(host)
 
@@ -244,11 +329,16 @@ class Site:
         return [name for name in names.split(",") if name]
 
     def healthy(self):
-        """Returns the primary if both replicas stream from it, and its standbys have been chosen."""
+        """Returns the primary if both replicas stream from it, and its standbys have been
+        chosen."""
         primary = self.holder()
         wanted = {False: 0, True: 1, "quorum": 2}[self.settings["synchronous_mode"]]
-        if primary and len(self.request("/v1/health/service/db?passing")) == 3 and len(self.standbys()) == wanted \
-                and len(primary.sql("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'")) == 2:
+        if (
+            primary
+            and len(self.request("/v1/health/service/db?passing")) == 3
+            and len(self.standbys()) == wanted
+            and len(primary.sql("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'")) == 2
+        ):
             return primary
         return None
 
@@ -260,7 +350,9 @@ class Site:
             sock.settimeout(1)
             sock.sendto(QUERY, ("127.0.0.1", 8600))
             response = sock.recv(4096)
-        return [host for host in self.databases if b"\0\4" + socket.inet_aton(host.address) in response]
+        return [
+            host for host in self.databases if b"\0\4" + socket.inet_aton(host.address) in response
+        ]
 
     # --- the timeline ---
 
@@ -280,6 +372,7 @@ class Site:
                         self.events.append((time.monotonic(), subject, value))
                         last = value
                 time.sleep(0.2)
+
         spawn_thread(record)
 
     def watch_role(self, host):
@@ -299,24 +392,34 @@ class Site:
             if host is self.old:
                 self.last_old_read = time.monotonic()
             return "primary"
+
         self.watch(host.name, role)
 
     def timeline(self):
         """Returns (seconds after the fault, subject, value) for each change since the fault."""
-        return [(when - self.fault_time, subject, value) for when, subject, value in self.events if when >= self.fault_time]
+        return [
+            (when - self.fault_time, subject, value)
+            for when, subject, value in self.events
+            if when >= self.fault_time
+        ]
 
     def session_ended(self):
-        return next((seconds for seconds, *event in self.timeline() if event == ["session", "ended"]), None)
+        return next(
+            (seconds for seconds, *event in self.timeline() if event == ["session", "ended"]), None
+        )
 
     # --- writers ---
 
     def connect_by_name(self):
         host = self.resolve()[0]
-        return host, self.app.connect(host.address, tcp_user_timeout=1000, keepalives_idle=1, keepalives_interval=1)
+        return host, self.app.connect(
+            host.address, tcp_user_timeout=1000, keepalives_idle=1, keepalives_interval=1
+        )
 
     def write(self, writer, connect, interval):
         """Inserts rows and records those that were acknowledged. The writer "cancel" cancels a
         commit after a second, and PostgreSQL then acknowledges it without the standby."""
+
         def cancel(connection):
             with contextlib.suppress(psycopg2.Error):
                 connection.cancel()
@@ -340,21 +443,34 @@ class Site:
                 time.sleep(interval if writer == "app" else 0.4)
 
     def app_commits(self, since):
-        return [commit for commit in self.commits if commit.writer == "app" and commit.time >= since]
+        return [
+            commit for commit in self.commits if commit.writer == "app" and commit.time >= since
+        ]
 
     def writing(self):
         return len(self.app_commits(time.monotonic() - 2)) > 10
 
     def first_commit_elsewhere(self, host):
-        return next((commit for commit in self.app_commits(self.fault_time) if commit.host is not host), None)
+        return next(
+            (commit for commit in self.app_commits(self.fault_time) if commit.host is not host),
+            None,
+        )
 
     def pause(self):
         """Returns the total of the application's stalls since the fault, in seconds."""
-        times = [self.fault_time] + [commit.time for commit in self.app_commits(self.fault_time)] + [time.monotonic()]
+        times = (
+            [self.fault_time]
+            + [commit.time for commit in self.app_commits(self.fault_time)]
+            + [time.monotonic()]
+        )
         return sum(end - start for start, end in zip(times, times[1:]) if end - start > 0.7)
 
     def lost_rows(self, primary):
         """Returns the number of acknowledged rows that `primary` lacks, for each writer."""
         commits = list(self.commits)
         rows = set(require("the primary's rows", lambda: primary.sql("TABLE t")))
-        return dict(collections.Counter(commit.writer for commit in commits if (commit.writer, commit.number) not in rows))
+        return dict(
+            collections.Counter(
+                commit.writer for commit in commits if (commit.writer, commit.number) not in rows
+            )
+        )

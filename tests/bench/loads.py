@@ -51,6 +51,7 @@ def start_agents(cluster, count, extra=None):
         checks = cluster.servers[0].get_json("/v1/health/state/passing?stale") or []
         nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
         return {agent.name for agent in agents} <= nodes
+
     wait_for("all agents in the catalog", all_passing, 60 + count)
     for agent in agents:
         wait_for("an answer through " + agent.name, agent.leader, 60)
@@ -58,6 +59,7 @@ def start_agents(cluster, count, extra=None):
 
 
 # --- CPU time and memory ---
+
 
 def cpu_seconds(processes):
     """Returns the total user and system time of the servers or agents since they started."""
@@ -79,15 +81,19 @@ class CpuClock:
             user, nice, system = [int(field) for field in file.readline().split()[1:4]]
         # Includes only children that have exited.
         tools = resource.getrusage(resource.RUSAGE_CHILDREN)
-        return (cpu_seconds(self.cluster.live() + self.cluster.agents),
-                (user + nice + system) / os.sysconf("SC_CLK_TCK"),
-                tools.ru_utime + tools.ru_stime, time.monotonic())
+        return (
+            cpu_seconds(self.cluster.live() + self.cluster.agents),
+            (user + nice + system) / os.sysconf("SC_CLK_TCK"),
+            tools.ru_utime + tools.ru_stime,
+            time.monotonic(),
+        )
 
     def read(self):
         """Returns the cluster's CPU seconds, and the percentage of the machine's CPU time that
         unrelated processes used."""
-        servers, machine, tools, elapsed = [after - before
-                                            for after, before in zip(self.now(), self.start)]
+        servers, machine, tools, elapsed = [
+            after - before for after, before in zip(self.now(), self.start)
+        ]
         others = max(machine - servers - tools, 0)
         return servers, 100 * others / elapsed / os.cpu_count()
 
@@ -115,6 +121,7 @@ def settle(processes, seconds=120):
 
 # --- HTTP ---
 
+
 class Waiters:
     """Connections with one blocking query each."""
 
@@ -125,11 +132,14 @@ class Waiters:
 
     def open(self, targets):
         for at in range(0, len(targets), WAITERS_BATCH):
-            for target in targets[at:at + WAITERS_BATCH]:
+            for target in targets[at : at + WAITERS_BATCH]:
                 client = socket.create_connection((self.address, HTTP_PORT), 30)
-                client.sendall(("GET %s HTTP/1.1\r\nHost: %s:%d\r\nUser-Agent: waiters\r\n"
-                                "Accept-Encoding: gzip\r\n\r\n"
-                                % (target, self.address, HTTP_PORT)).encode())
+                client.sendall(
+                    (
+                        "GET %s HTTP/1.1\r\nHost: %s:%d\r\nUser-Agent: waiters\r\n"
+                        "Accept-Encoding: gzip\r\n\r\n" % (target, self.address, HTTP_PORT)
+                    ).encode()
+                )
                 client.setblocking(False)
                 self.selector.register(client, selectors.EVENT_READ)
                 self.sockets.append(client)
@@ -156,10 +166,17 @@ class Waiters:
 def run_tool(command, seconds, environment=None):
     """Runs a tool that should exit after about `seconds`, and returns its output."""
     try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                              stderr=subprocess.STDOUT, encoding="utf-8", errors="replace",
-                              timeout=seconds + TOOL_GRACE_S, check=False,
-                              env={**os.environ, **(environment or {})})
+        done = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            errors="replace",
+            timeout=seconds + TOOL_GRACE_S,
+            check=False,
+            env={**os.environ, **(environment or {})},
+        )
     except subprocess.TimeoutExpired as error:
         raise LoadError("%s did not exit in time" % command[0]) from error
     if done.returncode != 0:
@@ -169,18 +186,30 @@ def run_tool(command, seconds, environment=None):
 
 def wrk_once(server, operation, connections, threads, seconds):
     path = "/v1/kv/bench/put/" if operation == "put" else "/v1/kv/bench/" + operation
-    command = ["wrk", "-t", str(min(threads, connections)), "-c", str(connections),
-               "-d", "%ds" % seconds, "--timeout", "10s", "-s", os.path.join(HERE, "load.lua"),
-               "http://%s:%d%s" % (server.address, HTTP_PORT, path)]
-    output = run_tool(command, seconds, {"BENCH_OPERATION": operation,
-                                         "BENCH_STAMP": str(time.time_ns())})
+    command = [
+        "wrk",
+        "-t",
+        str(min(threads, connections)),
+        "-c",
+        str(connections),
+        "-d",
+        "%ds" % seconds,
+        "--timeout",
+        "10s",
+        "-s",
+        os.path.join(HERE, "load.lua"),
+        "http://%s:%d%s" % (server.address, HTTP_PORT, path),
+    ]
+    output = run_tool(
+        command, seconds, {"BENCH_OPERATION": operation, "BENCH_STAMP": str(time.time_ns())}
+    )
     return parse_wrk(output)
 
 
 def parse_wrk(output):
     for line in output.splitlines():
         if line.startswith("RESULT "):
-            return json.loads(line[len("RESULT "):])
+            return json.loads(line[len("RESULT ") :])
     raise LoadError("wrk gave no result: " + output[-400:])
 
 
@@ -189,8 +218,9 @@ def http_load(cluster, server, operation, connections, options):
     operation, and the latency."""
     if operation == "get":
         cluster.servers[0].put("bench/get", "x" * VALUE_BYTES)
-        wait_for("the value to read",
-                 lambda: server.request("GET", "/v1/kv/bench/get")[0] == 200, 10)
+        wait_for(
+            "the value to read", lambda: server.request("GET", "/v1/kv/bench/get")[0] == 200, 10
+        )
     wrk_once(server, operation, connections, options.threads, WARM_UP_S)
     return wrk_rates(cluster, server, operation, connections, options)
 
@@ -198,16 +228,22 @@ def http_load(cluster, server, operation, connections, options):
 def wrk_rates(cluster, server, operation, connections, options):
     clock = CpuClock(cluster)
     result = wrk_once(server, operation, connections, options.threads, options.seconds)
-    return rates(result["operations"], result["errors"], result["duration_us"] / 1e6, clock,
-                 {"p50_ms": result["latency_us_p50"] / 1000,
-                  "p99_ms": result["latency_us_p99"] / 1000})
+    return rates(
+        result["operations"],
+        result["errors"],
+        result["duration_us"] / 1e6,
+        clock,
+        {"p50_ms": result["latency_us_p50"] / 1000, "p99_ms": result["latency_us_p99"] / 1000},
+    )
 
 
 def client_rates(cluster, server, work, clients, seconds, count=10000, stride=1):
     """Like wrk_rates(), but generates the load with bench_clients.c."""
     clock = CpuClock(cluster)
     arguments = (server.address, HTTP_PORT, clients, int(seconds * 1000), work, count, stride)
-    done, took_us, median_us = map(int, run_tool([os.path.join(TOOLS, "bench_clients"), *map(str, arguments)], seconds).split())
+    done, took_us, median_us = map(
+        int, run_tool([os.path.join(TOOLS, "bench_clients"), *map(str, arguments)], seconds).split()
+    )
     return rates(done, 0, took_us / 1e6, clock, {"p50_ms": median_us / 1000})
 
 
@@ -218,33 +254,63 @@ def rates(operations, errors, seconds, clock, more):
     # Tolerate up to 1% of failures. With more, the figures would describe the error path.
     if errors * 100 > operations:
         raise LoadError("%d of %d operations failed" % (errors, operations + errors))
-    return {"per_s": operations / seconds, "cpu_us": cpu * 1e6 / operations, "errors": errors,
-            "strangers_pct": others, **more}
+    return {
+        "per_s": operations / seconds,
+        "cpu_us": cpu * 1e6 / operations,
+        "errors": errors,
+        "strangers_pct": others,
+        **more,
+    }
 
 
 # --- DNS ---
+
 
 def dns_responses(server, name, query_type):
     """Queries the server over UDP. Returns the number of answer records, or None unless the
     response is NOERROR."""
     question = b"".join(bytes([len(label)]) + label.encode() for label in name.split(".")) + b"\0"
-    query = (struct.pack("!6H", DNS_QUERY_ID, 0x0100, 1, 0, 0, 0) + question +
-             struct.pack("!2H", query_type, 1))
+    query = (
+        struct.pack("!6H", DNS_QUERY_ID, 0x0100, 1, 0, 0, 0)
+        + question
+        + struct.pack("!2H", query_type, 1)
+    )
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.settimeout(2)
         sock.sendto(query, (server.address, DNS_PORT))
         response = sock.recv(4096)
     number, flags, _, count = struct.unpack("!4H", response[:8])
-    return count if number == DNS_QUERY_ID and flags & 0xf == 0 else None
+    return count if number == DNS_QUERY_ID and flags & 0xF == 0 else None
 
 
 def dnsperf_once(server, query_type, seconds):
     path = os.path.join(server.cluster.dir, "queries")
     with open(path, "w", encoding="ascii") as queries:
         queries.write("%s %s\n" % (DNS_NAMES[query_type], TYPE_TEXT[query_type]))
-    output = run_tool(["dnsperf", "-f", "inet", "-m", "udp", "-s", server.address,
-                       "-p", str(DNS_PORT), "-d", path, "-c", str(DNS_SOCKETS),
-                       "-T", "1", "-q", str(DNS_OUTSTANDING), "-l", str(seconds)], seconds)
+    output = run_tool(
+        [
+            "dnsperf",
+            "-f",
+            "inet",
+            "-m",
+            "udp",
+            "-s",
+            server.address,
+            "-p",
+            str(DNS_PORT),
+            "-d",
+            path,
+            "-c",
+            str(DNS_SOCKETS),
+            "-T",
+            "1",
+            "-q",
+            str(DNS_OUTSTANDING),
+            "-l",
+            str(seconds),
+        ],
+        seconds,
+    )
     return parse_dnsperf(output)
 
 
@@ -256,15 +322,20 @@ def parse_dnsperf(output):
         return float(match.group(1)) if match else default
 
     good = int(number(r"NOERROR (\d+)", 0))
-    return {"operations": good,
-            "errors": int(number(r"Queries sent:\s+(\d+)")) - good,
-            "duration_s": number(r"Run time \(s\):\s+([\d.]+)"),
-            "latency_ms": number(r"Average Latency \(s\):\s+([\d.]+)") * 1000}
+    return {
+        "operations": good,
+        "errors": int(number(r"Queries sent:\s+(\d+)")) - good,
+        "duration_s": number(r"Run time \(s\):\s+([\d.]+)"),
+        "latency_ms": number(r"Average Latency \(s\):\s+([\d.]+)") * 1000,
+    }
 
 
 def dns_load(cluster, server, query_type, options):
-    wait_for("an answer for " + DNS_NAMES[query_type],
-             lambda: dns_responses(server, DNS_NAMES[query_type], query_type), 20)
+    wait_for(
+        "an answer for " + DNS_NAMES[query_type],
+        lambda: dns_responses(server, DNS_NAMES[query_type], query_type),
+        20,
+    )
     dnsperf_once(server, query_type, WARM_UP_S)
     return dnsperf_rates(cluster, server, query_type, options)
 
@@ -272,8 +343,13 @@ def dns_load(cluster, server, query_type, options):
 def dnsperf_rates(cluster, server, query_type, options):
     clock = CpuClock(cluster)
     result = dnsperf_once(server, query_type, options.seconds)
-    return rates(result["operations"], result["errors"], result["duration_s"], clock,
-                 {"mean_ms": result["latency_ms"]})
+    return rates(
+        result["operations"],
+        result["errors"],
+        result["duration_s"],
+        clock,
+        {"mean_ms": result["latency_ms"]},
+    )
 
 
 def register_services(cluster):
@@ -283,18 +359,32 @@ def register_services(cluster):
         node = "pg%d" % number
         role = "master" if number == 1 else "replica"
         for name, tags, port in (("patroni", [role], 5432), ("db-replica", [], 6432)):
-            body = {"Node": node, "Address": "10.0.0.%d" % number,
-                    "Service": {"ID": "%s-%s" % (name, node), "Service": name, "Tags": tags,
-                                "Port": port},
-                    "Check": {"Node": node, "CheckID": "%s-%s" % (name, node), "Name": name,
-                              "Status": "passing", "ServiceID": "%s-%s" % (name, node)}}
-            status, _, text = cluster.servers[0].request("PUT", "/v1/catalog/register",
-                                                         json.dumps(body))
+            body = {
+                "Node": node,
+                "Address": "10.0.0.%d" % number,
+                "Service": {
+                    "ID": "%s-%s" % (name, node),
+                    "Service": name,
+                    "Tags": tags,
+                    "Port": port,
+                },
+                "Check": {
+                    "Node": node,
+                    "CheckID": "%s-%s" % (name, node),
+                    "Name": name,
+                    "Status": "passing",
+                    "ServiceID": "%s-%s" % (name, node),
+                },
+            }
+            status, _, text = cluster.servers[0].request(
+                "PUT", "/v1/catalog/register", json.dumps(body)
+            )
             if status != 200:
                 raise LoadError("registering %s: %d %r" % (name, status, text[:200]))
 
 
 # --- failover ---
+
 
 def write_until_acknowledged(server, key, deadline, finished):
     """Retries a write until it is acknowledged, then appends the current time to `finished`."""
@@ -321,9 +411,14 @@ def failover(cluster, silent=False):
         leader.pause()
     else:
         leader.kill()
-    writers = [threading.Thread(target=write_until_acknowledged, daemon=True,
-                                args=(server, "bench/failover/%d" % server.number,
-                                      start + FAILOVER_S_MAX, finished)) for server in others]
+    writers = [
+        threading.Thread(
+            target=write_until_acknowledged,
+            daemon=True,
+            args=(server, "bench/failover/%d" % server.number, start + FAILOVER_S_MAX, finished),
+        )
+        for server in others
+    ]
     for writer in writers:
         writer.start()
     for writer in writers:

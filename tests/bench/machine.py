@@ -36,8 +36,9 @@ def binaries(options):
     if "consul" in options.products:
         path = shutil.which(os.environ.get("CONSUL_BINARY", "consul"))
         if path is None:
-            raise CannotMeasure("Consul was not found: set CONSUL_BINARY, or use "
-                                "--product proconsul")
+            raise CannotMeasure(
+                "Consul was not found: set CONSUL_BINARY, or use " "--product proconsul"
+            )
         found["consul"] = path
     return found
 
@@ -45,8 +46,15 @@ def binaries(options):
 def first_line(command, mark=""):
     """Runs a command and returns the text after `mark` in the first output line that contains
     it."""
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=10,
-                          encoding="utf-8", errors="replace", check=False)
+    done = subprocess.run(
+        command,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        timeout=10,
+        encoding="utf-8",
+        errors="replace",
+        check=False,
+    )
     for line in done.stdout.splitlines():
         if line.strip() and mark in line:
             return (line.partition(mark)[2] if mark else line).strip()
@@ -77,32 +85,55 @@ def facts(options, found):
     """Returns the conditions of the measurement (machine, disk, versions, load) as (name, text)."""
     kind = file_system(options.dir)
     if kind == "tmpfs":
-        progress("warning: %s is on tmpfs, so the results omit the cost of disk syncs" % options.dir)
+        progress(
+            "warning: %s is on tmpfs, so the results omit the cost of disk syncs" % options.dir
+        )
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    versions = [name + " " + first_line([found[product], "version"], name + " ")
-                for product, name in (("proconsul", "Proconsul"), ("consul", "Consul"))
-                if product in found]
+    versions = [
+        name + " " + first_line([found[product], "version"], name + " ")
+        for product, name in (("proconsul", "Proconsul"), ("consul", "Consul"))
+        if product in found
+    ]
     tools = []
     if shutil.which("wrk"):
         tools.append(" ".join(first_line(["wrk", "-v"]).split()[:2]))
     if shutil.which("dnsperf"):
         tools.append("dnsperf " + first_line(["dnsperf", "-h"], "Version "))
     return [
-        ("machine", "%s, %d cores, %.0f GiB; Linux %s" % (processor(), os.cpu_count(), memory_gib,
-                                                           platform.release())),
-        ("disk", "%s, %.0f µs to append and sync 128 bytes (median)"
-         % (kind, loads.disk_sync_us(options.dir))),
+        (
+            "machine",
+            "%s, %d cores, %.0f GiB; Linux %s"
+            % (processor(), os.cpu_count(), memory_gib, platform.release()),
+        ),
+        (
+            "disk",
+            "%s, %.0f µs to append and sync 128 bytes (median)"
+            % (kind, loads.disk_sync_us(options.dir)),
+        ),
         ("versions", "; ".join(versions + tools)),
-    ] + ([("load", "%d s for each row, median of %d" % (options.seconds, options.rounds))] if "seconds" in options else [])
+    ] + (
+        [("load", "%d s for each row, median of %d" % (options.seconds, options.rounds))]
+        if "seconds" in options
+        else []
+    )
 
 
 def note(samples, name, figures):
     samples.setdefault(name, []).append(figures)
-    progress("    %-14s %s" % (name, "  ".join("%s %s" % (key, report.format_number(value))
-                                               for key, value in figures.items())))
+    progress(
+        "    %-14s %s"
+        % (
+            name,
+            "  ".join(
+                "%s %s" % (key, report.format_number(value)) for key, value in figures.items()
+            ),
+        )
+    )
     if figures.get("strangers_pct", 0) > OTHERS_PCT_MAX:
-        progress("    warning: other processes took %.0f%% of the CPU time, so the rates are unreliable"
-                 % figures["strangers_pct"])
+        progress(
+            "    warning: other processes took %.0f%% of the CPU time, so the rates are unreliable"
+            % figures["strangers_pct"]
+        )
 
 
 def data_directory(path):
@@ -111,8 +142,12 @@ def data_directory(path):
 
 
 def add_output_arguments(parser):
-    parser.add_argument("--dir", type=data_directory, default=os.path.join(ROOT, "build", "bench"),
-                        help="directory for the servers' data; should be on a real disk")
+    parser.add_argument(
+        "--dir",
+        type=data_directory,
+        default=os.path.join(ROOT, "build", "bench"),
+        help="directory for the servers' data; should be on a real disk",
+    )
     parser.add_argument("--json", metavar="FILE", help="write the figures of every round to FILE")
     parser.add_argument("--markdown", action="store_true", help="rewrite the table in " + PAGE)
 

@@ -27,10 +27,21 @@ ROWS = (
     Row("dns-srv", "per_s", "DNS, SRV of `db-replica.service.consul`", "/s", (AT_LEAST, 2)),
     Row("dns-srv", "cpu_us", "DNS, SRV, CPU per request", "µs", None),
     Row("memory-idle", "resident_mib", "memory of five servers, idle", "MiB", (AT_MOST, 0.2)),
-    Row("memory-loaded", "resident_mib", "memory of five servers, after the load", "MiB",
-        (AT_MOST, 0.2)),
+    Row(
+        "memory-loaded",
+        "resident_mib",
+        "memory of five servers, after the load",
+        "MiB",
+        (AT_MOST, 0.2),
+    ),
     Row("memory-loaded", "anonymous_mib", "of which not backed by files", "MiB", None),
-    Row("failover", "failover_s", "time from killing the leader to the next acknowledged write", "s", None),
+    Row(
+        "failover",
+        "failover_s",
+        "time from killing the leader to the next acknowledged write",
+        "s",
+        None,
+    ),
     Row("failover-silent", "failover_s", "the same if the idle leader stops responding", "s", None),
 )
 
@@ -71,8 +82,10 @@ def table(ours, theirs, rows=ROWS):
         if key not in ours and key not in theirs:
             continue
         our, their = ours.get(key), theirs.get(key)
-        cells = ["%s %s" % (format_number(value), row.unit) if value is not None else "–"
-                 for value in (our, their)]
+        cells = [
+            "%s %s" % (format_number(value), row.unit) if value is not None else "–"
+            for value in (our, their)
+        ]
         ratio = our / their if our is not None and their else None
         cells.append("{:.2f}".format(ratio) if ratio is not None else "–")
         cells.append("%s %.2g" % row.bar if row.bar else "")
@@ -87,9 +100,13 @@ def table(ours, theirs, rows=ROWS):
 
 def as_text(lines):
     widths = [max(len(line[column]) for line in lines) for column in range(len(lines[0]))]
-    return "\n".join("  ".join([line[0].ljust(widths[0])] +
-                               [cell.rjust(width) for cell, width in zip(line[1:], widths[1:])])
-                     for line in lines)
+    return "\n".join(
+        "  ".join(
+            [line[0].ljust(widths[0])]
+            + [cell.rjust(width) for cell, width in zip(line[1:], widths[1:])]
+        )
+        for line in lines
+    )
 
 
 def as_markdown(lines, facts):

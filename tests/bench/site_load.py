@@ -27,12 +27,24 @@ def wal_position():
 
 
 class CheckTarget(http.server.BaseHTTPRequestHandler):
-    """Responds to the health checks. As with Patroni, a member's response is never the same twice."""
+    """Responds to the health checks. As with Patroni, a member's response is never the same
+    twice."""
 
     def do_GET(self):
-        body = b"ok" if self.path == "/health" else json.dumps({
-            "state": "running", "role": self.path[1:], "server_version": 150004, "timeline": 1,
-            "xlog": {"location": wal_position()}, "patroni": {"version": "3.0.2"}}).encode()
+        body = (
+            b"ok"
+            if self.path == "/health"
+            else json.dumps(
+                {
+                    "state": "running",
+                    "role": self.path[1:],
+                    "server_version": 150004,
+                    "timeline": 1,
+                    "xlog": {"location": wal_position()},
+                    "patroni": {"version": "3.0.2"},
+                }
+            ).encode()
+        )
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -53,11 +65,27 @@ class Patroni:
         self.agent, self.leader = agent, leader
         self.keys = "/v1/kv/service/%s/" % scope
         self.connection = http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=60)
-        self.session = json.loads(self.call("PUT", "/v1/session/create", json.dumps({
-            "Name": "%s-%s" % (scope, agent.name), "TTL": "15.0s", "LockDelay": "0.001s", "Behavior": "delete"})))["ID"]
+        self.session = json.loads(
+            self.call(
+                "PUT",
+                "/v1/session/create",
+                json.dumps(
+                    {
+                        "Name": "%s-%s" % (scope, agent.name),
+                        "TTL": "15.0s",
+                        "LockDelay": "0.001s",
+                        "Behavior": "delete",
+                    }
+                ),
+            )
+        )["ID"]
         if leader:
             self.call("PUT", self.keys + "initialize?cas=0", "7290000000000000000")
-            self.call("PUT", self.keys + "config", json.dumps({"ttl": 30, "loop_wait": LOOP_WAIT_S, "retry_timeout": 10}))
+            self.call(
+                "PUT",
+                self.keys + "config",
+                json.dumps({"ttl": 30, "loop_wait": LOOP_WAIT_S, "retry_timeout": 10}),
+            )
             self.call("PUT", self.keys + "leader?acquire=" + self.session, agent.name)
 
     def call(self, method, path, body=None):
@@ -65,23 +93,43 @@ class Patroni:
         response = self.connection.getresponse()
         text = response.read()
         if response.status != 200 or text.strip() == b"false":
-            raise loads.LoadError("%s %s on %s: %d %r" % (method, path, self.agent.name, response.status, text[:200]))
+            raise loads.LoadError(
+                "%s %s on %s: %d %r" % (method, path, self.agent.name, response.status, text[:200])
+            )
         return text
 
     def cycle(self):
-        """Runs one iteration of Patroni's loop. A replica then waits for the leader key to change."""
+        """Runs one iteration of Patroni's loop. A replica then waits for the leader key to
+        change."""
         began = time.monotonic()
         keys = json.loads(self.call("GET", self.keys + "?recurse=1"))
         self.call("PUT", "/v1/session/renew/" + self.session)
         if self.leader:
             self.call("PUT", self.keys + "status", json.dumps({"optime": wal_position()}))
-        self.call("PUT", "%smembers/%s?acquire=%s" % (self.keys, self.agent.name, self.session), json.dumps({
-            "conn_url": "postgres://%s:5432/postgres" % self.agent.address, "api_url": "http://%s:8008/patroni" % self.agent.address,
-            "state": "running", "role": "master" if self.leader else "replica", "version": "3.0.2",
-            "xlog_location": wal_position(), "timeline": 1}))
+        self.call(
+            "PUT",
+            "%smembers/%s?acquire=%s" % (self.keys, self.agent.name, self.session),
+            json.dumps(
+                {
+                    "conn_url": "postgres://%s:5432/postgres" % self.agent.address,
+                    "api_url": "http://%s:8008/patroni" % self.agent.address,
+                    "state": "running",
+                    "role": "master" if self.leader else "replica",
+                    "version": "3.0.2",
+                    "xlog_location": wal_position(),
+                    "timeline": 1,
+                }
+            ),
+        )
         if not self.leader:
-            index = max((key["ModifyIndex"] for key in keys if key["Key"].endswith("/leader")), default=0)
-            self.call("GET", "%sleader?index=%d&wait=%.3fs" % (self.keys, index, max(began + LOOP_WAIT_S - time.monotonic(), 1)))
+            index = max(
+                (key["ModifyIndex"] for key in keys if key["Key"].endswith("/leader")), default=0
+            )
+            self.call(
+                "GET",
+                "%sleader?index=%d&wait=%.3fs"
+                % (self.keys, index, max(began + LOOP_WAIT_S - time.monotonic(), 1)),
+            )
 
 
 class Site:
@@ -104,6 +152,7 @@ class Site:
 
     def repeat(self, work, interval_s):
         """Calls `work` once per interval in a new thread. The phase is random, as between hosts."""
+
         def loop():
             due = time.monotonic() + random.uniform(0, interval_s)
             while not self.over.wait(due - time.monotonic()):
@@ -112,14 +161,30 @@ class Site:
                     work()
                 except (loads.LoadError, OSError, http.client.HTTPException) as error:
                     self.failures.append(error)
+
         threading.Thread(target=loop, daemon=True).start()
 
     def register(self, agent, name, tags, path):
-        status, _, text = agent.request("PUT", "/v1/agent/service/register", json.dumps({
-            "Name": name, "ID": "%s/%s" % (name, agent.name), "Tags": tags, "Port": 5432,
-            "Check": {"HTTP": "http://%s:%d/%s" % (*self.web.server_address, path), "Interval": CHECK_INTERVAL}}))
+        status, _, text = agent.request(
+            "PUT",
+            "/v1/agent/service/register",
+            json.dumps(
+                {
+                    "Name": name,
+                    "ID": "%s/%s" % (name, agent.name),
+                    "Tags": tags,
+                    "Port": 5432,
+                    "Check": {
+                        "HTTP": "http://%s:%d/%s" % (*self.web.server_address, path),
+                        "Interval": CHECK_INTERVAL,
+                    },
+                }
+            ),
+        )
         if status != 200:
-            raise loads.LoadError("registering %s on %s: %d %r" % (name, agent.name, status, text[:200]))
+            raise loads.LoadError(
+                "registering %s on %s: %d %r" % (name, agent.name, status, text[:200])
+            )
 
     def grow(self, count):
         """Starts agents until there are `count`. The first PATRONI_HOSTS of them serve Patroni."""
@@ -141,10 +206,18 @@ class Site:
 
     def start_lookups(self, agent, scope):
         def look_up():
-            for tag, query_type, expected in (("master", loads.TYPE_A, 1), ("replica", loads.TYPE_SRV, MEMBERS - 1)):
-                count = loads.dns_responses(agent, "%s.%s.service.consul" % (tag, scope), query_type)
+            for tag, query_type, expected in (
+                ("master", loads.TYPE_A, 1),
+                ("replica", loads.TYPE_SRV, MEMBERS - 1),
+            ):
+                count = loads.dns_responses(
+                    agent, "%s.%s.service.consul" % (tag, scope), query_type
+                )
                 if count != expected:
-                    raise loads.LoadError("%s returned %s records for %s.%s" % (agent.name, count, tag, scope))
+                    raise loads.LoadError(
+                        "%s returned %s records for %s.%s" % (agent.name, count, tag, scope)
+                    )
+
         self.repeat(look_up, LOOKUP_INTERVAL_S)
 
     def healthy(self):
@@ -154,4 +227,6 @@ class Site:
     def verify(self):
         """Raises LoadError if any request has failed: a broken site would be cheap to run."""
         if self.failures:
-            raise loads.LoadError("%d requests failed; the first: %r" % (len(self.failures), self.failures[0]))
+            raise loads.LoadError(
+                "%d requests failed; the first: %r" % (len(self.failures), self.failures[0])
+            )

@@ -28,11 +28,14 @@ DNSPERF = """
 """
 
 
-@pytest.mark.parametrize("codes, good", [
-    ("NOERROR 998 (100.00%)", 998),
-    ("NOERROR 90 (9.00%), NXDOMAIN 908 (91.00%)", 90),
-    ("NXDOMAIN 998 (100.00%)", 0),
-])
+@pytest.mark.parametrize(
+    "codes, good",
+    [
+        ("NOERROR 998 (100.00%)", 998),
+        ("NOERROR 90 (9.00%), NXDOMAIN 908 (91.00%)", 90),
+        ("NXDOMAIN 998 (100.00%)", 0),
+    ],
+)
 def test_only_noerror_responses_are_counted(codes, good):
     figures = loads.parse_dnsperf(DNSPERF.replace("CODES", codes))
     assert figures["operations"] == good
@@ -61,12 +64,15 @@ def test_a_load_that_mostly_fails_gives_no_figures():
             loads.rates(operations, errors, 2, FixedClock(), {})
 
 
-@pytest.mark.parametrize("bar, ratio, met", [
-    ((report.AT_LEAST, 4), 4.0, True),
-    ((report.AT_LEAST, 4), 3.99, False),
-    ((report.AT_MOST, 0.25), 0.25, True),
-    ((report.AT_MOST, 0.25), 0.26, False),
-])
+@pytest.mark.parametrize(
+    "bar, ratio, met",
+    [
+        ((report.AT_LEAST, 4), 4.0, True),
+        ((report.AT_LEAST, 4), 3.99, False),
+        ((report.AT_MOST, 0.25), 0.25, True),
+        ((report.AT_MOST, 0.25), 0.26, False),
+    ],
+)
 def test_a_target_is_met_by_an_equal_figure(bar, ratio, met):
     assert report.bar_met(bar, ratio) is met
 
@@ -93,7 +99,9 @@ def test_updating_the_table_preserves_the_surrounding_text():
     assert report.replace_table(page, "new") == page.replace("old", "new")
     with pytest.raises(ValueError):
         report.replace_table("no marks", "new")
-    with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
+    with open(
+        os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8"
+    ) as file:
         report.replace_table(file.read(), "new")
 
 
@@ -101,71 +109,124 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
     program = tmp_path / "proconsul"
     program.write_text("#!/bin/sh\nexit 1\n")
     program.chmod(0o755)
-    environment = {**os.environ, "PROCONSUL_BINARY": str(program),
-                   "CONSUL_BINARY": str(tmp_path / "none")}
-    done = subprocess.run([sys.executable, os.path.join(HERE, "run"), "--dir", str(tmp_path)],
-                          env=environment, stderr=subprocess.PIPE, timeout=120, check=False)
+    environment = {
+        **os.environ,
+        "PROCONSUL_BINARY": str(program),
+        "CONSUL_BINARY": str(tmp_path / "none"),
+    }
+    done = subprocess.run(
+        [sys.executable, os.path.join(HERE, "run"), "--dir", str(tmp_path)],
+        env=environment,
+        stderr=subprocess.PIPE,
+        timeout=120,
+        check=False,
+    )
     assert done.returncode == 2
     assert b"CONSUL_BINARY" in done.stderr
 
 
-@pytest.mark.parametrize("command, row", [("site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0", "memory of one agent"),
-                                          ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
-                                          ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
-                                          ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
-                                          ("longest-step --nodes=10 --connections=1 --seconds=0", "| Gossip |"),
-                                          ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |")])
+@pytest.mark.parametrize(
+    "command, row",
+    [
+        (
+            "site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0",
+            "memory of one agent",
+        ),
+        ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
+        ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
+        ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
+        ("longest-step --nodes=10 --connections=1 --seconds=0", "| Gossip |"),
+        ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |"),
+    ],
+)
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()
-    done = subprocess.run([sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)],
-                          stdout=subprocess.PIPE, text=True, timeout=300, check=False)
+    done = subprocess.run(
+        [sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)],
+        stdout=subprocess.PIPE,
+        text=True,
+        timeout=300,
+        check=False,
+    )
     assert done.returncode == ("target missed" in done.stdout) and row in done.stdout
 
 
-@pytest.mark.parametrize("holder, named, writable, expected", [
-    # The former primary stays in DNS after a failover.
-    ([(0, "a"), (20, None), (21, "b")], [(0, "a"), (24, "ab"), (90, "b")], [(0, "a"), (15, ""), (22, "b")], (68, 69, 2)),
-    # The new primary drops out of DNS again, so only its second appearance counts.
-    ([(0, "a"), (20, "b")], [(0, "a"), (20, ""), (22, "b"), (23, ""), (25, "b")], [(0, "a"), (20, ""), (21, "b")], (4, 0, 3)),
-    # The holder does not change. Time before the event does not count.
-    ([(0, "a")], [(0, ""), (5, "a"), (17, ""), (55, "a")], [(0, "a")], (None, 0, 38)),
-])
+@pytest.mark.parametrize(
+    "holder, named, writable, expected",
+    [
+        # The former primary stays in DNS after a failover.
+        (
+            [(0, "a"), (20, None), (21, "b")],
+            [(0, "a"), (24, "ab"), (90, "b")],
+            [(0, "a"), (15, ""), (22, "b")],
+            (68, 69, 2),
+        ),
+        # The new primary drops out of DNS again, so only its second appearance counts.
+        (
+            [(0, "a"), (20, "b")],
+            [(0, "a"), (20, ""), (22, "b"), (23, ""), (25, "b")],
+            [(0, "a"), (20, ""), (21, "b")],
+            (4, 0, 3),
+        ),
+        # The holder does not change. Time before the event does not count.
+        ([(0, "a")], [(0, ""), (5, "a"), (17, ""), (55, "a")], [(0, "a")], (None, 0, 38)),
+    ],
+)
 def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable, expected):
-    timelines = [holder] + [[(when, set(members)) for when, members in timeline] for timeline in (named, writable)]
+    timelines = [holder] + [
+        [(when, set(members)) for when, members in timeline] for timeline in (named, writable)
+    ]
     assert naming.figures(list(naming.spans(timelines, 10, 100))) == expected
 
 
 @pytest.mark.parametrize("script, word", [("soak", "level off"), ("joins", "large gossip pool")])
 def test_the_benchmarks_of_large_sites_load(script, word):
-    assert word in subprocess.check_output([sys.executable, os.path.join(HERE, script), "--help"], text=True, timeout=120)
+    assert word in subprocess.check_output(
+        [sys.executable, os.path.join(HERE, script), "--help"], text=True, timeout=120
+    )
 
 
-@pytest.mark.parametrize("name, pause, moved, session_ended, lost, passed", [
-    ("host-cut", 8, True, 5.5, {"local": 90, "cancel": 9}, True),
-    ("host-cut", 8, True, 5.5, {"plain": 1}, False),
-    ("host-cut", 29, True, 26, {}, False),
-    ("host-cut", 8, False, 5.5, {}, False),
-    ("cut-3s", 3, False, None, {}, True),
-    ("cut-3s", 9, False, 5.5, {}, False),
-    ("cut-3s", 29, True, 26, {}, False),
-    ("host-cut-async", 29, True, 26, {"plain": 90}, True),
-    ("host-cut-async", 8, True, 5.5, {}, False),
-    ("host-dies-quorum", 29, True, 26, {"app": 1}, False),
-    ("sync-write-in-flight", 40, True, 5.5, {}, True),
-    ("sync-write-in-flight", 10, True, 5.5, {"plain": 130}, False),
-])
-def test_the_early_failover_benchmark_evaluates_its_scenarios(name, pause, moved, session_ended, lost, passed):
+@pytest.mark.parametrize(
+    "name, pause, moved, session_ended, lost, passed",
+    [
+        ("host-cut", 8, True, 5.5, {"local": 90, "cancel": 9}, True),
+        ("host-cut", 8, True, 5.5, {"plain": 1}, False),
+        ("host-cut", 29, True, 26, {}, False),
+        ("host-cut", 8, False, 5.5, {}, False),
+        ("cut-3s", 3, False, None, {}, True),
+        ("cut-3s", 9, False, 5.5, {}, False),
+        ("cut-3s", 29, True, 26, {}, False),
+        ("host-cut-async", 29, True, 26, {"plain": 90}, True),
+        ("host-cut-async", 8, True, 5.5, {}, False),
+        ("host-dies-quorum", 29, True, 26, {"app": 1}, False),
+        ("sync-write-in-flight", 40, True, 5.5, {}, True),
+        ("sync-write-in-flight", 10, True, 5.5, {"plain": 130}, False),
+    ],
+)
+def test_the_early_failover_benchmark_evaluates_its_scenarios(
+    name, pause, moved, session_ended, lost, passed
+):
     outcome = failover_scenarios.Outcome(pause, moved, session_ended, lost)
     assert failover_scenarios.passes(failover_scenarios.SCENARIOS[name], outcome) is passed
 
 
 def test_the_early_failover_benchmark_loads():
-    assert "--deaths" in subprocess.check_output([sys.executable, os.path.join(HERE, "early-failover"), "--help"], text=True, timeout=120)
+    assert "--deaths" in subprocess.check_output(
+        [sys.executable, os.path.join(HERE, "early-failover"), "--help"], text=True, timeout=120
+    )
 
 
 def test_the_primary_name_benchmark_loads():
-    with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
+    with open(
+        os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8"
+    ) as file:
         report.replace_table(file.read(), "new", "<!-- table: primary-name -->")
-    assert "round trip" in subprocess.check_output([sys.executable, os.path.join(HERE, "remote-dns"), "--help"], text=True, timeout=120)
-    assert "large site" in subprocess.check_output([sys.executable, os.path.join(HERE, "mirror"), "--help"], text=True, timeout=120)
-    assert "gossip" in subprocess.check_output([sys.executable, os.path.join(HERE, "primary-name"), "--help"], text=True, timeout=120)
+    assert "round trip" in subprocess.check_output(
+        [sys.executable, os.path.join(HERE, "remote-dns"), "--help"], text=True, timeout=120
+    )
+    assert "large site" in subprocess.check_output(
+        [sys.executable, os.path.join(HERE, "mirror"), "--help"], text=True, timeout=120
+    )
+    assert "gossip" in subprocess.check_output(
+        [sys.executable, os.path.join(HERE, "primary-name"), "--help"], text=True, timeout=120
+    )

@@ -17,8 +17,8 @@ _ports_given = set()
 
 
 def free_port():
-    """Returns a port of 127.0.0.1 that is free for TCP and UDP, and that this process has not returned before. It is below
-    the ephemeral range, so that no client socket can take it first."""
+    """Returns a port of 127.0.0.1 that is free for TCP and UDP, and that this process has not
+    returned before. It is below the ephemeral range, so that no client socket can take it first."""
     for _ in range(500):
         port = random.randint(20000, 31900)
         if port not in _ports_given and _is_free("127.0.0.1", port):
@@ -60,16 +60,19 @@ def merge(config, changes):
 class Agent:
     """An agent process with a temporary directory for its configuration, log and data.
 
-    `config` must have node_name, client_addr and ports.http. It may be changed at any time, and start() and reconfigure()
-    write it. The caller must call close()."""
+    `config` must have node_name, client_addr and ports.http. It may be changed at any time, and
+    start() and reconfigure() write it. The caller must call close()."""
 
     def __init__(self, binary, config):
         self.binary = binary
         self.directory = tempfile.mkdtemp(prefix="conformance-")
         self.config_path = os.path.join(self.directory, "agent.json")
         self.log_path = os.path.join(self.directory, "log")
-        self.config = {"data_dir": os.path.join(self.directory, "data"), "disable_update_check": True,
-                       "performance": {"raft_multiplier": 1}}
+        self.config = {
+            "data_dir": os.path.join(self.directory, "data"),
+            "disable_update_check": True,
+            "performance": {"raft_multiplier": 1},
+        }
         merge(self.config, config)
         self.process = None
 
@@ -78,7 +81,8 @@ class Agent:
         return self.config["client_addr"], self.config["ports"]["http"]
 
     def reconfigure(self, changes):
-        """Merges `changes` into the configuration and writes it. A running agent needs a reload to apply it."""
+        """Merges `changes` into the configuration and writes it. A running agent needs a reload to
+        apply it."""
         merge(self.config, changes)
         with open(self.config_path, "w", encoding="utf-8") as file:
             json.dump(self.config, file)
@@ -87,8 +91,12 @@ class Agent:
         """Starts the process without waiting for it. Returns the agent."""
         self.reconfigure({})
         with open(self.log_path, "ab") as log:
-            self.process = subprocess.Popen([self.binary, "agent", "-config-file", self.config_path],
-                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [self.binary, "agent", "-config-file", self.config_path],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
         return self
 
     def running(self):
@@ -105,7 +113,8 @@ class Agent:
             connection.close()
 
     def wait_until(self, condition):
-        """Polls `condition`. Raises RuntimeError with the end of the log if the agent exits or takes too long."""
+        """Polls `condition`. Raises RuntimeError with the end of the log if the agent exits or
+        takes too long."""
         deadline = time.monotonic() + START_SECONDS
         while self.running() and time.monotonic() < deadline:
             try:
@@ -117,12 +126,15 @@ class Agent:
         raise RuntimeError("the agent did not become ready: " + " | ".join(self.log_lines()[-5:]))
 
     def wait_ready(self):
-        """Waits until the agent's node is healthy in the catalog, and has the metadata that arrives a moment later."""
+        """Waits until the agent's node is healthy in the catalog, and has the metadata that arrives
+        a moment later."""
         acl, node = self.config.get("acl", {}), self.config["node_name"]
         tokens = acl.get("tokens", {})
 
         def shows(path, text):
-            status, _, body = self.request("GET", path, headers={"X-Consul-Token": tokens.get("master", "")})
+            status, _, body = self.request(
+                "GET", path, headers={"X-Consul-Token": tokens.get("master", "")}
+            )
             return status == 200 and text in body
 
         self.wait_until(lambda: shows("/v1/health/node/" + node, b'"passing"'))
@@ -140,8 +152,8 @@ class Agent:
             self.process.wait()
 
     def close(self):
-        """Stops the agent and removes its files. SIGTERM comes first, so that the agent ends its child processes, and a
-        coverage build writes its counters."""
+        """Stops the agent and removes its files. SIGTERM comes first, so that the agent ends its
+        child processes, and a coverage build writes its counters."""
         if self.running():
             self.process.terminate()
             try:
@@ -152,9 +164,20 @@ class Agent:
 
 
 def single_server(binary, changes):
-    """Returns a server on free ports of 127.0.0.1 that forms a cluster by itself. It is not started yet."""
+    """Returns a server on free ports of 127.0.0.1 that forms a cluster by itself. It is not started
+    yet."""
     ports = {name: free_port() for name in ("http", "dns", "server", "serf_lan", "serf_wan")}
-    agent = Agent(binary, {"server": True, "bootstrap": True, "node_name": NODE, "datacenter": "dc1", "bind_addr": "127.0.0.1",
-                           "client_addr": "127.0.0.1", "ports": {**ports, "grpc": -1, "https": -1}})
+    agent = Agent(
+        binary,
+        {
+            "server": True,
+            "bootstrap": True,
+            "node_name": NODE,
+            "datacenter": "dc1",
+            "bind_addr": "127.0.0.1",
+            "client_addr": "127.0.0.1",
+            "ports": {**ports, "grpc": -1, "https": -1},
+        },
+    )
     merge(agent.config, changes)
     return agent

@@ -6,7 +6,9 @@ import sys
 
 
 def dumps(scenario):
-    """Returns a scenario as JSON, with one line for each of its members and for each element of its lists."""
+    """Returns a scenario as JSON, with one line for each of its members and for each element of its
+    lists."""
+
     def line(value):
         return json.dumps(value, ensure_ascii=False)
 

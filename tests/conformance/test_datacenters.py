@@ -1,11 +1,13 @@
-"""Runs several federated datacenters on loopback addresses and checks them from outside. See docs/internals/federation.md.
+"""Runs several federated datacenters on loopback addresses and checks them from outside. See
+docs/internals/federation.md.
 
-dc1 and dc3 run PROCONSUL_BINARY, and dc2 runs DC2_BINARY (default: the same). Client agents run the same program as their
-servers, or CLIENT_BINARY. With ACLs, dc1 is the primary, so test a mixed pair twice, the second time swapped. Consul 1.8.7
-passes every test.
+dc1 and dc3 run PROCONSUL_BINARY, and dc2 runs DC2_BINARY (default: the same). Client agents run the
+same program as their servers, or CLIENT_BINARY. With ACLs, dc1 is the primary, so test a mixed pair
+twice, the second time swapped. Consul 1.8.7 passes every test.
 
-Error messages are searched for, not compared, because each hop of Consul prefixes them with "rpc error making call: ". Where
-Consul behaves badly, better behavior passes too. TestTls needs the program openssl."""
+Error messages are searched for, not compared, because each hop of Consul prefixes them with "rpc
+error making call: ". Where Consul behaves badly, better behavior passes too. TestTls needs the
+program openssl."""
 import base64
 import collections
 import concurrent.futures
@@ -23,7 +25,9 @@ import pytest
 import launcher
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-BINARY = os.environ.get("PROCONSUL_BINARY", os.path.join(HERE, "..", "..", "build", "release", "proconsul"))
+BINARY = os.environ.get(
+    "PROCONSUL_BINARY", os.path.join(HERE, "..", "..", "build", "release", "proconsul")
+)
 DC2_BINARY = os.environ.get("DC2_BINARY", BINARY)
 CLIENT_BINARY = os.environ.get("CLIENT_BINARY")
 DNS = runpy.run_path(os.path.join(HERE, "run-dns"))
@@ -41,8 +45,17 @@ LOOKUP_RULES = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy =
 
 # --- expectations ---
 
-TROUBLE = (AssertionError, OSError, ValueError, LookupError, TypeError, AttributeError, http.client.HTTPException,
-           subprocess.SubprocessError, DNS["Bad"])
+TROUBLE = (
+    AssertionError,
+    OSError,
+    ValueError,
+    LookupError,
+    TypeError,
+    AttributeError,
+    http.client.HTTPException,
+    subprocess.SubprocessError,
+    DNS["Bad"],
+)
 
 
 def soon(look, want, what, seconds=10):
@@ -60,8 +73,9 @@ def soon(look, want, what, seconds=10):
 
 
 def refused(reply, status, text):
-    assert reply.status == status and text.encode() in reply.body, \
-        f"want {status} with {text!r}, got {reply.status} {reply.body[:200]!r}"
+    assert (
+        reply.status == status and text.encode() in reply.body
+    ), f"want {status} with {text!r}, got {reply.status} {reply.body[:200]!r}"
 
 
 def background(function, *arguments):
@@ -80,37 +94,72 @@ class Agent(launcher.Agent):
         site, number = "abc".index(name[0]) + 1, int(name[1])
         self.name, self.dc, self.server = name, f"dc{site}", number < 8
         self.ip, self.token = f"{world.net}.{site}{number}", None
-        self.rpc_port, self.wan_port = 18300 + 10 * site, 18400 + 10 * site + number  # only gossip tells these
+        # only gossip tells these
+        self.rpc_port, self.wan_port = 18300 + 10 * site, 18400 + 10 * site + number
         self.wan = f"{self.ip}:{self.wan_port}"
         binary = DC2_BINARY if site == 2 else BINARY
         if CLIENT_BINARY and not self.server:
             binary = CLIENT_BINARY
-        super().__init__(binary, {
-            "server": self.server, "node_name": name, "datacenter": self.dc, "bind_addr": self.ip, "client_addr": self.ip,
-            "retry_interval": "1s", "retry_interval_wan": "1s", "autopilot": {"server_stabilization_time": "1s"},
-            "gossip_wan": {"probe_interval": "1s", "probe_timeout": "500ms", "gossip_interval": "100ms", "suspicion_mult": 3},
-            "ports": {"http": HTTP_PORT, "dns": DNS_PORT, "serf_lan": LAN_PORT, "server": self.rpc_port,
-                      "serf_wan": self.wan_port}})
+        super().__init__(
+            binary,
+            {
+                "server": self.server,
+                "node_name": name,
+                "datacenter": self.dc,
+                "bind_addr": self.ip,
+                "client_addr": self.ip,
+                "retry_interval": "1s",
+                "retry_interval_wan": "1s",
+                "autopilot": {"server_stabilization_time": "1s"},
+                "gossip_wan": {
+                    "probe_interval": "1s",
+                    "probe_timeout": "500ms",
+                    "gossip_interval": "100ms",
+                    "suspicion_mult": 3,
+                },
+                "ports": {
+                    "http": HTTP_PORT,
+                    "dns": DNS_PORT,
+                    "serf_lan": LAN_PORT,
+                    "server": self.rpc_port,
+                    "serf_wan": self.wan_port,
+                },
+            },
+        )
         if number > 1:
             self.config["retry_join"] = [f"{world.net}.{site}1:{LAN_PORT}"]
         self.config.update(config)
         if "encrypt" in config and {DC2_BINARY, CLIENT_BINARY} - {None, BINARY}:
-            self.offer(consul_agent_cidrs=[world.net + ".0/24"])  # Consul can't show the key on the server port
+            # Consul can't show the key on the server port
+            self.offer(consul_agent_cidrs=[world.net + ".0/24"])
 
     def offer(self, **settings):
         """Adds settings if the program knows them."""
         self.reconfigure(settings)
-        if subprocess.run([self.binary, "validate", self.config_path], capture_output=True).returncode != 0:
+        if (
+            subprocess.run(
+                [self.binary, "validate", self.config_path], capture_output=True
+            ).returncode
+            != 0
+        ):
             self.reconfigure(dict.fromkeys(settings))
 
     def call(self, method, path, body=None, token=None):
         token = self.token if token is None else token
-        return Reply(*self.request(method, "/v1/" + path, json.dumps(body) if isinstance(body, (dict, list)) else body,
-                                   {"X-Consul-Token": token} if token else {}))
+        return Reply(
+            *self.request(
+                method,
+                "/v1/" + path,
+                json.dumps(body) if isinstance(body, (dict, list)) else body,
+                {"X-Consul-Token": token} if token else {},
+            )
+        )
 
     def json(self, method, path, body=None, token=None):
         reply = self.call(method, path, body, token)
-        assert reply.status == 200, f"{method} {path} at {self.name}: {reply.status} {reply.body[:200]!r}"
+        assert (
+            reply.status == 200
+        ), f"{method} {path} at {self.name}: {reply.status} {reply.body[:200]!r}"
         return json.loads(reply.body) if reply.body else None
 
     def get(self, path, token=None):
@@ -123,9 +172,17 @@ class Agent(launcher.Agent):
         return base64.b64decode(self.get("kv/" + key, token)[0]["Value"]).decode()
 
     def cli(self, *words, status=0):
-        done = subprocess.run([self.binary, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-                              timeout=40, env={"CONSUL_HTTP_ADDR": f"{self.ip}:{HTTP_PORT}"})
-        assert done.returncode == status, f"exit status of `{' '.join(words)}` ({done.stdout.strip()[:200]})"
+        done = subprocess.run(
+            [self.binary, *words],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=40,
+            env={"CONSUL_HTTP_ADDR": f"{self.ip}:{HTTP_PORT}"},
+        )
+        assert (
+            done.returncode == status
+        ), f"exit status of `{' '.join(words)}` ({done.stdout.strip()[:200]})"
         return done.stdout
 
     def dns(self, name, kind="A", timeout=8):
@@ -137,23 +194,45 @@ class Agent(launcher.Agent):
     def lookup(self, name, kind="A", timeout=8):
         """The data of the answers, sorted; or the name of the response code."""
         message = self.dns(name, kind, timeout)
-        return DNS["RCODES"][message.rcode] if message.rcode else sorted(r.split(" ", 4)[4] for r in message.answer)
+        return (
+            DNS["RCODES"][message.rcode]
+            if message.rcode
+            else sorted(r.split(" ", 4)[4] for r in message.answer)
+        )
 
     def pool(self):
         return {member["Name"]: member["Status"] for member in self.get("agent/members?wan=1")}
 
     def register(self, node, address, service, tag, status="passing", **more):
-        self.put("catalog/register", {"Node": node, "Address": address, **more,
-                                      "Service": {"Service": service, "Tags": [tag], "Port": 5432},
-                                      "Check": {"Name": service, "ServiceID": service, "Status": status}})
+        self.put(
+            "catalog/register",
+            {
+                "Node": node,
+                "Address": address,
+                **more,
+                "Service": {"Service": service, "Tags": [tag], "Port": 5432},
+                "Check": {"Name": service, "ServiceID": service, "Status": status},
+            },
+        )
 
     def query(self, name, service, failover, tags=(), **more):
-        return self.json("POST", "query", {"Name": name, **more,
-                                           "Service": {"Service": service, "Tags": tags, "Failover": failover}})["ID"]
+        return self.json(
+            "POST",
+            "query",
+            {
+                "Name": name,
+                **more,
+                "Service": {"Service": service, "Tags": tags, "Failover": failover},
+            },
+        )["ID"]
 
     def execute(self, name, parameters="", token=None):
         got = self.get(f"query/{name}/execute{parameters}", token)
-        return got["Datacenter"], got["Failovers"], sorted(one["Node"]["Node"] for one in got["Nodes"] or [])
+        return (
+            got["Datacenter"],
+            got["Failovers"],
+            sorted(one["Node"]["Node"] for one in got["Nodes"] or []),
+        )
 
     def policy(self, name, rules, **more):
         return self.put("acl/policy", {"Name": name, "Rules": rules, **more})
@@ -189,8 +268,14 @@ class World:
 
     def ready(self, *agents):
         for agent in agents or self.agents:
-            soon(lambda: [c["Status"] for c in agent.get("health/node/" + agent.config["node_name"])], ["passing"],
-                 f"{agent.name} in its catalog", 40)
+            soon(
+                lambda: [
+                    c["Status"] for c in agent.get("health/node/" + agent.config["node_name"])
+                ],
+                ["passing"],
+                f"{agent.name} in its catalog",
+                40,
+            )
 
     def federated(self):
         self.ready()
@@ -204,16 +289,54 @@ class World:
         ca, own = os.path.join(self.directory, "ca"), os.path.join(self.directory, name)
 
         def make(path, *more):
-            subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-                            "-days", "2", "-subj", "/CN=" + os.path.basename(path), "-keyout", path + ".key",
-                            "-out", path + ".pem", *more], check=True, capture_output=True)
+            subprocess.run(
+                [
+                    "openssl",
+                    "req",
+                    "-x509",
+                    "-newkey",
+                    "ec",
+                    "-pkeyopt",
+                    "ec_paramgen_curve:P-256",
+                    "-nodes",
+                    "-days",
+                    "2",
+                    "-subj",
+                    "/CN=" + os.path.basename(path),
+                    "-keyout",
+                    path + ".key",
+                    "-out",
+                    path + ".pem",
+                    *more,
+                ],
+                check=True,
+                capture_output=True,
+            )
+
         if not os.path.exists(ca + ".pem"):
             make(ca)
         if not os.path.exists(own + ".pem"):
-            make(own, "-CA", ca + ".pem", "-CAkey", ca + ".key", "-addext", "subjectAltName=DNS:" + name,
-                 "-addext", "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=serverAuth,clientAuth")
-        return {"ca_file": ca + ".pem", "cert_file": own + ".pem", "key_file": own + ".key",
-                "verify_incoming_rpc": True, "verify_outgoing": True, "verify_server_hostname": True}
+            make(
+                own,
+                "-CA",
+                ca + ".pem",
+                "-CAkey",
+                ca + ".key",
+                "-addext",
+                "subjectAltName=DNS:" + name,
+                "-addext",
+                "basicConstraints=CA:FALSE",
+                "-addext",
+                "extendedKeyUsage=serverAuth,clientAuth",
+            )
+        return {
+            "ca_file": ca + ".pem",
+            "cert_file": own + ".pem",
+            "key_file": own + ".key",
+            "verify_incoming_rpc": True,
+            "verify_outgoing": True,
+            "verify_server_hostname": True,
+        }
 
     def close(self):
         for agent in self.agents:
@@ -222,13 +345,25 @@ class World:
 
 
 def access_control(tokens, **more):
-    return {"primary_datacenter": "dc1",
-            "acl": {"enabled": True, "default_policy": "deny", "token_ttl": "1s", "policy_ttl": "1s", "role_ttl": "1s",
-                    "tokens": {"agent": MASTER, "agent_master": RECOVERY, **tokens}, **more}}
+    return {
+        "primary_datacenter": "dc1",
+        "acl": {
+            "enabled": True,
+            "default_policy": "deny",
+            "token_ttl": "1s",
+            "policy_ttl": "1s",
+            "role_ttl": "1s",
+            "tokens": {"agent": MASTER, "agent_master": RECOVERY, **tokens},
+            **more,
+        },
+    }
 
 
 def rings(agent, parameters=""):
-    return {"WAN" if ring["WAN"] else ring["Datacenter"]: ring["Keys"] for ring in agent.get("operator/keyring" + parameters)}
+    return {
+        "WAN" if ring["WAN"] else ring["Datacenter"]: ring["Keys"]
+        for ring in agent.get("operator/keyring" + parameters)
+    }
 
 
 def writes(agent, token, key="service/pg/x"):
@@ -236,7 +371,8 @@ def writes(agent, token, key="service/pg/x"):
 
 
 class Scenario:
-    """The tests of a subclass share the agents that its start() starts, and build on each other in the order written."""
+    """The tests of a subclass share the agents that its start() starts, and build on each other in
+    the order written."""
 
     @pytest.fixture(scope="class")
     def world(self, tmp_path_factory):
@@ -249,9 +385,10 @@ class Scenario:
 
     @pytest.fixture
     def w(self, request, world):
-        """First runs the earlier tests that were not selected, so that any test can be run or retried alone."""
+        """First runs the earlier tests that were not selected, so that any test can be run or
+        retried alone."""
         names = [name for name in vars(type(self)) if name.startswith("test_")]
-        for name in names[:names.index(request.node.name)]:
+        for name in names[: names.index(request.node.name)]:
             if name not in world.tests_begun:
                 world.tests_begun.add(name)
                 getattr(self, name)(world)
@@ -272,13 +409,26 @@ class TestWanPool(Scenario):
         refused(w.a9.call("GET", "kv/x?dc=dc2"), 500, "No path to datacenter")
 
     def test_only_servers_can_join_the_wan_pool(self, w):
-        refused(w.a9.call("PUT", f"agent/join/{w.b1.wan}?wan=1"), 500, "Must be a server to join WAN cluster")
-        assert "Failed to join any nodes" in w.a1.cli("join", "-wan", w.net + ".99:18402", status=1), "text of a failed join"
+        refused(
+            w.a9.call("PUT", f"agent/join/{w.b1.wan}?wan=1"),
+            500,
+            "Must be a server to join WAN cluster",
+        )
+        assert "Failed to join any nodes" in w.a1.cli(
+            "join", "-wan", w.net + ".99:18402", status=1
+        ), "text of a failed join"
 
     def test_one_join_federates_all(self, w):
-        assert "Successfully joined cluster by contacting 1 nodes" in w.a2.cli("join", "-wan", w.b1.wan), "text of join"
+        assert "Successfully joined cluster by contacting 1 nodes" in w.a2.cli(
+            "join", "-wan", w.b1.wan
+        ), "text of join"
         w.federated()
-        assert sorted(m["Name"] for m in w.a1.get("agent/members")) == ["a1", "a2", "a3", "a9"], "LAN pool"
+        assert sorted(m["Name"] for m in w.a1.get("agent/members")) == [
+            "a1",
+            "a2",
+            "a3",
+            "a9",
+        ], "LAN pool"
         assert [node["Node"] for node in w.b1.get("catalog/nodes")] == ["b1"], "catalog of dc2"
 
     def test_wan_members_have_consuls_tags(self, w):
@@ -286,11 +436,21 @@ class TestWanPool(Scenario):
             name = f"{there.name}.{there.dc}"
             tags = {m["Name"]: m["Tags"] for m in here.get("agent/members?wan=1")}[name]
             own = there.get("agent/self")
-            want = {"role": "consul", "dc": there.dc, "port": str(there.rpc_port), "vsn": "2", "acls": "0",
-                    "id": own["Config"]["NodeID"]}
+            want = {
+                "role": "consul",
+                "dc": there.dc,
+                "port": str(there.rpc_port),
+                "vsn": "2",
+                "acls": "0",
+                "id": own["Config"]["NodeID"],
+            }
             assert {key: tags.get(key) for key in want} == want, "tags"
-            assert own["Member"]["Tags"].get("wan_join_port") == str(there.wan_port), "wan_join_port on the LAN"
-            row = {line.split()[0]: line.split() for line in here.cli("members", "-wan").splitlines()}[name]
+            assert own["Member"]["Tags"].get("wan_join_port") == str(
+                there.wan_port
+            ), "wan_join_port on the LAN"
+            row = {
+                line.split()[0]: line.split() for line in here.cli("members", "-wan").splitlines()
+            }[name]
             assert row[1:4] + row[6:7] == [there.wan, "alive", "server", there.dc], "members -wan"
 
     def test_retry_join_waits_for_the_other_side(self, w):
@@ -303,11 +463,28 @@ class TestWanPool(Scenario):
     def test_datacenters_are_listed_with_the_local_one_first(self, w):
         for agent in (w.a9, w.b1, w.c1):
             got = agent.get("catalog/datacenters")
-            assert (got[0], sorted(got)) == (agent.dc, ["dc1", "dc2", "dc3"]), "the own one first, and all"
-        assert sorted(w.a9.cli("catalog", "datacenters").split()) == ["dc1", "dc2", "dc3"], "catalog datacenters"
-        soon(lambda: {d["Datacenter"]: [c["Node"] for c in d["Coordinates"]] for d in w.a1.get("coordinate/datacenters")
-                      if d["AreaID"] == "wan"}["dc2"], ["b1"], "coordinates", 20)
-        assert "a1.dc1 <-> b1.dc2 rtt" in w.a1.cli("rtt", "-wan", "a1.dc1", "b1.dc2"), "text of rtt -wan"
+            assert (got[0], sorted(got)) == (
+                agent.dc,
+                ["dc1", "dc2", "dc3"],
+            ), "the own one first, and all"
+        assert sorted(w.a9.cli("catalog", "datacenters").split()) == [
+            "dc1",
+            "dc2",
+            "dc3",
+        ], "catalog datacenters"
+        soon(
+            lambda: {
+                d["Datacenter"]: [c["Node"] for c in d["Coordinates"]]
+                for d in w.a1.get("coordinate/datacenters")
+                if d["AreaID"] == "wan"
+            }["dc2"],
+            ["b1"],
+            "coordinates",
+            20,
+        )
+        assert "a1.dc1 <-> b1.dc2 rtt" in w.a1.cli(
+            "rtt", "-wan", "a1.dc1", "b1.dc2"
+        ), "text of rtt -wan"
 
     def test_a_datacenter_that_leaves_is_unknown(self, w):
         w.c1.cli("leave")
@@ -324,7 +501,8 @@ class TestForwarding(Scenario):
         w.site("a1 a9")
         w.site("b1 b2 b3 b9", join=w.a1)
         w.federated()
-        w.ways = ((w.a1, w.b1), (w.a9, w.b9), (w.b2, w.a1), (w.b9, w.a9))  # who is asked, and somebody over there
+        # who is asked, and somebody over there
+        w.ways = ((w.a1, w.b1), (w.a9, w.b9), (w.b2, w.a1), (w.b9, w.a9))
 
     def test_keys_are_forwarded(self, w):
         for here, there in w.ways:
@@ -333,9 +511,15 @@ class TestForwarding(Scenario):
             near, far = there.call("GET", "kv/" + key), here.call("GET", f"kv/{key}?{dc}")
             assert json.loads(far.body) == json.loads(near.body), "entry"
             index = near.headers["X-Consul-Index"]
-            assert (far.headers["X-Consul-Index"], far.headers["X-Consul-KnownLeader"]) == (index, "true"), "headers"
+            assert (far.headers["X-Consul-Index"], far.headers["X-Consul-KnownLeader"]) == (
+                index,
+                "true",
+            ), "headers"
             assert here.call("GET", "kv/" + key).status == 404, "the key at home"
-            assert [here.put(f"kv/{key}?cas={n}&{dc}", "two") for n in (0, index)] == [False, True], "cas"
+            assert [here.put(f"kv/{key}?cas={n}&{dc}", "two") for n in (0, index)] == [
+                False,
+                True,
+            ], "cas"
             assert here.call("GET", f"kv/{key}?raw&consistent&{dc}").body == b"two", "raw"
             soon(lambda: here.get(f"kv/from/?keys&stale&{dc}"), [key], "keys")
             assert here.json("DELETE", f"kv/from/?recurse&{dc}") is True, "delete"
@@ -343,12 +527,18 @@ class TestForwarding(Scenario):
 
     def test_a_session_needs_a_node_in_the_remote_datacenter(self, w):
         for here, there in w.ways:
-            refused(here.call("PUT", "session/create?dc=" + there.dc, {"Checks": []}), 500, "Missing node registration")
+            refused(
+                here.call("PUT", "session/create?dc=" + there.dc, {"Checks": []}),
+                500,
+                "Missing node registration",
+            )
 
     def test_sessions_and_locks_are_forwarded(self, w):
         for here, there in w.ways:
             key, dc = f"kv/lock/{here.name}", "dc=" + there.dc
-            session = here.put(f"session/create?{dc}", {"Node": there.name, "TTL": "30s", "Behavior": "delete"})["ID"]
+            session = here.put(
+                f"session/create?{dc}", {"Node": there.name, "TTL": "30s", "Behavior": "delete"}
+            )["ID"]
             assert here.put(f"{key}?acquire={session}&{dc}", "me") is True, "acquire"
             assert there.get(key)[0]["Session"] == session, "holder"
             assert here.put(f"session/renew/{session}?{dc}")[0]["Node"] == there.name, "renewal"
@@ -361,18 +551,33 @@ class TestForwarding(Scenario):
         for here, there in w.ways:
             key, path = f"txn/{here.name}", "txn?dc=" + there.dc
             here.put(path, [{"KV": {"Verb": "set", "Key": key, "Value": "b25l"}}])
-            reply = here.call("PUT", path, [{"KV": {"Verb": "delete", "Key": key}}, {"KV": {"Verb": "get", "Key": "no"}}])
-            assert (reply.status, json.loads(reply.body)["Errors"][0]["OpIndex"]) == (409, 1), "one that fails"
-            assert here.put(path, [{"KV": {"Verb": "get", "Key": key}}])["Results"][0]["KV"]["Value"] == "b25l", "read"
+            reply = here.call(
+                "PUT",
+                path,
+                [{"KV": {"Verb": "delete", "Key": key}}, {"KV": {"Verb": "get", "Key": "no"}}],
+            )
+            assert (reply.status, json.loads(reply.body)["Errors"][0]["OpIndex"]) == (
+                409,
+                1,
+            ), "one that fails"
+            assert (
+                here.put(path, [{"KV": {"Verb": "get", "Key": key}}])["Results"][0]["KV"]["Value"]
+                == "b25l"
+            ), "read"
             assert there.value(key) == "one", "value over there"
 
     def test_catalog_and_health_requests_are_forwarded(self, w):
         for here, there in w.ways:
             name = "pg-" + here.name
-            here.register(name + "-1", "10.0.0.1", name, "master", Datacenter=there.dc)  # the body names the datacenter
+            # the body names the datacenter
+            here.register(name + "-1", "10.0.0.1", name, "master", Datacenter=there.dc)
             there.register(name + "-2", "10.0.0.2", name, "replica", "critical")
-            for path, count in ((f"health/service/{name}?", 2), (f"health/service/{name}?passing", 1),
-                                (f"catalog/service/{name}?tag=replica", 1), (f"health/node/{name}-1?", 1)):
+            for path, count in (
+                (f"health/service/{name}?", 2),
+                (f"health/service/{name}?passing", 1),
+                (f"catalog/service/{name}?tag=replica", 1),
+                (f"health/node/{name}-1?", 1),
+            ):
                 got = here.get(f"{path}&dc={there.dc}")
                 assert (len(got), got) == (count, there.get(path)), path
             assert here.get("health/service/" + name) == [], "at home"
@@ -393,14 +598,25 @@ class TestForwarding(Scenario):
     def test_events_are_forwarded(self, w):
         for here, there in w.ways:
             fired = here.put(f"event/fire/of-{here.name}?dc={there.dc}", "hi")["ID"]
-            soon(lambda: [(e["ID"], e["Payload"]) for e in there.get("event/list?name=of-" + here.name)],
-                 [(fired, "aGk=")], "events over there")
+            soon(
+                lambda: [
+                    (e["ID"], e["Payload"]) for e in there.get("event/list?name=of-" + here.name)
+                ],
+                [(fired, "aGk=")],
+                "events over there",
+            )
             assert here.get("event/list?name=of-" + here.name) == [], "events at home"
 
     def test_status_operator_and_cli_requests_are_forwarded(self, w):
         assert w.b9.get("status/leader?dc=dc1") == f"{w.a1.ip}:{w.a1.rpc_port}", "leader"
-        soon(lambda: sorted(w.a9.get("status/peers?dc=dc2")), [f"{s.ip}:{s.rpc_port}" for s in (w.b1, w.b2, w.b3)], "peers")
-        assert sorted(s["Node"] for s in w.a9.get("operator/raft/configuration?dc=dc2")["Servers"]) == ["b1", "b2", "b3"], "Raft"
+        soon(
+            lambda: sorted(w.a9.get("status/peers?dc=dc2")),
+            [f"{s.ip}:{s.rpc_port}" for s in (w.b1, w.b2, w.b3)],
+            "peers",
+        )
+        assert sorted(
+            s["Node"] for s in w.a9.get("operator/raft/configuration?dc=dc2")["Servers"]
+        ) == ["b1", "b2", "b3"], "Raft"
         w.a9.cli("kv", "put", "-datacenter=dc2", "typed", "yes")
         assert w.b9.cli("kv", "get", "typed") == "yes\n", "kv get"
 
@@ -412,7 +628,11 @@ class TestForwarding(Scenario):
             for agent in (here, there):
                 agent.put("kv/state", "later")
             here.put("snapshot?dc=" + there.dc, saved.body)
-            soon(lambda: (here.value("state"), there.value("state")), ("later", "saved"), "here and there after a restore")
+            soon(
+                lambda: (here.value("state"), there.value("state")),
+                ("later", "saved"),
+                "here and there after a restore",
+            )
 
 
 class TestDns(Scenario):
@@ -424,15 +644,23 @@ class TestDns(Scenario):
         w.federated()
         w.a1.register("p1", "10.1.0.1", "pg", "master", TaggedAddresses={"wan": "192.0.2.11"})
         w.a1.register("p2", "10.1.0.2", "pg", "replica")
-        w.b1.register("p1", "10.2.0.1", "pg", "standby-leader", TaggedAddresses={"wan": "192.0.2.21"})
+        w.b1.register(
+            "p1", "10.2.0.1", "pg", "standby-leader", TaggedAddresses={"wan": "192.0.2.21"}
+        )
         w.b1.register("p2", "10.2.0.2", "pg", "replica")
 
     def test_equal_names_resolve_per_datacenter(self, w):
         for agent in (w.a1, w.a9, w.b1, w.b9):
             for n in "12":
-                assert agent.lookup(f"replica.pg.service.dc{n}.consul") == [f"10.{n}.0.2"], "service at " + agent.name
-                assert agent.lookup(f"p1.node.DC{n}.consul") == [f"10.{n}.0.1"], "node at " + agent.name
-            assert agent.lookup("replica.pg.service.consul") == [f"10.{agent.dc[2]}.0.2"], "without a datacenter"
+                assert agent.lookup(f"replica.pg.service.dc{n}.consul") == [f"10.{n}.0.2"], (
+                    "service at " + agent.name
+                )
+                assert agent.lookup(f"p1.node.DC{n}.consul") == [f"10.{n}.0.1"], (
+                    "node at " + agent.name
+                )
+            assert agent.lookup("replica.pg.service.consul") == [
+                f"10.{agent.dc[2]}.0.2"
+            ], "without a datacenter"
 
     def test_srv_names_the_remote_datacenter_and_has_the_local_ttl(self, w):
         for agent in (w.a1, w.a9):
@@ -443,29 +671,59 @@ class TestDns(Scenario):
 
     def test_unknown_remote_names_get_nxdomain(self, w):
         for agent in (w.a1, w.a9):
-            for name in ("master.pg.service.dc2", "no.service.dc2", "a1.node.dc2", "pg.service.dc7"):
+            for name in (
+                "master.pg.service.dc2",
+                "no.service.dc2",
+                "a1.node.dc2",
+                "pg.service.dc7",
+            ):
                 assert agent.lookup(name + ".consul") == "NXDOMAIN", name
             assert agent.lookup("pg.service.dc2.consul", "AAAA") == [], "AAAA"
 
     def test_the_queried_agent_decides_on_address_translation(self, w):
-        assert w.a8.lookup("pg.service.dc2.consul") == ["10.2.0.2", "192.0.2.21"], "translated where there is a wan address"
+        assert w.a8.lookup("pg.service.dc2.consul") == [
+            "10.2.0.2",
+            "192.0.2.21",
+        ], "translated where there is a wan address"
         assert w.a8.lookup("master.pg.service.dc1.consul") == ["10.1.0.1"], "the own datacenter"
         for agent, want in ((w.a8, ("192.0.2.21", "true")), (w.a9, ("10.2.0.1", None))):
             reply = agent.call("GET", "health/service/pg?tag=standby-leader&dc=dc2")
-            assert (json.loads(reply.body)[0]["Node"]["Address"], reply.headers["X-Consul-Translate-Addresses"]) == want, "HTTP"
+            assert (
+                json.loads(reply.body)[0]["Node"]["Address"],
+                reply.headers["X-Consul-Translate-Addresses"],
+            ) == want, "HTTP"
 
     def test_addresses_of_an_agent_and_its_services_are_translated(self, w):
-        w.b9.put("agent/service/register", {"Name": "plain", "Address": "10.2.0.9", "Port": 5432})  # as Patroni does
-        w.b9.put("agent/service/register", {"Name": "mapped", "Address": "10.2.0.9", "Port": 5432,
-                                            "TaggedAddresses": {"wan": {"Address": "192.0.2.30", "Port": 15432},
-                                                                "wan_ipv4": {"Address": "192.0.2.30", "Port": 15432}}})
+        # as Patroni does
+        w.b9.put("agent/service/register", {"Name": "plain", "Address": "10.2.0.9", "Port": 5432})
+        w.b9.put(
+            "agent/service/register",
+            {
+                "Name": "mapped",
+                "Address": "10.2.0.9",
+                "Port": 5432,
+                "TaggedAddresses": {
+                    "wan": {"Address": "192.0.2.30", "Port": 15432},
+                    "wan_ipv4": {"Address": "192.0.2.30", "Port": 15432},
+                },
+            },
+        )
         soon(lambda: w.a8.lookup("b9.node.dc2.consul"), ["192.0.2.29"], "advertise_addr_wan")
-        soon(lambda: w.a8.lookup("plain.service.dc2.consul"), ["10.2.0.9"], "a service with an address of its own")
-        soon(lambda: w.a8.lookup("mapped.service.dc2.consul", "SRV"), ["1 1 15432 c000021e.addr.dc2.consul."], "SRV")
+        soon(
+            lambda: w.a8.lookup("plain.service.dc2.consul"),
+            ["10.2.0.9"],
+            "a service with an address of its own",
+        )
+        soon(
+            lambda: w.a8.lookup("mapped.service.dc2.consul", "SRV"),
+            ["1 1 15432 c000021e.addr.dc2.consul."],
+            "SRV",
+        )
 
     def test_a_standby_follows_a_switchover(self, w):
         def seen():
             return [agent.lookup("master.pg.service.dc1.consul") for agent in (w.b1, w.b9)]
+
         assert seen() == [["10.1.0.1"]] * 2, "before"
         w.a1.register("p1", "10.1.0.1", "pg", "master", "critical")
         soon(seen, ["NXDOMAIN"] * 2, "without a master", 2)
@@ -484,33 +742,73 @@ class TestPreparedQueries(Scenario):
             server.register(f"m{n}", f"10.{n}.0.1", "pg", "master")
 
     def test_a_query_belongs_to_one_datacenter(self, w):
-        w.a9.json("POST", "query?dc=dc2", {"Name": "theirs", "Service": {"Service": "pg", "Tags": ["master"]}})
-        assert ([q["Name"] for q in w.b1.get("query")], w.a9.get("query")) == (["theirs"], []), "lists"
+        w.a9.json(
+            "POST",
+            "query?dc=dc2",
+            {"Name": "theirs", "Service": {"Service": "pg", "Tags": ["master"]}},
+        )
+        assert ([q["Name"] for q in w.b1.get("query")], w.a9.get("query")) == (
+            ["theirs"],
+            [],
+        ), "lists"
         assert w.a9.execute("theirs", "?dc=dc2") == ("dc2", 0, ["m2"]), "execute"
-        assert [w.a9.lookup(f"theirs.query.{dc}.consul") for dc in ("dc1", "dc2")] == ["NXDOMAIN", ["10.2.0.1"]], "DNS"
+        assert [w.a9.lookup(f"theirs.query.{dc}.consul") for dc in ("dc1", "dc2")] == [
+            "NXDOMAIN",
+            ["10.2.0.1"],
+        ], "DNS"
 
     def test_failover_goes_down_the_list_and_back(self, w):
         w.a1.query("read", "pg", {"Datacenters": ["unknown", "dc2", "dc3"]}, ["replica"])
-        for server, status, n in ((w.a1, "warning", 1), (w.a1, "critical", 2), (w.b1, "critical", 3),
-                                  (w.b1, "passing", 2), (w.a1, "passing", 1)):
+        for server, status, n in (
+            (w.a1, "warning", 1),
+            (w.a1, "critical", 2),
+            (w.b1, "critical", 3),
+            (w.b1, "passing", 2),
+            (w.a1, "passing", 1),
+        ):
             server.register("r" + server.dc[2], f"10.{server.dc[2]}.0.2", "pg", "replica", status)
             for agent in (w.a1, w.a9):
-                soon(lambda: agent.execute("read"), (f"dc{n}", n - 1, [f"r{n}"]), f"{server.dc} {status}", 2)
-                soon(lambda: agent.lookup("read.query.consul", "SRV"), [f"1 1 5432 r{n}.node.dc{n}.consul."], "DNS", 2)
+                soon(
+                    lambda: agent.execute("read"),
+                    (f"dc{n}", n - 1, [f"r{n}"]),
+                    f"{server.dc} {status}",
+                    2,
+                )
+                soon(
+                    lambda: agent.lookup("read.query.consul", "SRV"),
+                    [f"1 1 5432 r{n}.node.dc{n}.consul."],
+                    "DNS",
+                    2,
+                )
 
     def test_a_query_without_instances_anywhere_is_empty(self, w):
-        for name, failover, tried in (("one", {"NearestN": 1}, 1), ("two", {"NearestN": 2}, 2),
-                                      ("all", {"NearestN": 9, "Datacenters": ["dc2"]}, 2)):
+        for name, failover, tried in (
+            ("one", {"NearestN": 1}, 1),
+            ("two", {"NearestN": 2}, 2),
+            ("all", {"NearestN": 9, "Datacenters": ["dc2"]}, 2),
+        ):
             w.a1.query(name, "nowhere", failover)
             dc, failovers, nodes = w.a9.execute(name)
-            assert (dc in ("dc2", "dc3"), failovers, nodes) == (True, tried, []), f"{failover} ended in {dc}"
+            assert (dc in ("dc2", "dc3"), failovers, nodes) == (
+                True,
+                tried,
+                [],
+            ), f"{failover} ended in {dc}"
             assert w.a9.lookup(name + ".query.consul") == "NXDOMAIN", "DNS"
 
     def test_a_template_fails_over_for_any_service(self, w):
-        w.b1.query("", "${match(2)}", {"NearestN": 2}, ["${match(1)}"], DNS={"TTL": "4s"},
-                   Template={"Type": "name_prefix_match", "Regexp": r"^([^.]+)\.(.+)$"})
+        w.b1.query(
+            "",
+            "${match(2)}",
+            {"NearestN": 2},
+            ["${match(1)}"],
+            DNS={"TTL": "4s"},
+            Template={"Type": "name_prefix_match", "Regexp": r"^([^.]+)\.(.+)$"},
+        )
         w.a1.register("m1", "10.1.0.1", "shop", "master")
-        assert w.b1.dns("master.shop.query.consul").answer == ["master.shop.query.consul. 4 IN A 10.1.0.1"], "found elsewhere"
+        assert w.b1.dns("master.shop.query.consul").answer == [
+            "master.shop.query.consul. 4 IN A 10.1.0.1"
+        ], "found elsewhere"
         assert w.b1.lookup("master.pg.query.consul") == ["10.2.0.1"], "found at home"
 
     def test_failover_skips_a_dead_datacenter(self, w):
@@ -524,12 +822,21 @@ class TestOutage(Scenario):
     """A datacenter dies and returns."""
 
     def start(self, w):
-        # A server that hears nobody slows its own probes down, so it needs about 25 of them to give up on the others.
-        w.site("a1 a9", gossip_wan={"probe_interval": "400ms", "probe_timeout": "300ms", "suspicion_mult": 3})
+        # A server that hears nobody slows its own probes down, so it needs about 25 of them to give
+        # up on the others.
+        w.site(
+            "a1 a9",
+            gossip_wan={"probe_interval": "400ms", "probe_timeout": "300ms", "suspicion_mult": 3},
+        )
         w.site("b1 b2 b3", join=w.a1)
         w.federated()
         w.far = (w.b1, w.b2, w.b3)
-        soon(lambda: [s["Voter"] for s in w.b1.get("operator/raft/configuration")["Servers"]], [True] * 3, "voters", 30)
+        soon(
+            lambda: [s["Voter"] for s in w.b1.get("operator/raft/configuration")["Servers"]],
+            [True] * 3,
+            "voters",
+            30,
+        )
         w.b1.register("p1", "10.2.0.1", "pg", "master")
         soon(lambda: w.a9.lookup("master.pg.service.dc2.consul"), ["10.2.0.1"], "DNS")
         w.session = w.a9.put("session/create")["ID"]
@@ -538,10 +845,17 @@ class TestOutage(Scenario):
     def test_writes_resume_after_the_remote_leader_dies(self, w):
         leader = w.b1.get("status/leader").split(":")[0]
         {server.ip: server for server in w.far}[leader].kill()
-        soon(lambda: [w.a9.put("kv/kept?dc=dc2", "yes") for _ in range(5)], [True] * 5, "five writes in a row", 25)
+        soon(
+            lambda: [w.a9.put("kv/kept?dc=dc2", "yes") for _ in range(5)],
+            [True] * 5,
+            "five writes in a row",
+            25,
+        )
 
     def test_requests_fail_when_all_remote_servers_die(self, w):
-        waiting = background(w.a9.call, "GET", f"kv/kept?dc=dc2&index={w.a9.get('kv/kept?dc=dc2')[0]['ModifyIndex']}")
+        waiting = background(
+            w.a9.call, "GET", f"kv/kept?dc=dc2&index={w.a9.get('kv/kept?dc=dc2')[0]['ModifyIndex']}"
+        )
         time.sleep(0.5)
         for server in w.far:
             server.kill()
@@ -549,7 +863,12 @@ class TestOutage(Scenario):
         assert waiting.result().status == 500, "a blocking query"
 
     def test_a_dead_datacenter_stays_listed(self, w):
-        soon(lambda: [name for name, status in w.a1.pool().items() if status == ALIVE], ["a1.dc1"], "alive", 60)
+        soon(
+            lambda: [name for name, status in w.a1.pool().items() if status == ALIVE],
+            ["a1.dc1"],
+            "alive",
+            60,
+        )
         assert FAILED in w.a1.pool().values(), "nobody is failed"
         assert w.a9.get("catalog/datacenters") == ["dc1", "dc2"], "datacenters"
         for agent in (w.a1, w.a9):
@@ -587,7 +906,11 @@ class TestKeyring(Scenario):
 
     def test_the_key_list_covers_every_pool(self, w):
         for server in (w.a1, w.b1):
-            soon(lambda: rings(server), {"WAN": {KEY_1: 2}, "dc1": {KEY_1: 2}, "dc2": {KEY_1: 1}}, "keys")
+            soon(
+                lambda: rings(server),
+                {"WAN": {KEY_1: 2}, "dc1": {KEY_1: 2}, "dc2": {KEY_1: 1}},
+                "keys",
+            )
         assert rings(w.b1, "?local-only=true") == {"dc2": {KEY_1: 1}}, "local-only"
 
     def test_a_key_rotation_reaches_all_datacenters_and_persists(self, w):
@@ -596,7 +919,12 @@ class TestKeyring(Scenario):
         w.a1.cli("keyring", "-remove", KEY_1)
         w.b1.kill()
         w.ready(w.b1.start())  # its configuration still has the first key
-        soon(lambda: rings(w.b1), {"WAN": {KEY_2: 2}, "dc1": {KEY_2: 2}, "dc2": {KEY_2: 1}}, "keys", 20)
+        soon(
+            lambda: rings(w.b1),
+            {"WAN": {KEY_2: 2}, "dc1": {KEY_2: 2}, "dc2": {KEY_2: 1}},
+            "keys",
+            20,
+        )
         soon(lambda: w.a9.put("kv/x?dc=dc2", "x"), True, "a write")
 
 
@@ -605,7 +933,11 @@ class TestTls(Scenario):
         w.site("a1", **w.certificate("server.dc1.consul"))
         w.add("a9", **w.certificate("client.dc1.consul")).start()
         w.site("b1", join=w.a1, **w.certificate("server.dc2.consul"))
-        w.site("c1", join=w.a1, **{**w.certificate("server.dc1.consul"), "verify_server_hostname": False})
+        w.site(
+            "c1",
+            join=w.a1,
+            **{**w.certificate("server.dc1.consul"), "verify_server_hostname": False},
+        )
         w.federated()
 
     def test_certificates_for_the_right_datacenter_are_accepted(self, w):
@@ -616,7 +948,9 @@ class TestTls(Scenario):
 
     def test_a_certificate_for_another_datacenter_is_refused(self, w):
         for server in (w.a1, w.b1):
-            assert server.call("PUT", "kv/secure?dc=dc3", "x").status == 500, "a write from " + server.dc
+            assert server.call("PUT", "kv/secure?dc=dc3", "x").status == 500, (
+                "a write from " + server.dc
+            )
         assert w.c1.call("GET", "kv/secure").status == 404, "the key in dc3"
 
 
@@ -628,15 +962,26 @@ class TestAcl(Scenario):
         w.ready()
         w.rules = w.a1.policy("patroni", PATRONI_RULES)
         w.used, w.unused = (w.a1.new_token("patroni")["SecretID"] for _ in range(2))
-        w.site("b1 b9", join=w.a1, **access_control({"replication": MASTER}, enable_token_replication=True))
+        w.site(
+            "b1 b9",
+            join=w.a1,
+            **access_control({"replication": MASTER}, enable_token_replication=True),
+        )
         w.site("c1", join=w.a1, **access_control({"replication": MASTER}))
         w.federated()
 
     def test_replication_status_is_reported(self, w):
         def report(server):
             got = server.get("acl/replication")
-            return (got["Enabled"], got["Running"], got["SourceDatacenter"], got["ReplicationType"],
-                    got["ReplicatedIndex"] >= w.rules["ModifyIndex"], got["ReplicatedTokenIndex"] > 0)
+            return (
+                got["Enabled"],
+                got["Running"],
+                got["SourceDatacenter"],
+                got["ReplicationType"],
+                got["ReplicatedIndex"] >= w.rules["ModifyIndex"],
+                got["ReplicatedTokenIndex"] > 0,
+            )
+
         soon(lambda: report(w.b1), (True, True, "dc1", "tokens", True, True), "dc2", 30)
         soon(lambda: report(w.c1), (True, True, "dc1", "policies", True, False), "dc3", 30)
         assert report(w.a1) == (False, False, "", "", False, False), "dc1"
@@ -647,13 +992,21 @@ class TestAcl(Scenario):
             assert writes(agent, w.used, "service/pg/x?dc=dc1") == 200, "a write to the primary"
             refused(agent.call("PUT", "kv/other?dc=dc1", "x", w.used), 403, "Permission denied")
             refused(agent.call("PUT", "kv/service/pg/x", "x", ""), 403, "Permission denied")
-            refused(agent.call("PUT", "kv/service/pg/x", "x", str(uuid.uuid4())), 403, "ACL not found")
+            refused(
+                agent.call("PUT", "kv/service/pg/x", "x", str(uuid.uuid4())), 403, "ACL not found"
+            )
 
     def test_changes_go_to_the_primary_and_come_back(self, w):
         policy = w.b1.policy("second", 'key_prefix "" { policy = "write" }', Datacenters=["dc2"])
-        assert w.a1.get("acl/policy/" + policy["ID"])["Name"] == "second", "the policy in the primary"
+        assert (
+            w.a1.get("acl/policy/" + policy["ID"])["Name"] == "second"
+        ), "the policy in the primary"
         token = w.b1.new_token("second")
-        soon(lambda: [writes(agent, token["SecretID"]) for agent in (w.a1, w.b9, w.c1)], [403, 200, 403], "only in dc2")
+        soon(
+            lambda: [writes(agent, token["SecretID"]) for agent in (w.a1, w.b9, w.c1)],
+            [403, 200, 403],
+            "only in dc2",
+        )
         w.c1.json("DELETE", "acl/token/" + token["AccessorID"])
         soon(lambda: writes(w.b9, token["SecretID"]), 403, "after it was deleted")
 
@@ -661,7 +1014,8 @@ class TestAcl(Scenario):
         w.local = w.b1.new_token("patroni", Local=True)["SecretID"]
         assert writes(w.b9, w.local) == 200, "at home"
         refused(w.a1.call("PUT", "kv/service/pg/x", "x", w.local), 403, "ACL not found")
-        refused(w.b9.call("PUT", "kv/service/pg/x?dc=dc1", "x", w.local), 403, "Permission denied")  # sent as anonymous
+        # sent as anonymous
+        refused(w.b9.call("PUT", "kv/service/pg/x?dc=dc1", "x", w.local), 403, "Permission denied")
         refused(w.c1.call("PUT", "acl/token", {"Local": True}), 500, "Local tokens are disabled")
 
     def test_remote_dns_queries_use_the_agents_token(self, w):
@@ -669,14 +1023,21 @@ class TestAcl(Scenario):
         assert w.b9.lookup("master.pg.service.dc1.consul") == "NXDOMAIN", "without a token"
         w.b9.put("agent/token/default", {"Token": w.used}, RECOVERY)
         soon(lambda: w.b9.lookup("master.pg.service.dc1.consul"), ["10.1.0.1"], "with one")
-        assert w.b1.lookup("master.pg.service.dc1.consul") == "NXDOMAIN", "at the server, which has none"
+        assert (
+            w.b1.lookup("master.pg.service.dc1.consul") == "NXDOMAIN"
+        ), "at the server, which has none"
 
     def test_secondaries_outlive_the_primary(self, w):
         assert writes(w.c1, w.used) == 200, "before"
         w.a1.kill()
         time.sleep(2.5)  # longer than what is cached counts
-        assert [writes(w.b9, token) for token in (w.used, w.unused, w.local)] == [200] * 3, "with replicated tokens"
-        assert [writes(w.c1, w.used, key) for key in ("service/x", "other")] == [200, 403], "without them, one that was used"
+        assert [writes(w.b9, token) for token in (w.used, w.unused, w.local)] == [
+            200
+        ] * 3, "with replicated tokens"
+        assert [writes(w.c1, w.used, key) for key in ("service/x", "other")] == [
+            200,
+            403,
+        ], "without them, one that was used"
         assert w.b1.call("PUT", "acl/policy", {"Name": "late"}).status == 500, "a new policy"
 
     def test_a_secondary_restarts_without_the_primary(self, w):
@@ -684,5 +1045,10 @@ class TestAcl(Scenario):
         assert w.b9.put("kv/service/pg/leader?acquire=" + session, "b9", w.used) is True, "acquire"
         w.b1.kill()
         w.b1.start()
-        soon(lambda: w.b9.put("session/renew/" + session, None, w.used)[0]["ID"], session, "renewal", 25)
+        soon(
+            lambda: w.b9.put("session/renew/" + session, None, w.used)[0]["ID"],
+            session,
+            "renewal",
+            25,
+        )
         assert w.b9.get("kv/service/pg/leader", w.used)[0].get("Session") == session, "the lock"

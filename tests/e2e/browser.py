@@ -12,8 +12,15 @@ from cluster import HTTP_PORT, ROOT, wait_for
 class Browser(webdriver.Chrome):
     def __init__(self, member):
         options = webdriver.ChromeOptions()
-        for argument in ("headless=new", "no-sandbox", "disable-gpu", "disable-dev-shm-usage", "no-proxy-server", "hide-scrollbars",
-                         "host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE " + member.address):
+        for argument in (
+            "headless=new",
+            "no-sandbox",
+            "disable-gpu",
+            "disable-dev-shm-usage",
+            "no-proxy-server",
+            "hide-scrollbars",
+            "host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE " + member.address,
+        ):
             options.add_argument("--" + argument)
         options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
         options.ignore_local_proxy_environment_variables()
@@ -23,15 +30,28 @@ class Browser(webdriver.Chrome):
         self.get(self.home)
 
     def screen(self, width, height, scheme="light"):
-        self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False})
-        self.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [{"name": "prefers-color-scheme", "value": scheme}]})
+        self.execute_cdp_cmd(
+            "Emulation.setDeviceMetricsOverride",
+            {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False},
+        )
+        self.execute_cdp_cmd(
+            "Emulation.setEmulatedMedia",
+            {"features": [{"name": "prefers-color-scheme", "value": scheme}]},
+        )
 
     def texts(self, selector):
-        return self.execute_script("return [...document.querySelectorAll(arguments[0])].map(one => one.value || one.innerText)", selector)
+        return self.execute_script(
+            "return [...document.querySelectorAll(arguments[0])].map(one => one.value || one.innerText)",
+            selector,
+        )
 
     def sees(self, text, selector="body"):
         try:
-            wait_for("%r in %s" % (text, selector), lambda: any(text in one for one in self.texts(selector)), 90)
+            wait_for(
+                "%r in %s" % (text, selector),
+                lambda: any(text in one for one in self.texts(selector)),
+                90,
+            )
         except AssertionError:
             print(self.texts("body")[0][:3000], self.get_log("browser"))
             raise
@@ -39,6 +59,7 @@ class Browser(webdriver.Chrome):
     def click(self, text="", selector="a, button"):
         """Waits for an element that matches `selector` and contains `text`, and clicks the first
         one."""
+
         def done():
             # One script finds the element, because the page may be redrawn between two commands.
             script = "return [...document.querySelectorAll(arguments[0])].find(one => (one.value || one.innerText).includes(arguments[1]))"
@@ -48,6 +69,7 @@ class Browser(webdriver.Chrome):
                     element.click()
                     return True
             return False
+
         wait_for("a click on %r" % text, done, 90)
 
     def type(self, *keys):

@@ -37,7 +37,9 @@ def wait_for(what, condition, seconds):
         except (OSError, http.client.HTTPException, ValueError) as error:
             last = error
         time.sleep(0.1)
-    raise AssertionError("timed out after %s s waiting for: %s (last error: %r)" % (seconds, what, last))
+    raise AssertionError(
+        "timed out after %s s waiting for: %s (last error: %r)" % (seconds, what, last)
+    )
 
 
 def blocks(page):
@@ -72,7 +74,10 @@ class Sockets:
     of the agent."""
 
     def __init__(self, address):
-        self.sockets = [socket.socket(socket.AF_INET, kind) for kind in (socket.SOCK_STREAM, socket.SOCK_STREAM, socket.SOCK_DGRAM)]
+        self.sockets = [
+            socket.socket(socket.AF_INET, kind)
+            for kind in (socket.SOCK_STREAM, socket.SOCK_STREAM, socket.SOCK_DGRAM)
+        ]
         for one, port in zip(self.sockets, (HTTP_PORT, DNS_PORT, DNS_PORT)):
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             one.bind((address, port))
@@ -90,7 +95,11 @@ class Sockets:
         moves = ["%d<&%d" % (200 + i, number) for i, number in enumerate(self.descriptors())]
         moves += ["%d<&%d %d<&-" % (first + i, 200 + i, 200 + i) for i in range(count)]
         moves += ["%d<&-" % number for number in self.descriptors() if number >= first + count]
-        return ["bash", "-c", 'exec %s; LISTEN_PID=$$ LISTEN_FDS=%d exec "$0" "$@"' % (" ".join(moves), count)] + command
+        return [
+            "bash",
+            "-c",
+            'exec %s; LISTEN_PID=$$ LISTEN_FDS=%d exec "$0" "$@"' % (" ".join(moves), count),
+        ] + command
 
     def close(self):
         for one in self.sockets:
@@ -104,7 +113,11 @@ class Server:
         self.name = "server-%d" % number
         self.address = "%s%d" % (cluster.network, number)
         if number > 254:  # free_network never chooses a second byte above 250.
-            self.address = "127.%d.%s.%d" % (250 + number // 254, cluster.network.split(".")[2], 1 + number % 254)
+            self.address = "127.%d.%s.%d" % (
+                250 + number // 254,
+                cluster.network.split(".")[2],
+                1 + number % 254,
+            )
         self.data_dir = os.path.join(cluster.dir, self.name)
         self.log_path = os.path.join(cluster.dir, self.name + ".log")
         self.process = None
@@ -125,8 +138,13 @@ class Server:
             # On a busy machine, a test may run so long that autopilot would remove a server that
             # the test killed.
             "autopilot": {"cleanup_dead_servers": False},
-            "ports": {"http": HTTP_PORT, "dns": DNS_PORT, "server": SERVER_PORT,
-                      "serf_lan": SERF_PORT, "serf_wan": -1},
+            "ports": {
+                "http": HTTP_PORT,
+                "dns": DNS_PORT,
+                "server": SERVER_PORT,
+                "serf_lan": SERF_PORT,
+                "serf_wan": -1,
+            },
             "disable_update_check": True,  # needed when the binary is Consul
         }
         config.update(self.cluster.extra)
@@ -149,8 +167,21 @@ class Server:
 
     def cli(self, *arguments, token=None, **more):
         """Runs a proconsul command against this agent."""
-        env = {**os.environ, "CONSUL_HTTP_ADDR": "%s:%d" % (self.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": token or self.cluster.token or ""}
-        return subprocess.run([BINARY, *arguments], env=env, cwd=self.cluster.dir, capture_output=True, text=True, timeout=120, check=False, **more)
+        env = {
+            **os.environ,
+            "CONSUL_HTTP_ADDR": "%s:%d" % (self.address, HTTP_PORT),
+            "CONSUL_HTTP_TOKEN": token or self.cluster.token or "",
+        }
+        return subprocess.run(
+            [BINARY, *arguments],
+            env=env,
+            cwd=self.cluster.dir,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+            **more
+        )
 
     def start(self):
         assert self.process is None, self.name + " runs already"
@@ -160,7 +191,9 @@ class Server:
             log.write("---- started\n")
             log.flush()
             sockets = {} if self.sockets is None else {"pass_fds": self.sockets.descriptors()}
-            self.process = subprocess.Popen(self.command(path), stdin=subprocess.DEVNULL, stdout=log, stderr=log, **sockets)
+            self.process = subprocess.Popen(
+                self.command(path), stdin=subprocess.DEVNULL, stdout=log, stderr=log, **sockets
+            )
 
     def alive(self):
         process = self.process  # Read it once: another thread may kill the server meanwhile.
@@ -184,7 +217,10 @@ class Server:
         """Sends SIGSTOP and waits until all threads have stopped. The kernel delivers the signal to
         one thread, and the others keep running until that thread is scheduled."""
         self.process.send_signal(signal.SIGSTOP)
-        assert os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT).si_code == os.CLD_STOPPED
+        assert (
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT).si_code
+            == os.CLD_STOPPED
+        )
 
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
@@ -209,7 +245,9 @@ class Server:
         token = self.cluster.token if token is None else token
         connection = http.client.HTTPConnection(self.address, HTTP_PORT, timeout=timeout)
         try:
-            connection.request(method, path, body=body, headers={"X-Consul-Token": token} if token else {})
+            connection.request(
+                method, path, body=body, headers={"X-Consul-Token": token} if token else {}
+            )
             response = connection.getresponse()
             return response.status, response.headers, response.read()
         finally:
@@ -317,6 +355,7 @@ class Cluster:
 
     def wait_leader(self, seconds=60):
         """Waits until all live servers report the same live leader, and returns it."""
+
         def agreed():
             reported = {server.leader() for server in self.live()}
             if len(reported) != 1:
@@ -326,21 +365,28 @@ class Cluster:
                 if server.address == address:
                     return server
             return None
+
         return wait_for("a leader that all know", agreed, seconds)
 
     def wait_members(self, seconds=60):
         """Waits until all servers are in the catalog with a passing serfHealth check."""
+
         def all_passing():
             checks = self.live()[0].get_json("/v1/health/state/passing?stale") or []
             nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
             return {server.name for server in self.servers} <= nodes
+
         return wait_for("all servers in the catalog", all_passing, seconds)
 
     def wait_equal(self, seconds=60):
         """Waits until stale reads on all live servers return the same keys, sessions and catalog.
         Returns {path: response}."""
-        paths = ("/v1/kv/?recurse&stale", "/v1/session/list?stale", "/v1/catalog/nodes?stale",
-                 "/v1/health/state/any?stale")
+        paths = (
+            "/v1/kv/?recurse&stale",
+            "/v1/session/list?stale",
+            "/v1/catalog/nodes?stale",
+            "/v1/health/state/any?stale",
+        )
         state = {}
 
         def equal():
@@ -350,5 +396,6 @@ class Cluster:
                     return False
                 state[path] = seen[0]
             return True
+
         wait_for("equal stores", equal, seconds)
         return state

@@ -3,22 +3,42 @@ import os
 
 import pytest
 
-# These files take minutes. They start first, so that none of them is still running alone at the end.
-SLOW_FILES = ("container", "doctor", "fleet", "disk", "explain", "failure_detection", "patroni", "network", "linearizable", "pause", "package",
-              "upgrade", "acl", "tls", "guides", "live_guides", "standby_guide", "soak")
+# These files take minutes. They start first, so that none of them is still running alone at the
+# end.
+SLOW_FILES = (
+    "container",
+    "doctor",
+    "fleet",
+    "disk",
+    "explain",
+    "failure_detection",
+    "patroni",
+    "network",
+    "linearizable",
+    "pause",
+    "package",
+    "upgrade",
+    "acl",
+    "tls",
+    "guides",
+    "live_guides",
+    "standby_guide",
+    "soak",
+)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def readable_files():
-    """PostgreSQL, PgBouncer and the resolvers run as other users and must read the files that the tests write. Importing
-    Patroni 4 sets the umask to 077."""
+    """PostgreSQL, PgBouncer and the resolvers run as other users and must read the files that the
+    tests write. Importing Patroni 4 sets the umask to 077."""
     os.umask(0o022)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config, log):
-    """Orders the files for `--dist loadfile`. Newer versions of xdist ignore the order of collection and start with the
-    files that have the most tests, which leaves the long scenarios for last."""
+    """Orders the files for `--dist loadfile`. Newer versions of xdist ignore the order of
+    collection and start with the files that have the most tests, which leaves the long scenarios
+    for last."""
     if config.getvalue("dist") != "loadfile":
         return None
     from xdist.scheduler import LoadFileScheduling

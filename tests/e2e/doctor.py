@@ -6,15 +6,23 @@ from patroni_records import Member
 
 
 def audit(host, query="settle=0s", token=None):
-    status, _, text = host.request("GET", "/v1/operator/doctor?stale&" + query, timeout=180, **({"token": token} if token else {}))
+    status, _, text = host.request(
+        "GET",
+        "/v1/operator/doctor?stale&" + query,
+        timeout=180,
+        **({"token": token} if token else {})
+    )
     if status != 200:
         raise ValueError("%d %r" % (status, text))
     return json.loads(text)
 
 
 def findings(host, omitted="disk-slow", **options):
-    """Returns {code: finding}. By default, a slow disk is left out, because a busy test machine has one."""
-    return {one["Code"]: one for one in audit(host, **options)["Findings"] if one["Code"] != omitted}
+    """Returns {code: finding}. By default, a slow disk is left out, because a busy test machine has
+    one."""
+    return {
+        one["Code"]: one for one in audit(host, **options)["Findings"] if one["Code"] != omitted
+    }
 
 
 def finds(host, codes, seconds=60, exactly=True, token=None):
@@ -25,6 +33,7 @@ def finds(host, codes, seconds=60, exactly=True, token=None):
         found.clear()
         found.update(findings(host, "disk-slow" if exactly else None, token=token))
         return set(codes.split()) == set(found) if exactly else set(codes.split()) <= set(found)
+
     try:
         wait_for("the findings %r" % codes, has, seconds)
     except AssertionError:

@@ -6,12 +6,14 @@
         sites.cut("dc1", "dc2")     # drops every packet; without names, on all links
         sites.heal()
 
-Each datacenter is a cluster.Cluster, so node names repeat between datacenters. The federation has a network namespace
-of its own, which needs root. The calling thread stays in it until the federation is closed, and the threads and
-processes that it starts inherit it. With `links=False` there is no namespace, and links cannot be cut or delayed.
+Each datacenter is a cluster.Cluster, so node names repeat between datacenters. The federation has a
+network namespace of its own, which needs root. The calling thread stays in it until the federation
+is closed, and the threads and processes that it starts inherit it. With `links=False` there is no
+namespace, and links cannot be cut or delayed.
 
-A link carries the packets whose source and destination are addresses of two datacenters. Agents bind their source
-address. Other programs send from 127.0.0.1, so the test's own requests are never affected."""
+A link carries the packets whose source and destination are addresses of two datacenters. Agents
+bind their source address. Other programs send from 127.0.0.1, so the test's own requests are never
+affected."""
 import collections
 import ctypes
 import fcntl
@@ -29,18 +31,30 @@ from cluster import BINARY, wait_for
 WAN_PORT = 8302
 ALIVE, LEFT, FAILED = 1, 3, 4  # statuses of gossip members
 # With these settings, gossip reports a server as failed about four seconds after a cut.
-QUICK_GOSSIP = {"probe_interval": "1s", "probe_timeout": "500ms", "gossip_interval": "100ms", "suspicion_mult": 3}
+QUICK_GOSSIP = {
+    "probe_interval": "1s",
+    "probe_timeout": "500ms",
+    "gossip_interval": "100ms",
+    "suspicion_mult": 3,
+}
 
 
 class WanServer(cluster.Server):
     def config(self):
         config = super().config()
         config["ports"] = {**config["ports"], "serf_wan": WAN_PORT}
-        return {"gossip_wan": QUICK_GOSSIP, "retry_interval_wan": "1s", "retry_join_wan": self.cluster.join_wan, **config}
+        return {
+            "gossip_wan": QUICK_GOSSIP,
+            "retry_interval_wan": "1s",
+            "retry_join_wan": self.cluster.join_wan,
+            **config,
+        }
 
     def wan_members(self):
         """Returns {"node.dc": status}."""
-        return {member["Name"]: member["Status"] for member in self.get_json("/v1/agent/members?wan=1")}
+        return {
+            member["Name"]: member["Status"] for member in self.get_json("/v1/agent/members?wan=1")
+        }
 
 
 class Datacenter(cluster.Cluster):
@@ -51,32 +65,58 @@ class Datacenter(cluster.Cluster):
 
 
 class Links(threading.Thread):
-    """Carries the packets of disturbed links through a TUN device, because not every kernel has netem. The packets of
-    other links stay on the loopback device."""
+    """Carries the packets of disturbed links through a TUN device, because not every kernel has
+    netem. The packets of other links stay on the loopback device."""
 
     def __init__(self):
         super().__init__(daemon=True)
-        self.delays = {}  # {(source prefix, target prefix): seconds in that direction, or None if cut}
+        # {(source prefix, target prefix): seconds in that direction, or None if cut}
+        self.delays = {}
         self.packets = 0  # how many have entered the device
         self.closed = False
         self.device = os.open("/dev/net/tun", os.O_RDWR)
-        tunsetiff, tun_without_header = 0x400454ca, 0x1001
+        tunsetiff, tun_without_header = 0x400454CA, 0x1001
         fcntl.ioctl(self.device, tunsetiff, struct.pack("16sH22x", b"wan", tun_without_header))
         # The packets leave and return with loopback addresses.
-        for setting in ("wan/route_localnet=1", "wan/accept_local=1", "wan/rp_filter=0", "all/rp_filter=0"):
+        for setting in (
+            "wan/route_localnet=1",
+            "wan/accept_local=1",
+            "wan/rp_filter=0",
+            "all/rp_filter=0",
+        ):
             name, value = setting.split("=")
             with open("/proc/sys/net/ipv4/conf/" + name, "w", encoding="ascii") as file:
                 file.write(value)
-        for command in ("link set lo mtu 16384 up", "link set wan mtu 16384 txqueuelen 10000 up",
-                        "route add default dev wan table 100", "rule add pref 1000 lookup local", "rule del pref 0"):
+        for command in (
+            "link set lo mtu 16384 up",
+            "link set wan mtu 16384 txqueuelen 10000 up",
+            "route add default dev wan table 100",
+            "rule add pref 1000 lookup local",
+            "rule del pref 0",
+        ):
             network.run("ip", *command.split())
         self.start()
 
     def route(self, action, source, target):
-        network.run("ip", "rule", action, "pref", "100", "from", source + "0/24", "to", target + "0/24", "iif", "lo", "lookup", "100")
+        network.run(
+            "ip",
+            "rule",
+            action,
+            "pref",
+            "100",
+            "from",
+            source + "0/24",
+            "to",
+            target + "0/24",
+            "iif",
+            "lo",
+            "lookup",
+            "100",
+        )
 
     def set(self, source, target, seconds):
-        """Delays the packets from one address prefix to another. 0 restores the link, and None cuts it."""
+        """Delays the packets from one address prefix to another. 0 restores the link, and None cuts
+        it."""
         was_disturbed = self.delays.get((source, target), 0) != 0
         self.delays[source, target] = seconds
         if was_disturbed != (seconds != 0):
@@ -92,7 +132,7 @@ class Links(threading.Thread):
             due = min((queue[0][0] for queue in queues.values() if queue), default=now + 0.2)
             if select.select([self.device], [], [], due - now)[0]:
                 packet = os.read(self.device, 65536)
-                link = tuple("%d.%d.%d." % tuple(packet[at:at + 3]) for at in (12, 16))
+                link = tuple("%d.%d.%d." % tuple(packet[at : at + 3]) for at in (12, 16))
                 if packet[0] >> 4 == 4:
                     self.packets += 1
                     if (seconds := self.delays.get(link)) is not None:
@@ -106,17 +146,27 @@ class Links(threading.Thread):
 
 class Federation:
     def __init__(self, sizes=None, extra=None, each=None, binaries=None, join=True, links=True):
-        """`sizes` maps the datacenters' names to their numbers of servers. `extra` overrides keys of every agent's
-        configuration, and `each` maps a name to further keys for that datacenter. `binaries` maps a name to another
-        program. If `join` is set, the other datacenters have the first one's servers in retry_join_wan."""
+        """`sizes` maps the datacenters' names to their numbers of servers. `extra` overrides keys
+        of every agent's configuration, and `each` maps a name to further keys for that datacenter.
+        `binaries` maps a name to another program. If `join` is set, the other datacenters have the
+        first one's servers in retry_join_wan."""
         self.home = self.links = None
         if links:
             self.home = open("/proc/thread-self/ns/net", "rb")
             if ctypes.CDLL(None, use_errno=True).unshare(network.CLONE_NEWNET) != 0:
-                raise OSError(ctypes.get_errno(), "cannot create a network namespace; run the test as root")
+                raise OSError(
+                    ctypes.get_errno(), "cannot create a network namespace; run the test as root"
+                )
             self.links = Links()
-        self.datacenters = {name: Datacenter(name, size, {**(extra or {}), **(each or {}).get(name, {})}, (binaries or {}).get(name, BINARY))
-                            for name, size in (sizes or {"dc1": 1, "dc2": 1}).items()}
+        self.datacenters = {
+            name: Datacenter(
+                name,
+                size,
+                {**(extra or {}), **(each or {}).get(name, {})},
+                (binaries or {}).get(name, BINARY),
+            )
+            for name, size in (sizes or {"dc1": 1, "dc2": 1}).items()
+        }
         self.joins = join
         self.round_trips = {}
         first, *others = self.datacenters.values()
@@ -154,11 +204,15 @@ class Federation:
         names = ["%s.%s" % (server.name, server.cluster.name) for server in live]
 
         def complete(server):
-            # With ACLs, a server may be unable to list members until it has the tokens of another datacenter.
+            # With ACLs, a server may be unable to list members until it has the tokens of another
+            # datacenter.
             if server.cluster.extra.get("acl"):
-                return set(server.get_json("/v1/catalog/datacenters")) >= {other.cluster.name for other in live}
+                return set(server.get_json("/v1/catalog/datacenters")) >= {
+                    other.cluster.name for other in live
+                }
             members = server.wan_members()
             return all(members.get(name) == ALIVE for name in names)
+
         wait_for("all servers in the WAN pool", lambda: all(map(complete, live)), seconds)
 
     def close(self, failed=False):
@@ -174,7 +228,11 @@ class Federation:
     # --- faults. Each takes no names for all links, one for the links of that datacenter, or two for one link. ---
 
     def pairs(self, names):
-        return [(a.network, b.network) for a, b in itertools.permutations(self.datacenters.values(), 2) if set(names) <= {a.name, b.name}]
+        return [
+            (a.network, b.network)
+            for a, b in itertools.permutations(self.datacenters.values(), 2)
+            if set(names) <= {a.name, b.name}
+        ]
 
     def delay(self, round_trip_seconds, *names):
         for pair in self.pairs(names):

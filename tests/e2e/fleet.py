@@ -54,7 +54,12 @@ class Host(network.NetworkServer):
 
     def config(self):
         config = super().config()
-        config.update({"client_addr": "127.0.0.1", "retry_join": [server.address for server in self.cluster.servers]})
+        config.update(
+            {
+                "client_addr": "127.0.0.1",
+                "retry_join": [server.address for server in self.cluster.servers],
+            }
+        )
         if not self.is_server:
             for key in ("bootstrap_expect", "performance", "autopilot"):
                 del config[key]
@@ -84,7 +89,10 @@ class Database(patroni_nodes.Node):
         config, group = super().config(), self.group
         config["consul"]["host"] = "127.0.0.1:%d" % HTTP_PORT
         config["postgresql"]["listen"] = "0.0.0.0:%d" % POSTGRES_PORT
-        config["bootstrap"]["pg_hba"] = ["host all all 0.0.0.0/0 md5", "host replication all 0.0.0.0/0 md5"]
+        config["bootstrap"]["pg_hba"] = [
+            "host all all 0.0.0.0/0 md5",
+            "host replication all 0.0.0.0/0 md5",
+        ]
         config["consul"]["service_check_interval"] = group.check_interval
         config["bootstrap"]["dcs"].update(group.timing)
         return config
@@ -115,9 +123,13 @@ class Fleet(network.NetworkCluster):
         super().__init__(SERVERS, server_class=Host)
         self.binary = binary
         self.activated = activated
-        self.agents = [Host(self, SERVERS + 1 + number) for number in range(DATABASES + APPLICATIONS)]
+        self.agents = [
+            Host(self, SERVERS + 1 + number) for number in range(DATABASES + APPLICATIONS)
+        ]
         self.port = POSTGRES_PORT
-        self.databases = [Database(self, number + 1, host) for number, host in enumerate(self.agents[:DATABASES])]
+        self.databases = [
+            Database(self, number + 1, host) for number, host in enumerate(self.agents[:DATABASES])
+        ]
         self.applications = self.agents[DATABASES:]
         self.helpers = []
         self.names = Names(self)
@@ -145,10 +157,24 @@ class Fleet(network.NetworkCluster):
 
     def start_dnsmasq(self, host):
         with host.inside():
-            self.helpers.append(subprocess.Popen([
-                "/usr/sbin/dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
-                "--port=53", "--listen-address=127.0.0.1", "--bind-interfaces", "--user=root", "--pid-file=",
-                "--log-facility=/dev/null", "--server=/consul/127.0.0.1#%d" % DNS_PORT]))
+            self.helpers.append(
+                subprocess.Popen(
+                    [
+                        "/usr/sbin/dnsmasq",
+                        "--keep-in-foreground",
+                        "--conf-file=/dev/null",
+                        "--no-resolv",
+                        "--no-hosts",
+                        "--port=53",
+                        "--listen-address=127.0.0.1",
+                        "--bind-interfaces",
+                        "--user=root",
+                        "--pid-file=",
+                        "--log-facility=/dev/null",
+                        "--server=/consul/127.0.0.1#%d" % DNS_PORT,
+                    ]
+                )
+            )
 
     def close(self, failed=False):
         try:
@@ -162,19 +188,25 @@ class Fleet(network.NetworkCluster):
             if failed:
                 for database in self.databases:
                     with contextlib.suppress(OSError):
-                        print("==== %s\n%s" % (database.name, "\n".join(database.log().splitlines()[-40:])))
+                        print(
+                            "==== %s\n%s"
+                            % (database.name, "\n".join(database.log().splitlines()[-40:]))
+                        )
         finally:
             super().close(failed)
 
     # --- inspection, as in patroni_nodes.Group ---
 
     def primaries(self, seconds=3):
-        return [one for one in self.databases if one.process is not None and one.is_primary(seconds)]
+        return [
+            one for one in self.databases if one.process is not None and one.is_primary(seconds)
+        ]
 
     def wait_primary(self, seconds, other_than=None):
         def one():
             found = self.primaries()
             return found[0] if len(found) == 1 and found[0] is not other_than else None
+
         return wait_for("one primary", one, seconds)
 
     wait_replicas = patroni_nodes.Group.wait_replicas
@@ -189,8 +221,19 @@ class Fleet(network.NetworkCluster):
         """Isolates these hosts from each other, or reconnects them if `apart` is false. All other
         hosts can still reach them."""
         for server in servers:
-            network.run("ip", "netns", "exec", self.hub, "bridge", "link", "set", "dev", self.link(server),
-                        "isolated", "on" if apart else "off")
+            network.run(
+                "ip",
+                "netns",
+                "exec",
+                self.hub,
+                "bridge",
+                "link",
+                "set",
+                "dev",
+                self.link(server),
+                "isolated",
+                "on" if apart else "off",
+            )
 
     def mend(self, server):
         network.run("ip", "-n", self.hub, "link", "set", self.link(server), "master", "br0")
@@ -199,6 +242,7 @@ class Fleet(network.NetworkCluster):
 class Names:
     """Records how each host resolves the primary's name over time. Queries go through dnsmasq on
     the hosts that run it, and directly to the agent elsewhere."""
+
     INTERVAL = 0.1
     SILENCE = 5.0  # seconds; the default timeout of resolvers
 
@@ -255,9 +299,17 @@ class Names:
             return "refused"
         except dns.exception.DNSException as error:
             return "unreadable: %s" % error
-        found = sorted(record.address for rrset in response.answer if rrset.rdtype == dns.rdatatype.A for record in rrset)
-        return " ".join(found) or ("nobody" if response.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
-                                   else dns.rcode.to_text(response.rcode()))
+        found = sorted(
+            record.address
+            for rrset in response.answer
+            if rrset.rdtype == dns.rdatatype.A
+            for record in rrset
+        )
+        return " ".join(found) or (
+            "nobody"
+            if response.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
+            else dns.rcode.to_text(response.rcode())
+        )
 
     def note(self, host, when, what):
         log = self.log[host]
@@ -271,9 +323,15 @@ class Names:
 
     def wait(self, database, seconds, hosts=None):
         """Waits until DNS returns only this database on every host whose agent is running."""
+
         def agreed():
             now = self.now()
-            return all(now.get(host) == database.address for host in hosts or self.fleet.hosts() if host.alive())
+            return all(
+                now.get(host) == database.address
+                for host in hosts or self.fleet.hosts()
+                if host.alive()
+            )
+
         wait_for("DNS to name %s everywhere" % database.address, agreed, seconds)
 
     def spans(self, host, since, until=None):
@@ -288,7 +346,9 @@ class Names:
 
     def reported(self, since, hosts=None):
         """Returns the set of DNS results that the hosts have seen since the given time."""
-        return {what for host in hosts or self.fleet.hosts() for _, _, what in self.spans(host, since)}
+        return {
+            what for host in hosts or self.fleet.hosts() for _, _, what in self.spans(host, since)
+        }
 
     def since(self, address, hosts):
         """Returns the time at which the last of `hosts` switched to `address`. All must be
@@ -304,13 +364,18 @@ class Names:
             spans = [span for span in self.spans(host, since, until) if span[2] not in addresses]
             total = sum(duration for _, duration, _ in spans)
             if total > worst[0]:
-                worst = (total, host.name, ", ".join("%.1f s at %.1f: %s" % (span[1], span[0], span[2]) for span in spans))
+                worst = (
+                    total,
+                    host.name,
+                    ", ".join("%.1f s at %.1f: %s" % (span[1], span[0], span[2]) for span in spans),
+                )
         return worst
 
 
 class Inserts(patroni_nodes.Inserter):
     """Inserts rows into the primary, whose address it gets from the local agent's DNS. It resolves
     the name again whenever the connection breaks."""
+
     TIMEOUT_MS = 3000
 
     def __init__(self, fleet, host):
@@ -336,8 +401,15 @@ class Inserts(patroni_nodes.Inserter):
             raise OSError("DNS names " + address)
         with self.host.inside():
             connection = psycopg2.connect(
-                hostaddr=address.split()[0], port=POSTGRES_PORT, user=patroni_nodes.USER, password=patroni_nodes.PASSWORD, dbname="postgres",
-                connect_timeout=2, tcp_user_timeout=self.TIMEOUT_MS, options="-c statement_timeout=%d" % self.TIMEOUT_MS)
+                hostaddr=address.split()[0],
+                port=POSTGRES_PORT,
+                user=patroni_nodes.USER,
+                password=patroni_nodes.PASSWORD,
+                dbname="postgres",
+                connect_timeout=2,
+                tcp_user_timeout=self.TIMEOUT_MS,
+                options="-c statement_timeout=%d" % self.TIMEOUT_MS,
+            )
         connection.autocommit = True
         return connection
 

@@ -1,6 +1,8 @@
-"""Valid but expensive requests for each listener of a server, for test_flood.py and tests/bench/longest-step.
+"""Valid but expensive requests for each listener of a server, for test_flood.py and
+tests/bench/longest-step.
 
-Each function in FLOODS opens a connection, sends one round of requests and waits for the responses."""
+Each function in FLOODS opens a connection, sends one round of requests and waits for the
+responses."""
 import contextlib
 import json
 import socket
@@ -15,21 +17,48 @@ from cluster import DNS_PORT, HTTP_PORT, SERF_PORT, SERVER_PORT
 
 SOURCE = "127.0.200.1"
 HTTPS_PORT = 8501
-PATHS = (b"/v1/query/web/execute?near=_ip", b"/v1/health/service/web?filter=Node.Meta.rack==a", b"/v1/session/list", b"/v1/kv/bulk/?recurse")
+PATHS = (
+    b"/v1/query/web/execute?near=_ip",
+    b"/v1/health/service/web?filter=Node.Meta.rack==a",
+    b"/v1/session/list",
+    b"/v1/kv/bulk/?recurse",
+)
 # The body is cheap to send, and takes 50 times its size once it is parsed.
 TXN = json.dumps([{"KV": {"Verb": "get", "Key": "bulk/0", "Namespace": [{}] * 2000}}]).encode()
 
 
 def records(count):
-    """Returns the records of a Consul snapshot with `count` nodes. Each has an instance of the service
-    and prepared query "web", a check, a session and a key."""
+    """Returns the records of a Consul snapshot with `count` nodes. Each has an instance of the
+    service and prepared query "web", a check, a session and a key."""
     found = [(7, {"ID": str(uuid.uuid4()), "Name": "web", "Service": {"Service": "web"}})]
     for number in range(count):
         node = {"Node": "n%d" % number, "Address": "10.0.%d.%d" % divmod(number, 256)}
-        found += [(0, node), (0, {**node, "Service": {"ID": "web", "Service": "web", "Port": 80}}),
-                  (0, {**node, "Check": {"Node": node["Node"], "CheckID": "alive", "Status": "passing", "ServiceID": "web", "ServiceName": "web"}}),
-                  (3, {"ID": str(uuid.UUID(int=number + 1)), "Node": node["Node"], "Name": 'a "name" <%d>\\' % number}),
-                  (2, {"Key": "bulk/%d" % number, "Value": "%d" % number * 100})]
+        found += [
+            (0, node),
+            (0, {**node, "Service": {"ID": "web", "Service": "web", "Port": 80}}),
+            (
+                0,
+                {
+                    **node,
+                    "Check": {
+                        "Node": node["Node"],
+                        "CheckID": "alive",
+                        "Status": "passing",
+                        "ServiceID": "web",
+                        "ServiceName": "web",
+                    },
+                },
+            ),
+            (
+                3,
+                {
+                    "ID": str(uuid.UUID(int=number + 1)),
+                    "Node": node["Node"],
+                    "Name": 'a "name" <%d>\\' % number,
+                },
+            ),
+            (2, {"Key": "bulk/%d" % number, "Value": "%d" % number * 100}),
+        ]
     return found
 
 
@@ -46,7 +75,8 @@ def read_exactly(file, size):
 
 def http_requests():
     return [b"GET %s HTTP/1.1\r\nHost: x\r\n\r\n" % path for path in PATHS] + [
-        b"PUT /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (len(TXN), TXN)]
+        b"PUT /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (len(TXN), TXN)
+    ]
 
 
 def flood_http(server, _):
@@ -61,8 +91,12 @@ def flood_agents(server, _):
     with connect(server, SERVER_PORT) as link, link.makefile("rb") as file:
         link.sendall(b"A\x01\x03dc1\x05flood")
         for number, request in enumerate(http_requests()):
-            link.sendall(struct.pack(">BBHII", 0, 1, 1, 2 * number + 1, 1 << 30) +
-                         struct.pack(">BBHII", 0, 0, 0, 2 * number + 1, 5 + len(request)) + b"\4\x7f\0\0\1" + request)
+            link.sendall(
+                struct.pack(">BBHII", 0, 1, 1, 2 * number + 1, 1 << 30)
+                + struct.pack(">BBHII", 0, 0, 0, 2 * number + 1, 5 + len(request))
+                + b"\4\x7f\0\0\1"
+                + request
+            )
         good, ended = 0, 0
         while ended < len(http_requests()):
             _, kind, flags, channel, size = struct.unpack(">BBHII", read_exactly(file, 12))
@@ -77,21 +111,32 @@ def flood_rpc(server, _):
     with connect(server, SERVER_PORT) as link, link.makefile("rb", buffering=0) as file:
         replies = msgpack.Unpacker(file, raw=False, read_size=1 << 16)
         link.sendall(b"\0")
-        for method, body in (("PreparedQuery.Execute", {"QueryIDOrName": "web"}), ("Health.ServiceNodes", {"ServiceName": "web"}),
-                             ("Session.List", {}), ("KVS.List", {"Key": "bulk/"})):
-            link.sendall(wire.rpc.encode({"Seq": 1, "ServiceMethod": method}, {"Datacenter": "dc1", **body}))
+        for method, body in (
+            ("PreparedQuery.Execute", {"QueryIDOrName": "web"}),
+            ("Health.ServiceNodes", {"ServiceName": "web"}),
+            ("Session.List", {}),
+            ("KVS.List", {"Key": "bulk/"}),
+        ):
+            link.sendall(
+                wire.rpc.encode({"Seq": 1, "ServiceMethod": method}, {"Datacenter": "dc1", **body})
+            )
             assert not replies.unpack()["Error"]
             replies.skip()
 
 
 def frame(kind, flags, stream, payload=b""):
-    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+    return (
+        len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+    )
 
 
 def preface(window):
     """Returns the start of an HTTP/2 connection whose streams may receive `window` bytes."""
-    return (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, struct.pack(">HI", 4, window)) +
-            frame(8, 0, 0, struct.pack(">I", 1 << 30)))
+    return (
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+        + frame(4, 0, 0, struct.pack(">HI", 4, window))
+        + frame(8, 0, 0, struct.pack(">I", 1 << 30))
+    )
 
 
 def field(name, value):
@@ -110,7 +155,12 @@ def padding(stream):
 
 def read_frame(file):
     start = read_exactly(file, 9)
-    return start[3], start[4], int.from_bytes(start[5:], "big"), read_exactly(file, int.from_bytes(start[:3], "big"))
+    return (
+        start[3],
+        start[4],
+        int.from_bytes(start[5:], "big"),
+        read_exactly(file, int.from_bytes(start[:3], "big")),
+    )
 
 
 def wait_for_streams(link, count, is_last):
@@ -118,7 +168,9 @@ def wait_for_streams(link, count, is_last):
         while count > 0:
             kind, flags, _, payload = read_frame(file)
             assert kind != 7, payload
-            count -= (kind in (0, 1) and flags & 1 != 0) or kind == 3 or (kind == 0 and is_last(payload))
+            count -= (
+                (kind in (0, 1) and flags & 1 != 0) or kind == 3 or (kind == 0 and is_last(payload))
+            )
 
 
 def connect_h2(server, context):
@@ -129,8 +181,13 @@ def connect_h2(server, context):
 def flood_https(server, context):
     paths = PATHS + (b"/v1/status/leader",) * 50
     with connect_h2(server, context) as link:
-        link.sendall(preface(1 << 30) + b"".join(frame(1, 5, 2 * number + 1, head(b"GET", path) + padding(2 * number + 1))
-                                                 for number, path in enumerate(paths)))
+        link.sendall(
+            preface(1 << 30)
+            + b"".join(
+                frame(1, 5, 2 * number + 1, head(b"GET", path) + padding(2 * number + 1))
+                for number, path in enumerate(paths)
+            )
+        )
         wait_for_streams(link, len(paths), lambda _: False)
 
 
@@ -140,13 +197,21 @@ def flood_grpc(server, _):
         link.sendall(b"\x08" + preface(1 << 30))
         for stream in range(1, 100, 2):
             request = b"\x08\x01\x12\x03" + (b"web" if stream < 8 else b"%03d" % stream)
-            link.sendall(frame(1, 4, stream, subscribe + padding(stream)) + frame(0, 1, stream, len(request).to_bytes(5, "big") + request))
+            link.sendall(
+                frame(1, 4, stream, subscribe + padding(stream))
+                + frame(0, 1, stream, len(request).to_bytes(5, "big") + request)
+            )
         wait_for_streams(link, 50, lambda payload: payload.endswith(b"\x10\x01"))  # EndOfSnapshot
 
 
 def flood_dns(server, _):
-    queries = [struct.pack(">6H", 1, 0, 1, 0, 0, 0) + b"\3web" + kind + b"\6consul\0\0\x21\0\1" for kind in (b"\7service", b"\5query")]
-    with connect(server, DNS_PORT) as link, link.makefile("rb") as file, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+    queries = [
+        struct.pack(">6H", 1, 0, 1, 0, 0, 0) + b"\3web" + kind + b"\6consul\0\0\x21\0\1"
+        for kind in (b"\7service", b"\5query")
+    ]
+    with connect(server, DNS_PORT) as link, link.makefile("rb") as file, socket.socket(
+        type=socket.SOCK_DGRAM
+    ) as datagrams:
         datagrams.bind((SOURCE, 0))
         for query in queries:
             datagrams.sendto(query, (server.address, DNS_PORT))
@@ -157,18 +222,27 @@ def flood_dns(server, _):
 
 def flood_gossip(server, _):
     with connect(server, SERF_PORT) as link:
-        link.sendall(b"\6" + msgpack.packb({"Nodes": 0, "UserStateLen": 0, "Join": False}))  # a state exchange
+        # a state exchange
+        link.sendall(b"\6" + msgpack.packb({"Nodes": 0, "UserStateLen": 0, "Join": False}))
         assert link.makefile("rb").read()
 
 
-FLOODS = {"http": flood_http, "https": flood_https, "agents": flood_agents, "rpc": flood_rpc, "grpc": flood_grpc,
-          "dns": flood_dns, "gossip": flood_gossip}
+FLOODS = {
+    "http": flood_http,
+    "https": flood_https,
+    "agents": flood_agents,
+    "rpc": flood_rpc,
+    "grpc": flood_grpc,
+    "dns": flood_dns,
+    "gossip": flood_gossip,
+}
 
 
 @contextlib.contextmanager
 def flood(kind, server, context, connections):
-    """Repeats the rounds of `kind` on several connections. `context` is a TLS client context. Yields an
-    event that is set when a round has been completed, and raises the error of a failed round."""
+    """Repeats the rounds of `kind` on several connections. `context` is a TLS client context.
+    Yields an event that is set when a round has been completed, and raises the error of a failed
+    round."""
     over, served, errors = threading.Event(), threading.Event(), []
 
     def run():
@@ -195,9 +269,12 @@ def flood(kind, server, context, connections):
 
 def patroni_cycle(server, session):
     """Makes the requests of one cycle of a Patroni primary, and checks their responses."""
-    for method, path, body in (("GET", "/v1/kv/service/pg/?recurse", None), ("PUT", "/v1/session/renew/" + session, None),
-                               ("PUT", "/v1/kv/service/pg/leader?acquire=" + session, "db1"),
-                               ("PUT", "/v1/kv/service/pg/members/db1?acquire=" + session, '{"role":"primary"}')):
+    for method, path, body in (
+        ("GET", "/v1/kv/service/pg/?recurse", None),
+        ("PUT", "/v1/session/renew/" + session, None),
+        ("PUT", "/v1/kv/service/pg/leader?acquire=" + session, "db1"),
+        ("PUT", "/v1/kv/service/pg/members/db1?acquire=" + session, '{"role":"primary"}'),
+    ):
         status, _, text = server.request(method, path, body, timeout=120)
         assert status == 200 and text != b"false", (path, status, text)
 
@@ -208,6 +285,8 @@ def load(cluster, found):
     status, _, text = server.request("PUT", "/v1/snapshot", wire.archive(found), timeout=300)
     assert status == 200, text
     cluster.wait_members()
-    session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "3600s", "Checks": []}')[2])["ID"]
+    session = json.loads(
+        server.request("PUT", "/v1/session/create", '{"TTL": "3600s", "Checks": []}')[2]
+    )["ID"]
     assert server.put("service/pg/leader", "db1", "?acquire=" + session)
     return session

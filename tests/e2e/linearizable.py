@@ -16,13 +16,17 @@ class Operation:
         self.start, self.end = start, end
         self.kind, self.value = kind, value
         self.expected = expected  # cas: the value that the register must hold
-        self.done = done          # cas: whether the operation succeeded
+        self.done = done  # cas: whether the operation succeeded
 
     def __repr__(self):
         return "%s(%r%s) %s [%.4f, %s]" % (
-            self.kind, self.value, ", if %r" % (self.expected,) if self.kind == "cas" else "",
-            "" if self.done else "refused", self.start,
-            "%.4f" % self.end if self.end is not None else "unknown")
+            self.kind,
+            self.value,
+            ", if %r" % (self.expected,) if self.kind == "cas" else "",
+            "" if self.done else "refused",
+            self.start,
+            "%.4f" % self.end if self.end is not None else "unknown",
+        )
 
 
 def apply(operation, state):
@@ -46,8 +50,11 @@ def relevant(operations):
     seen = {one.value for one in operations if one.kind == "read"}
     seen |= {one.expected for one in operations if one.kind == "cas"}
     refused = any(one.kind == "cas" and one.end is not None and not one.done for one in operations)
-    return [one for one in operations
-            if one.end is not None or (one.kind != "read" and (refused or one.value in seen))]
+    return [
+        one
+        for one in operations
+        if one.end is not None or (one.kind != "read" and (refused or one.value in seen))
+    ]
 
 
 def check(operations, initial=None, states_max=200000):
@@ -80,13 +87,19 @@ def check(operations, initial=None, states_max=200000):
                     break
                 first_end = min(first_end, ends[position])
                 candidates.append(position)
-        following = [(position, apply(operations[position], state)) for position in candidates
-                     if operations[position].start <= first_end]
+        following = [
+            (position, apply(operations[position], state))
+            for position in candidates
+            if operations[position].start <= first_end
+        ]
         following = [(position, after) for position, after in following if after is not None]
         # Take completed operations that leave the state unchanged right away. Delaying them cannot
         # make another order valid.
-        idle = [position for position, after in following
-                if after == state and operations[position].end is not None]
+        idle = [
+            position
+            for position, after in following
+            if after == state and operations[position].end is not None
+        ]
         if idle:
             stack.append((taken | sum(1 << position for position in idle), state))
             continue

@@ -1,7 +1,8 @@
 """A site with real Patroni on which the commands of the guides run as written.
 
-Each host is a network namespace with its own /etc/proconsul.d, /etc/patroni, /var/lib and /run. Scripts stand in for systemctl and
-apt-get. There is no socket unit, so clients get connection errors while an agent restarts."""
+Each host is a network namespace with its own /etc/proconsul.d, /etc/patroni, /var/lib and /run.
+Scripts stand in for systemctl and apt-get. There is no socket unit, so clients get connection
+errors while an agent restarts."""
 import concurrent.futures
 import contextlib
 import json
@@ -50,13 +51,21 @@ case $verb-$unit in
     reload-proconsul) %(reload)s ;;
     *) exit 1 ;;
 esac
-""" % {"start": re.search("(?m)^ExecStart=(.*)", UNIT)[1], "reload": "; ".join(re.findall("(?m)^ExecReload=(.*)", UNIT)),
-       "state": " ".join("/var/lib/" + name for line in re.findall("(?m)^StateDirectory=(.*)", UNIT) for name in line.split())}
+""" % {
+    "start": re.search("(?m)^ExecStart=(.*)", UNIT)[1],
+    "reload": "; ".join(re.findall("(?m)^ExecReload=(.*)", UNIT)),
+    "state": " ".join(
+        "/var/lib/" + name
+        for line in re.findall("(?m)^StateDirectory=(.*)", UNIT)
+        for name in line.split()
+    ),
+}
 APT_GET = '#!/bin/sh\nexec ln -sf "$(readlink -f "$2")" "$(dirname "$0")/proconsul"\n'
 
 
 def guide(page, block, **replacements):
-    """Returns a code block of a how-to guide, with the test's subnet and with placeholders replaced."""
+    """Returns a code block of a how-to guide, with the test's subnet and with placeholders
+    replaced."""
     text = blocks("how-to/%s.md" % page)[block]
     for placeholder, value in replacements.items():
         assert placeholder in text, placeholder
@@ -91,28 +100,71 @@ class Host(test_guides.Host):
         shutil.copy(pathlib.Path(ROOT, "server", "package", "proconsul.hcl"), self.config_dir)
 
     def attempt(self, script, token=None, stdin=""):
-        mounts = {self.cluster.dir + "/etc": "/etc", "etc/proconsul.d": "/etc/proconsul.d", "etc/patroni": "/etc/patroni", "lib": "/var/lib", "run": "/run"}
-        prelude = "".join("mount -n --bind %s %s\n" % pair for pair in mounts.items()) + "hostname %s\n" % self.name
-        env = {"PATH": "%s/bin:/usr/sbin:/usr/bin:/sbin:/bin" % self.directory, "LC_ALL": "C.UTF-8", "HOME": str(self.directory),
-               "CONSUL_HTTP_TOKEN": self.cluster.operator if token is None else token}
-        return subprocess.run(["ip", "netns", "exec", self.namespace, "unshare", "--uts", "sh", "-ec", prelude + script], env=env, input=stdin,
-                              cwd=self.directory, capture_output=True, text=True, timeout=180, check=False)
+        mounts = {
+            self.cluster.dir + "/etc": "/etc",
+            "etc/proconsul.d": "/etc/proconsul.d",
+            "etc/patroni": "/etc/patroni",
+            "lib": "/var/lib",
+            "run": "/run",
+        }
+        prelude = (
+            "".join("mount -n --bind %s %s\n" % pair for pair in mounts.items())
+            + "hostname %s\n" % self.name
+        )
+        env = {
+            "PATH": "%s/bin:/usr/sbin:/usr/bin:/sbin:/bin" % self.directory,
+            "LC_ALL": "C.UTF-8",
+            "HOME": str(self.directory),
+            "CONSUL_HTTP_TOKEN": self.cluster.operator if token is None else token,
+        }
+        return subprocess.run(
+            [
+                "ip",
+                "netns",
+                "exec",
+                self.namespace,
+                "unshare",
+                "--uts",
+                "sh",
+                "-ec",
+                prelude + script,
+            ],
+            env=env,
+            input=stdin,
+            cwd=self.directory,
+            capture_output=True,
+            text=True,
+            timeout=180,
+            check=False,
+        )
 
     def run(self, script, token=None, stdin=""):
-        """Runs a script that must succeed, by default with the operator's token. Returns its output."""
+        """Runs a script that must succeed, by default with the operator's token. Returns its
+        output."""
         done = self.attempt(script, token, stdin)
         assert done.returncode == 0, "%s: %s\n%s%s" % (self.name, script, done.stdout, done.stderr)
         return done.stdout
 
     def api(self, path):
-        return json.loads(self.attempt('curl -fs -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" "http://127.0.0.1:8500%s"' % path).stdout)
+        return json.loads(
+            self.attempt(
+                'curl -fs -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" "http://127.0.0.1:8500%s"' % path
+            ).stdout
+        )
 
     def configure(self, name, content):
-        (self.config_dir / name).write_text(content if isinstance(content, str) else json.dumps(content))
+        (self.config_dir / name).write_text(
+            content if isinstance(content, str) else json.dumps(content)
+        )
 
     def configure_patroni(self, more):
-        """Writes the tutorial's configuration of Patroni, in which `more` replaces whole sections."""
-        text = test_guides.BLOCKS["config.yml"].replace("db-11", self.name).replace("10.0.0.11", self.address)
+        """Writes the tutorial's configuration of Patroni, in which `more` replaces whole
+        sections."""
+        text = (
+            test_guides.BLOCKS["config.yml"]
+            .replace("db-11", self.name)
+            .replace("10.0.0.11", self.address)
+        )
         config = {**yaml.safe_load(text.replace("/usr/lib/postgresql/15/bin", pg_bin())), **more}
         (self.directory / "etc" / "patroni" / "config.yml").write_text(yaml.safe_dump(config))
 
@@ -130,28 +182,43 @@ class Host(test_guides.Host):
         return (self.directory / "run" / "patroni.log").read_text()
 
     def sql(self, query):
-        return self.attempt("PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atc '%s'" % query).stdout.strip()
+        return self.attempt(
+            "PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atc '%s'" % query
+        ).stdout.strip()
 
     def lookup(self, name=None):
-        """Returns the addresses that the host's agent gives, "SERVFAIL", or None if it does not respond. The default is the primary's name."""
-        name = name or "%s.patroni.service.consul" % ("standby-leader" if self.cluster.standby else "master")
-        with inside(self.namespace), socket.socket(type=socket.SOCK_DGRAM) as client, contextlib.suppress(OSError):
+        """Returns the addresses that the host's agent gives, "SERVFAIL", or None if it does not
+        respond. The default is the primary's name."""
+        name = name or "%s.patroni.service.consul" % (
+            "standby-leader" if self.cluster.standby else "master"
+        )
+        with inside(self.namespace), socket.socket(
+            type=socket.SOCK_DGRAM
+        ) as client, contextlib.suppress(OSError):
             client.settimeout(1)
             client.connect(("127.0.0.1", DNS_PORT))
             client.send(dns.message.make_query(name, "A").to_wire())
             response = dns.message.from_wire(client.recv(4096))
-            return "SERVFAIL" if response.rcode() == dns.rcode.SERVFAIL else [item.address for records in response.answer for item in records]
+            return (
+                "SERVFAIL"
+                if response.rcode() == dns.rcode.SERVFAIL
+                else [item.address for records in response.answer for item in records]
+            )
         return None
 
 
 class Site(NetworkCluster):
-    """Three servers, two database hosts and an application host are in use. The spare hosts have only a network."""
+    """Three servers, two database hosts and an application host are in use. The spare hosts have
+    only a network."""
 
     def __init__(self):
         super().__init__(4, Host)
         self.agents = [Host(self, number) for number in (11, 12, 13, 21, 22)]
         self.named = {host.name: host for host in self.hosts()}
-        self.running = [self.named[name] for name in ("server-1", "server-2", "server-3", "db-11", "db-12", "app-21")]
+        self.running = [
+            self.named[name]
+            for name in ("server-1", "server-2", "server-3", "db-11", "db-12", "app-21")
+        ]
         self.app = self.named["app-21"]  # It also serves as the operator's own machine.
         self.operator = self.management = ""
         self.standby = False  # In a standby cluster, the standby leader counts as the primary.
@@ -164,15 +231,23 @@ class Site(NetworkCluster):
         subprocess.run(["cp", "-a", "/etc", etc], check=True)
         for name in ("proconsul.d", "patroni"):
             (etc / name).mkdir(exist_ok=True)
-        for name, entry in (("passwd", "consul:x:%d:%d::/:/bin/false\n" % (CONSUL_ID, CONSUL_ID)), ("group", "consul:x:%d:\n" % CONSUL_ID)):
-            (etc / name).write_text(re.sub("(?m)^consul:.*\n", "", (etc / name).read_text()) + entry)
+        for name, entry in (
+            ("passwd", "consul:x:%d:%d::/:/bin/false\n" % (CONSUL_ID, CONSUL_ID)),
+            ("group", "consul:x:%d:\n" % CONSUL_ID),
+        ):
+            (etc / name).write_text(
+                re.sub("(?m)^consul:.*\n", "", (etc / name).read_text()) + entry
+            )
         for host in self.hosts():
             host.provision()
 
     def close(self, failed=False):
         for host in self.of("db"):
             with contextlib.suppress(OSError):
-                print("==== Patroni on %s\n%s" % (host.name, "\n".join(host.patroni_log().splitlines()[-40:])))
+                print(
+                    "==== Patroni on %s\n%s"
+                    % (host.name, "\n".join(host.patroni_log().splitlines()[-40:]))
+                )
         super().close(True)  # pytest shows the logs only if a test has failed.
 
     def program(self, binary):
@@ -189,56 +264,100 @@ class Site(NetworkCluster):
         return self.app.api("/v1/operator/raft/configuration")["Servers"]
 
     def leader(self):
-        return wait_for("a leader", lambda: next((self.named[peer["Node"]] for peer in self.peers() if peer["Leader"]), None), 60)
+        return wait_for(
+            "a leader",
+            lambda: next(
+                (self.named[peer["Node"]] for peer in self.peers() if peer["Leader"]), None
+            ),
+            60,
+        )
 
     def wait_servers(self):
         """Waits until exactly the running servers are voters, and healthy."""
         ids = {host.run(guide("recovery", "node-id")).strip() for host in self.of("server")}
-        wait_for("the voters", lambda: {peer["ID"] for peer in self.peers() if peer["Voter"]} == ids and len(self.peers()) == len(ids), 120)
+        wait_for(
+            "the voters",
+            lambda: {peer["ID"] for peer in self.peers() if peer["Voter"]} == ids
+            and len(self.peers()) == len(ids),
+            120,
+        )
         self.app.run(guide("upgrade", "wait"))
 
     def wait_primary(self, primary=None):
-        """Waits until every host names the primary, all other databases stream from it, and the tutorial's service lists them."""
-        primary = primary or wait_for("a primary", lambda: next((host for host in self.of("db") if self.app.lookup() == [host.address]), None), 180)
+        """Waits until every host names the primary, all other databases stream from it, and the
+        tutorial's service lists them."""
+        primary = primary or wait_for(
+            "a primary",
+            lambda: next(
+                (host for host in self.of("db") if self.app.lookup() == [host.address]), None
+            ),
+            180,
+        )
         replicas = sorted(host.address for host in self.of("db") if host is not primary)
-        streaming = "SELECT client_addr FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND client_addr << $$%s/24$$ ORDER BY 1" % primary.address
+        streaming = (
+            "SELECT client_addr FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND client_addr << $$%s/24$$ ORDER BY 1"
+            % primary.address
+        )
         wait_for("the replicas", lambda: primary.sql(streaming).split() == replicas, 180)
         for host in self.running:
-            wait_for("the primary's name on " + host.name, lambda host=host: host.lookup() == [primary.address], 120)
-        wait_for("db-replica", lambda: sorted(self.app.lookup("db-replica.service.consul") or []) == replicas, 120)
+            wait_for(
+                "the primary's name on " + host.name,
+                lambda host=host: host.lookup() == [primary.address],
+                120,
+            )
+        wait_for(
+            "db-replica",
+            lambda: sorted(self.app.lookup("db-replica.service.consul") or []) == replicas,
+            120,
+        )
         assert primary.sql("SELECT pg_is_in_recovery()") == ("t" if self.standby else "f")
         return primary
 
     def wait_healthy(self):
-        """Waits until the doctor finds nothing. A busy test machine can have slow disks and lose packets."""
+        """Waits until the doctor finds nothing. A busy test machine can have slow disks and lose
+        packets."""
+
         def healthy():
-            done = self.app.attempt("proconsul doctor -format=json -settle=0s -ignore=disk-slow -ignore=packet-loss")
+            done = self.app.attempt(
+                "proconsul doctor -format=json -settle=0s -ignore=disk-slow -ignore=packet-loss"
+            )
             if done.returncode != 0 or json.loads(done.stdout)["Findings"]:
                 raise ValueError(done.stdout + done.stderr)
             return True
+
         wait_for("a healthy site", healthy, 90)
 
     @contextlib.contextmanager
     def undisturbed(self):
-        """Fails if the block moves or demotes the primary, or if any host denies its name or gives another address. A host that is starting
-        may be silent or respond with SERVFAIL until it has given the address once, but for no longer than `max_silence` seconds."""
+        """Fails if the block moves or demotes the primary, or if any host denies its name or gives
+        another address. A host that is starting may be silent or respond with SERVFAIL until it has
+        given the address once, but for no longer than `max_silence` seconds."""
         primary, self.wrong_responses, done = self.wait_primary(), [], threading.Event()
 
         def state():
-            return (primary.sql("SELECT pg_postmaster_start_time(), pg_is_in_recovery()"),
-                    [re.findall("(?i).*(?:demot|promot|acquired session lock).*", host.patroni_log()) for host in databases])
+            return (
+                primary.sql("SELECT pg_postmaster_start_time(), pg_is_in_recovery()"),
+                [
+                    re.findall("(?i).*(?:demot|promot|acquired session lock).*", host.patroni_log())
+                    for host in databases
+                ],
+            )
 
         def watch():
             serving, last_served = set(self.running), {}
             while not done.wait(0.1):
-                last_served = {host: last_served.get(host, time.monotonic()) for host in list(self.running)}
+                last_served = {
+                    host: last_served.get(host, time.monotonic()) for host in list(self.running)
+                }
                 for host in last_served:
                     response = host.lookup()
                     if response == [primary.address]:
                         serving.add(host)
                         last_served[host] = time.monotonic()
                     elif time.monotonic() - last_served[host] > self.max_silence:
-                        self.wrong_responses.append((host.name, response, "for more than %d s" % self.max_silence))
+                        self.wrong_responses.append(
+                            (host.name, response, "for more than %d s" % self.max_silence)
+                        )
                     elif response is None:
                         serving.discard(host)
                     elif response != "SERVFAIL" or host in serving:
@@ -252,10 +371,16 @@ class Site(NetworkCluster):
                 yield primary
                 self.wait_primary(primary)
                 cycles = primary.patroni_log().count("leader with the lock")
-                wait_for("another cycle of Patroni", lambda: primary.patroni_log().count("leader with the lock") > cycles, 60)
+                wait_for(
+                    "another cycle of Patroni",
+                    lambda: primary.patroni_log().count("leader with the lock") > cycles,
+                    60,
+                )
             finally:
                 done.set()
-                watcher.result()  # A watcher that has failed has missed responses, so its exception must fail the test.
+                # A watcher that has failed has missed responses, so its exception must fail the
+                # test.
+                watcher.result()
         assert state() == before, "the primary was disturbed"
         assert not self.wrong_responses, "the primary lost its name: %r" % self.wrong_responses[:20]
 
@@ -268,11 +393,16 @@ class Site(NetworkCluster):
         shutil.rmtree(host.directory / "files", ignore_errors=True)
         shutil.copytree(self.files(host), host.directory / "files")
         if host.name.startswith("db"):
-            host.configure_patroni(yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text()))
+            host.configure_patroni(
+                yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
+            )
 
     def define_replica_service(self, host):
-        """Defines the tutorial's service. Its second check probes PostgreSQL, because no PgBouncer runs here."""
-        host.configure("db-replica.hcl", test_guides.BLOCKS["db-replica.hcl"].replace("6432", "5432"))
+        """Defines the tutorial's service. Its second check probes PostgreSQL, because no PgBouncer
+        runs here."""
+        host.configure(
+            "db-replica.hcl", test_guides.BLOCKS["db-replica.hcl"].replace("6432", "5432")
+        )
 
     def install(self, host):
         """Follows steps 2 and 3 of the deployment guide."""
@@ -287,8 +417,12 @@ class Site(NetworkCluster):
 
     def deploy(self):
         self.app.run(guide("deploy", "create"))
-        self.operator, self.management = [(self.app.directory / "site" / name).read_text().strip() for name in ("operator.token", "management.token")]
-        for host in reversed(self.running):  # The servers come last, because the guide allows any order.
+        self.operator, self.management = [
+            (self.app.directory / "site" / name).read_text().strip()
+            for name in ("operator.token", "management.token")
+        ]
+        # The servers come last, because the guide allows any order.
+        for host in reversed(self.running):
             self.install(host)
         self.wait_servers()
 
@@ -306,10 +440,14 @@ class Site(NetworkCluster):
         host.kill()
         host.provision()
 
-    def restart_all(self, script="systemctl restart proconsul.service", prepare=lambda host: None, kind=""):
+    def restart_all(
+        self, script="systemctl restart proconsul.service", prepare=lambda host: None, kind=""
+    ):
         """Restarts the agents in the order of the upgrade guide."""
         leader = self.leader()
-        for host in sorted(self.of(kind), key=lambda host: (not host.name.startswith("server"), host is leader)):
+        for host in sorted(
+            self.of(kind), key=lambda host: (not host.name.startswith("server"), host is leader)
+        ):
             prepare(host)
             host.run(script)
             host.run(guide("upgrade", "wait"))
@@ -329,35 +467,53 @@ class Site(NetworkCluster):
             registrations = host.patroni_log().count("Register service")
             host.edit_patroni(lambda config: config["consul"].update(token=token))
             host.run(guide("security", "reload-patroni"))
-            wait_for("a registration", lambda host=host, count=registrations: host.patroni_log().count("Register service") > count, 60)
+            wait_for(
+                "a registration",
+                lambda host=host, count=registrations: host.patroni_log().count("Register service")
+                > count,
+                60,
+            )
 
     def switch_over(self):
         """Returns the new primary."""
         old = self.wait_primary()
-        wait_for("a switchover", lambda: "Successfully switched over" in old.attempt(test_guides.BLOCKS["switchover"]).stdout, 120)
+        wait_for(
+            "a switchover",
+            lambda: "Successfully switched over"
+            in old.attempt(test_guides.BLOCKS["switchover"]).stdout,
+            120,
+        )
         return self.wait_primary(next(host for host in self.of("db") if host is not old))
 
     def restore(self, primary, token, then=lambda token: token, where=None):
-        """Follows the steps of a restore from the fourth on. `then` runs directly after that step, and returns the token for the next.
-        The commands run on the host `where`, or on the application host."""
+        """Follows the steps of a restore from the fourth on. `then` runs directly after that step,
+        and returns the token for the next. The commands run on the host `where`, or on the
+        application host."""
         where = where or self.app
         where.run(guide("backup", "restore"), token)
         where.run(guide("backup", "delete-leader", SCOPE="patroni"), then(token))
         cycles = primary.patroni_log().count("the leader with the lock")
         primary.run("systemctl start patroni")
-        wait_for("the leader", lambda: primary.patroni_log().count("the leader with the lock") > cycles, 120)
+        wait_for(
+            "the leader",
+            lambda: primary.patroni_log().count("the leader with the lock") > cycles,
+            120,
+        )
         for host in self.of("db"):
             if host is not primary:
                 host.run("systemctl start patroni")
         self.wait_primary(primary)
 
     def restore_after_a_switchover(self, token, after_save=lambda: None):
-        """Restores a snapshot that names the former primary. PostgreSQL must keep running as the primary."""
+        """Restores a snapshot that names the former primary. PostgreSQL must keep running as the
+        primary."""
         self.app.run(guide("backup", "save") + guide("backup", "inspect"), token)
         after_save()
         primary = self.switch_over()
         started = primary.sql("SELECT pg_postmaster_start_time()")
-        assert "service/patroni/leader" in self.app.run("proconsul snapshot restore -dry-run backup.snap", token)
+        assert "service/patroni/leader" in self.app.run(
+            "proconsul snapshot restore -dry-run backup.snap", token
+        )
         primary.run(guide("backup", "pause"))
         for host in self.of("db"):
             host.run("systemctl stop patroni")
@@ -370,7 +526,12 @@ class Site(NetworkCluster):
         demotions = primary.patroni_log().count(DEMOTED)
         for server in servers:
             self.lose(server)
-        wait_for("the demotion", lambda: primary.patroni_log().count(DEMOTED) > demotions and primary.sql("SELECT pg_is_in_recovery()") == "t", 120)
+        wait_for(
+            "the demotion",
+            lambda: primary.patroni_log().count(DEMOTED) > demotions
+            and primary.sql("SELECT pg_is_in_recovery()") == "t",
+            120,
+        )
         return primary
 
     def rebuild(self, start, token, then=lambda token: token):

@@ -22,19 +22,28 @@ def drop(site, percent, between_servers=True, only=""):
     spare = "" if between_servers else "ip saddr %s ip daddr %s accept;" % (servers, servers)
     chance = "" if percent == 100 else "numgen random mod 100 < %d" % percent
     rule = "ether type ip %s %s drop;" % (only, chance) if percent else ""
-    network.run("ip", "netns", "exec", site.hub, "nft", "flush ruleset; table bridge loss { chain forward { "
-                "type filter hook forward priority 0; %s %s }; }" % (spare, rule))
+    network.run(
+        "ip",
+        "netns",
+        "exec",
+        site.hub,
+        "nft",
+        "flush ruleset; table bridge loss { chain forward { "
+        "type filter hook forward priority 0; %s %s }; }" % (spare, rule),
+    )
 
 
 def start_hosts(site):
     """Starts all agents and waits until they know a leader. On a busy machine, Consul may exit at
     start because it allows its DNS server only a second."""
+
     def started():
         for host in site.hosts():
             if not host.alive():
                 host.kill()
                 host.start()
         return all(host.leader() for host in site.hosts())
+
     site.build()
     site.inside = open("/run/netns/" + site.hub, "rb")
     site.enter()
@@ -49,7 +58,9 @@ def start_hosts(site):
 
 def term(site):
     """Returns the highest Raft term of the servers."""
-    return max(int(server.get_json("/v1/agent/self")["Stats"]["raft"]["term"]) for server in site.servers)
+    return max(
+        int(server.get_json("/v1/agent/self")["Stats"]["raft"]["term"]) for server in site.servers
+    )
 
 
 class Site(network.NetworkCluster):
@@ -75,7 +86,9 @@ class Cycler(threading.Thread):
     def __init__(self, host):
         super().__init__(daemon=True)
         self.host = host
-        self.session = json.loads(host.request("PUT", "/v1/session/create", '{"TTL": "600s"}')[2])["ID"]
+        self.session = json.loads(host.request("PUT", "/v1/session/create", '{"TTL": "600s"}')[2])[
+            "ID"
+        ]
         self.cycles = []  # (start, end)
         self.sessions_lost = 0
         self.end = float("inf")  # set it to stop the thread
@@ -84,7 +97,9 @@ class Cycler(threading.Thread):
         """Returns the response's status and body, or gives up 15 s after the end of the run."""
         while time.monotonic() < self.end + 15:
             with contextlib.suppress(OSError, http.client.HTTPException):
-                status, _, response = self.host.request(method, "/v1" + path, body, timeout=RETRY_TIMEOUT / 3)
+                status, _, response = self.host.request(
+                    method, "/v1" + path, body, timeout=RETRY_TIMEOUT / 3
+                )
                 if status in (200, 404):
                     return status, response
             time.sleep(0.1)
@@ -96,7 +111,9 @@ class Cycler(threading.Thread):
             if self.call("PUT", "/session/renew/" + self.session)[0] == 404:
                 self.sessions_lost += 1
                 # The node may still be critical, so the next session depends on no check.
-                status, response = self.call("PUT", "/session/create", '{"TTL": "600s", "Checks": []}')
+                status, response = self.call(
+                    "PUT", "/session/create", '{"TTL": "600s", "Checks": []}'
+                )
                 self.session = json.loads(response)["ID"] if status == 200 else self.session
             self.call("PUT", "/kv/%s/status" % self.host.name, str(start))
             self.cycles.append((start, time.monotonic()))
@@ -124,4 +141,10 @@ def durations(cyclers):
 
 def recoveries(cyclers, healed):
     """Returns how long after each of the times in `healed` the interrupted cycles finished."""
-    return sorted(max(0, end - at) for at in healed for cycler in cyclers for start, end in cycler.cycles if start < at - 0.5 < end)
+    return sorted(
+        max(0, end - at)
+        for at in healed
+        for cycler in cyclers
+        for start, end in cycler.cycles
+        if start < at - 0.5 < end
+    )

@@ -32,7 +32,9 @@ def enter(namespace):
 def inside(name):
     """Runs the `with` block in the named network namespace. Sockets and processes created in the
     block stay in that namespace."""
-    with open("/proc/thread-self/ns/net", "rb") as before, open("/run/netns/" + name, "rb") as namespace:
+    with open("/proc/thread-self/ns/net", "rb") as before, open(
+        "/run/netns/" + name, "rb"
+    ) as namespace:
         enter(namespace)
         try:
             yield
@@ -81,8 +83,21 @@ class NetworkCluster(cluster.Cluster):
             link = self.link(server)
             run("ip", "netns", "add", server.namespace)
             run("ip", "-n", server.namespace, "link", "set", "lo", "up")
-            run("ip", "-n", self.hub, "link", "add", link, "type", "veth", "peer", "name", "eth0",
-                "netns", server.namespace)
+            run(
+                "ip",
+                "-n",
+                self.hub,
+                "link",
+                "add",
+                link,
+                "type",
+                "veth",
+                "peer",
+                "name",
+                "eth0",
+                "netns",
+                server.namespace,
+            )
             run("ip", "-n", self.hub, "link", "set", link, "master", "br0", "up")
             run("ip", "-n", server.namespace, "addr", "add", server.address + "/24", "dev", "eth0")
             run("ip", "-n", server.namespace, "link", "set", "eth0", "up")
@@ -119,7 +134,23 @@ class NetworkCluster(cluster.Cluster):
         loss = "table inet loss { chain %s { type filter hook %s priority 0; numgen random mod 5 == 0 drop; }; }"
         commands = {
             "lossy": [["nft", loss % (hook, hook)] for hook in ("input", "output")],
-            "slow": [["tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", "256kbit", "burst", "16kb", "latency", "1s"]],
+            "slow": [
+                [
+                    "tc",
+                    "qdisc",
+                    "replace",
+                    "dev",
+                    "eth0",
+                    "root",
+                    "tbf",
+                    "rate",
+                    "256kbit",
+                    "burst",
+                    "16kb",
+                    "latency",
+                    "1s",
+                ]
+            ],
         }[kind]
         try:
             for command in commands:
@@ -130,8 +161,15 @@ class NetworkCluster(cluster.Cluster):
         return True
 
     def mend(self, server):
-        for command in (["nft", "delete", "table", "inet", "loss"], ["tc", "qdisc", "del", "dev", "eth0", "root"]):
-            subprocess.run(["ip", "netns", "exec", server.namespace] + command, capture_output=True, check=False)
+        for command in (
+            ["nft", "delete", "table", "inet", "loss"],
+            ["tc", "qdisc", "del", "dev", "eth0", "root"],
+        ):
+            subprocess.run(
+                ["ip", "netns", "exec", server.namespace] + command,
+                capture_output=True,
+                check=False,
+            )
 
     def heal(self):
         for server in self.hosts():

@@ -19,16 +19,27 @@ class Notice:
         (default: all)."""
         self.since, self.hosts = since, hosts
         self.inserts = fleet.inserts.longest_gap(since)
-        self.names, self.where, self.reported = fleet.names.other_than(addresses, since, hosts=hosts)
+        self.names, self.where, self.reported = fleet.names.other_than(
+            addresses, since, hosts=hosts
+        )
         self.remarks = []
 
     def brief(self):
         """Returns a short summary for a table cell."""
-        seconds = [("inserts stall for %.0f s", self.inserts), ("DNS is wrong for %.1f s", self.names)]
-        return "; ".join([text % value for text, value in seconds if value >= 1] + self.remarks) or "no effect"
+        seconds = [
+            ("inserts stall for %.0f s", self.inserts),
+            ("DNS is wrong for %.1f s", self.names),
+        ]
+        return (
+            "; ".join([text % value for text, value in seconds if value >= 1] + self.remarks)
+            or "no effect"
+        )
 
     def __str__(self):
-        text = "inserts stood still for %.1f s, DNS was wrong for %.1f s" % (self.inserts, self.names)
+        text = "inserts stood still for %.1f s, DNS was wrong for %.1f s" % (
+            self.inserts,
+            self.names,
+        )
         if self.where:
             text += " (%s: %s)" % (self.where, self.reported)
         return "; ".join([text] + self.remarks)
@@ -41,7 +52,9 @@ def settle(fleet, primary=None):
         primary = fleet.wait_primary(SETTLED)
     fleet.names.wait(primary, SETTLED)
     fleet.inserts.wait_progress(SETTLED)
-    fleet.wait_replicas(sum(database.process is not None for database in fleet.databases) - 1, SETTLED)
+    fleet.wait_replicas(
+        sum(database.process is not None for database in fleet.databases) - 1, SETTLED
+    )
     return primary
 
 
@@ -80,7 +93,12 @@ def agent_dead(fleet):
     start = time.monotonic()
     primary.server.kill()
     watch(30)
-    notice = Notice(fleet, start, {primary.address}, [host for host in fleet.hosts() if host is not primary.server])
+    notice = Notice(
+        fleet,
+        start,
+        {primary.address},
+        [host for host in fleet.hosts() if host is not primary.server],
+    )
     primary.server.start()
     settle(fleet)
     return notice
@@ -132,8 +150,10 @@ def host_dead(fleet):
     alive = [host for host in fleet.hosts() if host is not old.server]
     settle(fleet, primary)
     dead = Notice(fleet, start, {old.address, primary.address}, alive)
-    dead.remarks.append("new primary after %.1f s, in DNS everywhere %.1f s later" % (
-        promoted - start, fleet.names.since(primary.address, alive) - promoted))
+    dead.remarks.append(
+        "new primary after %.1f s, in DNS everywhere %.1f s later"
+        % (promoted - start, fleet.names.since(primary.address, alive) - promoted)
+    )
     fleet.mend(old.server)
     start = time.monotonic()
     old.server.start()
@@ -157,7 +177,9 @@ def servers_killed(fleet, servers, seconds):
     watch(5)
     last = settle(fleet)
     # Ignore DNS on the hosts of the killed servers, where no agent could respond.
-    notice = Notice(fleet, start, {primary.address}, [host for host in fleet.hosts() if host not in servers])
+    notice = Notice(
+        fleet, start, {primary.address}, [host for host in fleet.hosts() if host not in servers]
+    )
     if last is not primary:
         notice.remarks.append("another primary")
     return notice
@@ -179,8 +201,14 @@ def servers_all_gone(fleet, seconds=8):
             pass
         query_count += 1
     gone = Notice(fleet, start, {primary.address}, fleet.agents)
-    gone.remarks.append("blocking queries return " + (
-        "%.0f times a second" % (query_count / seconds) if query_count > seconds else "after %.0f s" % (seconds / query_count)))
+    gone.remarks.append(
+        "blocking queries return "
+        + (
+            "%.0f times a second" % (query_count / seconds)
+            if query_count > seconds
+            else "after %.0f s" % (seconds / query_count)
+        )
+    )
     start = time.monotonic()
     for server in fleet.servers:
         server.start()
@@ -189,7 +217,11 @@ def servers_all_gone(fleet, seconds=8):
     watch(5)
     settle(fleet)
     returned = Notice(fleet, start, {primary.address}, fleet.agents)
-    strange = {reported for reported in fleet.names.reported(start) if reported[0].isdigit() and reported != primary.address}
+    strange = {
+        reported
+        for reported in fleet.names.reported(start)
+        if reported[0].isdigit() and reported != primary.address
+    }
     returned.remarks.append("a leader is elected after %.1f s" % (back - start))
     if strange:
         returned.remarks.append("DNS returned a former primary")
@@ -211,18 +243,23 @@ def server_replaced(fleet, server):
     def votes():
         peers = fleet.servers[0].get_json("/v1/operator/raft/configuration")["Servers"]
         return len([peer for peer in peers if peer["Voter"]]) == len(fleet.servers)
+
     wait_for("all servers to have a vote", votes, SETTLED)
     settle(fleet)
-    return Notice(fleet, start, {primary.address}, [host for host in fleet.hosts() if host is not server])
+    return Notice(
+        fleet, start, {primary.address}, [host for host in fleet.hosts() if host is not server]
+    )
 
 
 def storage_fails(fleet, faults, seconds):
     """Applies the given faults of storage.py to the servers for `seconds`."""
+
     def term():
         return int(fleet.wait_leader().get_json("/v1/agent/self")["Stats"]["raft"]["term"])
 
     def demotions():
         return sum(database.log().count("Demoting self") for database in fleet.databases)
+
     primary = settle(fleet)
     term_before, demotions_before, start = term(), demotions(), time.monotonic()
     with contextlib.ExitStack() as stack:

@@ -56,33 +56,53 @@ class Node:
     def config(self):
         group = self.group
         return {
-            "scope": SCOPE, "name": self.name, "namespace": "/service/",
-            "restapi": {"listen": "%s:%d" % (self.address, REST_PORT),
-                        "connect_address": "%s:%d" % (self.address, REST_PORT)},
-            "consul": {"host": "%s:%d" % (self.server.address, HTTP_PORT),
-                       "register_service": True, "service_check_interval": "2s"},
+            "scope": SCOPE,
+            "name": self.name,
+            "namespace": "/service/",
+            "restapi": {
+                "listen": "%s:%d" % (self.address, REST_PORT),
+                "connect_address": "%s:%d" % (self.address, REST_PORT),
+            },
+            "consul": {
+                "host": "%s:%d" % (self.server.address, HTTP_PORT),
+                "register_service": True,
+                "service_check_interval": "2s",
+            },
             "bootstrap": {
-                "dcs": {"ttl": 20, "loop_wait": 2, "retry_timeout": 9,
-                        "maximum_lag_on_failover": 1048576,
-                        "synchronous_mode": True,
-                        "postgresql": {"use_pg_rewind": True, "use_slots": True,
-                                       "parameters": {"max_connections": 50,
-                                                      "shared_buffers": "16MB",
-                                                      "wal_keep_size": "128MB"}}},
+                "dcs": {
+                    "ttl": 20,
+                    "loop_wait": 2,
+                    "retry_timeout": 9,
+                    "maximum_lag_on_failover": 1048576,
+                    "synchronous_mode": True,
+                    "postgresql": {
+                        "use_pg_rewind": True,
+                        "use_slots": True,
+                        "parameters": {
+                            "max_connections": 50,
+                            "shared_buffers": "16MB",
+                            "wal_keep_size": "128MB",
+                        },
+                    },
+                },
                 "initdb": [{"encoding": "UTF8"}, "data-checksums"],
-                "pg_hba": ["host all all 127.0.0.0/8 md5",
-                           "host replication all 127.0.0.0/8 md5"]},
+                "pg_hba": ["host all all 127.0.0.0/8 md5", "host replication all 127.0.0.0/8 md5"],
+            },
             "postgresql": {
                 "listen": "%s:%d" % (self.address, group.port),
                 "connect_address": "%s:%d" % (self.address, group.port),
-                "data_dir": os.path.join(self.dir, "data"), "bin_dir": pg_bin(),
+                "data_dir": os.path.join(self.dir, "data"),
+                "bin_dir": pg_bin(),
                 "pgpass": os.path.join(self.dir, "pgpass"),
                 "authentication": {
                     "superuser": {"username": USER, "password": PASSWORD},
                     "replication": {"username": "replicator", "password": PASSWORD},
-                    "rewind": {"username": "rewinder", "password": PASSWORD}},
-                "parameters": {"unix_socket_directories": self.dir}},
-            "tags": {}}
+                    "rewind": {"username": "rewinder", "password": PASSWORD},
+                },
+                "parameters": {"unix_socket_directories": self.dir},
+            },
+            "tags": {},
+        }
 
     def start(self):
         os.makedirs(self.dir, exist_ok=True)
@@ -94,10 +114,17 @@ class Node:
         os.chown(self.dir, user.pw_uid, user.pw_gid)
         with open(self.log_path, "a", encoding="utf-8") as log:
             self.process = subprocess.Popen(
-                ["/usr/bin/patroni", path], stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                cwd=self.dir, user="postgres", group="postgres", extra_groups=[],
+                ["/usr/bin/patroni", path],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=self.dir,
+                user="postgres",
+                group="postgres",
+                extra_groups=[],
                 env={"PATH": "/usr/bin:/bin", "HOME": self.dir, "LC_ALL": "C.UTF-8"},
-                start_new_session=True)
+                start_new_session=True,
+            )
 
     def postmaster(self):
         """Returns the postmaster's pid, or None if it is not running. The pid file may be stale and
@@ -119,8 +146,12 @@ class Node:
             self.process.wait(60)
             self.process = None
         if postmaster is not None:
-            children = subprocess.run(["ps", "-o", "pid=", "--ppid", str(postmaster)],
-                                      capture_output=True, text=True, check=False).stdout.split()
+            children = subprocess.run(
+                ["ps", "-o", "pid=", "--ppid", str(postmaster)],
+                capture_output=True,
+                text=True,
+                check=False,
+            ).stdout.split()
             for pid in [postmaster] + [int(child) for child in children]:
                 try:
                     os.kill(pid, signal.SIGKILL)
@@ -128,9 +159,14 @@ class Node:
                     pass
 
     def connect(self, seconds=3):
-        connection = psycopg2.connect(host=self.address, port=self.group.port, user=USER,
-                                      password=PASSWORD, dbname="postgres",
-                                      connect_timeout=seconds)
+        connection = psycopg2.connect(
+            host=self.address,
+            port=self.group.port,
+            user=USER,
+            password=PASSWORD,
+            dbname="postgres",
+            connect_timeout=seconds,
+        )
         connection.autocommit = True
         return connection
 
@@ -154,7 +190,10 @@ class Node:
         connection = http.client.HTTPConnection(self.address, REST_PORT, timeout=10)
         try:
             connection.request("GET", "/cluster")
-            return any(member["role"] == "sync_standby" for member in json.load(connection.getresponse()).get("members", []))
+            return any(
+                member["role"] == "sync_standby"
+                for member in json.load(connection.getresponse()).get("members", [])
+            )
         finally:
             connection.close()
 
@@ -200,9 +239,20 @@ class Group:
                     print("==== %s\n%s" % (node.name, "\n".join(node.log().splitlines()[-40:])))
 
     def start_dnsmasq(self):
-        arguments = ["/usr/sbin/dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv",
-                     "--no-hosts", "--all-servers", "--port=53", "--listen-address=" + self.dns_address,
-                     "--bind-interfaces", "--user=root", "--pid-file=", "--log-facility=" + os.path.join(self.dir, "dnsmasq.log")]
+        arguments = [
+            "/usr/sbin/dnsmasq",
+            "--keep-in-foreground",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+            "--all-servers",
+            "--port=53",
+            "--listen-address=" + self.dns_address,
+            "--bind-interfaces",
+            "--user=root",
+            "--pid-file=",
+            "--log-facility=" + os.path.join(self.dir, "dnsmasq.log"),
+        ]
         for server in self.name_servers:
             arguments.append("--server=/consul/%s#%d" % (server.address, DNS_PORT))
         self.helpers.append(subprocess.Popen(arguments))
@@ -215,7 +265,8 @@ class Group:
         with open(os.path.join(base, "users.txt"), "w", encoding="utf-8") as file:
             file.write('"%s" "%s"\n' % (USER, PASSWORD))
         with open(os.path.join(base, "pgbouncer.ini"), "w", encoding="utf-8") as file:
-            file.write("""[databases]
+            file.write(
+                """[databases]
 postgres = host=master.patroni.service.consul port=%d dbname=postgres
 [pgbouncer]
 listen_addr = %s
@@ -232,14 +283,23 @@ query_timeout = 10
 query_wait_timeout = 10
 pool_mode = transaction
 logfile = %s/pgbouncer.log
-""" % (self.port, self.bouncer_address, base, base, base))
+"""
+                % (self.port, self.bouncer_address, base, base, base)
+            )
         user = pwd.getpwnam("postgres")
         for name in [base] + [os.path.join(base, name) for name in os.listdir(base)]:
             os.chown(name, user.pw_uid, user.pw_gid)
-        self.helpers.append(subprocess.Popen(
-            ["/usr/sbin/pgbouncer", "-q", os.path.join(base, "pgbouncer.ini")], user="postgres",
-            group="postgres", extra_groups=[], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL))
+        self.helpers.append(
+            subprocess.Popen(
+                ["/usr/sbin/pgbouncer", "-q", os.path.join(base, "pgbouncer.ini")],
+                user="postgres",
+                group="postgres",
+                extra_groups=[],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+            )
+        )
 
     # --- inspection ---
 
@@ -254,16 +314,23 @@ logfile = %s/pgbouncer.log
         def one():
             found = self.primaries()
             return found[0] if len(found) == 1 and found[0] is not other_than else None
+
         return wait_for("one primary", one, seconds)
 
     def wait_replicas(self, count, seconds):
         """Waits until `count` replicas are streaming, one of them synchronously."""
+
         def streaming():
             primary = self.primaries()[0]
             with primary.connect() as connection, connection.cursor() as cursor:
-                cursor.execute("SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming'")
+                cursor.execute(
+                    "SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming'"
+                )
                 states = [row[0] for row in cursor.fetchall()]
-                return len(states) >= count and "sync" in states and primary.has_synchronous_standby()
+                return (
+                    len(states) >= count and "sync" in states and primary.has_synchronous_standby()
+                )
+
         return wait_for("%d replicas" % count, streaming_or_false(streaming), seconds)
 
     def resolve(self, name="master.patroni.service.consul", server=None):
@@ -271,17 +338,31 @@ logfile = %s/pgbouncer.log
 
         dnsmasq runs with --all-servers. Otherwise it would keep using a dead server, because dig
         sends each retry from a new port."""
-        at = ["@" + self.dns_address] if server is None else ["@" + server.address, "-p", str(DNS_PORT)]
-        response = subprocess.run(["dig", "+short", "+time=1", "+tries=3", *at, name],
-                                  capture_output=True, text=True, check=False).stdout
+        at = (
+            ["@" + self.dns_address]
+            if server is None
+            else ["@" + server.address, "-p", str(DNS_PORT)]
+        )
+        response = subprocess.run(
+            ["dig", "+short", "+time=1", "+tries=3", *at, name],
+            capture_output=True,
+            text=True,
+            check=False,
+        ).stdout
         return [line for line in response.split() if re.fullmatch(r"[0-9.]+", line)]
 
     def wait_dns(self, node, seconds):
         wait_for("DNS to name %s" % node.address, lambda: self.resolve() == [node.address], seconds)
 
     def bouncer(self):
-        connection = psycopg2.connect(host=self.bouncer_address, port=6432, user=USER,
-                                      password=PASSWORD, dbname="postgres", connect_timeout=5)
+        connection = psycopg2.connect(
+            host=self.bouncer_address,
+            port=6432,
+            user=USER,
+            password=PASSWORD,
+            dbname="postgres",
+            connect_timeout=5,
+        )
         connection.autocommit = True
         return connection
 
@@ -292,6 +373,7 @@ def streaming_or_false(check):
             return check()
         except (psycopg2.Error, IndexError):
             return False
+
     return guarded
 
 
@@ -301,6 +383,7 @@ class Inserter:
 
     def __init__(self, group):
         import threading
+
         self.group = group
         self.acknowledged = []  # (number, time)
         self.errors = 0

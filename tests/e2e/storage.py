@@ -18,7 +18,11 @@ def mounted(parent, name="volume", size="2g"):
     path = os.path.join(parent, name)
     image = path + ".img"
     os.mkdir(path)
-    subprocess.run(["mkfs.ext4", "-q", "-E", "lazy_journal_init=1", image, size], check=True, capture_output=True)
+    subprocess.run(
+        ["mkfs.ext4", "-q", "-E", "lazy_journal_init=1", image, size],
+        check=True,
+        capture_output=True,
+    )
     subprocess.run(["mount", "-o", "loop,noinit_itable", image, path], check=True)
     try:
         yield path
@@ -44,11 +48,26 @@ def frozen(path):
 def slow_syncs(pid, seconds):
     """Delays every sync of a running process."""
     calls = "fsync,fdatasync"
-    with subprocess.Popen(["strace", "-f", "-qq", "-o", os.devnull, "-p", str(pid), "-e", "trace=" + calls,
-                           "-e", "inject=%s:delay_exit=%d" % (calls, seconds * 1e6)]) as tracer:
+    with subprocess.Popen(
+        [
+            "strace",
+            "-f",
+            "-qq",
+            "-o",
+            os.devnull,
+            "-p",
+            str(pid),
+            "-e",
+            "trace=" + calls,
+            "-e",
+            "inject=%s:delay_exit=%d" % (calls, seconds * 1e6),
+        ]
+    ) as tracer:
+
         def attached():
             with open("/proc/%d/status" % pid, encoding="utf-8") as file:
                 return "TracerPid:\t%d\n" % tracer.pid in file.read()
+
         try:
             wait_for("strace to attach", attached, 30)
             yield

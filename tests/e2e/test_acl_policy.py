@@ -9,9 +9,22 @@ import re
 import pytest
 
 from cluster import HTTP_PORT, PATIENT, Cluster, Server, wait_for
-from test_acl import MASTER, POLICIES, closed, grant, lookup, put, revoke, settings, start_agent, status
+from test_acl import (
+    MASTER,
+    POLICIES,
+    closed,
+    grant,
+    lookup,
+    put,
+    revoke,
+    settings,
+    start_agent,
+    status,
+)
 
-STRICT = settings({"initial_management": MASTER, "agent": MASTER, "dns": MASTER}, enable_key_list_policy=True)
+STRICT = settings(
+    {"initial_management": MASTER, "agent": MASTER, "dns": MASTER}, enable_key_list_policy=True
+)
 
 
 class OwnSettings(Server):
@@ -29,7 +42,11 @@ def restart(server, acl):
 
 
 def warnings(server, about):
-    return set(re.findall(r"\[WARN\].*weaker than the cluster's.*server=%s keys=(\S+)" % about.name, server.log()))
+    return set(
+        re.findall(
+            r"\[WARN\].*weaker than the cluster's.*server=%s keys=(\S+)" % about.name, server.log()
+        )
+    )
 
 
 def test_a_weaker_server_enforces_the_settings_of_the_cluster():
@@ -42,15 +59,28 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         wait_for("the token", lambda: status(weak, "/v1/kv/dir/secret?stale", reader) == 200, 30)
 
         def is_closed(server):
-            return [status(server, "/v1/kv/dir/" + path, token) for path, token in
-                    (("secret?stale", ""), ("?keys&stale", reader), ("secret?stale", reader))] == [403, 403, 200]
+            return [
+                status(server, "/v1/kv/dir/" + path, token)
+                for path, token in (
+                    ("secret?stale", ""),
+                    ("?keys&stale", reader),
+                    ("secret?stale", reader),
+                )
+            ] == [403, 403, 200]
 
-        for acl, keys in (({**STRICT["acl"], "default_policy": "allow"}, "acl.default_policy"),
-                          ({**STRICT["acl"], "enable_key_list_policy": False}, "acl.enable_key_list_policy"),
-                          (None, "acl.enabled,acl.default_policy,acl.enable_key_list_policy,acl.down_policy")):
+        for acl, keys in (
+            ({**STRICT["acl"], "default_policy": "allow"}, "acl.default_policy"),
+            ({**STRICT["acl"], "enable_key_list_policy": False}, "acl.enable_key_list_policy"),
+            (None, "acl.enabled,acl.default_policy,acl.enable_key_list_policy,acl.down_policy"),
+        ):
             restart(weak, acl)
             assert status(weak, "/v1/kv/dir/secret?stale", "") == 403
-            wait_for("both warnings", lambda keys=keys: keys in warnings(weak, weak) & warnings(cluster.wait_leader(), weak), 30)
+            wait_for(
+                "both warnings",
+                lambda keys=keys: keys
+                in warnings(weak, weak) & warnings(cluster.wait_leader(), weak),
+                30,
+            )
             assert is_closed(weak)
         assert lookup(weak, "consul.service.consul") == "SERVFAIL"
 
@@ -66,8 +96,13 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
             if cluster.wait_leader() is weak:
                 return True
             peers = weak.get_json("/v1/operator/raft/configuration")["Servers"]
-            weak.request("POST", "/v1/operator/raft/transfer-leader?id=" + next(peer["ID"] for peer in peers if peer["Node"] == weak.name))
+            weak.request(
+                "POST",
+                "/v1/operator/raft/transfer-leader?id="
+                + next(peer["ID"] for peer in peers if peer["Node"] == weak.name),
+            )
             return False
+
         wait_for("the weaker server to lead", leads, 60)
         weak.store("dir/secret", "w")
         assert all(is_closed(server) for server in cluster.servers)
@@ -76,13 +111,20 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         restart(leader, None)
         assert status(leader, "/v1/kv/dir/secret", "") == 403
         restart(other, None)
-        wait_for("an open cluster", lambda: {status(server, "/v1/kv/dir/secret", "") for server in cluster.servers} == {200}, 60)
+        wait_for(
+            "an open cluster",
+            lambda: {status(server, "/v1/kv/dir/secret", "") for server in cluster.servers}
+            == {200},
+            60,
+        )
         wait_for("open DNS", lambda: lookup(weak, "consul.service.consul") == "NOERROR", 30)
 
         # A stricter follower does not lock out the clients of the other servers.
         follower = next(server for server in cluster.servers if server is not cluster.wait_leader())
         restart(follower, STRICT["acl"])
-        assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [403 if server is follower else 200 for server in cluster.servers]
+        assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [
+            403 if server is follower else 200 for server in cluster.servers
+        ]
 
 
 def test_requests_that_wait_on_a_new_server_without_acls_are_not_served():
@@ -94,13 +136,25 @@ def test_requests_that_wait_on_a_new_server_without_acls_are_not_served():
         weak.start()
         wait_for("its HTTP port", lambda: status(weak, "/v1/status/leader", "") == 200, 60)
         waiting, archive = {}, leader.request("GET", "/v1/snapshot")[2]
-        for line in ("GET /v1/kv/secret", "GET /v1/kv/secret?stale&index=1", "GET /v1/snapshot", "PUT /v1/kv/planted",
-                     "GET /v1/operator/autopilot/health", "PUT /v1/snapshot?without-acls"):
-            waiting[line] = stack.enter_context(contextlib.closing(http.client.HTTPConnection(weak.address, HTTP_PORT, timeout=60)))
+        for line in (
+            "GET /v1/kv/secret",
+            "GET /v1/kv/secret?stale&index=1",
+            "GET /v1/snapshot",
+            "PUT /v1/kv/planted",
+            "GET /v1/operator/autopilot/health",
+            "PUT /v1/snapshot?without-acls",
+        ):
+            waiting[line] = stack.enter_context(
+                contextlib.closing(http.client.HTTPConnection(weak.address, HTTP_PORT, timeout=60))
+            )
             waiting[line].request(*line.split(), archive if line.startswith("PUT") else None)
         assert status(weak, "/v1/agent/join/" + leader.address, "", "PUT") == 200
-        assert [line for line, one in waiting.items() if one.getresponse().status not in (403, 500)] == []
-        wait_for("the new server to follow", lambda: status(weak, "/v1/kv/secret", MASTER) == 200, 60)
+        assert [
+            line for line, one in waiting.items() if one.getresponse().status not in (403, 500)
+        ] == []
+        wait_for(
+            "the new server to follow", lambda: status(weak, "/v1/kv/secret", MASTER) == 200, 60
+        )
         assert leader.get_json("/v1/kv/planted") is None
 
 
@@ -113,12 +167,18 @@ def test_an_empty_server_without_acls_does_not_reveal_the_gossip_key():
         weak.start()
         wait_for("its HTTP port", lambda: status(weak, "/v1/status/leader", "") == 200, 60)
         for method, query in (("GET", ""), ("GET", "?local-only=true&stale"), ("POST", "")):
-            assert weak.request(method, "/v1/operator/keyring" + query, json.dumps({"Key": key}), token="")[::2] == (500, b"No cluster leader")
+            assert weak.request(
+                method, "/v1/operator/keyring" + query, json.dumps({"Key": key}), token=""
+            )[::2] == (500, b"No cluster leader")
         put(weak, "/v1/agent/service/register", {"Name": "early"}, "")
         assert status(weak, "/v1/agent/join/" + cluster.servers[0].address, "", "PUT") == 200
-        wait_for("the key", lambda: key.encode() in weak.request("GET", "/v1/operator/keyring")[2], 60)
+        wait_for(
+            "the key", lambda: key.encode() in weak.request("GET", "/v1/operator/keyring")[2], 60
+        )
         for token, revealed in (("", False), (grant(weak, 'keyring = "read"'), True)):
-            assert (key.encode() in weak.request("GET", "/v1/operator/keyring", token=token)[2]) == revealed
+            assert (
+                key.encode() in weak.request("GET", "/v1/operator/keyring", token=token)[2]
+            ) == revealed
         assert "early" in weak.get_json("/v1/agent/services")
 
 
@@ -134,9 +194,14 @@ def test_a_restore_weakens_acls_only_on_request(one):
         return server.request("PUT", "/v1/snapshot" + query, archive, token=token)[::2]
 
     protected = one.request("GET", "/v1/snapshot")[2]
-    with Cluster(1) as plain, Cluster(1, settings({"initial_management": MASTER}, default_policy="allow")) as allowing:
+    with Cluster(1) as plain, Cluster(
+        1, settings({"initial_management": MASTER}, default_policy="allow")
+    ) as allowing:
         unprotected = plain.servers[0].request("GET", "/v1/snapshot")[2]
-        for cluster, why in ((plain, b"ACLs are disabled here"), (allowing, b"stricter ACL settings")):
+        for cluster, why in (
+            (plain, b"ACLs are disabled here"),
+            (allowing, b"stricter ACL settings"),
+        ):
             server = cluster.servers[0]
             server.store("own", "v")
             for query in ("", "?without-acls=false"):
@@ -169,7 +234,11 @@ def test_a_stream_ends_with_its_token(one, agent):
         assert response.status == 200
         return response
 
-    ended = [follow(member, path, tokens[0]) for member in (one, agent) for path in ("monitor?loglevel=error", "metrics/stream")]
+    ended = [
+        follow(member, path, tokens[0])
+        for member in (one, agent)
+        for path in ("monitor?loglevel=error", "metrics/stream")
+    ]
     continued = {member: follow(member, "monitor", tokens[1]) for member in (one, agent)}
     revoke(one, tokens[0])
     for response in ended:
@@ -181,35 +250,67 @@ def test_a_stream_ends_with_its_token(one, agent):
 
 
 def test_an_insufficient_dns_token_is_logged_and_can_be_replaced(one, agent):
-    put(one, "/v1/catalog/register", {"Node": "n", "Address": "10.9.0.1", "Service": {"Service": "s"}})
-    without_nodes, complete = grant(one, 'service_prefix "" { policy = "read" }'), grant(one, POLICIES["dns.hcl"])
+    put(
+        one,
+        "/v1/catalog/register",
+        {"Node": "n", "Address": "10.9.0.1", "Service": {"Service": "s"}},
+    )
+    without_nodes, complete = grant(one, 'service_prefix "" { policy = "read" }'), grant(
+        one, POLICIES["dns.hcl"]
+    )
     for member in (one, agent):
         assert member.cli("acl", "set-agent-token", "dns", without_nodes).returncode == 0
         assert lookup(member, "s.service.consul") == "NXDOMAIN"
-        wait_for("a warning", lambda member=member: re.search(r"\[WARN\].*DNS lookup blocked by ACLs.*token=dns", member.log()), 30)
+        wait_for(
+            "a warning",
+            lambda member=member: re.search(
+                r"\[WARN\].*DNS lookup blocked by ACLs.*token=dns", member.log()
+            ),
+            30,
+        )
         assert member.cli("acl", "set-agent-token", "dns", complete).returncode == 0
-        wait_for("the name", lambda member=member: lookup(member, "s.service.consul") == "NOERROR", 30)
+        wait_for(
+            "the name", lambda member=member: lookup(member, "s.service.consul") == "NOERROR", 30
+        )
 
 
 def test_the_tokens_of_later_consul_versions_are_loaded_and_replaced(one, agent):
     put(one, "/v1/catalog/register", {"Node": "m", "Address": "10.9.0.2"})
     agent.kill()
     with open(os.path.join(agent.data_dir, "acl-tokens.json"), "w", encoding="ascii") as file:
-        json.dump({"agent_recovery": "old", "dns": MASTER, "config_file_service_registration": MASTER}, file)
+        json.dump(
+            {"agent_recovery": "old", "dns": MASTER, "config_file_service_registration": MASTER},
+            file,
+        )
     agent.extra["service"] = {"name": "from-file"}
     agent.start()
     wait_for("the service", lambda: one.get_json("/v1/catalog/service/from-file"), 60)
     assert lookup(agent, "m.node.consul") == "NOERROR"
     put(agent, "/v1/agent/token/agent_recovery", {"Token": "new"}, token="old")
-    assert agent.cli("acl", "set-agent-token", "config_file_service_registration", MASTER, token="new").returncode == 0
+    assert (
+        agent.cli(
+            "acl", "set-agent-token", "config_file_service_registration", MASTER, token="new"
+        ).returncode
+        == 0
+    )
     agent.kill()
     agent.start()
-    wait_for("the new token alone", lambda: [status(agent, "/v1/agent/self", token) for token in ("old", "new")] == [403, 200], 60)
+    wait_for(
+        "the new token alone",
+        lambda: [status(agent, "/v1/agent/self", token) for token in ("old", "new")] == [403, 200],
+        60,
+    )
 
 
 def test_the_log_quotes_no_query_parameter(one):
-    for method, path in (("GET", "/v1/kv/a?index=%s"), ("GET", "/v1/kv/a?index=1&wait=%s"), ("PUT", "/v1/kv/a?acquire=%s"),
-                         ("PUT", "/v1/kv/a?flags=%s"), ("GET", "/v1/catalog/nodes?filter=%s==1"), ("GET", "/v1/agent/monitor?loglevel=%s")):
+    for method, path in (
+        ("GET", "/v1/kv/a?index=%s"),
+        ("GET", "/v1/kv/a?index=1&wait=%s"),
+        ("PUT", "/v1/kv/a?acquire=%s"),
+        ("PUT", "/v1/kv/a?flags=%s"),
+        ("GET", "/v1/catalog/nodes?filter=%s==1"),
+        ("GET", "/v1/agent/monitor?loglevel=%s"),
+    ):
         code, _, text = one.request(method, path % "hunter2")
         assert code >= 400, text
     assert "url=/v1/agent/monitor" in one.log() and "hunter2" not in one.log()

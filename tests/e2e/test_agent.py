@@ -12,14 +12,22 @@ import pytest
 from cluster import HTTP_PORT, Cluster, wait_for
 
 NAME = re.compile(r"^[a-zA-Z_:][a-zA-Z0-9_:]*$")
-SAMPLE = re.compile(r'^([a-zA-Z_:][a-zA-Z0-9_:]*)(\{\w+="[^"]+"(?:,\w+="[^"]+")*\})? (NaN|[-+0-9.e]+)$')
+SAMPLE = re.compile(
+    r'^([a-zA-Z_:][a-zA-Z0-9_:]*)(\{\w+="[^"]+"(?:,\w+="[^"]+")*\})? (NaN|[-+0-9.e]+)$'
+)
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    extra = {"enable_script_checks": True, "check_update_interval": "0s",
-             "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True,
-                           "prefix_filter": ["-consul.dns", "+consul.dns.staleness"]}}
+    extra = {
+        "enable_script_checks": True,
+        "check_update_interval": "0s",
+        "telemetry": {
+            "prometheus_retention_time": "1m",
+            "disable_hostname": True,
+            "prefix_filter": ["-consul.dns", "+consul.dns.staleness"],
+        },
+    }
     with Cluster(size=3, extra=extra) as started:
         started.wait_members()
         yield started
@@ -69,14 +77,23 @@ def test_an_agent_change_is_in_the_catalog_when_the_request_returns(cluster):
         name = "seen-%d" % iteration
 
         def checks():
-            return {entry["CheckID"]: entry["Status"] for entry in server.get_json("/v1/health/checks/" + name)}
+            return {
+                entry["CheckID"]: entry["Status"]
+                for entry in server.get_json("/v1/health/checks/" + name)
+            }
+
         put(server, "/v1/agent/service/register", {"Name": name, "Check": {"TTL": "1h"}})
-        assert [entry["ServiceID"] for entry in server.get_json("/v1/catalog/service/" + name)] == [name]
+        assert [entry["ServiceID"] for entry in server.get_json("/v1/catalog/service/" + name)] == [
+            name
+        ]
         assert checks() == {"service:" + name: "critical"}
         put(server, "/v1/agent/check/pass/service:" + name)
         assert checks() == {"service:" + name: "passing"}
         put(server, "/v1/agent/service/maintenance/%s?enable=true" % name)
-        assert checks() == {"service:" + name: "passing", "_service_maintenance:" + name: "critical"}
+        assert checks() == {
+            "service:" + name: "passing",
+            "_service_maintenance:" + name: "critical",
+        }
         put(server, "/v1/agent/service/deregister/" + name)
         assert server.get_json("/v1/catalog/service/" + name) == []
 
@@ -86,18 +103,26 @@ def test_ids_that_consul_redirects_can_be_requested(cluster, name):
     """Regression test: such ids could be registered, but URLs that contained them were redirected,
     so the services and checks could never be deregistered."""
     server = cluster.servers[0]
-    put(server, "/v1/agent/service/register", {"Name": name, "Check": {"TTL": "1h", "CheckID": name}})
+    put(
+        server,
+        "/v1/agent/service/register",
+        {"Name": name, "Check": {"TTL": "1h", "CheckID": name}},
+    )
     for path in (name, urllib.parse.quote(name, safe="")):
         put(server, "/v1/agent/check/pass/" + path)
         put(server, "/v1/agent/service/maintenance/%s?enable=false" % path)
         assert server.get_json("/v1/agent/service/" + path)["ID"] == name
-        assert [entry["Status"] for entry in server.get_json("/v1/health/checks/" + path)] == ["passing"]
+        assert [entry["Status"] for entry in server.get_json("/v1/health/checks/" + path)] == [
+            "passing"
+        ]
     put(server, "/v1/agent/check/deregister/" + name)
     assert check(server, name) is None
     put(server, "/v1/agent/service/deregister/" + name)
     assert name not in server.get_json("/v1/agent/services")
     status, headers, _ = server.request("GET", "/v1/agent/service/" + name)
-    assert status == 301 and headers["Location"].startswith("/v1/agent/"), "what nothing is called is redirected"
+    assert status == 301 and headers["Location"].startswith(
+        "/v1/agent/"
+    ), "what nothing is called is redirected"
 
     put(server, "/v1/catalog/register", {"Node": name, "Address": "10.0.0.9"})
     assert server.get_json("/v1/catalog/node/" + name)["Node"]["Node"] == name
@@ -118,11 +143,14 @@ def test_a_burst_of_registrations_does_not_scan_the_nodes_each_time():
         def scans():
             page = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
             return int(re.search(r"^consul_leader_reconcile_count (\d+)", page, re.M)[1])
+
         put(server, "/v1/agent/service/register", {"Name": "local"})
         wait_for("the service", lambda: server.get_json("/v1/catalog/service/local"), 30)
         before, began = scans(), time.monotonic()
         for number in range(300):
-            put(server, "/v1/catalog/register", {"Node": "burst-%d" % number, "Address": "10.0.0.9"})
+            put(
+                server, "/v1/catalog/register", {"Node": "burst-%d" % number, "Address": "10.0.0.9"}
+            )
         assert scans() - before <= 5 + 20 * (time.monotonic() - began)
         put(server, "/v1/catalog/deregister", {"Node": server.name})
         wait_for("the service's return", lambda: server.get_json("/v1/catalog/service/local"), 30)
@@ -140,9 +168,13 @@ def test_a_returning_server_receives_recent_events(cluster):
 
 def test_all_nodes_report_their_coordinates(cluster):
     """Agents compute their coordinates from gossip round-trip times, and ?near sorts by them."""
+
     def reported():
         return {entry["Node"] for entry in cluster.servers[0].get_json("/v1/coordinate/nodes")}
-    wait_for("all coordinates", lambda: reported() == {server.name for server in cluster.servers}, 60)
+
+    wait_for(
+        "all coordinates", lambda: reported() == {server.name for server in cluster.servers}, 60
+    )
     for server in cluster.servers:
         assert server.get_json("/v1/catalog/nodes?near=_agent")[0]["Node"] == server.name
         assert any(server.get_json("/v1/agent/self")["Coord"]["Vec"])
@@ -158,13 +190,16 @@ def test_metrics_are_consuls_json_and_prometheus_text(cluster):
         shown = server.get_json("/v1/agent/metrics")
         gauges = {gauge["Name"]: gauge["Value"] for gauge in shown["Gauges"]}
         samples = {sample["Name"]: sample for sample in shown["Samples"]}
-        return "consul.kvs.apply" in samples and gauges.get("consul.members.alive") == 3 and (shown, gauges, samples)
+        return (
+            "consul.kvs.apply" in samples
+            and gauges.get("consul.members.alive") == 3
+            and (shown, gauges, samples)
+        )
 
     shown, gauges, samples = wait_for("an interval with the request's time", interval, 60)
     assert set(shown) == {"Timestamp", "Gauges", "Points", "Counters", "Samples"}
     sample = samples["consul.kvs.apply"]
-    assert set(sample) == {"Name", "Count", "Rate", "Sum", "Min", "Max", "Mean", "Stddev",
-                           "Labels"}
+    assert set(sample) == {"Name", "Count", "Rate", "Sum", "Min", "Max", "Mean", "Stddev", "Labels"}
     assert sample["Count"] >= 1 and 0 < sample["Min"] <= sample["Mean"] <= sample["Max"]
     assert gauges["consul.raft.peers"] == 3
     assert server.get_json("/v1/agent/self")["Stats"]["raft"]["num_peers"] == "2"
@@ -176,8 +211,17 @@ def test_metrics_are_consuls_json_and_prometheus_text(cluster):
         server.put("some/key", b"value")
         server.get_json("/v1/kv/some/key")
         found = server.request("GET", "/v1/agent/metrics?format=prometheus")
-        return all(name in found[2] for name in (
-            b"\nconsul_dns_staleness ", b"\nconsul_kvs_apply_count ", b"\nconsul_http_GET_v1_kv")) and found
+        return (
+            all(
+                name in found[2]
+                for name in (
+                    b"\nconsul_dns_staleness ",
+                    b"\nconsul_kvs_apply_count ",
+                    b"\nconsul_http_GET_v1_kv",
+                )
+            )
+            and found
+        )
 
     status, headers, body = wait_for("the age of DNS answers", page, 60)
     assert status == 200 and headers["Content-Type"].startswith("text/plain; version=0.0.4")
@@ -185,7 +229,9 @@ def test_metrics_are_consuls_json_and_prometheus_text(cluster):
     for line in body.decode().splitlines():
         if line.startswith("# TYPE "):
             name, kind = line.split()[2:]
-            assert NAME.match(name) and name not in types and kind in ("counter", "gauge", "summary")
+            assert (
+                NAME.match(name) and name not in types and kind in ("counter", "gauge", "summary")
+            )
             types[name] = kind
         elif not line.startswith("# HELP "):
             match = SAMPLE.match(line)
@@ -218,13 +264,19 @@ def follow(server, query):
 
 def test_the_log_is_streamed_as_lines_and_as_json(cluster):
     server = cluster.servers[1]
-    (lines, text), (objects, other) = follow(server, b"?loglevel=debug"), follow(server, b"?loglevel=debug&logjson")
+    (lines, text), (objects, other) = follow(server, b"?loglevel=debug"), follow(
+        server, b"?loglevel=debug&logjson"
+    )
     with lines, objects:
         put(server, "/v1/agent/check/register", {"Name": "logged", "TTL": "1h"})
         text = read_until(lines, text, b"check=logged")
         assert re.search(rb"\d{4}-\d\d-\d\dT\S+ \[(INFO|DEBUG)\] +agent: ", text)
         before, word, behind = read_until(objects, other, b'"logged"').partition(b'"logged"')
-        reported = json.loads(before.rpartition(b"\n")[2] + word + read_until(objects, behind, b"\n").partition(b"\n")[0])
+        reported = json.loads(
+            before.rpartition(b"\n")[2]
+            + word
+            + read_until(objects, behind, b"\n").partition(b"\n")[0]
+        )
         assert reported["check"] == "logged"
         assert {"@level", "@message", "@module", "@timestamp"} <= set(reported)
     put(server, "/v1/agent/check/deregister/logged")
@@ -243,14 +295,29 @@ def test_a_script_check_reports_its_exit_status_and_times_out(cluster):
         "slow": ["sh", "-c", "sleep 600 & echo $! > %s; wait" % marker],
     }
     for name, args in scripts.items():
-        put(server, "/v1/agent/check/register", {
-            "ID": name, "Name": name, "Args": args, "Interval": "1s",
-            "Timeout": "500ms" if name == "slow" else "30s", "Status": "passing"})
+        put(
+            server,
+            "/v1/agent/check/register",
+            {
+                "ID": name,
+                "Name": name,
+                "Args": args,
+                "Interval": "1s",
+                "Timeout": "500ms" if name == "slow" else "30s",
+                "Status": "passing",
+            },
+        )
 
     def expect(name, status, output):
-        found = wait_for("%s to be %s" % (name, status), lambda: [
-            one for one in [check(server, name)]
-            if one["Status"] == status and output in one["Output"]], 60)[0]
+        found = wait_for(
+            "%s to be %s" % (name, status),
+            lambda: [
+                one
+                for one in [check(server, name)]
+                if one["Status"] == status and output in one["Output"]
+            ],
+            60,
+        )[0]
         assert found["Type"] == "script"
 
     expect("good", "passing", "fine\ntoo\n")
@@ -264,6 +331,7 @@ def test_a_script_check_reports_its_exit_status_and_times_out(cluster):
         file."""
         with open(marker, encoding="utf-8") as file:
             return int(file.read())
+
     wait_for("the script's child", child, 60)
     put(server, "/v1/agent/check/deregister/slow")
 
@@ -274,6 +342,7 @@ def test_a_script_check_reports_its_exit_status_and_times_out(cluster):
                 return file.read().rpartition(")")[2].split()[0] == "Z"
         except FileNotFoundError:
             return True
+
     wait_for("the script's child to be killed", child_is_dead, 60)
     for name in scripts.keys() - {"slow"}:
         put(server, "/v1/agent/check/deregister/" + name)
@@ -283,10 +352,12 @@ def test_empty_args_do_not_override_script_args_or_vice_versa(cluster):
     """Regression test: the order of Args and ScriptArgs in the request decided which was used, and
     running an empty list failed with "out of memory"."""
     server = cluster.servers[0]
-    for name, words in (("both", {"Args": ["echo", "args"], "ScriptArgs": ["echo", "script"]}),
-                        ("turned", {"ScriptArgs": ["echo", "script"], "Args": ["echo", "args"]}),
-                        ("first", {"ScriptArgs": ["echo", "script"], "Args": []}),
-                        ("second", {"ScriptArgs": [], "Args": ["echo", "script"]})):
+    for name, words in (
+        ("both", {"Args": ["echo", "args"], "ScriptArgs": ["echo", "script"]}),
+        ("turned", {"ScriptArgs": ["echo", "script"], "Args": ["echo", "args"]}),
+        ("first", {"ScriptArgs": ["echo", "script"], "Args": []}),
+        ("second", {"ScriptArgs": [], "Args": ["echo", "script"]}),
+    ):
         put(server, "/v1/agent/check/register", dict(words, ID=name, Name=name, Interval="1s"))
         wait_for(name, lambda: check(server, name)["Output"] == "script\n", 60)
         put(server, "/v1/agent/check/deregister/" + name)
@@ -295,9 +366,15 @@ def test_empty_args_do_not_override_script_args_or_vice_versa(cluster):
 def test_failures_warn_before_they_are_critical(cluster):
     server = cluster.servers[0]
     # Nothing listens on this address.
-    definition = {"ID": "flaky", "Name": "flaky", "TCP": "%s250:9" % cluster.network,
-                  "Interval": "1s", "Status": "passing", "FailuresBeforeWarning": 1,
-                  "FailuresBeforeCritical": 1000000}
+    definition = {
+        "ID": "flaky",
+        "Name": "flaky",
+        "TCP": "%s250:9" % cluster.network,
+        "Interval": "1s",
+        "Status": "passing",
+        "FailuresBeforeWarning": 1,
+        "FailuresBeforeCritical": 1000000,
+    }
     put(server, "/v1/agent/check/register", definition)
     wait_for("the warning", lambda: check(server, "flaky")["Status"] == "warning", 60)
     definition.update({"FailuresBeforeCritical": 2})
@@ -308,12 +385,20 @@ def test_failures_warn_before_they_are_critical(cluster):
 
 def test_mesh_settings_are_refused_and_newer_fields_are_stored(cluster):
     server = cluster.servers[0]
-    for body in ({"Name": "p", "Kind": "connect-proxy", "Port": 1},
-                 {"Name": "p", "Connect": {"SidecarService": {}}}):
+    for body in (
+        {"Name": "p", "Kind": "connect-proxy", "Port": 1},
+        {"Name": "p", "Connect": {"SidecarService": {}}},
+    ):
         status, _, text = server.request("PUT", "/v1/agent/service/register", json.dumps(body))
         assert status == 400 and b"not part of Proconsul" in text
-    put(server, "/v1/agent/service/register", {
-        "Name": "many", "Ports": [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 2, "Default": True}]})
+    put(
+        server,
+        "/v1/agent/service/register",
+        {
+            "Name": "many",
+            "Ports": [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 2, "Default": True}],
+        },
+    )
     found = server.get_json("/v1/agent/service/many")
     assert found["Port"] == 2 and len(found["Ports"]) == 2
 
@@ -321,12 +406,21 @@ def test_mesh_settings_are_refused_and_newer_fields_are_stored(cluster):
 def test_an_alias_follows_a_local_and_a_remote_service(cluster):
     here, there = cluster.servers[0], cluster.servers[1]
     for server in (here, there):
-        put(server, "/v1/agent/service/register",
-            {"Name": "db", "Check": {"TTL": "1h", "Status": "passing", "CheckID": "db-ttl"}})
-    put(here, "/v1/agent/service/register",
-        {"Name": "side", "Check": {"AliasService": "db", "CheckID": "near"}})
-    put(here, "/v1/agent/check/register",
-        {"ID": "far", "Name": "far", "AliasNode": there.name, "AliasService": "db"})
+        put(
+            server,
+            "/v1/agent/service/register",
+            {"Name": "db", "Check": {"TTL": "1h", "Status": "passing", "CheckID": "db-ttl"}},
+        )
+    put(
+        here,
+        "/v1/agent/service/register",
+        {"Name": "side", "Check": {"AliasService": "db", "CheckID": "near"}},
+    )
+    put(
+        here,
+        "/v1/agent/check/register",
+        {"ID": "far", "Name": "far", "AliasNode": there.name, "AliasService": "db"},
+    )
     for server, alias in ((here, "near"), (there, "far")):
         wait_for(alias + " to pass", lambda: check(here, alias)["Status"] == "passing", 60)
         put(server, "/v1/agent/check/fail/db-ttl")
@@ -336,10 +430,15 @@ def test_an_alias_follows_a_local_and_a_remote_service(cluster):
     put(there, "/v1/agent/service/deregister/db")
     put(here, "/v1/agent/service/deregister/db")
     for alias in ("near", "far"):
-        wait_for("the alias of nothing",
-                 lambda alias=alias: "could not be found" in check(here, alias)["Output"], 60)
+        wait_for(
+            "the alias of nothing",
+            lambda alias=alias: "could not be found" in check(here, alias)["Output"],
+            60,
+        )
     put(here, "/v1/agent/service/register", {"Name": "db"})
-    wait_for("the service to be there again", lambda: check(here, "near")["Status"] == "passing", 60)
+    wait_for(
+        "the service to be there again", lambda: check(here, "near")["Status"] == "passing", 60
+    )
 
 
 def test_a_reload_by_signal_takes_checks_and_limits_of_the_new_configuration(cluster):
@@ -351,8 +450,11 @@ def test_a_reload_by_signal_takes_checks_and_limits_of_the_new_configuration(clu
     with open(path, "w", encoding="utf-8") as file:
         json.dump(config, file)
     server.process.send_signal(signal.SIGHUP)
-    wait_for("the script of the new configuration", lambda: (
-        check(server, "service:reloaded") or {}).get("Status") == "passing", 60)
+    wait_for(
+        "the script of the new configuration",
+        lambda: (check(server, "service:reloaded") or {}).get("Status") == "passing",
+        60,
+    )
     assert server.request("PUT", "/v1/kv/large", b"x" * 101)[0] == 413
     config["enable_script_checks"] = False
     with open(path, "w", encoding="utf-8") as file:
@@ -385,23 +487,41 @@ def test_a_ttl_check_keeps_its_status_across_a_restart_until_it_expires():
         server = single.servers[0]
         single.wait_leader(60)
         for name, ttl in (("long", "1h"), ("short", "1s"), ("silent", "1h")):
-            put(server, "/v1/agent/check/register", {"ID": name, "Name": name, "TTL": ttl, "Status": "warning"})
+            put(
+                server,
+                "/v1/agent/check/register",
+                {"ID": name, "Name": name, "TTL": ttl, "Status": "warning"},
+            )
         put(server, "/v1/agent/check/pass/long?note=fine")
         put(server, "/v1/agent/check/pass/short?note=fine")
         assert (check(server, "long")["Status"], check(server, "long")["Output"]) == ("passing", "")
-        wait_for("the short TTL to expire", lambda: check(server, "short")["Status"] == "critical", 60)
+        wait_for(
+            "the short TTL to expire", lambda: check(server, "short")["Status"] == "critical", 60
+        )
         assert check(server, "short")["Output"] == ""
 
         single.extra = {}
         server.stop()
         server.start()
         single.wait_leader(60)
-        assert (check(server, "long")["Status"], check(server, "long")["Output"]) == ("passing", "fine")
+        assert (check(server, "long")["Status"], check(server, "long")["Output"]) == (
+            "passing",
+            "fine",
+        )
         assert check(server, "short")["Status"] == "critical"
-        wait_for("the silent one's last status", lambda: check(server, "silent")["Status"] == "warning", 60)
-        wait_for("the catalog", lambda: any(
-            one["CheckID"] == "long" and one["Status"] == "passing"
-            for one in server.get_json("/v1/health/node/" + server.name)), 60)
+        wait_for(
+            "the silent one's last status",
+            lambda: check(server, "silent")["Status"] == "warning",
+            60,
+        )
+        wait_for(
+            "the catalog",
+            lambda: any(
+                one["CheckID"] == "long" and one["Status"] == "passing"
+                for one in server.get_json("/v1/health/node/" + server.name)
+            ),
+            60,
+        )
 
         # A check that is deregistered and registered again must not inherit the saved status.
         put(server, "/v1/agent/check/deregister/long")

@@ -19,16 +19,31 @@ DOCS = pathlib.Path(ROOT, "docs", "how-to")
 def prometheus(cluster, directory):
     """Runs Prometheus with the documented configuration, but with one-second intervals and without
     the alerts' `for` delays. Yields a function that runs a query."""
-    (directory / "alerts.yml").write_text(re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text()))
-    (directory / "prometheus.yml").write_text(blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
-                                              "global: {scrape_interval: 1s, evaluation_interval: 1s}\n")
+    (directory / "alerts.yml").write_text(
+        re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text())
+    )
+    (directory / "prometheus.yml").write_text(
+        blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network)
+        + "global: {scrape_interval: 1s, evaluation_interval: 1s}\n"
+    )
     (directory / "proconsul.token").write_text("anonymous\n")
     address = cluster.network + "90:9090"
 
     def send_query(query):
-        with urllib.request.urlopen("http://%s/api/v1/query?query=%s" % (address, urllib.parse.quote(query)), timeout=30) as response:
+        with urllib.request.urlopen(
+            "http://%s/api/v1/query?query=%s" % (address, urllib.parse.quote(query)), timeout=30
+        ) as response:
             return json.load(response)["data"]["result"]
-    with subprocess.Popen(["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address=" + address], cwd=directory) as process:
+
+    with subprocess.Popen(
+        [
+            "prometheus",
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=data",
+            "--web.listen-address=" + address,
+        ],
+        cwd=directory,
+    ) as process:
         try:
             yield send_query
         finally:
@@ -38,15 +53,25 @@ def prometheus(cluster, directory):
 def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_path):
     subprocess.run(["promtool", "check", "rules", DOCS / "alerts.yml"], check=True)
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
-    left -= {"AclReplicationStopped", "AclReplicationFailing"}  # test_acl_replication.py triggers these.
+    # test_acl_replication.py triggers these.
+    left -= {"AclReplicationStopped", "AclReplicationFailing"}
     ca = CertificateAuthority(tmp_path)
     ca.run("proconsul tls cert create -server -days 10")
-    cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **ca.files("server"), limits={"state_max_size": 100 << 20},
-                      ports={"serf_wan": 8302})
+    cluster = shimmed(
+        shim,
+        3,
+        **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]),
+        **ca.files("server"),
+        limits={"state_max_size": 100 << 20},
+        ports={"serf_wan": 8302}
+    )
     one, two, three = cluster.servers
 
     def firing():
-        return {alert["metric"]["alertname"].removeprefix("Proconsul") for alert in send_query('ALERTS{alertstate="firing"}')}
+        return {
+            alert["metric"]["alertname"].removeprefix("Proconsul")
+            for alert in send_query('ALERTS{alertstate="firing"}')
+        }
 
     def fire(names, meanwhile=lambda: None):
         wait_for(names, lambda: [meanwhile()] and set(names.split()) <= firing(), 120)
@@ -57,7 +82,11 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         old, new = Member(one, "pg", 1, "primary"), Member(one, "pg", 2)
         old.lead()
         for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
-            wait_for(panel["title"], lambda: send_query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")), 60)
+            wait_for(
+                panel["title"],
+                lambda: send_query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")),
+                60,
+            )
         wait_for("several scrapes", lambda: send_query("count_over_time(up[1m]) > 3"), 60)
         wait_for("the Patroni cluster", lambda: send_query("consul_patroni_clusters == 1"), 60)
         wait_for("no firing alerts", lambda: not firing(), 120)
@@ -72,13 +101,21 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         unprotected.register("primary")
         old.start("replica")
         old.register("replica")
-        with Cluster(1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [one.address]}):
-            wait_for("the second datacenter", lambda: "dc2" in one.get_json("/v1/catalog/datacenters"), 60)
+        with Cluster(
+            1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [one.address]}
+        ):
+            wait_for(
+                "the second datacenter",
+                lambda: "dc2" in one.get_json("/v1/catalog/datacenters"),
+                60,
+            )
         fire("DatacenterUnreachable")
         two.disk("slow")
         fire("SlowDisk", lambda: one.put("a", "b"))
         two.disk(None)
-        cluster.extra.update(ca.files("server", 1), backup={"directory": "/dev/null/backups", "interval": "1s"})
+        cluster.extra.update(
+            ca.files("server", 1), backup={"directory": "/dev/null/backups", "interval": "1s"}
+        )
         assert two.reload()[0] == 200
         fire("Certificate BackupOverdue")
         for number in range(104):
@@ -87,17 +124,43 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         disk.fill(80 * 1024)  # The alert fires below an eighth of this volume.
         fire("DiskFilling")
         disk.clear()
-        fire("Elections", lambda: cluster.wait_leader().request("POST", "/v1/operator/raft/transfer-leader"))
+        fire(
+            "Elections",
+            lambda: cluster.wait_leader().request("POST", "/v1/operator/raft/transfer-leader"),
+        )
         three.kill()
         fire("Down NoServerToSpare ServerUnhealthy MemberFailed")
         two.kill()
         fire("NoLeader StaleDNS")
         assert not left
-        line = wait_for("the log message about the lost quorum", lambda: re.search(r"a majority of the voters is unreachable: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)", one.log()), 60)
+        line = wait_for(
+            "the log message about the lost quorum",
+            lambda: re.search(
+                r"a majority of the voters is unreachable: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)",
+                one.log(),
+            ),
+            60,
+        )
         assert two.name in line[1] and three.name in line[1]
         assert "## " + line[3].replace("-", " ") in pathlib.Path(ROOT, line[2]).read_text().lower()
 
         two.start()
         three.start()
-        wait_for("the alerts to clear", lambda: not firing() & {"Down", "NoServerToSpare", "ServerUnhealthy", "MemberFailed", "StaleDNS", "DiskFilling",
-                                                      "PatroniNoPrimary", "PatroniNameMismatch", "PatroniFormerPrimary", "PatroniNoReplica", "PatroniUnprotected"}, 120)
+        wait_for(
+            "the alerts to clear",
+            lambda: not firing()
+            & {
+                "Down",
+                "NoServerToSpare",
+                "ServerUnhealthy",
+                "MemberFailed",
+                "StaleDNS",
+                "DiskFilling",
+                "PatroniNoPrimary",
+                "PatroniNameMismatch",
+                "PatroniFormerPrimary",
+                "PatroniNoReplica",
+                "PatroniUnprotected",
+            },
+            120,
+        )

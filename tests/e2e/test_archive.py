@@ -25,11 +25,15 @@ def fill(server):
         value = base64.b64encode(os.urandom(9000))
         server.store("k/%03d" % number, value)
     # With a long TTL and no checks, the session survives both a killed server and a slow test.
-    session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
+    session = json.loads(
+        server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2]
+    )["ID"]
     assert server.put("k/lock", b"held", "?acquire=" + session) is True
     status, _, _ = server.request(
-        "PUT", "/v1/catalog/register",
-        '{"Node": "ext", "Address": "10.1.1.1", "Service": {"Service": "db", "Port": 1}}')
+        "PUT",
+        "/v1/catalog/register",
+        '{"Node": "ext", "Address": "10.1.1.1", "Service": {"Service": "db", "Port": 1}}',
+    )
     assert status == 200
     return session
 
@@ -67,7 +71,9 @@ def background(function):
 
 def test_a_restore_completes_on_all_servers_although_the_leader_dies():
     # Let the restore wait for a new leader for longer than an election takes on a busy machine.
-    with Cluster(size=5, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}) as cluster:
+    with Cluster(
+        size=5, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
+    ) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
         session = fill(leader)
@@ -81,10 +87,12 @@ def test_a_restore_completes_on_all_servers_although_the_leader_dies():
         change(leader)
         cluster.wait_equal()
         index = int(follower.request("GET", "/v1/kv/k/?recurse")[1]["X-Consul-Index"])
-        thread, woken = background(lambda: follower.request(
-            "GET", "/v1/kv/k/205?index=%d&wait=60s" % index, timeout=70))
+        thread, woken = background(
+            lambda: follower.request("GET", "/v1/kv/k/205?index=%d&wait=60s" % index, timeout=70)
+        )
         restoring, restored = background(
-            lambda: follower.request("PUT", "/v1/snapshot", data, timeout=90))
+            lambda: follower.request("PUT", "/v1/snapshot", data, timeout=90)
+        )
         wait_for("the restore's begin", lambda: "restoring a snapshot" in follower.log(), 60)
         leader.kill()
         restoring.join(100)
@@ -139,7 +147,8 @@ def with_version(data, version):
     files["meta.json"] = json.dumps({**meta, "Version": version}).encode()
     files["SHA256SUMS"] = "".join(
         "%s  %s\n" % (hashlib.sha256(files[name]).hexdigest(), name)
-        for name in ("meta.json", "state.bin")).encode()
+        for name in ("meta.json", "state.bin")
+    ).encode()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, content in files.items():
             member = tarfile.TarInfo(name)

@@ -27,37 +27,62 @@ PEM = serialization.Encoding.PEM
 def tls_files(tmp_path_factory):
     directory = tmp_path_factory.mktemp("tls")
     for words in ("ca create", "cert create -server"):
-        subprocess.run([BINARY, "tls", *words.split()], cwd=directory, capture_output=True, check=True)
-    return {"ca_file": str(directory / "consul-agent-ca.pem"), "cert_file": str(directory / "dc1-server-consul-0.pem"),
-            "key_file": str(directory / "dc1-server-consul-0-key.pem")}
+        subprocess.run(
+            [BINARY, "tls", *words.split()], cwd=directory, capture_output=True, check=True
+        )
+    return {
+        "ca_file": str(directory / "consul-agent-ca.pem"),
+        "cert_file": str(directory / "dc1-server-consul-0.pem"),
+        "key_file": str(directory / "dc1-server-consul-0-key.pem"),
+    }
 
 
 def site(files, size, **more):
-    return Cluster(size, {**PATIENT, **files, "verify_incoming_rpc": True, "verify_outgoing": True, "auto_encrypt": {"allow_tls": True}, **more})
+    return Cluster(
+        size,
+        {
+            **PATIENT,
+            **files,
+            "verify_incoming_rpc": True,
+            "verify_outgoing": True,
+            "auto_encrypt": {"allow_tls": True},
+            **more,
+        },
+    )
 
 
 @pytest.fixture(name="cluster", scope="module")
 def cluster_with_acls(files):
-    with site(files, 1, acl={"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}}) as cluster:
+    with site(
+        files,
+        1,
+        acl={"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}},
+    ) as cluster:
         wait_for("a CA", lambda: sign(cluster, request()[0]), 30)
         yield cluster
 
 
 def key_pem(key):
-    return key.private_bytes(PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()).decode()
+    return key.private_bytes(
+        PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+    ).decode()
 
 
 def request(uris=(URI,), names=("localhost",), key=None):
     """Returns a signing request and its key, both in PEM format."""
     key = key or ec.generate_private_key(ec.SECP256R1())
     alternatives = [*map(x509.UniformResourceIdentifier, uris), *map(x509.DNSName, names)]
-    made = x509.CertificateSigningRequestBuilder(x509.Name([])).add_extension(x509.SubjectAlternativeName(alternatives), False)
-    made = made.add_extension(x509.BasicConstraints(True, None), True)  # The server must not copy this.
+    made = x509.CertificateSigningRequestBuilder(x509.Name([])).add_extension(
+        x509.SubjectAlternativeName(alternatives), False
+    )
+    # The server must not copy this.
+    made = made.add_extension(x509.BasicConstraints(True, None), True)
     return made.sign(key, hashes.SHA256()).public_bytes(PEM).decode(), key_pem(key)
 
 
 def connect(cluster, pem=None, protocol=b"\0"):
-    """Connects as a Consul agent does: to ask for a certificate, or with the certificate and key in `pem`."""
+    """Connects as a Consul agent does: to ask for a certificate, or with the certificate and key in
+    `pem`."""
     context = ssl.create_default_context(cafile=cluster.extra["ca_file"])
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if pem:
@@ -74,7 +99,9 @@ def connect(cluster, pem=None, protocol=b"\0"):
 
 def call(connection, method, **body):
     messages = rpc.Messages()
-    connection.sendall(rpc.encode({"Seq": 1, "ServiceMethod": method}, {"Datacenter": "dc1", **body}))
+    connection.sendall(
+        rpc.encode({"Seq": 1, "ServiceMethod": method}, {"Datacenter": "dc1", **body})
+    )
     while data := connection.recv(65536):
         for message in messages.feed(data):
             if message["header"]["Error"]:
@@ -106,48 +133,87 @@ def test_the_recorded_request_gets_the_recorded_reply(cluster, files):
     recorded = vector("rpc-vectors/auto-encrypt")["calls"][0]
     theirs, ours = recorded["reply"]["body"], sign(cluster, recorded["request"]["body"]["CSR"])
     for part in (lambda reply: reply["IssuedCert"], lambda reply: reply["ConnectCARoots"]):
-        assert {name: type(value) for name, value in part(theirs).items() if value} == {name: type(value) for name, value in part(ours).items()}
+        assert {name: type(value) for name, value in part(theirs).items() if value} == {
+            name: type(value) for name, value in part(ours).items()
+        }
     issued, roots = ours["IssuedCert"], ours["ConnectCARoots"]
-    assert issued["Agent"] == "a1" and issued["AgentURI"] == "spiffe://%s/agent/client/dc/dc1/id/a1" % roots["TrustDomain"]
+    assert (
+        issued["Agent"] == "a1"
+        and issued["AgentURI"] == "spiffe://%s/agent/client/dc/dc1/id/a1" % roots["TrustDomain"]
+    )
     with open(files["ca_file"], encoding="ascii") as file:
         assert ours["ManualCARoots"] == [file.read()]
     certificate = x509.load_pem_x509_certificate(issued["CertPEM"].encode())
-    ca = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
-    assert [(root["ID"], root["SigningKeyID"]) for root in roots["Roots"] if root["Active"]] == [(roots["ActiveRootID"], ca.hex(":"))]
-    assert certificate.not_valid_after - certificate.not_valid_before == datetime.timedelta(hours=72, minutes=1)
+    ca = certificate.extensions.get_extension_for_class(
+        x509.AuthorityKeyIdentifier
+    ).value.key_identifier
+    assert [(root["ID"], root["SigningKeyID"]) for root in roots["Roots"] if root["Active"]] == [
+        (roots["ActiveRootID"], ca.hex(":"))
+    ]
+    assert certificate.not_valid_after - certificate.not_valid_before == datetime.timedelta(
+        hours=72, minutes=1
+    )
 
 
 def test_a_consul_agent_uses_and_renews_its_certificate(cluster):
     pem = enroll(cluster)
-    assert not x509.load_pem_x509_certificate(pem.encode()).extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    assert (
+        not x509.load_pem_x509_certificate(pem.encode())
+        .extensions.get_extension_for_class(x509.BasicConstraints)
+        .value.ca
+    )
     with connect(cluster, pem) as connection:
         roots = call(connection, "ConnectCA.Roots")
-        assert call(connection, "ConnectCA.Roots", MinQueryIndex=roots["Index"], MaxQueryTime=10**8) == roots
+        assert (
+            call(connection, "ConnectCA.Roots", MinQueryIndex=roots["Index"], MaxQueryTime=10**8)
+            == roots
+        )
         csr, key = request()
-        assert is_trusted(cluster, call(connection, "ConnectCA.Sign", CSR=csr, Token=MASTER)["CertPEM"] + key)
+        assert is_trusted(
+            cluster, call(connection, "ConnectCA.Sign", CSR=csr, Token=MASTER)["CertPEM"] + key
+        )
     assert cluster.servers[0].reload()[0] == 200
     assert is_trusted(cluster, pem)
 
 
-@pytest.mark.parametrize("csr, error", [
-    (lambda: "text", "not in PEM format"),
-    (lambda: request(uris=())[0], "exactly one URI"),
-    (lambda: request(uris=(URI, URI + "2"))[0], "exactly one URI"),
-    (lambda: request(uris=("spiffe://x.consul/ns/default/dc/dc1/svc/web",))[0], "no service mesh"),
-    (lambda: request(uris=(URI + "%00",))[0], "exactly one URI"),
-    (lambda: request(uris=(URI.replace("dc1", "dc2"),))[0], "different datacenter"),
-    (lambda: request(key=rsa.generate_private_key(65537, 1024))[0], "2048"),
-    *((lambda name=name: request(names=(name,))[0], "server's name") for name in ("server.dc1.consul", "SERVER.dc2.consul.", "*.dc1.consul")),
-])
+@pytest.mark.parametrize(
+    "csr, error",
+    [
+        (lambda: "text", "not in PEM format"),
+        (lambda: request(uris=())[0], "exactly one URI"),
+        (lambda: request(uris=(URI, URI + "2"))[0], "exactly one URI"),
+        (
+            lambda: request(uris=("spiffe://x.consul/ns/default/dc/dc1/svc/web",))[0],
+            "no service mesh",
+        ),
+        (lambda: request(uris=(URI + "%00",))[0], "exactly one URI"),
+        (lambda: request(uris=(URI.replace("dc1", "dc2"),))[0], "different datacenter"),
+        (lambda: request(key=rsa.generate_private_key(65537, 1024))[0], "2048"),
+        *(
+            (lambda name=name: request(names=(name,))[0], "server's name")
+            for name in ("server.dc1.consul", "SERVER.dc2.consul.", "*.dc1.consul")
+        ),
+    ],
+)
 def test_a_bad_request_is_refused(cluster, csr, error):
     with pytest.raises(Refused, match=error):
         sign(cluster, csr())
 
 
 def test_the_token_must_be_allowed_to_write_the_node(cluster):
-    token = json.loads(cluster.servers[0].request("PUT", "/v1/acl/token", json.dumps({"NodeIdentities": [{"NodeName": "a1", "Datacenter": "dc1"}]}))[2])
+    token = json.loads(
+        cluster.servers[0].request(
+            "PUT",
+            "/v1/acl/token",
+            json.dumps({"NodeIdentities": [{"NodeName": "a1", "Datacenter": "dc1"}]}),
+        )[2]
+    )
     assert sign(cluster, request()[0], token["SecretID"])["IssuedCert"]["Agent"] == "a1"
-    for uri, secret, error in ((URI + "2", token["SecretID"], "Permission denied"), (URI, "", "Permission denied"), (URI, MASTER[:-1] + "9", "ACL not found")):
+    for uri, secret, error in (
+        (URI + "2", token["SecretID"], "Permission denied"),
+        (URI, "", "Permission denied"),
+        (URI, MASTER[:-1] + "9", "ACL not found"),
+    ):
         with pytest.raises(Refused, match=error):
             sign(cluster, request(uris=(uri,))[0], secret)
 
@@ -172,16 +238,30 @@ def test_a_connection_without_a_certificate_is_good_for_one_signature(cluster):
 
 def test_an_issued_certificate_opens_no_link_between_servers(cluster):
     with connect(cluster, enroll(cluster), b"P"):
-        wait_for("the refusal", lambda: "is not a server certificate" in cluster.servers[0].log(), 20)
+        wait_for(
+            "the refusal", lambda: "is not a server certificate" in cluster.servers[0].log(), 20
+        )
 
 
 def test_a_restore_adds_the_snapshots_ca_and_keeps_the_clusters_own(files):
     key = ec.generate_private_key(ec.SECP256R1())
-    name, now = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Consul CA")]), datetime.datetime.utcnow()
-    root = x509.CertificateBuilder(name, name, key.public_key(), 7, now - datetime.timedelta(1), now + datetime.timedelta(3000))
-    root = root.add_extension(x509.BasicConstraints(True, None), True).add_extension(x509.SubjectKeyIdentifier(b"k" * 32), False)
+    name, now = (
+        x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Consul CA")]),
+        datetime.datetime.utcnow(),
+    )
+    root = x509.CertificateBuilder(
+        name, name, key.public_key(), 7, now - datetime.timedelta(1), now + datetime.timedelta(3000)
+    )
+    root = root.add_extension(x509.BasicConstraints(True, None), True).add_extension(
+        x509.SubjectKeyIdentifier(b"k" * 32), False
+    )
     root = root.sign(key, hashes.SHA256()).public_bytes(PEM).decode()
-    from_consul = archive([(13, {"Active": True, "RootCert": root, "ExternalTrustDomain": "old"}), (14, {"RootCert": root, "PrivateKey": key_pem(key)})])
+    from_consul = archive(
+        [
+            (13, {"Active": True, "RootCert": root, "ExternalTrustDomain": "old"}),
+            (14, {"RootCert": root, "PrivateKey": key_pem(key)}),
+        ]
+    )
     with site(files, 1) as first, site(files, 1) as second:
         before = enroll(first)
         status, _, report = first.servers[0].request("PUT", "/v1/snapshot", from_consul)
@@ -193,7 +273,12 @@ def test_a_restore_adds_the_snapshots_ca_and_keeps_the_clusters_own(files):
 
         own = enroll(second)
         assert not is_trusted(second, after)
-        assert second.servers[0].request("PUT", "/v1/snapshot", first.servers[0].request("GET", "/v1/snapshot")[2])[0] == 200
+        assert (
+            second.servers[0].request(
+                "PUT", "/v1/snapshot", first.servers[0].request("GET", "/v1/snapshot")[2]
+            )[0]
+            == 200
+        )
         assert all(is_trusted(second, pem) for pem in (before, after, own))
 
 
@@ -201,17 +286,29 @@ def test_an_agent_renews_and_outlasts_a_lost_quorum_and_a_rebuilt_cluster(files)
     def certificates():
         return len(re.findall("received a certificate", agent.log()))
 
-    with site(files, 3, encrypt=GOSSIP_KEY, connect={"ca_config": {"leaf_cert_ttl": "6s"}}) as cluster:
+    with site(
+        files, 3, encrypt=GOSSIP_KEY, connect={"ca_config": {"leaf_cert_ttl": "6s"}}
+    ) as cluster:
         enroll(cluster)
-        agent = cluster.start_agent({"cert_file": None, "key_file": None, "auto_encrypt": {"tls": True, "dns_san": ["db1.example.com"]},
-                                     "ports": {"https": 8501}})
+        agent = cluster.start_agent(
+            {
+                "cert_file": None,
+                "key_file": None,
+                "auto_encrypt": {"tls": True, "dns_san": ["db1.example.com"]},
+                "ports": {"https": 8501},
+            }
+        )
         agent.store("k", "0")
         assert agent.reload()[0] == 200
         # No write fails while the first certificate is replaced and then expires.
         wait_for("three renewals", lambda: agent.put("k", "1") and certificates() > 3, 60)
         assert "expired" not in agent.log() and "expires soon" not in agent.log()
-        context = ssl.create_default_context(cadata=sign(cluster, request()[0])["ConnectCARoots"]["Roots"][0]["RootCert"])
-        with context.wrap_socket(socket.create_connection((agent.address, 8501)), server_hostname="db1.example.com"):
+        context = ssl.create_default_context(
+            cadata=sign(cluster, request()[0])["ConnectCARoots"]["Roots"][0]["RootCert"]
+        )
+        with context.wrap_socket(
+            socket.create_connection((agent.address, 8501)), server_hostname="db1.example.com"
+        ):
             pass
 
         for member in (*cluster.servers[1:], agent):

@@ -12,11 +12,16 @@ from test_disk import SmallDisk
 
 
 def scheduled(directory, size=1, **more):
-    return Cluster(size, {**PATIENT, "backup": {"directory": str(directory), "interval": "1s", "retain": 2, **more}})
+    return Cluster(
+        size,
+        {**PATIENT, "backup": {"directory": str(directory), "interval": "1s", "retain": 2, **more}},
+    )
 
 
 def status(server):
-    return next(one for one in server.get_json("/v1/operator/vitals") if one["Name"] == server.name)["Backup"]
+    return next(
+        one for one in server.get_json("/v1/operator/vitals") if one["Name"] == server.name
+    )["Backup"]
 
 
 def backups(directory, server):
@@ -26,7 +31,9 @@ def backups(directory, server):
 def wait_backups(server, count=1):
     """Waits for so many more backups."""
     before = server.log().count("saved and verified a backup")
-    wait_for("a backup", lambda: server.log().count("saved and verified a backup") >= before + count, 60)
+    wait_for(
+        "a backup", lambda: server.log().count("saved and verified a backup") >= before + count, 60
+    )
 
 
 def change(server, **settings):
@@ -48,7 +55,9 @@ def test_backups_are_rotated_and_restore_a_rebuilt_cluster(tmp_path):
         server = rebuilt.servers[0]
         wait_backups(server, 2)
         assert server.cli("snapshot", "restore", str(kept[-1])).returncode == 0
-        assert server.request("GET", "/v1/kv/k?raw")[2] == b"v" and all(path.exists() for path in kept)
+        assert server.request("GET", "/v1/kv/k?raw")[2] == b"v" and all(
+            path.exists() for path in kept
+        )
 
 
 def test_a_restart_continues_the_schedule_and_removes_a_partial_file(tmp_path):
@@ -56,7 +65,7 @@ def test_a_restart_continues_the_schedule_and_removes_a_partial_file(tmp_path):
         server = cluster.servers[0]
         last = wait_for("the first backup", lambda: status(server)["Last"], 60)
         server.kill()
-        first, = backups(tmp_path, server)
+        (first,) = backups(tmp_path, server)
         first.with_suffix(".snap.partial").write_text("interrupted")
         server.start()
         assert wait_for("the list", lambda: status(server)["Last"], 60)[:19] == last[:19]
@@ -88,14 +97,20 @@ def test_a_frozen_disk_affects_neither_requests_nor_a_restart(tmp_path):
         return [pid for path in threads.glob("*/children") for pid in path.read_text().split()]
 
     def is_stuck():
-        return any("\nState:\tD" in pathlib.Path("/proc/%s/status" % pid).read_text() for pid in helpers())
+        return any(
+            "\nState:\tD" in pathlib.Path("/proc/%s/status" % pid).read_text() for pid in helpers()
+        )
 
     with mounted(tmp_path, size="16m") as volume, scheduled(volume) as cluster:
         server = cluster.servers[0]
         wait_backups(server)
         with frozen(volume):
             wait_for("the helper to block", is_stuck, 60)
-            wait_for("two intervals", lambda: server.put("k", "v") and status(server)["AgeSeconds"] > 2, 60)
+            wait_for(
+                "two intervals",
+                lambda: server.put("k", "v") and status(server)["AgeSeconds"] > 2,
+                60,
+            )
             assert len(helpers()) == 1 and server.request("GET", "/v1/snapshot")[0] == 200
             server.stop()
             assert "did not close" not in server.log()
@@ -106,21 +121,43 @@ def test_a_frozen_disk_affects_neither_requests_nor_a_restart(tmp_path):
 
 def helper(directory, *arguments, wrapper=()):
     with open(BINARY, "rb") as archive:
-        return subprocess.run([*wrapper, BINARY, "--backup-helper", directory, "a-1", *map(str, arguments)], stdin=archive, text=True,
-                              capture_output=True, check=False, env={**os.environ, "ASAN_OPTIONS": "detect_leaks=0"} if wrapper else None)
+        return subprocess.run(
+            [*wrapper, BINARY, "--backup-helper", directory, "a-1", *map(str, arguments)],
+            stdin=archive,
+            text=True,
+            capture_output=True,
+            check=False,
+            env={**os.environ, "ASAN_OPTIONS": "detect_leaks=0"} if wrapper else None,
+        )
 
 
 def test_the_index_and_not_the_clock_decides_which_backups_are_kept(tmp_path):
-    others = ["20200101T000000Z-a-1-1.snap.keep", "20200101T000000Z-a-1-1-1.snap", "20200101T000000Z-a-2-1.snap", "notes"]
+    others = [
+        "20200101T000000Z-a-1-1.snap.keep",
+        "20200101T000000Z-a-1-1-1.snap",
+        "20200101T000000Z-a-2-1.snap",
+        "notes",
+    ]
     for name in ["20990101T000000Z-a-1-9.snap", "20200101T000000Z-a-1-10.snap", *others]:
         (tmp_path / name).touch()
     assert helper(tmp_path, 2, 5000, 11, 0).stdout == "newest=5000\n"
-    assert sorted(os.listdir(tmp_path)) == sorted(["19700101T000005Z-a-1-11.snap", "20200101T000000Z-a-1-10.snap", *others])
+    assert sorted(os.listdir(tmp_path)) == sorted(
+        ["19700101T000005Z-a-1-11.snap", "20200101T000000Z-a-1-10.snap", *others]
+    )
 
 
 def test_a_copy_that_differs_is_not_kept(tmp_path):
     (tmp_path / "20200101T000000Z-a-1-1.snap").touch()
-    lose_a_write = ["strace", "-qq", "-o", os.devnull, "-e", "trace=pwrite64", "-e", "inject=pwrite64:retval=65536:when=1"]
+    lose_a_write = [
+        "strace",
+        "-qq",
+        "-o",
+        os.devnull,
+        "-e",
+        "trace=pwrite64",
+        "-e",
+        "inject=pwrite64:retval=65536:when=1",
+    ]
     assert "does not read back" in helper(tmp_path, 1, 5000, 2, 0, wrapper=lose_a_write).stdout
     assert os.listdir(tmp_path) == ["20200101T000000Z-a-1-1.snap"]
 
@@ -128,17 +165,29 @@ def test_a_copy_that_differs_is_not_kept(tmp_path):
 def test_backups_on_the_data_volume_leave_the_reserve(tmp_path):
     (tmp_path / "archive").write_text("data")
     with open(tmp_path / "archive", "rb") as archive:
-        result = subprocess.run([BINARY, "--backup-helper", tmp_path, "a-1", "1", "5000", "2", str(1 << 60)], stdin=archive, capture_output=True, check=False)
+        result = subprocess.run(
+            [BINARY, "--backup-helper", tmp_path, "a-1", "1", "5000", "2", str(1 << 60)],
+            stdin=archive,
+            capture_output=True,
+            check=False,
+        )
     assert b"shares its file system" in result.stdout and os.listdir(tmp_path) == ["archive"]
 
 
-@pytest.mark.parametrize("settings, error", [
-    ({"server": False, "backup": {"directory": "/a"}}, "only be used on a server"),
-    ({"backup": {"directory": "/a", "retain": 0}}, "backup.retain"),
-    ({"backup": {"directory": "/a", "interval": "0s"}}, "at least 1s"),
-    ({"backup": {"directory": "/a" * 600}}, "must be shorter"),
-])
+@pytest.mark.parametrize(
+    "settings, error",
+    [
+        ({"server": False, "backup": {"directory": "/a"}}, "only be used on a server"),
+        ({"backup": {"directory": "/a", "retain": 0}}, "backup.retain"),
+        ({"backup": {"directory": "/a", "interval": "0s"}}, "at least 1s"),
+        ({"backup": {"directory": "/a" * 600}}, "must be shorter"),
+    ],
+)
 def test_bad_settings_are_rejected(tmp_path, settings, error):
-    (tmp_path / "a.json").write_text(json.dumps({"server": True, "data_dir": "data", "bind_addr": "127.0.0.1", **settings}))
-    result = subprocess.run([BINARY, "validate", "a.json"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    (tmp_path / "a.json").write_text(
+        json.dumps({"server": True, "data_dir": "data", "bind_addr": "127.0.0.1", **settings})
+    )
+    result = subprocess.run(
+        [BINARY, "validate", "a.json"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
     assert result.returncode == 1 and error in result.stdout + result.stderr

@@ -10,21 +10,40 @@ import dns.query
 import pytest
 
 from cluster import DNS_PORT, wait_for
-from test_disk import STEADY, build_shim, others_of, shimmed  # noqa: F401 (build_shim is the fixture "shim")
+from test_disk import (
+    STEADY,
+    build_shim,
+    others_of,
+    shimmed,
+)  # noqa: F401 (build_shim is the fixture "shim")
 from test_primary_name import MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
 
 DELEGATES = "this server is behind, so it answers lookups from another server"
 RETURNS = "this server answers lookups from its own data again"
-STALE_PATHS = ["/v1/health/service/%s?stale&tag=master", "/v1/catalog/service/%s?max_stale=1h&tag=master"]
+STALE_PATHS = [
+    "/v1/health/service/%s?stale&tag=master",
+    "/v1/catalog/service/%s?max_stale=1h&tag=master",
+]
 
 
 @pytest.fixture(name="cluster", scope="module")
 def start_cluster(shim):
-    with shimmed(shim, 3, **STEADY, encrypt=base64.b64encode(os.urandom(32)).decode(),
-                 telemetry={"prometheus_retention_time": "1m", "disable_hostname": True},
-                 acl={"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER, "initial_management": MASTER}}) as cluster:
+    with shimmed(
+        shim,
+        3,
+        **STEADY,
+        encrypt=base64.b64encode(os.urandom(32)).decode(),
+        telemetry={"prometheus_retention_time": "1m", "disable_hostname": True},
+        acl={
+            "enabled": True,
+            "default_policy": "deny",
+            "tokens": {"agent": MASTER, "initial_management": MASTER},
+        }
+    ) as cluster:
         server = cluster.servers[0]
-        wait_for("the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60)
+        wait_for(
+            "the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60
+        )
         token = grant(server, READ_CATALOG + ' query_prefix "" { policy = "read" }')[0]
         cluster.extra["acl"]["tokens"]["dns"] = token
         for server in cluster.servers:
@@ -38,7 +57,14 @@ def start_patroni(cluster, scope):
     pg = Patroni(cluster, scope)
     pg.server = cluster.wait_leader()
     pg.lead(1)
-    assert pg.server.request("POST", "/v1/query", json.dumps({"Name": scope, "Service": {"Service": scope, "Tags": ["master"]}}))[0] == 200
+    assert (
+        pg.server.request(
+            "POST",
+            "/v1/query",
+            json.dumps({"Name": scope, "Service": {"Service": scope, "Tags": ["master"]}}),
+        )[0]
+        == 200
+    )
     pg.expect([1])
     cluster.wait_equal()
     return pg, others_of(cluster, pg.server)[0]
@@ -52,7 +78,10 @@ def records(server, name, kind):
 def assert_names_member_2(pg, server):
     for path in STALE_PATHS:
         assert pg.listed(server, path) == [2]
-    assert [entry["Node"]["Node"] for entry in server.get_json("/v1/query/%s/execute?stale" % pg.scope)["Nodes"]] == [pg.scope + "-n2"]
+    assert [
+        entry["Node"]["Node"]
+        for entry in server.get_json("/v1/query/%s/execute?stale" % pg.scope)["Nodes"]
+    ] == [pg.scope + "-n2"]
     assert records(server, "%s.query.consul" % pg.scope, "A") == ["10.0.0.2"]
     name = "master.%s.service.consul" % pg.scope
     assert records(server, name, "A") == ["10.0.0.2"]
@@ -65,20 +94,30 @@ def test_a_follower_whose_disk_hangs_uses_another_server(cluster):
     begun, ended = follower.log().count(DELEGATES), follower.log().count(RETURNS)
 
     def wait_for_change():
-        return follower.get_json("%s&wait=5m&index=%s" % (path, pg.server.request("GET", path)[1]["X-Consul-Index"]), 60)
+        return follower.get_json(
+            "%s&wait=5m&index=%s" % (path, pg.server.request("GET", path)[1]["X-Consul-Index"]), 60
+        )
+
     with concurrent.futures.ThreadPoolExecutor() as pool:
         parked = pool.submit(wait_for_change)
         assert not concurrent.futures.wait([parked], 0.3).done
         follower.disk("stall")
         try:
-            wait_for("the follower to fall behind",
-                     lambda: pg.server.put("bulk", os.urandom(100 * 1024)) and follower.log().count(DELEGATES) > begun, 60)
+            wait_for(
+                "the follower to fall behind",
+                lambda: pg.server.put("bulk", os.urandom(100 * 1024))
+                and follower.log().count(DELEGATES) > begun,
+                60,
+            )
             parked.result()  # It would never see the next change.
             pg.expire(1)
             pg.lead(2)
-            assert base64.b64decode(follower.get_json("/v1/kv/%s?stale" % pg.key)[0]["Value"]) == b"m1"
+            assert (
+                base64.b64decode(follower.get_json("/v1/kv/%s?stale" % pg.key)[0]["Value"]) == b"m1"
+            )
             assert_names_member_2(pg, follower)
-            assert json.loads(follower.request("GET", path, token="")[2]) == []  # The client's token applies.
+            # The client's token applies.
+            assert json.loads(follower.request("GET", path, token="")[2]) == []
             relayed = pool.submit(wait_for_change)
             assert not concurrent.futures.wait([relayed], 0.3).done
         finally:

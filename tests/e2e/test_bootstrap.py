@@ -22,8 +22,11 @@ def test_servers_that_start_late_or_restart_form_one_cluster():
         first.store("k", "v")
 
         def peers_known():
-            peers = {tuple(sorted(server.get_json("/v1/status/peers"))) for server in cluster.servers}
+            peers = {
+                tuple(sorted(server.get_json("/v1/status/peers"))) for server in cluster.servers
+            }
             return len(peers) == 1 and len(peers.pop()) == 3
+
         wait_for("one configuration with all", peers_known, 60)
     finally:
         cluster.close()
@@ -37,8 +40,12 @@ def test_a_server_of_another_datacenter_is_logged_once():
         outsider.start()
 
         def lines():
-            return [line for line in outsider.log().split("---- started")[-1].splitlines()
-                    if "is in datacenter 'dc2', but" in line]
+            return [
+                line
+                for line in outsider.log().split("---- started")[-1].splitlines()
+                if "is in datacenter 'dc2', but" in line
+            ]
+
         wait_for("the complaint", lines, 60)
         time.sleep(6)
         # Expect at most one line per joined address, and one for the server port.
@@ -52,8 +59,11 @@ def test_servers_that_expect_different_numbers_form_no_cluster():
         for number, server in enumerate(cluster.servers):
             cluster.extra = {"bootstrap_expect": 2 if number == 0 else 3}
             server.start()
-        wait_for("the complaint", lambda: all("different bootstrap_expect" in server.log()
-                                              for server in cluster.servers), 60)
+        wait_for(
+            "the complaint",
+            lambda: all("different bootstrap_expect" in server.log() for server in cluster.servers),
+            60,
+        )
         time.sleep(3)
         for server in cluster.servers:
             assert server.leader() == ""

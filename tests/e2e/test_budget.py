@@ -13,7 +13,8 @@ from cluster import SERVER_PORT, Cluster, wait_for
 from test_tls import as_server, crc32c
 
 HELLO = b"A\x01\x03dc1\x05flood"
-PEER_MIB, TOTAL_MIB = 128, 224  # BUDGET_PEER_BYTES_MAX and BUDGET_TOTAL_BYTES_MAX, each with BUDGET_TINY_EXTRA_BYTES
+# BUDGET_PEER_BYTES_MAX and BUDGET_TOTAL_BYTES_MAX, each with BUDGET_TINY_EXTRA_BYTES
+PEER_MIB, TOTAL_MIB = 128, 224
 REFUSAL = "they hold too much memory"
 
 
@@ -26,10 +27,13 @@ def request(line, length=0):
 
 
 class Peer:
-    """A connection to the server port from the address 127.0.200.`host`. It reads everything, but never opens a channel's window."""
+    """A connection to the server port from the address 127.0.200.`host`. It reads everything, but
+    never opens a channel's window."""
 
     def __init__(self, server, first, host=1):
-        self.socket = socket.create_connection((server.address, SERVER_PORT), 60, ("127.0.200.%d" % host, 0))
+        self.socket = socket.create_connection(
+            (server.address, SERVER_PORT), 60, ("127.0.200.%d" % host, 0)
+        )
         self.socket.sendall(first)
         self.responded, self.ponged = 0, threading.Event()
         self.reader = threading.Thread(target=self.read, daemon=True)
@@ -47,7 +51,12 @@ class Peer:
         """Sends `data` on each of `count` channels, and waits until the server has read it."""
         for number in range(count):
             self.socket.sendall(channel(number, data))
-        wait_for("the reply to a ping", lambda: self.socket.sendall(struct.pack(">BBHII", 0, 2, 1, 0, 77)) or self.ponged.wait(1), 60)
+        wait_for(
+            "the reply to a ping",
+            lambda: self.socket.sendall(struct.pack(">BBHII", 0, 2, 1, 0, 77))
+            or self.ponged.wait(1),
+            60,
+        )
 
     def close(self):
         with contextlib.suppress(OSError):
@@ -64,16 +73,28 @@ def peak_mib(server):
         return 0 if "asan" in file.read() else int(status["VmHWM"].split()[0]) // 1024
 
 
-CALL = wire.rpc.encode({"Seq": 1, "ServiceMethod": "KVS.Apply"}, {"DirEnt": {"Value": "x" * 500_000}})
-FLOODS = {"bodies": (HELLO, request(b"PUT /v1/kv/a", 500_000) + bytes(250_000), 300),
-          "calls": (b"\4", CALL[:250_000], 300),
-          "responses": (HELLO, request(b"GET /v1/kv/large?raw"), 200),
-          # These requests are tiny until their filters are compiled.
-          "filters": (HELLO, request(b"GET /v1/health/service/a?index=99999&filter=" + b"+or+".join([b"Node.ID==a"] * 128)), 700),
-          "pipelined": (HELLO, request(b"GET /v1/kv/large?index=99999") + bytes(250_000), 300)}
+CALL = wire.rpc.encode(
+    {"Seq": 1, "ServiceMethod": "KVS.Apply"}, {"DirEnt": {"Value": "x" * 500_000}}
+)
+FLOODS = {
+    "bodies": (HELLO, request(b"PUT /v1/kv/a", 500_000) + bytes(250_000), 300),
+    "calls": (b"\4", CALL[:250_000], 300),
+    "responses": (HELLO, request(b"GET /v1/kv/large?raw"), 200),
+    # These requests are tiny until their filters are compiled.
+    "filters": (
+        HELLO,
+        request(
+            b"GET /v1/health/service/a?index=99999&filter=" + b"+or+".join([b"Node.ID==a"] * 128)
+        ),
+        700,
+    ),
+    "pipelined": (HELLO, request(b"GET /v1/kv/large?index=99999") + bytes(250_000), 300),
+}
 
 
-@pytest.mark.parametrize("kind, hosts", [*((kind, (1, 1, 1, 1)) for kind in FLOODS), ("bodies", (1, 2, 3, 4, 5, 6))])
+@pytest.mark.parametrize(
+    "kind, hosts", [*((kind, (1, 1, 1, 1)) for kind in FLOODS), ("bodies", (1, 2, 3, 4, 5, 6))]
+)
 def test_a_flood_holds_bounded_memory_and_locks_nobody_out(kind, hosts):
     first, data, count = FLOODS[kind]
     with Cluster(1) as cluster, contextlib.ExitStack() as stack:
@@ -100,7 +121,9 @@ def test_the_copies_for_stream_repair_count_against_the_limit():
         server.store("large", "x" * 200_000)
         # The responses fit in the kernel's buffers, so the server itself keeps only the copies.
         for _ in range(90):
-            link = stack.enter_context(socket.create_connection((server.address, SERVER_PORT), 60, ("127.0.200.1", 0)))
+            link = stack.enter_context(
+                socket.create_connection((server.address, SERVER_PORT), 60, ("127.0.200.1", 0))
+            )
             link.sendall(flood)
             assert server.request("GET", "/v1/kv/large")[0] == 200
         wait_for("the refusal", lambda: REFUSAL in server.log(), 10)
@@ -112,7 +135,11 @@ def test_links_hold_bounded_memory():
         server = cluster.servers[0]
         before = peak_mib(server)
         for number in range(6):
-            peer = stack.enter_context(contextlib.closing(Peer(server, as_server("00000000-0000-4000-8000-00000000000%d" % (number + 1)))))
+            peer = stack.enter_context(
+                contextlib.closing(
+                    Peer(server, as_server("00000000-0000-4000-8000-00000000000%d" % (number + 1)))
+                )
+            )
             with contextlib.suppress(OSError):
                 peer.socket.sendall(head + struct.pack("<I", crc32c(head)) + bytes(50 << 20))
         assert REFUSAL in server.log() and peak_mib(server) - before < 1.3 * PEER_MIB
@@ -121,7 +148,11 @@ def test_links_hold_bounded_memory():
 def test_a_call_is_no_larger_than_its_method_needs():
     with Cluster(1) as cluster:
         call = wire.Caller(cluster.servers[0])
-        for method, size in (("KVS.Get", 200_000), ("KVS.Apply", 700_000), ("Catalog.Register", 1_200_000)):
+        for method, size in (
+            ("KVS.Get", 200_000),
+            ("KVS.Apply", 700_000),
+            ("Catalog.Register", 1_200_000),
+        ):
             with pytest.raises(wire.Refused, match="too large"):
                 call(method, Key="a", Padding="x" * size)
         with pytest.raises(wire.Refused, match="more than 128 members"):
@@ -136,7 +167,11 @@ def test_a_peer_with_many_costly_requests_does_not_delay_another():
         server.store("a", "1")
         # All requests become complete at the same moment.
         peer.send(count, request(b"PUT /v1/txn", len(body)) + body[:-1])
-        peer.socket.sendall(b"".join(struct.pack(">BBHII", 0, 0, 0, 2 * number + 1, 1) + b"]" for number in range(count)))
+        peer.socket.sendall(
+            b"".join(
+                struct.pack(">BBHII", 0, 0, 0, 2 * number + 1, 1) + b"]" for number in range(count)
+            )
+        )
         wait_for("the first response", lambda: peer.responded, 120)
         assert server.request("GET", "/v1/kv/a")[0] == 200
         overtaken = peer.responded
@@ -146,7 +181,11 @@ def test_a_peer_with_many_costly_requests_does_not_delay_another():
 
 def test_a_large_tree_in_a_transaction_is_streamed_or_not_proposed():
     def txn(*operations):
-        code, headers, text = server.request("PUT", "/v1/txn", json.dumps([{"KV": {"Verb": verb, "Key": key}} for verb, key in operations]))
+        code, headers, text = server.request(
+            "PUT",
+            "/v1/txn",
+            json.dumps([{"KV": {"Verb": verb, "Key": key}} for verb, key in operations]),
+        )
         return code, headers, json.loads(text)
 
     with Cluster(1) as cluster:
@@ -154,27 +193,54 @@ def test_a_large_tree_in_a_transaction_is_streamed_or_not_proposed():
         keys = ["large/%02d" % number for number in range(20)]
         for key in keys:
             server.store(key, "x" * 500_000)
-        code, headers, body = txn(("get", keys[3]), ("get-tree", "large/"), ("check-not-exists", "a"), ("get-tree", "none/"), ("get-tree", "large/1"))
-        assert (code, headers["Transfer-Encoding"], body["Errors"], body["KnownLeader"]) == (200, "chunked", None, True)
+        code, headers, body = txn(
+            ("get", keys[3]),
+            ("get-tree", "large/"),
+            ("check-not-exists", "a"),
+            ("get-tree", "none/"),
+            ("get-tree", "large/1"),
+        )
+        assert (code, headers["Transfer-Encoding"], body["Errors"], body["KnownLeader"]) == (
+            200,
+            "chunked",
+            None,
+            True,
+        )
         assert [result["KV"]["Key"] for result in body["Results"]] == [keys[3], *keys, *keys[10:]]
         code, _, body = txn(("get-tree", "large/"), ("get", "a"))
         assert (code, body["Results"], body["Errors"][0]["OpIndex"]) == (409, None, 1)
         code, _, body = txn(("set", "a"), ("get-tree", "large/"))
-        assert (code, body["Errors"]) == (409, [{"OpIndex": 1, "What": "Result too large: use a longer prefix"}])
-        assert server.get_json("/v1/kv/a") is None and txn(("set", "a"), ("get-tree", "large/1"))[0] == 200
+        assert (code, body["Errors"]) == (
+            409,
+            [{"OpIndex": 1, "What": "Result too large: use a longer prefix"}],
+        )
+        assert (
+            server.get_json("/v1/kv/a") is None
+            and txn(("set", "a"), ("get-tree", "large/1"))[0] == 200
+        )
 
 
 def test_a_few_large_writes_do_not_fill_the_disk():
     def segments():
-        return {path.name for path in pathlib.Path(server.config()["data_dir"]).rglob("*") if path.is_file() and path.stat().st_size >= 60 << 20}
+        return {
+            path.name
+            for path in pathlib.Path(server.config()["data_dir"]).rglob("*")
+            if path.is_file() and path.stat().st_size >= 60 << 20
+        }
 
-    with Cluster(1, {"raft_snapshot_interval": "5s", "limits": {"kv_max_value_size": 4 << 20}}) as cluster:
+    with Cluster(
+        1, {"raft_snapshot_interval": "5s", "limits": {"kv_max_value_size": 4 << 20}}
+    ) as cluster:
         server = cluster.servers[0]
         server.store("a", "1")
         first = min(wait_for("a segment", segments, 60))
         for number in range(80):
             server.store("a", "%d" % (number % 10) * (4 << 20))
-        wait_for("the log to be trimmed", lambda: "snapshot taken" in server.log() and first not in segments(), 60)
+        wait_for(
+            "the log to be trimmed",
+            lambda: "snapshot taken" in server.log() and first not in segments(),
+            60,
+        )
         server.kill()
         server.start()
         cluster.wait_leader()

@@ -13,13 +13,34 @@ def test_cmake_requires_the_documented_library_versions(tmp_path):
     assert len(minimums) == 9
 
     def install(module, version):
-        (tmp_path / (module + ".pc")).write_text("Name: %s\nDescription: test\nVersion: %s\n" % (module, version))
+        (tmp_path / (module + ".pc")).write_text(
+            "Name: %s\nDescription: test\nVersion: %s\n" % (module, version)
+        )
 
     for module, _ in minimums:
         install(module, "0.1")
     # Each run stops at the first library that has not been upgraded yet.
     for module, minimum in minimums:
-        done = subprocess.run(["cmake", "-S", ROOT, "-B", tmp_path / "build", "-G", "Ninja", "-DPROCONSUL_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None"],
-                              env={**os.environ, "PKG_CONFIG_PATH": str(tmp_path)}, capture_output=True, text=True, timeout=120, check=False)
-        assert done.returncode != 0 and "%s %s or later" % (module.removeprefix("lib"), minimum) in done.stderr, done.stderr
+        done = subprocess.run(
+            [
+                "cmake",
+                "-S",
+                ROOT,
+                "-B",
+                tmp_path / "build",
+                "-G",
+                "Ninja",
+                "-DPROCONSUL_TESTS=OFF",
+                "-DCMAKE_BUILD_TYPE=None",
+            ],
+            env={**os.environ, "PKG_CONFIG_PATH": str(tmp_path)},
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        assert (
+            done.returncode != 0
+            and "%s %s or later" % (module.removeprefix("lib"), minimum) in done.stderr
+        ), done.stderr
         install(module, minimum)

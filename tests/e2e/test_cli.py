@@ -16,8 +16,16 @@ import pytest
 from cluster import BINARY, HTTP_PORT, Cluster, wait_for
 
 KEYS = {
-    "service/pg/leader": 100, "service/pg/members/a": 4000, "service/pg/members/b": 4000,
-    "service/pg-x": 1, "service/other/leader": 1, "vault/core": 1, "top": 1, "": 0, "ä/b/": 5}
+    "service/pg/leader": 100,
+    "service/pg/members/a": 4000,
+    "service/pg/members/b": 4000,
+    "service/pg-x": 1,
+    "service/other/leader": 1,
+    "vault/core": 1,
+    "top": 1,
+    "": 0,
+    "ä/b/": 5,
+}
 
 
 @pytest.fixture(scope="module", name="server")
@@ -33,8 +41,15 @@ def one_server():
 
 def run(server, directory, *arguments):
     environment = dict(os.environ, CONSUL_HTTP_ADDR="%s:%d" % (server.address, HTTP_PORT))
-    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, cwd=directory,
-                          env=environment, timeout=60, check=False)
+    return subprocess.run(
+        [BINARY, *arguments],
+        capture_output=True,
+        text=True,
+        cwd=directory,
+        env=environment,
+        timeout=60,
+        check=False,
+    )
 
 
 @pytest.fixture(scope="module", name="directory")
@@ -51,12 +66,15 @@ def inspect(server, directory, *flags):
     return done.stdout
 
 
-@pytest.mark.parametrize("listed, name", [
-    ("version,dc,node,status", "b-1.21.4-dc1-server-1-leader.tgz"),
-    ("status,node", "b-server-1-leader.tgz"),  # The parts have a fixed order.
-    ("dc,nosuch", "b-dc1.tgz"),
-    ("", "b.tgz"),
-])
+@pytest.mark.parametrize(
+    "listed, name",
+    [
+        ("version,dc,node,status", "b-1.21.4-dc1-server-1-leader.tgz"),
+        ("status,node", "b-server-1-leader.tgz"),  # The parts have a fixed order.
+        ("dc,nosuch", "b-dc1.tgz"),
+        ("", "b.tgz"),
+    ],
+)
 def test_append_filename_adds_details_to_the_snapshot_name(server, tmp_path, listed, name):
     done = run(server, tmp_path, "snapshot", "save", "-append-filename", listed, "b.tgz")
     assert done.returncode == 0, done.stderr
@@ -70,10 +88,18 @@ def test_only_the_last_path_component_has_an_extension(server, tmp_path):
 
 
 def test_an_unknown_append_filename_field_saves_nothing(server, tmp_path):
-    done = run(server, tmp_path, "snapshot", "save", "-append-filename=dc",
-               "-http-addr=127.0.0.1:1", "b.tgz")
+    done = run(
+        server,
+        tmp_path,
+        "snapshot",
+        "save",
+        "-append-filename=dc",
+        "-http-addr=127.0.0.1:1",
+        "b.tgz",
+    )
     assert done.returncode == 1 and done.stderr.startswith(
-        "Error connecting to Consul agent and fetching datacenter/version: Get ")
+        "Error connecting to Consul agent and fetching datacenter/version: Get "
+    )
     assert os.listdir(tmp_path) == []
 
 
@@ -82,12 +108,16 @@ def test_an_interrupted_save_leaves_no_file(tmp_path):
     must remove that file."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = "127.0.0.1:%d" % listener.getsockname()[1]
-        with subprocess.Popen([BINARY, "snapshot", "save", "-http-addr", address, "b.tgz"],
-                              cwd=tmp_path) as process:
+        with subprocess.Popen(
+            [BINARY, "snapshot", "save", "-http-addr", address, "b.tgz"], cwd=tmp_path
+        ) as process:
             peer, _ = listener.accept()
             peer.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n" + bytes(1000))
-            wait_for("the first bytes", lambda: [
-                name.stat().st_size for name in tmp_path.iterdir()] == [1000], 60)
+            wait_for(
+                "the first bytes",
+                lambda: [name.stat().st_size for name in tmp_path.iterdir()] == [1000],
+                60,
+            )
             process.send_signal(signal.SIGINT)
             assert process.wait(60) == -signal.SIGINT
             peer.close()
@@ -95,8 +125,10 @@ def test_an_interrupted_save_leaves_no_file(tmp_path):
 
 
 def test_inspect_without_flags_prints_as_consul_1_8(server, directory):
-    assert re.fullmatch(r"ID {11}\d+-\d+-\d+\nSize {9}\d+\nIndex {8}\d+\nTerm {9}\d+\n"
-                        r"Version {6}2\n\n", inspect(server, directory))
+    assert re.fullmatch(
+        r"ID {11}\d+-\d+-\d+\nSize {9}\d+\nIndex {8}\d+\nTerm {9}\d+\n" r"Version {6}2\n\n",
+        inspect(server, directory),
+    )
 
 
 def test_inspect_as_json_lists_types_and_totals(server, directory):
@@ -113,16 +145,38 @@ def test_inspect_as_json_lists_types_and_totals(server, directory):
     assert shown["StatsKV"] is None and shown["TotalSizeKV"] == 0
 
 
-@pytest.mark.parametrize("flags, expected", [
-    ([], {"service/pg": 3, "service/pg-x": 1, "service/other": 1, "vault/core": 1, "top": 1,
-          "ä/b": 1}),
-    (["-kvdepth", "1"], {"service": 5, "vault": 1, "top": 1, "ä": 1}),
-    (["-kvdepth=3"], {"service/pg/members": 2, "service/pg/leader": 1, "service/pg-x": 1,
-                      "service/other/leader": 1, "vault/core": 1, "top": 1, "ä/b/": 1}),
-    (["-kvdepth=0"], {"": 8}),
-    (["-kvfilter", "service/pg"], {"service/pg": 3, "service/pg-x": 1}),
-    (["-kvfilter=nosuch"], None),
-])
+@pytest.mark.parametrize(
+    "flags, expected",
+    [
+        (
+            [],
+            {
+                "service/pg": 3,
+                "service/pg-x": 1,
+                "service/other": 1,
+                "vault/core": 1,
+                "top": 1,
+                "ä/b": 1,
+            },
+        ),
+        (["-kvdepth", "1"], {"service": 5, "vault": 1, "top": 1, "ä": 1}),
+        (
+            ["-kvdepth=3"],
+            {
+                "service/pg/members": 2,
+                "service/pg/leader": 1,
+                "service/pg-x": 1,
+                "service/other/leader": 1,
+                "vault/core": 1,
+                "top": 1,
+                "ä/b/": 1,
+            },
+        ),
+        (["-kvdepth=0"], {"": 8}),
+        (["-kvfilter", "service/pg"], {"service/pg": 3, "service/pg-x": 1}),
+        (["-kvfilter=nosuch"], None),
+    ],
+)
 def test_inspect_groups_keys_by_prefix(server, directory, flags, expected):
     shown = json.loads(inspect(server, directory, "-kvdetails", "-format=json", *flags))
     groups = shown["StatsKV"]
@@ -137,17 +191,28 @@ def test_inspect_groups_keys_by_prefix(server, directory, flags, expected):
 
 def test_tables_are_laid_out_as_in_consul(server, directory):
     text = inspect(server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3")
-    shown = json.loads(inspect(server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3",
-                               "-format=json"))
+    shown = json.loads(
+        inspect(
+            server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3", "-format=json"
+        )
+    )
     head, types, keys = text.split("\n\n")
     assert head.split("\n")[1] == " Size         %d" % shown["Meta"]["Size"]
     assert types.split("\n")[0].split() == ["Type", "Count", "Size"]
     lines = keys.split("\n")
-    rows = [re.fullmatch(r" (.{24})(.{11})(.{%d})" % (len(line) - 36), line).groups()
-            for line in lines[:-1]]
+    rows = [
+        re.fullmatch(r" (.{24})(.{11})(.{%d})" % (len(line) - 36), line).groups()
+        for line in lines[:-1]
+    ]
     assert [row[0].strip() for row in rows] == [
-        "Key Name", "----", "service/pg/members", "service/pg/leader", "service/pg-x", "----",
-        "Total"]
+        "Key Name",
+        "----",
+        "service/pg/members",
+        "service/pg/leader",
+        "service/pg-x",
+        "----",
+        "Total",
+    ]
     assert [row[1].strip() for row in rows] == ["Count", "----", "2", "1", "1", "----", ""]
     sizes = [row[2] for row in rows]
     assert len({len(size) for size in sizes}) == 1 and sizes[0].rstrip() == "Size"
@@ -155,11 +220,14 @@ def test_tables_are_laid_out_as_in_consul(server, directory):
     assert sizes[4].rstrip() == "%dB" % shown["StatsKV"][2]["Sum"]
 
 
-@pytest.mark.parametrize("flags, text", [
-    (["-format=xml"], "Error outputting enhanced snapshot data: Unknown format: xml\n"),
-    (["-kvdetails", "-kvdepth=-1"], 'invalid value "-1" for flag -kvdepth: parse error\n'),
-    (["-kvdetails", "-kvdepth=2x"], 'invalid value "2x" for flag -kvdepth: parse error\n'),
-])
+@pytest.mark.parametrize(
+    "flags, text",
+    [
+        (["-format=xml"], "Error outputting enhanced snapshot data: Unknown format: xml\n"),
+        (["-kvdetails", "-kvdepth=-1"], 'invalid value "-1" for flag -kvdepth: parse error\n'),
+        (["-kvdetails", "-kvdepth=2x"], 'invalid value "2x" for flag -kvdepth: parse error\n'),
+    ],
+)
 def test_wrong_flags_are_named(server, directory, flags, text):
     done = run(server, directory, "snapshot", "inspect", *flags, "s.snap")
     assert (done.returncode, done.stdout, done.stderr) == (1, "", text)
@@ -175,32 +243,58 @@ def test_version_prints_json(server, directory):
     assert run(server, directory, "version", "-nosuch").returncode == 1
 
 
-@pytest.mark.parametrize("command, listed", [
-    ("snapshot save", "-append-filename"), ("snapshot inspect", "-kvdepth"), ("snapshot restore", "-http-addr"),
-    ("operator raft list-peers", "-http-addr"), ("version", "-format")])
+@pytest.mark.parametrize(
+    "command, listed",
+    [
+        ("snapshot save", "-append-filename"),
+        ("snapshot inspect", "-kvdepth"),
+        ("snapshot restore", "-http-addr"),
+        ("operator raft list-peers", "-http-addr"),
+        ("version", "-format"),
+    ],
+)
 def test_help_lists_the_flags(server, directory, command, listed):
     done = run(server, directory, *command.split(), "-h")
     assert done.returncode == 0 and listed in done.stdout and done.stderr == ""
 
 
 def test_every_command_and_group_has_help():
-    manual = subprocess.run([BINARY, "manual"], capture_output=True, text=True, timeout=60, check=True).stdout
+    manual = subprocess.run(
+        [BINARY, "manual"], capture_output=True, text=True, timeout=60, check=True
+    ).stdout
     names = re.findall(r'^\.SS "([a-z][a-z-]*(?: [a-z][a-z-]*(?= ))*)', manual, re.M)
     assert {"acl", "acl policy", "tls ca", "kv get"} < set(names)
     for name in names:
-        done = subprocess.run([BINARY, *name.split(), "-h"], capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(
+            [BINARY, *name.split(), "-h"], capture_output=True, text=True, timeout=60, check=False
+        )
         assert done.returncode == 0 and done.stdout.startswith("Usage: proconsul " + name), name
 
 
-@pytest.mark.parametrize("typed, last_line", [
-    ("membres", 'Unknown command "membres". Did you mean "members"?'),
-    ("kv gte a", 'Unknown command "gte". Did you mean "get"?'),
-    ("operator raft list", 'Unknown command "list". Did you mean "list-peers"?'),
-    ("xy", 'Unknown command "xy".'),
-    ("nonsense", 'Unknown command "nonsense".')])
+@pytest.mark.parametrize(
+    "typed, last_line",
+    [
+        ("membres", 'Unknown command "membres". Did you mean "members"?'),
+        ("kv gte a", 'Unknown command "gte". Did you mean "get"?'),
+        ("operator raft list", 'Unknown command "list". Did you mean "list-peers"?'),
+        ("xy", 'Unknown command "xy".'),
+        ("nonsense", 'Unknown command "nonsense".'),
+    ],
+)
 def test_a_mistyped_command_gets_a_suggestion(typed, last_line):
-    done = subprocess.run(["/bin/other", *typed.split()], executable=BINARY, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode != 0 and done.stderr.startswith("Usage: other ") and done.stderr.splitlines()[-1] == last_line
+    done = subprocess.run(
+        ["/bin/other", *typed.split()],
+        executable=BINARY,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert (
+        done.returncode != 0
+        and done.stderr.startswith("Usage: other ")
+        and done.stderr.splitlines()[-1] == last_line
+    )
 
 
 def test_a_restore_brings_back_what_was_saved(server, tmp_path):
@@ -221,27 +315,40 @@ def test_a_refused_restore_reports_its_reason_for_any_file_size(server, tmp_path
     assert done.stderr.startswith("Error restoring snapshot: Unexpected response code: ")
 
 
-@pytest.mark.parametrize("words, expected", [
-    (["consul", "k"], ["keygen", "keyring", "kv"]),
-    (["consul", "kv", ""], ["delete", "export", "get", "import", "put"]),
-    (["consul", "kv", "get", "-ke"], ["-keys"]),
-    (["proconsul", "operator", "raft", "l"], ["list-peers"]),
-])
+@pytest.mark.parametrize(
+    "words, expected",
+    [
+        (["consul", "k"], ["keygen", "keyring", "kv"]),
+        (["consul", "kv", ""], ["delete", "export", "get", "import", "put"]),
+        (["consul", "kv", "get", "-ke"], ["-keys"]),
+        (["proconsul", "operator", "raft", "l"], ["list-peers"]),
+    ],
+)
 def test_bash_completes_commands_and_options(words, expected, tmp_path):
     script = tmp_path / "completion"
     with open(script, "wb") as file:
         subprocess.run([BINARY, "completion", "bash"], stdout=file, timeout=60, check=True)
     line = '. "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _proconsul; printf "%s\\n" "${COMPREPLY[@]}"'
-    done = subprocess.run(["bash", "-c", line, str(script), *words], capture_output=True, text=True,
-                          timeout=60, check=True)
+    done = subprocess.run(
+        ["bash", "-c", line, str(script), *words],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=True,
+    )
     assert done.stdout.split() == expected
 
 
 def test_an_installation_brings_manual_page_and_completion(tmp_path):
     """Installs from the build directory that contains the program under test."""
     build = os.path.dirname(os.path.realpath(BINARY))
-    subprocess.run(["cmake", "--install", build], env=dict(os.environ, DESTDIR=str(tmp_path)),
-                   stdout=subprocess.DEVNULL, timeout=60, check=True)
+    subprocess.run(
+        ["cmake", "--install", build],
+        env=dict(os.environ, DESTDIR=str(tmp_path)),
+        stdout=subprocess.DEVNULL,
+        timeout=60,
+        check=True,
+    )
     share = tmp_path / "usr" / "local" / "share"
     page = gzip.decompress((share / "man" / "man1" / "proconsul.1.gz").read_bytes()).decode()
     assert "(null)" not in page and os.listdir(share.parent / "bin") == ["proconsul"]
@@ -251,7 +358,9 @@ def test_an_installation_brings_manual_page_and_completion(tmp_path):
 
 
 def test_a_semaphore_keeps_its_holders_when_they_cannot_be_listed(server, tmp_path):
-    """A failed listing must not count as "no live holders", which would admit more commands than the limit."""
+    """A failed listing must not count as "no live holders", which would admit more commands than
+    the limit."""
+
     class FailListings(http.server.BaseHTTPRequestHandler):
         def relay(self):
             status, body = 500, b"No cluster leader"
@@ -272,7 +381,11 @@ def test_a_semaphore_keeps_its_holders_when_they_cannot_be_listed(server, tmp_pa
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), FailListings) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         # The outer command holds one slot while the inner one competes through the proxy.
-        inner = "%s lock -http-addr 127.0.0.1:%d -n 2 slots touch ran; %s kv get slots/.lock" % (BINARY, proxy.server_port, BINARY)
+        inner = "%s lock -http-addr 127.0.0.1:%d -n 2 slots touch ran; %s kv get slots/.lock" % (
+            BINARY,
+            proxy.server_port,
+            BINARY,
+        )
         result = run(server, tmp_path, "lock", "-n", "2", "slots", inner)
         proxy.shutdown()
     assert "Lock acquisition failed" in result.stderr

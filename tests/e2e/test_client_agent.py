@@ -19,8 +19,13 @@ def cluster():
         for _ in range(2):
             started.start_agent()
         for agent in started.agents:
-            wait_for(agent.name + " in the catalog",
-                     lambda: (started.servers[0].get_json("/v1/catalog/node/" + agent.name) or {}).get("Node"), 60)
+            wait_for(
+                agent.name + " in the catalog",
+                lambda: (started.servers[0].get_json("/v1/catalog/node/" + agent.name) or {}).get(
+                    "Node"
+                ),
+                60,
+            )
         yield started
 
 
@@ -51,13 +56,25 @@ def test_responses_equal_those_of_a_server(cluster, agent):
     for first in (agent, server):
         other = server if first is agent else agent
         assert first.put("a/b%20c", "x" * 100000)
-        for path in ("/v1/kv/a/b%20c", "/v1/kv/?recurse", "/v1/kv/?keys", "/v1/catalog/nodes", "/v1/status/leader",
-                     "/v1/kv/absent", "/v1/health/state/any", "/v1/session/list"):
+        for path in (
+            "/v1/kv/a/b%20c",
+            "/v1/kv/?recurse",
+            "/v1/kv/?keys",
+            "/v1/catalog/nodes",
+            "/v1/status/leader",
+            "/v1/kv/absent",
+            "/v1/health/state/any",
+            "/v1/session/list",
+        ):
             one, another = (member.request("GET", path) for member in (first, other))
             assert one[0] == another[0] and one[2] == another[2], path
             assert one[1]["X-Consul-Index"] == another[1]["X-Consul-Index"], path
-    status, _, body = agent.request("PUT", "/v1/kv/x?acquire=11111111-2222-3333-4444-555555555555", "v")
-    assert status == 500 and body.startswith(b"invalid session"), "Patroni looks at how errors begin"
+    status, _, body = agent.request(
+        "PUT", "/v1/kv/x?acquire=11111111-2222-3333-4444-555555555555", "v"
+    )
+    assert status == 500 and body.startswith(
+        b"invalid session"
+    ), "Patroni looks at how errors begin"
 
 
 def test_sessions_belong_to_the_agents_node(cluster, agent):
@@ -74,10 +91,12 @@ def test_sessions_belong_to_the_agents_node(cluster, agent):
 def test_services_are_registered_with_the_agents_node(cluster, agent):
     server = cluster.servers[0]
     put(agent, "/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": {"TTL": "1h"}})
-    entry, = server.get_json("/v1/health/service/web")
+    (entry,) = server.get_json("/v1/health/service/web")
     assert (entry["Node"]["Node"], entry["Node"]["Address"]) == (agent.name, agent.address)
-    assert {check["CheckID"]: check["Status"] for check in entry["Checks"]} == \
-        {"serfHealth": "passing", "service:web": "critical"}
+    assert {check["CheckID"]: check["Status"] for check in entry["Checks"]} == {
+        "serfHealth": "passing",
+        "service:web": "critical",
+    }
     put(agent, "/v1/agent/check/pass/service:web")
     assert len(server.get_json("/v1/health/service/web?passing")) == 1
     put(agent, "/v1/agent/service/deregister/web")
@@ -85,11 +104,17 @@ def test_services_are_registered_with_the_agents_node(cluster, agent):
 
 
 def offer(agent, role):
-    put(agent, "/v1/agent/service/register", {"Name": "pg", "Tags": [role], "EnableTagOverride": True})
+    put(
+        agent,
+        "/v1/agent/service/register",
+        {"Name": "pg", "Tags": [role], "EnableTagOverride": True},
+    )
 
 
 def roles(server):
-    return {entry["Node"]: entry["ServiceTags"] for entry in server.get_json("/v1/catalog/service/pg")}
+    return {
+        entry["Node"]: entry["ServiceTags"] for entry in server.get_json("/v1/catalog/service/pg")
+    }
 
 
 def test_the_newest_registration_wins_over_a_restore(cluster, agent):
@@ -97,7 +122,11 @@ def test_the_newest_registration_wins_over_a_restore(cluster, agent):
     server = cluster.servers[0]
     offer(agent, "primary")
     offer(server, "replica")
-    wait_for("the old roles", lambda: roles(server) == {agent.name: ["primary"], server.name: ["replica"]}, 30)
+    wait_for(
+        "the old roles",
+        lambda: roles(server) == {agent.name: ["primary"], server.name: ["replica"]},
+        30,
+    )
     snapshot = server.request("GET", "/v1/snapshot")[2]
     offer(agent, "replica")
     offer(server, "primary")
@@ -106,18 +135,32 @@ def test_the_newest_registration_wins_over_a_restore(cluster, agent):
     assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
     wait_for("the new roles after the restore", lambda: roles(server) == swapped, 30)
 
-    put(server, "/v1/catalog/register", {"Node": agent.name, "SkipNodeUpdate": True, "Service": {
-        "Service": "pg", "Tags": ["primary"], "EnableTagOverride": True}})
-    wait_for("tags that were set later", lambda: agent.get_json("/v1/agent/services")["pg"]["Tags"] == ["primary"], 30)
+    put(
+        server,
+        "/v1/catalog/register",
+        {
+            "Node": agent.name,
+            "SkipNodeUpdate": True,
+            "Service": {"Service": "pg", "Tags": ["primary"], "EnableTagOverride": True},
+        },
+    )
+    wait_for(
+        "tags that were set later",
+        lambda: agent.get_json("/v1/agent/services")["pg"]["Tags"] == ["primary"],
+        30,
+    )
     for host in (agent, server):
         put(host, "/v1/agent/service/deregister/pg")
 
 
 def test_an_agent_that_cannot_sync_reports_it_in_gossip(cluster, agent):
     """The agent still hears gossip, as it does when its whole rack is cut off."""
+
     def unsynced():
         members = cluster.agents[1].get_json("/v1/agent/members")
-        return "unsynced" in next(member["Tags"] for member in members if member["Name"] == agent.name)
+        return "unsynced" in next(
+            member["Tags"] for member in members if member["Name"] == agent.name
+        )
 
     wait_for("a synced agent", lambda: not unsynced(), 30)
     for server in cluster.servers[1:]:
@@ -150,6 +193,7 @@ def test_no_read_fails_when_a_server_dies(cluster, agent):
             except Exception as error:  # pylint: disable=broad-except
                 failures.append(repr(error))
                 return
+
     thread = threading.Thread(target=first)
     thread.start()
     try:
@@ -173,7 +217,10 @@ def test_a_blocking_query_moves_on_to_another_server(cluster, agent):
     index = agent.request("GET", "/v1/kv/watched")[1]["X-Consul-Index"]
     seen = []
     thread = threading.Thread(
-        target=lambda: seen.append(agent.request("GET", "/v1/kv/watched?wait=60s&index=" + index, timeout=90)))
+        target=lambda: seen.append(
+            agent.request("GET", "/v1/kv/watched?wait=60s&index=" + index, timeout=90)
+        )
+    )
     thread.start()
     # Let the query start blocking. If this is too short, the test is weaker but still passes.
     time.sleep(0.5)
@@ -188,16 +235,21 @@ def test_an_agent_recovers_after_all_servers_restart(cluster, agent):
     for server in cluster.servers:
         server.kill()
     status, _, body = agent.request("GET", "/v1/kv/lock", timeout=90)
-    assert status == 500 and body.startswith((b"rpc error getting client: ", b"No known Consul servers"))
+    assert status == 500 and body.startswith(
+        (b"rpc error getting client: ", b"No known Consul servers")
+    )
     put(agent, "/v1/agent/service/register", {"Name": "meanwhile"})
     put(agent, "/v1/agent/service/deregister/before")
     assert set(agent.get_json("/v1/agent/services")) == {"meanwhile"}
     for server in cluster.servers:
         server.start()
     cluster.wait_leader()
-    wait_for("the catalog has what was registered meanwhile",
-             lambda: len(cluster.servers[0].get_json("/v1/catalog/service/meanwhile")) == 1 and
-             cluster.servers[0].get_json("/v1/catalog/service/before") == [], 60)
+    wait_for(
+        "the catalog has what was registered meanwhile",
+        lambda: len(cluster.servers[0].get_json("/v1/catalog/service/meanwhile")) == 1
+        and cluster.servers[0].get_json("/v1/catalog/service/before") == [],
+        60,
+    )
     put(agent, "/v1/agent/service/deregister/meanwhile")
 
 
@@ -206,9 +258,10 @@ def test_a_killed_agent_reloads_its_services(cluster, agent):
     put(agent, "/v1/agent/check/pass/service:kept")
     session = json.loads(put(agent, "/v1/session/create", {"TTL": "60s", "Checks": []}))["ID"]
     agent.kill()
-    for directory in ("services", "checks"):  # Simulate files that a machine crash left half-written.
+    # Simulate files that a machine crash left half-written.
+    for directory in ("services", "checks"):
         with open(os.path.join(agent.data_dir, directory, "torn"), "w", encoding="utf-8") as file:
-            file.write("{\"Name\": \"to")
+            file.write('{"Name": "to')
     agent.start()
     wait_for("the agent", lambda: "kept" in agent.get_json("/v1/agent/services"), 60)
     assert agent.get_json("/v1/agent/checks")["service:kept"]["Status"] == "passing"
@@ -241,14 +294,24 @@ def test_an_agent_starts_quickly(cluster, agent):
 def test_blocking_queries_do_not_delay_a_stop(cluster, agent, kind):
     """Regression test: a query without ?wait, or one that the agent serves itself, held the stop
     for 5 s and then lost its connection."""
-    node = agent if kind == "agent" else next(one for one in cluster.servers if one.address not in one.leader())
+    node = (
+        agent
+        if kind == "agent"
+        else next(one for one in cluster.servers if one.address not in one.leader())
+    )
     put(node, "/v1/agent/service/register", {"Name": "held"})
     node.store("held", "1")
-    paths = ["/v1/kv/held?consistent=&index=999999999", "/v1/health/service/held?index=999999999",
-             "/v1/event/list?index=" + node.request("GET", "/v1/event/list")[1]["X-Consul-Index"],
-             "/v1/agent/service/held?hash=" + node.get_json("/v1/agent/service/held")["ContentHash"]]
+    paths = [
+        "/v1/kv/held?consistent=&index=999999999",
+        "/v1/health/service/held?index=999999999",
+        "/v1/event/list?index=" + node.request("GET", "/v1/event/list")[1]["X-Consul-Index"],
+        "/v1/agent/service/held?hash=" + node.get_json("/v1/agent/service/held")["ContentHash"],
+    ]
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(socket.create_connection((node.address, HTTP_PORT), 60)) for _ in paths]
+        clients = [
+            stack.enter_context(socket.create_connection((node.address, HTTP_PORT), 60))
+            for _ in paths
+        ]
         for client, path in zip(clients, paths):
             client.sendall(b"GET %s HTTP/1.1\r\nHost: a\r\n\r\n" % path.encode())
         node.store("unrelated", "1")  # By now the node has read the queries.
@@ -263,18 +326,31 @@ def test_an_agent_leaves_the_cluster_only_on_request(cluster):
     agent = cluster.start_agent()
 
     def status():
-        members = {member["Name"]: member["Status"] for member in server.get_json("/v1/agent/members")}
+        members = {
+            member["Name"]: member["Status"] for member in server.get_json("/v1/agent/members")
+        }
         return members.get(agent.name)
+
     wait_for("the agent is a member", lambda: status() == 1, 60)
     assert agent.stop() == 1, "SIGTERM does not make it leave"
     assert status() in (1, 4)
     agent.start()
-    wait_for("the agent is back", lambda: agent.get_json("/v1/kv/?keys") is not None and status() == 1, 60)
+    wait_for(
+        "the agent is back",
+        lambda: agent.get_json("/v1/kv/?keys") is not None and status() == 1,
+        60,
+    )
     put(agent, "/v1/agent/leave")
     assert agent.process.wait(60) == 0
     wait_for("the agent has left", lambda: status() in (3, None), 60)
-    wait_for("its node is gone", lambda: (server.get_json("/v1/catalog/node/" + agent.name) or {}).get("Node") is None, 60)
-    assert agent.log().count("Synced node info") <= 3, "it must not come back as long as the agent runs"
+    wait_for(
+        "its node is gone",
+        lambda: (server.get_json("/v1/catalog/node/" + agent.name) or {}).get("Node") is None,
+        60,
+    )
+    assert (
+        agent.log().count("Synced node info") <= 3
+    ), "it must not come back as long as the agent runs"
 
 
 def test_connections_to_the_server_port_leave_from_bind_addr():
@@ -290,7 +366,9 @@ def test_connections_to_the_server_port_leave_from_bind_addr():
 def test_gossip_connections_leave_from_bind_addr(cluster, agent):
     with socket.create_server((cluster.network + "200", SERF_PORT)) as listener:
         listener.settimeout(60)
-        join = threading.Thread(target=agent.request, args=("PUT", "/v1/agent/join/" + listener.getsockname()[0]))
+        join = threading.Thread(
+            target=agent.request, args=("PUT", "/v1/agent/join/" + listener.getsockname()[0])
+        )
         join.start()
         connection, (source, _) = listener.accept()
         connection.close()

@@ -53,20 +53,31 @@ def resolve(agent, name, kind="A", seconds=15):
 
 def wait_serving(agent):
     """Waits until the agent responds to DNS. Queries sent before its socket is open are lost."""
+
     def serves():
         try:
             return query(agent, "0a000001.addr.consul", seconds=0.2)
         except dns.exception.Timeout:
             return False
+
     begin = time.monotonic()
     wait_for("DNS", serves, 30)
     return time.monotonic() - begin
 
 
 def register(server, node, address, service="patroni", tags=("master",), status="passing"):
-    code, _, text = server.request("PUT", "/v1/catalog/register", json.dumps({
-        "Node": node, "Address": address, "Service": {"Service": service, "Tags": list(tags), "Port": 5432},
-        "Check": {"Name": "pg", "ServiceID": service, "Status": status}}))
+    code, _, text = server.request(
+        "PUT",
+        "/v1/catalog/register",
+        json.dumps(
+            {
+                "Node": node,
+                "Address": address,
+                "Service": {"Service": service, "Tags": list(tags), "Port": 5432},
+                "Check": {"Name": "pg", "ServiceID": service, "Status": status},
+            }
+        ),
+    )
     assert code == 200, text
 
 
@@ -75,17 +86,34 @@ def test_an_agent_responds_like_a_server(cluster, agent):
     register(server, "db1", "10.1.0.1")
     register(server, "db2", "10.1.0.2", tags=["replica"])
     register(server, "db3", "db1.node.consul", "alias", [])
-    wait_for("the agent in the catalog", lambda: resolve(server, agent.name + ".node.consul") == [agent.address], 60)
-    for name, kind in ((MASTER, "A"), ("patroni.service.consul", "A"), ("patroni.service.consul", "SRV"),
-                       ("db2.node.consul", "ANY"), ("alias.service.consul", "A"), ("consul.service.consul", "A"),
-                       ("nobody.service.consul", "A"), ("nobody.node.consul", "A"), ("consul", "NS"),
-                       ("0a010001.addr.dc1.consul", "A"), ("2.0.1.10.in-addr.arpa", "PTR"),
-                       (agent.name + ".node.dc1.consul", "A"), ("patroni.service.other.consul", "A")):
+    wait_for(
+        "the agent in the catalog",
+        lambda: resolve(server, agent.name + ".node.consul") == [agent.address],
+        60,
+    )
+    for name, kind in (
+        (MASTER, "A"),
+        ("patroni.service.consul", "A"),
+        ("patroni.service.consul", "SRV"),
+        ("db2.node.consul", "ANY"),
+        ("alias.service.consul", "A"),
+        ("consul.service.consul", "A"),
+        ("nobody.service.consul", "A"),
+        ("nobody.node.consul", "A"),
+        ("consul", "NS"),
+        ("0a010001.addr.dc1.consul", "A"),
+        ("2.0.1.10.in-addr.arpa", "PTR"),
+        (agent.name + ".node.dc1.consul", "A"),
+        ("patroni.service.other.consul", "A"),
+    ):
         # The first query fetches the entry from a server; the second uses the mirror.
         for _ in range(2):
             assert resolve(agent, name, kind) == resolve(server, name, kind), (name, kind)
         own, other = query(agent, name, kind), query(server, name, kind)
-        assert own.flags == other.flags and len(own.additional) == len(other.additional), (name, kind)
+        assert own.flags == other.flags and len(own.additional) == len(other.additional), (
+            name,
+            kind,
+        )
 
 
 def test_a_failover_is_seen_within_milliseconds(cluster, agent):
@@ -102,18 +130,24 @@ def test_a_failover_is_seen_within_milliseconds(cluster, agent):
         delays.append(time.monotonic() - begin)
         time.sleep(0.11)  # Changes that follow each other more closely are sent together.
     delays.sort()
-    print("ms until the new address is told: median %.1f, most %.1f" % (delays[20] * 1e3, delays[-1] * 1e3))
+    print(
+        "ms until the new address is told: median %.1f, most %.1f"
+        % (delays[20] * 1e3, delays[-1] * 1e3)
+    )
     assert delays[20] < 0.05
 
 
 def test_a_burst_of_new_names_is_resolved(cluster, agent):
-    """The mirror fetches 64 new names at a time. The other queries must wait their turn instead of failing."""
+    """The mirror fetches 64 new names at a time. The other queries must wait their turn instead of
+    failing."""
     names = ["burst%d" % number for number in range(100)]
     for name in names:
         register(cluster.servers[0], "burst", "10.6.0.1", name)
     with socket.socket(type=socket.SOCK_DGRAM) as udp:
         udp.settimeout(30)
-        queries = [dns.message.make_query(name + ".service.consul", "A").to_wire() for name in names]
+        queries = [
+            dns.message.make_query(name + ".service.consul", "A").to_wire() for name in names
+        ]
         agent.pause()  # All queries arrive together.
         try:
             for query in queries:
@@ -125,7 +159,8 @@ def test_a_burst_of_new_names_is_resolved(cluster, agent):
 
 
 def test_the_mirror_follows_a_rebuilt_cluster():
-    """The new cluster's indexes are lower, so a blocking query that is resent there would wait for a minute."""
+    """The new cluster's indexes are lower, so a blocking query that is resent there would wait for
+    a minute."""
     with Cluster(size=1, extra=PATIENT) as small:
         server, agent = small.servers[0], small.start_agent()
         wait_serving(agent)
@@ -153,7 +188,11 @@ def test_a_moved_agent_does_not_use_the_former_clusters_mirrors():
         register(server, "db1", "10.8.0.1")
         wait_for("the address", lambda: resolve(agent, MASTER) == ["10.8.0.1"], 30)
         members = pathlib.Path(agent.data_dir, "serf", "local.snapshot")
-        wait_for("the saved cluster ID", lambda: members.exists() and "# cluster:" in members.read_text(), 30)
+        wait_for(
+            "the saved cluster ID",
+            lambda: members.exists() and "# cluster:" in members.read_text(),
+            30,
+        )
         agent.stop()
         server.kill()
         shutil.copytree(mirror, mirror + ".dc2")
@@ -184,6 +223,7 @@ def test_dns_keeps_working_without_servers(cluster, agent):
                 failures.append(response)
                 return
             time.sleep(0.002)
+
     thread = threading.Thread(target=keep_querying)
     thread.start()
     try:
@@ -211,7 +251,11 @@ def test_dns_keeps_working_without_servers(cluster, agent):
     cluster.wait_leader()
     register(server, "db1", "10.3.0.2")
     seen = set()
-    wait_for("the new address", lambda: seen.add(str(resolve(agent, MASTER))) or "['10.3.0.2']" in seen, 60)
+    wait_for(
+        "the new address",
+        lambda: seen.add(str(resolve(agent, MASTER))) or "['10.3.0.2']" in seen,
+        60,
+    )
     assert seen <= {"['10.3.0.1']", "['10.3.0.2']"}
 
 
@@ -233,7 +277,9 @@ def test_a_damaged_mirror_file_does_not_prevent_a_start(cluster, agent):
         wait_for("the answer", lambda: resolve(agent, MASTER) == ["10.4.0.1"], 30)
 
 
-def test_without_allow_stale_the_leader_confirms_each_response(cluster, agent):  # pylint: disable=unused-argument
+def test_without_allow_stale_the_leader_confirms_each_response(
+    cluster, agent
+):  # pylint: disable=unused-argument
     """With allow_stale disabled, a response reflects every write that preceded the query. Without a
     leader, the query fails."""
     strict = cluster.start_agent({"dns_config": {"allow_stale": False}})

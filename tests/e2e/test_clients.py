@@ -40,12 +40,17 @@ def fixture_node(tmp_path_factory):
     directory = str(tmp_path_factory.mktemp("node"))
     for name in os.listdir(CLIENTS):
         shutil.copy(os.path.join(CLIENTS, name), directory)
-    subprocess.run(["npm", "install", "--no-audit", "--no-fund", "--no-package-lock",
-                    "--loglevel=error"], cwd=directory, check=True, timeout=300)
+    subprocess.run(
+        ["npm", "install", "--no-audit", "--no-fund", "--no-package-lock", "--loglevel=error"],
+        cwd=directory,
+        check=True,
+        timeout=300,
+    )
     return directory
 
 
 # --- python-consul ---
+
 
 def test_python_consul_reads_writes_and_waits(one):
     client = connect(one)
@@ -93,12 +98,16 @@ def test_python_consul_locks_with_sessions(one):
 
 def test_python_consul_registers_and_finds_services(one):
     client = connect(one)
-    assert client.agent.service.register("py-db", service_id="py-db-1", port=5432,
-                                         tags=["master"], check=consul.Check.ttl("1h"))
+    assert client.agent.service.register(
+        "py-db", service_id="py-db-1", port=5432, tags=["master"], check=consul.Check.ttl("1h")
+    )
     # python-consul's ttl_pass and deregister send GET, which Consul has rejected since 1.0.
     assert one.request("PUT", "/v1/agent/check/pass/service:py-db-1")[0] == 200
-    found = wait_for("the service in the catalog", lambda: client.health.service(
-        "py-db", passing=True, tag="master")[1], 60)
+    found = wait_for(
+        "the service in the catalog",
+        lambda: client.health.service("py-db", passing=True, tag="master")[1],
+        60,
+    )
     assert found[0]["Service"]["Port"] == 5432
     assert "py-db" in client.catalog.services()[1]
     assert one.request("PUT", "/v1/agent/service/deregister/py-db-1")[0] == 200
@@ -108,26 +117,51 @@ def test_python_consul_registers_and_finds_services(one):
 
 # --- npm's consul ---
 
+
 def test_npm_consul_calls(one, node):
-    response = subprocess.run(["node", "calls.js", one.address, str(HTTP_PORT)], cwd=node,
-                              capture_output=True, text=True, timeout=120, check=False)
+    response = subprocess.run(
+        ["node", "calls.js", one.address, str(HTTP_PORT)],
+        cwd=node,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
     assert response.returncode == 0, response.stderr
     seen = json.loads(response.stdout)
     assert seen["leader"].startswith(one.address)
     del seen["leader"]
     assert seen == {
-        "set": True, "get": ["node/key", "value"], "cas": [True, False], "acquire": True,
-        "refused": False, "holder": True, "renew": "600s", "release": True,
-        "sessions": ["js", "other"], "destroyed": True, "keys": ["node/key", "node/lock"],
-        "txn": "t", "services": ["js-service"], "peers": 1, "members": 1, "datacenters": ["dc1"],
-        "health": 1, "nodes": 1}
+        "set": True,
+        "get": ["node/key", "value"],
+        "cas": [True, False],
+        "acquire": True,
+        "refused": False,
+        "holder": True,
+        "renew": "600s",
+        "release": True,
+        "sessions": ["js", "other"],
+        "destroyed": True,
+        "keys": ["node/key", "node/lock"],
+        "txn": "t",
+        "services": ["js-service"],
+        "peers": 1,
+        "members": 1,
+        "datacenters": ["dc1"],
+        "health": 1,
+        "nodes": 1,
+    }
 
 
 def test_npm_consul_watch_sees_changes_across_a_restart(node):
     with Cluster(size=1) as cluster:
         server = cluster.servers[0]
-        watch = subprocess.Popen(["node", "watch.js", server.address, str(HTTP_PORT), "w"],
-                                 cwd=node, stdout=subprocess.PIPE, text=True)
+        watch = subprocess.Popen(
+            ["node", "watch.js", server.address, str(HTTP_PORT), "w"],
+            cwd=node,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
         late = threading.Timer(180, watch.kill)  # Killing the script unblocks readline().
         late.start()
         try:
@@ -151,62 +185,108 @@ def test_npm_consul_watch_sees_changes_across_a_restart(node):
 
 # --- curl, with the requests that operators and Patroni send ---
 
+
 def curl(server, *arguments):
     target = arguments[-1].replace("LOCAL", "http://%s:%d" % (server.address, HTTP_PORT))
-    response = subprocess.run(["curl", "-s", "--max-time", "60"] + list(arguments[:-1]) + [target],
-                              capture_output=True, text=True, timeout=90, check=False)
+    response = subprocess.run(
+        ["curl", "-s", "--max-time", "60"] + list(arguments[:-1]) + [target],
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=False,
+    )
     assert response.returncode == 0, (arguments, response)
     return response.stdout
 
 
 def test_curl_works_for_operator_requests(one):
     scope = "LOCAL/v1/kv/service/pg-ha-cluster/"
-    session = json.loads(curl(one, "-X", "PUT", "-d", json.dumps(
-        {"Name": "pg-ha-cluster-patroni-03", "TTL": "15s", "LockDelay": "1s",
-         "Behavior": "delete", "Checks": ["serfHealth"]}), "LOCAL/v1/session/create"))["ID"]
-    assert json.loads(curl(one, "-X", "PUT", "LOCAL/v1/session/renew/" + session))[0]["TTL"] == "15s"
+    session = json.loads(
+        curl(
+            one,
+            "-X",
+            "PUT",
+            "-d",
+            json.dumps(
+                {
+                    "Name": "pg-ha-cluster-patroni-03",
+                    "TTL": "15s",
+                    "LockDelay": "1s",
+                    "Behavior": "delete",
+                    "Checks": ["serfHealth"],
+                }
+            ),
+            "LOCAL/v1/session/create",
+        )
+    )["ID"]
+    assert (
+        json.loads(curl(one, "-X", "PUT", "LOCAL/v1/session/renew/" + session))[0]["TTL"] == "15s"
+    )
     member = '{"conn_url":"postgres://10.0.0.1:5432/postgres","state":"running"}'
-    assert curl(one, "-X", "PUT", "-d", member,
-                scope + "members/patroni-03?acquire=" + session) == "true"
+    assert (
+        curl(one, "-X", "PUT", "-d", member, scope + "members/patroni-03?acquire=" + session)
+        == "true"
+    )
     assert curl(one, "-X", "PUT", "-d", "patroni-03", scope + "leader?acquire=" + session) == "true"
     assert curl(one, "-X", "PUT", "-d", "50331648", scope + "optime/leader") == "true"
 
     leader = json.loads(curl(one, scope + "leader"))[0]
     assert base64.b64decode(leader["Value"]) == b"patroni-03"
     assert leader["Session"] == session
-    assert [entry["Key"].rpartition("pg-ha-cluster/")[2] for entry in
-            json.loads(curl(one, scope + "?recurse=1"))] == [
-                "leader", "members/patroni-03", "optime/leader"]
+    assert [
+        entry["Key"].rpartition("pg-ha-cluster/")[2]
+        for entry in json.loads(curl(one, scope + "?recurse=1"))
+    ] == ["leader", "members/patroni-03", "optime/leader"]
     assert curl(one, scope + "optime/leader?raw") == "50331648"
     waited = json.loads(curl(one, scope + "leader?wait=0.350981s&index=%d" % leader["ModifyIndex"]))
     assert waited[0]["ModifyIndex"] == leader["ModifyIndex"]
     listed = json.loads(curl(one, "LOCAL/v1/session/list"))
-    assert [(entry["Name"], entry["TTL"], entry["NodeChecks"]) for entry in listed
-            if entry["ID"] == session] == [("pg-ha-cluster-patroni-03", "15s", ["serfHealth"])]
-    assert session in {entry["ID"] for entry in
-                       json.loads(curl(one, "LOCAL/v1/session/node/" + one.name))}
+    assert [
+        (entry["Name"], entry["TTL"], entry["NodeChecks"])
+        for entry in listed
+        if entry["ID"] == session
+    ] == [("pg-ha-cluster-patroni-03", "15s", ["serfHealth"])]
+    assert session in {
+        entry["ID"] for entry in json.loads(curl(one, "LOCAL/v1/session/node/" + one.name))
+    }
     assert curl(one, "-X", "DELETE", scope + "leader?cas=%d" % leader["ModifyIndex"]) == "true"
     assert curl(one, "-X", "PUT", "LOCAL/v1/session/destroy/" + session) == "true"
     assert [entry["Key"] for entry in json.loads(curl(one, scope + "?recurse=1"))] == [
-        "service/pg-ha-cluster/optime/leader"]
+        "service/pg-ha-cluster/optime/leader"
+    ]
     assert curl(one, "-X", "DELETE", scope + "?recurse=1") == "true"
     assert curl(one, "--http1.0", scope + "leader") == ""
-    assert curl(one, "-d", "x" * 100, "-X", "PUT", "-H", "Transfer-Encoding: chunked",
-                "LOCAL/v1/kv/chunked") == "true"
-    assert curl(one, "-d", "x" * 2000, "-X", "PUT", "-H", "Expect: 100-continue",
-                "LOCAL/v1/kv/expect") == "true"
+    assert (
+        curl(
+            one,
+            "-d",
+            "x" * 100,
+            "-X",
+            "PUT",
+            "-H",
+            "Transfer-Encoding: chunked",
+            "LOCAL/v1/kv/chunked",
+        )
+        == "true"
+    )
+    assert (
+        curl(one, "-d", "x" * 2000, "-X", "PUT", "-H", "Expect: 100-continue", "LOCAL/v1/kv/expect")
+        == "true"
+    )
     assert curl(one, "LOCAL/v1/kv/expect?raw") == "x" * 2000
 
 
 # --- Prometheus ---
+
 
 def test_promtool_accepts_the_metrics_page(one):
     one.put("metrics", "1")
     status, headers, page = one.request("GET", "/v1/agent/metrics?format=prometheus")
     assert status == 200, page
     assert headers["Content-Type"].startswith("text/plain")
-    check = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True,
-                           timeout=60, check=False)
+    check = subprocess.run(
+        ["promtool", "check", "metrics"], input=page, capture_output=True, timeout=60, check=False
+    )
     # Status 3 means that the page parses but promtool dislikes some names. The names must match
     # Consul's.
     assert check.returncode in (0, 3), check.stderr
@@ -214,6 +294,7 @@ def test_promtool_accepts_the_metrics_page(one):
 
 
 # --- lock recipes while servers are killed ---
+
 
 class Candidate(threading.Thread):
     """Repeats `recipe(client, session)` with python-consul until stopped, and picks a new random
@@ -283,8 +364,11 @@ def semaphore(client, session, limit=2):
         holders = set(json.loads(lock["Value"])) & alive if lock else set()
         if len(holders) >= limit:
             return None
-        if client.kv.put("recipe/semaphore/.lock", json.dumps(sorted(holders | {session})),
-                         cas=lock["ModifyIndex"] if lock else 0):
+        if client.kv.put(
+            "recipe/semaphore/.lock",
+            json.dumps(sorted(holders | {session})),
+            cas=lock["ModifyIndex"] if lock else 0,
+        ):
             break
     began = time.monotonic_ns()
     time.sleep(HOLD_SECONDS)
@@ -292,8 +376,9 @@ def semaphore(client, session, limit=2):
     while True:
         _, lock = client.kv.get("recipe/semaphore/.lock", consistency="consistent")
         holders = set(json.loads(lock["Value"])) - {session}
-        if client.kv.put("recipe/semaphore/.lock", json.dumps(sorted(holders)),
-                         cas=lock["ModifyIndex"]):
+        if client.kv.put(
+            "recipe/semaphore/.lock", json.dumps(sorted(holders)), cas=lock["ModifyIndex"]
+        ):
             break
     client.kv.delete(mine)
     return began, ended
@@ -315,8 +400,11 @@ def kill_one_by_one(cluster, rounds, pause):
     for number in range(rounds):
         time.sleep(pause)
         leader = cluster.wait_leader(60)
-        victim = leader if number % 2 == 0 else random.choice(
-            [server for server in cluster.live() if server is not leader])
+        victim = (
+            leader
+            if number % 2 == 0
+            else random.choice([server for server in cluster.live() if server is not leader])
+        )
         victim.kill()
         time.sleep(pause)
         victim.start()
@@ -326,13 +414,23 @@ def kill_one_by_one(cluster, rounds, pause):
 def test_locks_and_semaphores_never_exceed_their_limit_while_servers_die(node):
     with Cluster(size=5) as cluster:
         addresses = [server.address for server in cluster.servers]
-        scripts = [subprocess.Popen(["node", "elect.js", "recipe/leader", str(HTTP_PORT)] +
-                                    addresses[number:] + addresses[:number], cwd=node,
-                                    stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-                   for number in range(2)]
+        scripts = [
+            subprocess.Popen(
+                ["node", "elect.js", "recipe/leader", str(HTTP_PORT)]
+                + addresses[number:]
+                + addresses[:number],
+                cwd=node,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+            for number in range(2)
+        ]
         printed = [[] for _ in scripts]
-        readers = [threading.Thread(target=lines.extend, args=(script.stdout,), daemon=True)
-                   for lines, script in zip(printed, scripts)]
+        readers = [
+            threading.Thread(target=lines.extend, args=(script.stdout,), daemon=True)
+            for lines, script in zip(printed, scripts)
+        ]
         electors = [Candidate(cluster, elect) for _ in range(3)]
         permits = [Candidate(cluster, semaphore) for _ in range(4)]
         try:
@@ -342,8 +440,11 @@ def test_locks_and_semaphores_never_exceed_their_limit_while_servers_die(node):
             after = time.monotonic_ns()
 
             def again():
-                return any(printed) and all(any(began > after for one in kind for began, _ in one.held)
-                                            for kind in (electors, permits))
+                return any(printed) and all(
+                    any(began > after for one in kind for began, _ in one.held)
+                    for kind in (electors, permits)
+                )
+
             wait_for("holders after the last one died", again, 120)
             for candidate in electors + permits:
                 candidate.over.set()

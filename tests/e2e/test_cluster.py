@@ -37,7 +37,11 @@ class Writer(threading.Thread):
             try:
                 if server.put(key, str(number), timeout=10) is True:
                     self.acknowledged[key] = number
-            except (OSError, ValueError, Exception) as error:  # noqa: B014 - any failure means the write was not acknowledged
+            except (
+                OSError,
+                ValueError,
+                Exception,
+            ) as error:  # noqa: B014 - any failure means the write was not acknowledged
                 del error
                 self.failures += 1
                 # The outcome is unknown, so stop checking this key until a later write to it is
@@ -47,12 +51,17 @@ class Writer(threading.Thread):
 
 
 def check_acknowledged(server, writers):
-    listing = wait_for("a consistent answer", lambda: [server.get_json("/v1/kv/load/?recurse&consistent")], 60)[0]
+    listing = wait_for(
+        "a consistent answer", lambda: [server.get_json("/v1/kv/load/?recurse&consistent")], 60
+    )[0]
     entries = {entry["Key"]: base64.b64decode(entry["Value"]) for entry in listing}
     for writer in writers:
         for key, number in writer.acknowledged.items():
-            assert entries.get(key) == str(number).encode(), \
-                "%s: acknowledged %d, found %r" % (key, number, entries.get(key))
+            assert entries.get(key) == str(number).encode(), "%s: acknowledged %d, found %r" % (
+                key,
+                number,
+                entries.get(key),
+            )
 
 
 def acknowledged(writers):
@@ -156,9 +165,19 @@ class Locker(threading.Thread):
         return json.loads(response)
 
     def new_session(self):
-        self.session = self.send_request("PUT", "/v1/session/create", json.dumps(
-            {"Name": self.name_text, "Checks": [], "TTL": "10s", "LockDelay": "0.001s",
-             "Behavior": "release"}))["ID"]
+        self.session = self.send_request(
+            "PUT",
+            "/v1/session/create",
+            json.dumps(
+                {
+                    "Name": self.name_text,
+                    "Checks": [],
+                    "TTL": "10s",
+                    "LockDelay": "0.001s",
+                    "Behavior": "release",
+                }
+            ),
+        )["ID"]
 
     def run(self):
         while not self.ending.is_set():
@@ -167,8 +186,10 @@ class Locker(threading.Thread):
                     self.new_session()
                 renewed = time.monotonic()
                 self.send_request("PUT", "/v1/session/renew/" + self.session)
-                if self.send_request("PUT", "/v1/kv/lock?acquire=" + self.session,
-                                     self.name_text) is not True:
+                if (
+                    self.send_request("PUT", "/v1/kv/lock?acquire=" + self.session, self.name_text)
+                    is not True
+                ):
                     time.sleep(random.uniform(0.01, 0.05))
                     continue
                 start = time.monotonic()
@@ -176,7 +197,9 @@ class Locker(threading.Thread):
                 # Like a careful client, rely on the lock only within the TTL.
                 self.held.append((start, min(time.monotonic(), renewed + self.ttl)))
                 self.send_request("PUT", "/v1/kv/lock?release=" + self.session, self.name_text)
-            except Exception:  # noqa: BLE001 - the server died or has no leader, so replace the session
+            except (
+                Exception
+            ):  # noqa: BLE001 - the server died or has no leader, so replace the session
                 self.end_session()
                 time.sleep(0.1)
 
@@ -194,8 +217,10 @@ def assert_never_held_twice(lockers):
     spans = sorted((span + (locker.name_text,)) for locker in lockers for span in locker.held)
     assert len({name for _, _, name in spans}) == 2, "both must have had the lock"
     for before, after in zip(spans, spans[1:]):
-        assert before[2] == after[2] or before[1] <= after[0], \
-            "held twice: %r and %r" % (before, after)
+        assert before[2] == after[2] or before[1] <= after[0], "held twice: %r and %r" % (
+            before,
+            after,
+        )
     return spans
 
 
@@ -212,8 +237,12 @@ def test_two_clients_never_hold_a_lock_at_the_same_time():
             victim.kill()
             time.sleep(random.uniform(0.5, 2))
             victim.start()
-        wait_for("enough lock grants", lambda: sum(len(locker.held) for locker in lockers) > 40 and
-                 all(locker.held for locker in lockers), 60)
+        wait_for(
+            "enough lock grants",
+            lambda: sum(len(locker.held) for locker in lockers) > 40
+            and all(locker.held for locker in lockers),
+            60,
+        )
         ending.set()
         for locker in lockers:
             locker.join(60)
@@ -236,7 +265,9 @@ def test_a_graceful_stop_of_the_leader_fails_no_request_on_other_servers():
                     except Exception as error:  # noqa: BLE001
                         failures.append(error)
 
-            threads = [threading.Thread(target=write, args=(server,), daemon=True) for server in others]
+            threads = [
+                threading.Thread(target=write, args=(server,), daemon=True) for server in others
+            ]
             for thread in threads:
                 thread.start()
             try:
@@ -270,16 +301,24 @@ def test_without_a_leader_requests_wait_before_they_fail():
         cluster.wait_equal()
         cluster.servers[1].kill()
         cluster.servers[2].kill()
-        wait_for("the server to detect the lost quorum", lambda: cluster.servers[0].leader() == "", 60)
+        wait_for(
+            "the server to detect the lost quorum", lambda: cluster.servers[0].leader() == "", 60
+        )
 
         def send_request(request):
             method, path = request
             start = time.monotonic()
-            status, _, body = cluster.servers[0].request(method, path, "x" if method == "PUT" else None)
+            status, _, body = cluster.servers[0].request(
+                method, path, "x" if method == "PUT" else None
+            )
             return path, status, body, time.monotonic() - start
 
-        requests = (("GET", "/v1/kv/k"), ("PUT", "/v1/kv/k"), ("GET", "/v1/kv/k?consistent"),
-                    ("GET", "/v1/kv/k?index=1&wait=1s"))
+        requests = (
+            ("GET", "/v1/kv/k"),
+            ("PUT", "/v1/kv/k"),
+            ("GET", "/v1/kv/k?consistent"),
+            ("GET", "/v1/kv/k?index=1&wait=1s"),
+        )
         with concurrent.futures.ThreadPoolExecutor(len(requests)) as pool:
             for path, status, body, seconds in pool.map(send_request, requests):
                 assert (status, body) == (500, b"No cluster leader"), path

@@ -1,7 +1,8 @@
 """Tests a datacenter whose peer runs Consul.
 
-A fake member of the WAN pool presents dc2's server as a Consul server. dc1 then calls it by Consul's RPC, which Proconsul's servers
-speak too. tests/unit/server/consul/bridge compares the calls with those of the real Consul."""
+A fake member of the WAN pool presents dc2's server as a Consul server. dc1 then calls it by
+Consul's RPC, which Proconsul's servers speak too. tests/unit/server/consul/bridge compares the
+calls with those of the real Consul."""
 import base64
 import concurrent.futures
 import contextlib
@@ -23,11 +24,33 @@ from wire import Caller, Refused, rpc
 
 @contextlib.contextmanager
 def consul_member(joined, address, datacenter, *options):
-    """Adds a Consul server to the WAN pool of the server `joined`. Its server port is that of `address`."""
-    member = subprocess.Popen([sys.executable, TOOL, "join", "%s:%d" % (joined.address, WAN_PORT), "--server", "--dc", datacenter, "--name",
-                               "old." + datacenter, "--bind", address, "--port", "18302", *options], stdout=subprocess.DEVNULL)
+    """Adds a Consul server to the WAN pool of the server `joined`. Its server port is that of
+    `address`."""
+    member = subprocess.Popen(
+        [
+            sys.executable,
+            TOOL,
+            "join",
+            "%s:%d" % (joined.address, WAN_PORT),
+            "--server",
+            "--dc",
+            datacenter,
+            "--name",
+            "old." + datacenter,
+            "--bind",
+            address,
+            "--port",
+            "18302",
+            *options,
+        ],
+        stdout=subprocess.DEVNULL,
+    )
     try:
-        wait_for("the Consul server in the WAN pool", lambda: "old." + datacenter in joined.wan_members(), 30)
+        wait_for(
+            "the Consul server in the WAN pool",
+            lambda: "old." + datacenter in joined.wan_members(),
+            30,
+        )
         yield member
     finally:
         member.kill()
@@ -44,19 +67,35 @@ def pair():
 
 
 def send(server, method, path, body=None):
-    status, _, text = server.request(method, "/v1/" + path, json.dumps(body) if isinstance(body, (dict, list)) else body)
+    status, _, text = server.request(
+        method, "/v1/" + path, json.dumps(body) if isinstance(body, (dict, list)) else body
+    )
     assert status == 200, text
     return json.loads(text) if text else None
 
 
 def lookup(server, name):
-    response = dns.query.udp(dns.message.make_query(name + ".consul", "A"), server.address, 8, DNS_PORT)
-    return sorted(item.address for rrset in response.answer for item in rrset) or dns.rcode.to_text(response.rcode())
+    response = dns.query.udp(
+        dns.message.make_query(name + ".consul", "A"), server.address, 8, DNS_PORT
+    )
+    return sorted(item.address for rrset in response.answer for item in rrset) or dns.rcode.to_text(
+        response.rcode()
+    )
 
 
 def register(server, node, address, status="passing", **more):
-    send(server, "PUT", "catalog/register", {"Node": node, "Address": address, "Service": {"Service": "pg", "Tags": ["master"], "Port": 5432},
-                                             "Check": {"Name": "pg", "ServiceID": "pg", "Status": status}, **more})
+    send(
+        server,
+        "PUT",
+        "catalog/register",
+        {
+            "Node": node,
+            "Address": address,
+            "Service": {"Service": "pg", "Tags": ["master"], "Port": 5432},
+            "Check": {"Name": "pg", "ServiceID": "pg", "Status": status},
+            **more,
+        },
+    )
 
 
 def test_keys_sessions_and_transactions_are_forwarded(pair):
@@ -67,8 +106,18 @@ def test_keys_sessions_and_transactions_are_forwarded(pair):
     assert here.request("GET", "/v1/kv/lock?raw&dc=dc2")[2] == value
     assert here.get_json("/v1/kv/lock?dc=dc2") == there.get_json("/v1/kv/lock")
     assert here.request("GET", "/v1/kv/lock")[0] == 404
-    assert send(here, "PUT", "txn?dc=dc2", [{"KV": {"Verb": "check-session", "Key": "lock", "Session": session}},
-                                            {"KV": {"Verb": "set", "Key": "a", "Value": "b25l"}}])["Errors"] is None
+    assert (
+        send(
+            here,
+            "PUT",
+            "txn?dc=dc2",
+            [
+                {"KV": {"Verb": "check-session", "Key": "lock", "Session": session}},
+                {"KV": {"Verb": "set", "Key": "a", "Value": "b25l"}},
+            ],
+        )["Errors"]
+        is None
+    )
     assert there.request("GET", "/v1/kv/a?raw")[2] == b"one"
     assert here.request("PUT", "/v1/kv/large?dc=dc2", value * 2)[0] == 413
 
@@ -87,26 +136,50 @@ def test_a_blocking_query_waits_in_the_consul_datacenter(pair):
 def test_an_event_is_fired_in_the_consul_datacenter(pair):
     here, there = pair
     fired = send(here, "PUT", "event/fire/deploy?dc=dc2", "hi")
-    wait_for("the event", lambda: [(one["ID"], one["Payload"]) for one in there.get_json("/v1/event/list")] == [(fired["ID"], "aGk=")], 10)
+    wait_for(
+        "the event",
+        lambda: [(one["ID"], one["Payload"]) for one in there.get_json("/v1/event/list")]
+        == [(fired["ID"], "aGk=")],
+        10,
+    )
 
 
 def test_dns_and_query_failover_follow_a_switchover(pair):
     here, there = pair
-    send(here, "POST", "query", {"Name": "write", "Service": {"Service": "pg", "Tags": ["master"], "Failover": {"Datacenters": ["dc2"]}}})
+    send(
+        here,
+        "POST",
+        "query",
+        {
+            "Name": "write",
+            "Service": {"Service": "pg", "Tags": ["master"], "Failover": {"Datacenters": ["dc2"]}},
+        },
+    )
     send(here, "POST", "query?dc=dc2", {"Name": "theirs", "Service": {"Service": "pg"}})
     for new, old in (("1", "2"), ("2", "1")):
         register(there, "p" + old, "10.2.0." + old, "critical")
         register(here, "p" + new, "10.2.0." + new, Datacenter="dc2")
-        for name in ("master.pg.service.dc2", "write.query", "theirs.query.dc2", "p%s.node.dc2" % new):
+        for name in (
+            "master.pg.service.dc2",
+            "write.query",
+            "theirs.query.dc2",
+            "p%s.node.dc2" % new,
+        ):
             wait_for(name, lambda name=name, new=new: lookup(here, name) == ["10.2.0." + new], 10)
         result = here.get_json("/v1/query/write/execute")
-        assert (result["Datacenter"], [one["Node"]["Node"] for one in result["Nodes"]]) == ("dc2", ["p" + new])
-    assert [lookup(here, name) for name in ("none.service.dc2", "none.node.dc2", "none.query.dc2")] == ["NXDOMAIN"] * 3
+        assert (result["Datacenter"], [one["Node"]["Node"] for one in result["Nodes"]]) == (
+            "dc2",
+            ["p" + new],
+        )
+    assert [
+        lookup(here, name) for name in ("none.service.dc2", "none.node.dc2", "none.query.dc2")
+    ] == ["NXDOMAIN"] * 3
 
 
 def test_a_snapshot_is_saved_and_restored(pair):
     here, there = pair
-    values = {"big%d" % i: os.urandom(500 * 1024) for i in range(4)}  # more than is buffered on the way
+    # more than is buffered on the way
+    values = {"big%d" % i: os.urandom(500 * 1024) for i in range(4)}
     for key, value in values.items():
         there.put(key, value)
     status, _, archive = here.request("GET", "/v1/snapshot?dc=dc2")
@@ -120,9 +193,15 @@ def test_a_snapshot_is_saved_and_restored(pair):
 def test_the_calls_of_a_consul_agent_are_passed_on(pair):
     here, there = pair
     call = Caller(here)
-    session = call("Session.Apply", Datacenter="dc2", Op="create", Session={"Node": there.name, "LockDelay": 0})
-    assert there.get_json("/v1/session/info/" + session)[0]["LockDelay"] == 0  # The HTTP default does not apply.
-    assert call("KVS.Apply", Datacenter="dc2", Op="cas", DirEnt={"Key": "called", "Value": "x"}) is True
+    session = call(
+        "Session.Apply", Datacenter="dc2", Op="create", Session={"Node": there.name, "LockDelay": 0}
+    )
+    # The HTTP default does not apply.
+    assert there.get_json("/v1/session/info/" + session)[0]["LockDelay"] == 0
+    assert (
+        call("KVS.Apply", Datacenter="dc2", Op="cas", DirEnt={"Key": "called", "Value": "x"})
+        is True
+    )
     assert call("KVS.Get", Datacenter="dc2", Key="called")["Entries"][0]["Value"] == "x"
     assert call("KVS.Get", Key="called")["Entries"] is None
     with pytest.raises(Refused, match="No path to datacenter"):
@@ -141,7 +220,12 @@ def test_a_request_without_an_equivalent_is_rejected(pair):
 
 
 def test_with_a_gossip_key_only_listed_consul_servers_are_called():
-    with Federation(extra={"encrypt": KEY}, each={"dc2": {"consul_agent_cidrs": ["127.0.0.0/8"]}}, join=False, links=False) as sites:
+    with Federation(
+        extra={"encrypt": KEY},
+        each={"dc2": {"consul_agent_cidrs": ["127.0.0.0/8"]}},
+        join=False,
+        links=False,
+    ) as sites:
         here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
         with consul_member(here, there.address, "dc2", "--key", KEY):
             assert here.request("PUT", "/v1/kv/a?dc=dc2", "x")[0] == 500
@@ -159,7 +243,12 @@ def test_a_new_cluster_gives_way_to_consuls_servers_in_the_wan_pool():
         # Nothing listens on the server port of this Consul server.
         with consul_member(there, sites["dc2"].network + "99", "dc2"):
             wait_for("standby", lambda: b"standby" in there.request("GET", "/v1/kv/a")[2], 15)
-            wait_for("calls to the Consul server", lambda: b"no server currently reachable" in here.request("GET", "/v1/kv/a?dc=dc2")[2], 15)
+            wait_for(
+                "calls to the Consul server",
+                lambda: b"no server currently reachable"
+                in here.request("GET", "/v1/kv/a?dc=dc2")[2],
+                15,
+            )
 
 
 def test_a_cluster_in_use_keeps_its_requests_when_a_consul_server_returns():
@@ -167,7 +256,13 @@ def test_a_cluster_in_use_keeps_its_requests_when_a_consul_server_returns():
         here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
         sites["dc2"].wait_members()
         session = send(there, "PUT", "session/create")["ID"]
-        wait_for("the tag", lambda: any(one["Tags"].get("takeover") for one in here.get_json("/v1/agent/members?wan=1")), 15)
+        wait_for(
+            "the tag",
+            lambda: any(
+                one["Tags"].get("takeover") for one in here.get_json("/v1/agent/members?wan=1")
+            ),
+            15,
+        )
         with consul_member(here, sites["dc2"].network + "99", "dc2"):
             wait_for("the Consul server in dc2", lambda: "old.dc2" in there.wan_members(), 15)
             assert send(here, "PUT", "kv/lock?dc=dc2&acquire=" + session) is True

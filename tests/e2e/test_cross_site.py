@@ -14,9 +14,16 @@ def member(request, cluster):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Cluster(1, {"alt_domain": "db.example.", "http_config": {
-            "allowed_hosts": ["proxy.example.com", "*.ops.example.com"],
-            "response_headers": {"Access-Control-Allow-Origin": "https://invited.example"}}}) as one:
+    with Cluster(
+        1,
+        {
+            "alt_domain": "db.example.",
+            "http_config": {
+                "allowed_hosts": ["proxy.example.com", "*.ops.example.com"],
+                "response_headers": {"Access-Control-Allow-Origin": "https://invited.example"},
+            },
+        },
+    ) as one:
         one.start_agent().store("a", "v")
         yield one
 
@@ -33,11 +40,33 @@ def send(member, method, path, headers):
 def test_a_dns_rebinding_host_name_is_refused(member):
     with open("/etc/hosts", encoding="utf-8") as file:
         local = " ".join(re.findall(r"(?m)^127\.\S+\s+([^#\n]*)", file.read())).split()
-    for host in ("127.0.0.1:8500", "10.0.0.1", "[::1]:8500", "[::ffff:127.0.0.1]", "localhost:8500", "localhost.", "consul", "ui.localhost", "",
-                 "consul.service.consul:8500", "a.node.db.example", "PROXY.example.com:443", "proxy.example.com.", "a.ops.example.com", *local):
+    for host in (
+        "127.0.0.1:8500",
+        "10.0.0.1",
+        "[::1]:8500",
+        "[::ffff:127.0.0.1]",
+        "localhost:8500",
+        "localhost.",
+        "consul",
+        "ui.localhost",
+        "",
+        "consul.service.consul:8500",
+        "a.node.db.example",
+        "PROXY.example.com:443",
+        "proxy.example.com.",
+        "a.ops.example.com",
+        *local,
+    ):
         assert send(member, "GET", "/v1/kv/a", {"Host": host}) == 200, host
-    for host in ("other.example", "other.example.:8500", "127.0.0.1.other.example", "localhost.other.example", "xproxy.example.com",
-                 "xops.example.com", "other.example:1:2"):
+    for host in (
+        "other.example",
+        "other.example.:8500",
+        "127.0.0.1.other.example",
+        "localhost.other.example",
+        "xproxy.example.com",
+        "xops.example.com",
+        "other.example:1:2",
+    ):
         for method, path in (("GET", "/v1/kv/a"), ("GET", "/v1/agent/self"), ("PUT", "/v1/kv/a")):
             assert send(member, method, path, {"Host": host}) == 403, host
 
@@ -47,12 +76,31 @@ def test_a_write_for_another_site_is_refused(member):
         headers = {"Host": "localhost:8500", "Origin": origin, "Sec-Fetch-Site": site}
         return send(member, method, path, {name: value for name, value in headers.items() if value})
 
-    for case in ((None, None), ("http://localhost:8500", None), (None, "none"), ("https://front.example", "same-origin"),
-                 ("https://proxy.example.com", None), ("https://a.ops.example.com:8443", "same-site"), ("https://invited.example", "cross-site")):
+    for case in (
+        (None, None),
+        ("http://localhost:8500", None),
+        (None, "none"),
+        ("https://front.example", "same-origin"),
+        ("https://proxy.example.com", None),
+        ("https://a.ops.example.com:8443", "same-site"),
+        ("https://invited.example", "cross-site"),
+    ):
         assert write(*case) == 200, case
-    for case in (("https://other.example", None), ("null", None), (None, "cross-site"), ("http://localhost:3000", None),
-                 ("http://localhost:3000", "same-site"), ("http://web.service.consul", None), ("https://localhost:8500", "cross-site")):
-        for target in (("PUT", "/v1/kv/c"), ("DELETE", "/v1/kv/a"), ("POST", "/v1/operator/keyring"), ("PUT", "/v1/agent/leave")):
+    for case in (
+        ("https://other.example", None),
+        ("null", None),
+        (None, "cross-site"),
+        ("http://localhost:3000", None),
+        ("http://localhost:3000", "same-site"),
+        ("http://web.service.consul", None),
+        ("https://localhost:8500", "cross-site"),
+    ):
+        for target in (
+            ("PUT", "/v1/kv/c"),
+            ("DELETE", "/v1/kv/a"),
+            ("POST", "/v1/operator/keyring"),
+            ("PUT", "/v1/agent/leave"),
+        ):
             assert write(*case, *target) == 403, (case, target)
     assert write("https://other.example", "cross-site", "GET", "/v1/kv/a") == 200
     assert member.get_json("/v1/kv/c") is None

@@ -39,12 +39,16 @@ def test_running_out_of_descriptors_refuses_new_connections_and_recovers():
             """Returns the connections that the server has closed. They sent no request, so only a
             close makes them readable."""
             return select.select(crowd, [], [], 1)[0]
+
         wait_for("connections that are shed", shed, 60)
         # The server reserves a quarter of its descriptors for the next log segment, other servers
         # and DNS. Poll, because those uses and a connection that is being rejected can briefly take
         # part of the reserve.
-        wait_for("a quarter to be free", lambda: len(
-            os.listdir("/proc/%d/fd" % server.process.pid)) <= HARD - HARD // 4, 60)
+        wait_for(
+            "a quarter to be free",
+            lambda: len(os.listdir("/proc/%d/fd" % server.process.pid)) <= HARD - HARD // 4,
+            60,
+        )
         assert request_succeeds(early)
         early.request("PUT", "/v1/kv/key", "value")  # Writes to the Raft log still work too.
         assert early.getresponse().read() == b"true"
@@ -63,5 +67,8 @@ def test_script_checks_get_the_original_descriptor_limit():
         check = {"Name": "limit", "Args": ["sh", "-c", script], "Interval": "1s"}
         status, _, body = server.request("PUT", "/v1/agent/check/register", json.dumps(check))
         assert status == 200, body
-        wait_for("a script with the limit", lambda: server.get_json("/v1/agent/checks")["limit"]
-                 ["Status"] == "passing", 60)
+        wait_for(
+            "a script with the limit",
+            lambda: server.get_json("/v1/agent/checks")["limit"]["Status"] == "passing",
+            60,
+        )

@@ -27,14 +27,17 @@ STEADY = {"performance": {"raft_multiplier": 5}}
 @pytest.fixture(name="shim", scope="module")
 def build_shim(tmp_path_factory):
     path = str(tmp_path_factory.mktemp("shim") / "disk_shim.so")
-    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", path,
-                    os.path.join(HERE, "disk_shim.c"), "-ldl"], check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-O1", "-o", path, os.path.join(HERE, "disk_shim.c"), "-ldl"],
+        check=True,
+    )
     return path
 
 
 class ShimmedServer(Server):
     """A server whose disk behavior is selected with disk(). The test sets `shim` to the library's
     path."""
+
     shim = None
 
     def mode_path(self):
@@ -50,8 +53,12 @@ class ShimmedServer(Server):
 
     def command(self, path):
         # AddressSanitizer normally insists that its runtime is the first library loaded.
-        return ["env", "LD_PRELOAD=" + self.shim, "DISK_SHIM_FILE=" + self.mode_path(),
-                "ASAN_OPTIONS=verify_asan_link_order=0"] + super().command(path)
+        return [
+            "env",
+            "LD_PRELOAD=" + self.shim,
+            "DISK_SHIM_FILE=" + self.mode_path(),
+            "ASAN_OPTIONS=verify_asan_link_order=0",
+        ] + super().command(path)
 
 
 def shimmed(shim, size, **extra):
@@ -69,8 +76,12 @@ def test_a_server_whose_sync_fails_stops_and_recovers(shim):
         leader.store("before", "1")
         leader.disk("fail")
         others = others_of(cluster, leader)
-        wait_for("the server's end", lambda: leader.process.poll() is not None or
-                 others[0].put("touch", "it", timeout=9) is None, 60)
+        wait_for(
+            "the server's end",
+            lambda: leader.process.poll() is not None
+            or others[0].put("touch", "it", timeout=9) is None,
+            60,
+        )
         assert leader.process.wait(60) != 0
         leader.process = None
         text = leader.log()
@@ -79,15 +90,18 @@ def test_a_server_whose_sync_fails_stops_and_recovers(shim):
         wait_for("a write through the others", lambda: others[0].put("after", "2", timeout=9), 60)
         leader.disk(None)
         leader.start()
-        wait_for("the server to catch up",
-                 lambda: leader.get_json("/v1/kv/after?stale") is not None, 60)
+        wait_for(
+            "the server to catch up", lambda: leader.get_json("/v1/kv/after?stale") is not None, 60
+        )
         assert leader.get_json("/v1/kv/before?stale") is not None
         cluster.wait_equal(60)
 
 
 def test_a_leader_whose_disk_hangs_hands_over(shim):
     # Use long Raft timeouts, so that only the disk causes a leader change, not a busy machine.
-    with shimmed(shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}) as cluster:
+    with shimmed(
+        shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}
+    ) as cluster:
         leader = cluster.wait_leader()
         assert leader.put("k", "1")
         leader.disk("stall")
@@ -98,6 +112,7 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
             others[0].put("k", "3")
             reported = others[0].leader()
             return reported and leader.address not in reported
+
         wait_for("another leader", another_is_named, 60)
         assert "has not responded for" in leader.log()
         assert "transferring leadership because the disk" in leader.log()
@@ -106,15 +121,20 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
         leader.disk(None)
         cluster.wait_leader(60)
         cluster.wait_equal(60)
-        wait_for("the recovery message in the log", lambda: "disk of the Raft log is responding again" in leader.log(), 60)
+        wait_for(
+            "the recovery message in the log",
+            lambda: "disk of the Raft log is responding again" in leader.log(),
+            60,
+        )
 
 
 def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
     """A Consul agent changes servers only after an error. A stale blocking query gave it none, so
     its DNS stayed with a server that applied nothing. Only at feature level 4 does a stalled disk
     keep a server from applying entries."""
-    with shimmed(shim, 3, feature_level_max=4,
-                 performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}) as cluster:
+    with shimmed(
+        shim, 3, feature_level_max=4, performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}
+    ) as cluster:
         leader = cluster.wait_leader()
         stuck, other = others_of(cluster, leader)
         stuck.store("k", "1")
@@ -125,6 +145,7 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
                 return None
             except Refused as error:
                 return str(error)
+
         wait_for("the server to serve", lambda: refusal() is None, 60)
         waiting = Caller(stuck)
         waiting.begin("KVS.Get", Key="k", AllowStale=True, MinQueryIndex=10**9)
@@ -142,7 +163,9 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
 
 
 def test_a_leader_whose_disk_hangs_stays_leader_if_so_configured(shim):
-    with shimmed(shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "0s"}) as cluster:
+    with shimmed(
+        shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "0s"}
+    ) as cluster:
         leader = cluster.wait_leader()
         leader.disk("stall")
         others = others_of(cluster, leader)
@@ -160,12 +183,15 @@ def test_writes_are_refused_when_the_disk_hangs_and_nobody_can_take_over(shim):
         server = cluster.servers[0]
         wait_for("a leader", lambda: server.put("k", "1"), 60)
         server.disk("stall")
-        stuck = threading.Thread(target=lambda: server.request("PUT", "/v1/kv/k", "2", timeout=120), daemon=True)
+        stuck = threading.Thread(
+            target=lambda: server.request("PUT", "/v1/kv/k", "2", timeout=120), daemon=True
+        )
         stuck.start()
 
         def refused():
             status, _, body = server.request("PUT", "/v1/kv/k", "3")
             return status == 500 and b"check the disk of data_dir" in body
+
         wait_for("a refusal that says why", refused, 60)
         assert server.get_json("/v1/kv/k?stale") is not None
         server.disk(None)
@@ -175,7 +201,11 @@ def test_writes_are_refused_when_the_disk_hangs_and_nobody_can_take_over(shim):
 
 def wait_final_level(cluster):
     for server in cluster.servers:
-        wait_for("the feature level", lambda one=server: (gauge_of(one, "server.feature_level") or 0) >= 5, 60)
+        wait_for(
+            "the feature level",
+            lambda one=server: (gauge_of(one, "server.feature_level") or 0) >= 5,
+            60,
+        )
 
 
 def term_of(server):
@@ -203,14 +233,20 @@ def test_a_follower_whose_disk_hangs_serves_requests_and_survives_a_crash(shim):
         stuck.kill()
         stuck.disk(None)
         stuck.start()
-        wait_for("the rebuilt state", lambda: stuck.request("GET", "/v1/kv/k?raw")[::2] == (200, b"99"), 60)
+        wait_for(
+            "the rebuilt state",
+            lambda: stuck.request("GET", "/v1/kv/k?raw")[::2] == (200, b"99"),
+            60,
+        )
         assert "discarding the state" in stuck.log()
         cluster.wait_equal(60)
 
 
 def test_the_leader_stays_and_refuses_only_writes_while_most_disks_hang(shim):
     """Regression test: the leader handed over to a server that nobody could elect."""
-    with shimmed(shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}) as cluster:
+    with shimmed(
+        shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}
+    ) as cluster:
         leader = cluster.wait_leader()
         stuck, healthy = others_of(cluster, leader)
         wait_final_level(cluster)
@@ -259,6 +295,7 @@ def stop_with_a_hung_disk(server):
         except (OSError, ValueError):
             pass  # The client gives up, but the write is still queued for the disk.
         return "has not responded for" in server.log()
+
     wait_for("a write that the disk does not take", stuck, 60)
     server.process.terminate()
     wait_for("the stop", lambda: "Requesting shutdown" in server.log(), 60)
@@ -288,6 +325,7 @@ def test_a_second_signal_ends_a_stop_that_hangs(shim):
                 # Repeat the signal, because it may arrive before the shutdown guard is active.
                 server.process.terminate()
             return server.process.poll() is not None
+
         wait_for("the process to exit", ended, 60)
         assert server.process.wait() == 1
         server.process = None
@@ -304,8 +342,13 @@ def test_a_slow_disk_is_logged_and_measured(shim):
             for _ in range(16):
                 server.put("k", "2")
             return text in server.log()
+
         wait_for("a warning", lambda: logged("the disk of the Raft log is slow"), 60)
-        wait_for("the metric to change", lambda: server.put("k", "2") and (gauge_of(server, "wal.fsync_max") or 0) >= 60, 60)
+        wait_for(
+            "the metric to change",
+            lambda: server.put("k", "2") and (gauge_of(server, "wal.fsync_max") or 0) >= 60,
+            60,
+        )
         server.disk(None)
         wait_for("the recovery message in the log", lambda: logged("is fast enough again"), 60)
 
@@ -317,20 +360,30 @@ def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
     with shimmed(shim, 3, **PATIENT) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
-        status, _, body = leader.request("PUT", "/v1/session/create",
-                                         '{"TTL": "15s", "Checks": []}')
+        status, _, body = leader.request(
+            "PUT", "/v1/session/create", '{"TTL": "15s", "Checks": []}'
+        )
         assert status == 200, body
         session = json.loads(body)["ID"]
         leader.disk("suspend")
         # Look for the simulated pause, because a busy machine causes shorter pauses too.
-        wait_for("the server to detect the pause", lambda: any(int(pause) >= 39000 for pause in re.findall(
-            r"this server was paused, extending sessions.*pause=(\d+)ms", leader.log())), 60)
+        wait_for(
+            "the server to detect the pause",
+            lambda: any(
+                int(pause) >= 39000
+                for pause in re.findall(
+                    r"this server was paused, extending sessions.*pause=(\d+)ms", leader.log()
+                )
+            ),
+            60,
+        )
         wait_for("a write", lambda: others_of(cluster, leader)[0].put("k", "v"), 60)
         assert leader.request("PUT", "/v1/session/renew/" + session)[0] == 200
         cluster.wait_equal(60)
 
 
 # --- flow control ---
+
 
 def test_writes_beyond_the_queue_are_refused_at_once():
     """Without a leader, up to 64 MiB of writes can wait. Further writes are rejected with
@@ -346,7 +399,10 @@ def test_writes_beyond_the_queue_are_refused_at_once():
         def write(number):
             status, headers, body = server.request("PUT", "/v1/kv/k%d" % number, value, timeout=120)
             responses.append((status, headers.get("Retry-After"), body))
-        threads = [threading.Thread(target=write, args=(number,), daemon=True) for number in range(160)]
+
+        threads = [
+            threading.Thread(target=write, args=(number,), daemon=True) for number in range(160)
+        ]
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -386,6 +442,7 @@ def test_a_stuck_follower_uses_bounded_memory_and_delays_no_write():
 
 # --- full disks ---
 
+
 class SmallDisk:
     """Mounts a tmpfs on a subdirectory of a server's data_dir until the `with` block ends. Create
     it before the server starts."""
@@ -393,8 +450,10 @@ class SmallDisk:
     def __init__(self, server, directory, mib):
         self.path = os.path.join(server.data_dir, directory)
         os.makedirs(self.path, mode=0o700, exist_ok=True)
-        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=%dm,mode=0700" % mib, "none",
-                        self.path], check=True)
+        subprocess.run(
+            ["mount", "-t", "tmpfs", "-o", "size=%dm,mode=0700" % mib, "none", self.path],
+            check=True,
+        )
 
     def __enter__(self):
         return self
@@ -410,11 +469,15 @@ class SmallDisk:
 
     def fill(self, left_kib=0):
         """Fills the disk until only `left_kib` KiB are free."""
+
         def taken():  # Retried, because the server may take space between the two calls.
             with open(self.filler(), "wb") as file:
                 free = os.statvfs(self.path)
-                os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - left_kib * 1024)
+                os.posix_fallocate(
+                    file.fileno(), 0, free.f_bavail * free.f_frsize - left_kib * 1024
+                )
             return True
+
         wait_for("a full disk", taken, 60)
 
     def clear(self):
@@ -466,6 +529,7 @@ def another_leads(cluster, server):
             if state and state["Stats"]["raft"]["state"] == "Leader":
                 found.append(other)
         return found
+
     wait_for("another leader", leads, 60)
     return found[0]
 
@@ -475,8 +539,11 @@ def leader_besides(cluster, server):
     leader = cluster.wait_leader()
     if leader is server:
         # Retry, because the transfer can time out on a busy machine.
-        wait_for("a hand-over", lambda: server.request(
-            "PUT", "/v1/operator/raft/transfer-leader")[0] == 200, 60)
+        wait_for(
+            "a hand-over",
+            lambda: server.request("PUT", "/v1/operator/raft/transfer-leader")[0] == 200,
+            60,
+        )
         leader = another_leads(cluster, server)
     return leader
 
@@ -511,7 +578,9 @@ def logs_that_fill_their_disks(cluster):
     with contextlib.ExitStack() as stack:
         for server in cluster.servers:
             stack.enter_context(SmallDisk(server, "snapshots", 1))
-        yield {server: stack.enter_context(SmallDisk(server, "raft", 64)) for server in cluster.servers}
+        yield {
+            server: stack.enter_context(SmallDisk(server, "raft", 64)) for server in cluster.servers
+        }
 
 
 def test_a_leader_with_a_full_log_disk_hands_over(three):
@@ -545,7 +614,11 @@ def test_the_leader_stays_if_every_log_disk_is_full(three):
         assert write_until_refused(leader, b"no space left on the Raft log's disk", value, 200) > 50
         for server in three.servers:
             wait_for("the log message", lambda: "disk of the Raft log is full" in server.log(), 60)
-        wait_for("the leader's log message", lambda: "no other server has enough space" in leader.log(), 60)
+        wait_for(
+            "the leader's log message",
+            lambda: "no other server has enough space" in leader.log(),
+            60,
+        )
         assert "transferring leadership" not in leader.log()
         assert leader.get_json("/v1/kv/fill/0") is not None
 
@@ -555,9 +628,9 @@ def test_a_full_state_disk_moves_leadership_and_refuses_growing_writes(three):
     that has space, or rejects growing writes if there is none. A follower stops applying entries
     when its disk is full, and resumes when space is available."""
     value = os.urandom(500 * 1024)
-    with SmallDisk(three.servers[0], "state", 400) as one, \
-            SmallDisk(three.servers[1], "state", 400) as two, \
-            SmallDisk(three.servers[2], "state", 400) as three_disk:
+    with SmallDisk(three.servers[0], "state", 400) as one, SmallDisk(
+        three.servers[1], "state", 400
+    ) as two, SmallDisk(three.servers[2], "state", 400) as three_disk:
         three.start()
         first = three.wait_leader()
         disks = dict(zip(three.servers, (one, two, three_disk)))
@@ -570,8 +643,10 @@ def test_a_full_state_disk_moves_leadership_and_refuses_growing_writes(three):
             disks[server].resize(48)
         leader = three.wait_leader()
         assert write_until_refused(leader, b"no space left for the state", value, 100) > 1
-        assert "free disk space or raise limits.state_max_size" in \
-            leader.request("PUT", "/v1/kv/x", value)[2].decode()
+        assert (
+            "free disk space or raise limits.state_max_size"
+            in leader.request("PUT", "/v1/kv/x", value)[2].decode()
+        )
         assert leader.get_json("/v1/kv/more") is not None
         # Deletes are still accepted.
         assert leader.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200
@@ -585,14 +660,20 @@ def test_a_full_state_disk_moves_leadership_and_refuses_growing_writes(three):
         disks[follower].fill()
         for number in range(200):  # Enough to use up the follower's reserve.
             assert leader.put("again/%d" % number, value)
-        wait_for("the follower's log message",
-                 lambda: "cannot be written until there is space" in follower.log(), 60)
+        wait_for(
+            "the follower's log message",
+            lambda: "cannot be written until there is space" in follower.log(),
+            60,
+        )
         assert follower.alive()
         assert follower.get_json("/v1/kv/more?stale") is not None
         assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
         disks[follower].clear()
-        wait_for("the follower to catch up",
-                 lambda: follower.get_json("/v1/kv/again/199?keys&stale") is not None, 60)
+        wait_for(
+            "the follower to catch up",
+            lambda: follower.get_json("/v1/kv/again/199?keys&stale") is not None,
+            60,
+        )
 
 
 def test_a_follower_loads_a_restored_state_once_it_has_space(three):
@@ -614,20 +695,34 @@ def test_a_follower_loads_a_restored_state_once_it_has_space(three):
         assert status == 200, text
         assert leader.get_json("/v1/kv/restored/?keys") is not None
         assert leader.put("new", "1")  # The other servers keep working.
-        wait_for("the follower's log message", lambda: "not enough space to load the restored state"
-                 in follower.log() or "cannot be written until there is space" in follower.log(), 60)
+        wait_for(
+            "the follower's log message",
+            lambda: "not enough space to load the restored state" in follower.log()
+            or "cannot be written until there is space" in follower.log(),
+            60,
+        )
         assert follower.alive()
         assert follower.get_json("/v1/kv/old?stale") is not None  # It keeps the old state.
         # It shows nothing of the new state.
         assert follower.request("GET", "/v1/kv/restored/?keys&stale")[0] == 404
-        wait_for("the metric to change", lambda: any(
-            gauge["Name"].endswith("state.full") and gauge["Value"] == 1
-            for gauge in follower.get_json("/v1/agent/metrics")["Gauges"]), 60)
+        wait_for(
+            "the metric to change",
+            lambda: any(
+                gauge["Name"].endswith("state.full") and gauge["Value"] == 1
+                for gauge in follower.get_json("/v1/agent/metrics")["Gauges"]
+            ),
+            60,
+        )
         disk.clear()
-        wait_for("the restored state",
-                 lambda: follower.request("GET", "/v1/kv/new?stale")[0] == 200, 60)
+        wait_for(
+            "the restored state", lambda: follower.request("GET", "/v1/kv/new?stale")[0] == 200, 60
+        )
         three.wait_equal(60)
-        wait_for("the recovery message in the log", lambda: "space is available again" in follower.log(), 60)
+        wait_for(
+            "the recovery message in the log",
+            lambda: "space is available again" in follower.log(),
+            60,
+        )
 
 
 NO_SPACE = "not enough space to load the"
@@ -644,8 +739,15 @@ def gauge_of(server, name):
 def cluster_with_few_logs():
     """Returns a cluster that compacts its log early, so a lagging follower soon needs a
     snapshot."""
-    return Cluster(size=3, extra={**STEADY, "raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms",
-                                  "raft_trailing_logs": 5})
+    return Cluster(
+        size=3,
+        extra={
+            **STEADY,
+            "raft_snapshot_threshold": 20,
+            "raft_snapshot_interval": "100ms",
+            "raft_trailing_logs": 5,
+        },
+    )
 
 
 def fetch_without_space(cluster, follower, disk):
@@ -684,10 +786,17 @@ def test_a_follower_loads_a_snapshot_once_it_has_space():
             # The retries must not use up the remaining space.
             assert os.statvfs(disk.path).f_bavail * os.statvfs(disk.path).f_frsize > 3 << 20
             disk.clear()
-            wait_for("the leader's state",
-                     lambda: follower.request("GET", "/v1/kv/old?stale")[0] == 404, 60)
+            wait_for(
+                "the leader's state",
+                lambda: follower.request("GET", "/v1/kv/old?stale")[0] == 404,
+                60,
+            )
             cluster.wait_equal(60)
-            wait_for("the recovery message in the log", lambda: "space is available again" in follower.log(), 60)
+            wait_for(
+                "the recovery message in the log",
+                lambda: "space is available again" in follower.log(),
+                60,
+            )
             assert follower.log().count(NO_SPACE) == 1
         failed = False
     finally:
@@ -731,15 +840,26 @@ def test_a_server_restarts_without_space_for_its_snapshot(state):
                 assert int(headers["X-Consul-LastContact"]) > 1000  # shows how stale the state is
             else:
                 assert status == 500 and b"no space left for the state of this server" in body, body
-            wait_for("DNS from another server", lambda: rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR, 60)
+            wait_for(
+                "DNS from another server",
+                lambda: rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR,
+                60,
+            )
             leader = cluster.wait_leader()
             assert leader.put("new", "1")  # The other servers keep working.
             disk.clear()
             wait_for("the leader's state", lambda: follower.get_json("/v1/kv/new?stale"), 60)
             cluster.wait_equal(60)
-            wait_for("the metric to change", lambda: gauge_of(follower, "state.snapshot_waiting") == 0, 60)
-            wait_for("its DNS", lambda: rcode_of(follower, "server-2.node.consul") ==
-                     dns.rcode.NOERROR, 60)
+            wait_for(
+                "the metric to change",
+                lambda: gauge_of(follower, "state.snapshot_waiting") == 0,
+                60,
+            )
+            wait_for(
+                "its DNS",
+                lambda: rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR,
+                60,
+            )
             assert follower.get_json("/v1/kv/old") is None
         failed = False
     finally:
@@ -767,13 +887,28 @@ def test_a_state_at_its_size_limit_refuses_growing_writes():
         cluster.wait_leader()
         for number in range(20):
             assert leader.put("k/%d" % number, value)
-        wait_for("the follower to keep up", lambda: small.get_json("/v1/kv/k/19?keys&stale") is not None, 60)
+        wait_for(
+            "the follower to keep up",
+            lambda: small.get_json("/v1/kv/k/19?keys&stale") is not None,
+            60,
+        )
 
-        path = "/v1/operator/raft/transfer-leader?id=" + small.get_json("/v1/agent/self")["Config"]["NodeID"]
+        path = (
+            "/v1/operator/raft/transfer-leader?id="
+            + small.get_json("/v1/agent/self")["Config"]["NodeID"]
+        )
         # Retry, because on a busy machine the target may not catch up before the transfer times
         # out.
-        wait_for("a hand-over", lambda: cluster.wait_leader() is small or leader.request("PUT", path)[0] == 200, 60)
-        wait_for("the new limit", lambda: all("close to its size limit" in server.log() for server in cluster.servers), 60)
+        wait_for(
+            "a hand-over",
+            lambda: cluster.wait_leader() is small or leader.request("PUT", path)[0] == 200,
+            60,
+        )
+        wait_for(
+            "the new limit",
+            lambda: all("close to its size limit" in server.log() for server in cluster.servers),
+            60,
+        )
         write_until_refused(leader, b"raise limits.state_max_size", value, 1)
         assert leader.put("k/0", value[::-1])
         assert cluster.wait_leader() is small
@@ -783,8 +918,11 @@ def test_a_state_at_its_size_limit_refuses_growing_writes():
 
 def test_a_full_snapshot_disk_stops_no_writes():
     """Failed snapshots are retried, and the log keeps the entries that they would have replaced."""
-    with_snapshots = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms",
-                      "raft_trailing_logs": 5}
+    with_snapshots = {
+        "raft_snapshot_threshold": 20,
+        "raft_snapshot_interval": "100ms",
+        "raft_trailing_logs": 5,
+    }
     cluster = Cluster(size=1, extra=with_snapshots)
     server = cluster.servers[0]
     failed = True
@@ -799,8 +937,11 @@ def test_a_full_snapshot_disk_stops_no_writes():
             assert server.put("k", "v")
             disk.clear()
             disk.resize(100)
-            wait_for("a snapshot", lambda: [name for name in os.listdir(disk.path)
-                                            if not name.startswith(".")], 60)
+            wait_for(
+                "a snapshot",
+                lambda: [name for name in os.listdir(disk.path) if not name.startswith(".")],
+                60,
+            )
             assert server.put("k", "w")
         failed = False
     finally:
@@ -808,8 +949,11 @@ def test_a_full_snapshot_disk_stops_no_writes():
 
 
 def test_a_follower_without_space_for_a_snapshot_gets_it_later():
-    with_snapshots = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms",
-                      "raft_trailing_logs": 5}
+    with_snapshots = {
+        "raft_snapshot_threshold": 20,
+        "raft_snapshot_interval": "100ms",
+        "raft_trailing_logs": 5,
+    }
     cluster = Cluster(size=3, extra={**PATIENT, **with_snapshots})
     failed = True
     try:
@@ -822,9 +966,15 @@ def test_a_follower_without_space_for_a_snapshot_gets_it_later():
             value = os.urandom(100 * 1024)
             for number in range(60):
                 assert leader.put("k%d" % (number % 20), value)
-            wait_for("the leader's snapshot", lambda: [
-                name for name in os.listdir(os.path.join(leader.data_dir, "snapshots"))
-                if not name.startswith(".")], 60)
+            wait_for(
+                "the leader's snapshot",
+                lambda: [
+                    name
+                    for name in os.listdir(os.path.join(leader.data_dir, "snapshots"))
+                    if not name.startswith(".")
+                ],
+                60,
+            )
             follower.start()
             wait_for("the log message", lambda: "no space" in follower.log().lower(), 60)
             assert leader.put("k", "v")

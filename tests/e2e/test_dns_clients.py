@@ -91,8 +91,11 @@ int main(int argc, char **argv)
 
 
 def register(server, node, address, service, tags=(), port=5432, **more):
-    body = {"Node": node, "Address": address,
-            "Service": {"Service": service, "Tags": list(tags), "Port": port, **more}}
+    body = {
+        "Node": node,
+        "Address": address,
+        "Service": {"Service": service, "Tags": list(tags), "Port": port, **more},
+    }
     status, _, text = server.request("PUT", "/v1/catalog/register", json.dumps(body))
     assert status == 200, text
 
@@ -136,7 +139,9 @@ def free_port(address="127.0.0.1"):
 def running(command, path, **more):
     """Runs a command until the `with` block ends, with its output in `path`."""
     with open(path, "w", encoding="utf-8") as log:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **more)
+        process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **more
+        )
     try:
         yield process
     finally:
@@ -152,13 +157,16 @@ def running(command, path, **more):
 def daemon(command, address, port, path):
     """Runs a DNS daemon, and enters the `with` block once it responds to a query."""
     with running(command, path) as process:
+
         def responses():
             assert process.poll() is None, open(path, encoding="utf-8").read()
             try:
-                return dns.query.udp(dns.message.make_query("n1.node.consul", "A"), address,
-                                     timeout=1, port=port)
+                return dns.query.udp(
+                    dns.message.make_query("n1.node.consul", "A"), address, timeout=1, port=port
+                )
             except dns.exception.Timeout:
                 return None
+
         wait_for(command[0] + " answers", responses, 60)
         yield
 
@@ -168,10 +176,21 @@ def dnsmasq(server, address="127.0.0.1", port=None):
     port = port or free_port(address)
     with tempfile.TemporaryDirectory() as directory:
         path = os.path.join(directory, "log")
-        command = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
-                   "--user=root", "--bind-interfaces", "--listen-address=" + address,
-                   "--port=%d" % port, "--server=/consul/%s#%d" % (server.address, DNS_PORT),
-                   "--log-queries", "--log-facility=-", "--pid-file="]
+        command = [
+            "dnsmasq",
+            "--no-daemon",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+            "--user=root",
+            "--bind-interfaces",
+            "--listen-address=" + address,
+            "--port=%d" % port,
+            "--server=/consul/%s#%d" % (server.address, DNS_PORT),
+            "--log-queries",
+            "--log-facility=-",
+            "--pid-file=",
+        ]
         with daemon(command, address, port, path):
             yield port, lambda: open(path, encoding="utf-8").read()
 
@@ -191,8 +210,16 @@ def test_dig_and_drill_find_the_master_and_follow_it(server):
     for address in ("10.8.0.1", "10.8.0.2"):
         set_master(server, address)
         at = "@" + server.address
-        for more in (["+notcp"], ["+tcp"], ["+noedns"], ["+bufsize=512"], ["+subnet=192.0.2.0/24"],
-                     ["+norecurse"], ["+cookie"], ["+dnssec"]):
+        for more in (
+            ["+notcp"],
+            ["+tcp"],
+            ["+noedns"],
+            ["+bufsize=512"],
+            ["+subnet=192.0.2.0/24"],
+            ["+norecurse"],
+            ["+cookie"],
+            ["+dnssec"],
+        ):
             assert run("dig", at, "-p", str(DNS_PORT), "+short", MASTER, *more).split() == [address]
         text = run("drill", "-p", str(DNS_PORT), MASTER, at)
         assert "rcode: NOERROR" in text and address in text
@@ -200,21 +227,37 @@ def test_dig_and_drill_find_the_master_and_follow_it(server):
 
 def test_dig_prints_no_warnings(server):
     set_master(server, "10.8.0.3")
-    for name, kind in ((MASTER, "A"), ("pg.service.consul", "SRV"), ("consul", "SOA"),
-                       ("none.service.consul", "A"), ("n1.node.consul", "ANY")):
+    for name, kind in (
+        (MASTER, "A"),
+        ("pg.service.consul", "SRV"),
+        ("consul", "SOA"),
+        ("none.service.consul", "A"),
+        ("n1.node.consul", "ANY"),
+    ):
         text = run("dig", "@" + server.address, "-p", str(DNS_PORT), name, kind, "+norecurse")
         assert "WARNING" not in text and "malformed" not in text and "Got bad" not in text, text
 
 
 def test_srv_over_tcp_has_all_instances(server):
-    found = {(record.port, str(record.target))
-             for record in query(server.address, DNS_PORT, "wide.service.consul", "SRV", tcp=True)}
+    found = {
+        (record.port, str(record.target))
+        for record in query(server.address, DNS_PORT, "wide.service.consul", "SRV", tcp=True)
+    }
     assert found == {(6000 + i, "n%d.node.dc1.consul." % i) for i in range(1, WIDE + 1)}
-    lines = run("dig", "@" + server.address, "-p", str(DNS_PORT), "+tcp", "+short",
-                "wide.service.consul", "SRV").split("\n")
+    lines = run(
+        "dig",
+        "@" + server.address,
+        "-p",
+        str(DNS_PORT),
+        "+tcp",
+        "+short",
+        "wide.service.consul",
+        "SRV",
+    ).split("\n")
     assert len([line for line in lines if line]) == WIDE
-    text = run("drill", "-t", "-p", str(DNS_PORT), "wide.service.consul", "@" + server.address,
-               "SRV")
+    text = run(
+        "drill", "-t", "-p", str(DNS_PORT), "wide.service.consul", "@" + server.address, "SRV"
+    )
     assert len(re.findall(r"^wide\.service\.consul\.\s+0\s+IN\s+SRV", text, re.M)) == WIDE
 
 
@@ -241,13 +284,21 @@ def test_dnsmasq_caches_only_responses_with_a_ttl():
     with Cluster(size=1, extra=config) as cluster:
         one = cluster.servers[0]
         register(one, "n1", "10.7.0.1", "kept")
-        response = dns.query.udp(dns.message.make_query("kept.service.consul", "A"), one.address,
-                                 timeout=30, port=DNS_PORT)
+        response = dns.query.udp(
+            dns.message.make_query("kept.service.consul", "A"),
+            one.address,
+            timeout=30,
+            port=DNS_PORT,
+        )
         assert response.flags & dns.flags.RA
         with dnsmasq(one) as (port, log):
             for _ in range(3):
                 assert addresses("127.0.0.1", port, "kept.service.consul") == ["10.7.0.1"]
-            wait_for("the cache hit in dnsmasq's log", lambda: "cached kept.service.consul is 10.7.0.1" in log(), 60)
+            wait_for(
+                "the cache hit in dnsmasq's log",
+                lambda: "cached kept.service.consul is 10.7.0.1" in log(),
+                60,
+            )
             # Records with a TTL of 0 are never cached, so a failover is visible immediately.
             for address in ("10.8.1.1", "10.8.1.2"):
                 set_master(one, address)
@@ -263,8 +314,13 @@ def test_c_ares_gets_all_instances_when_responses_are_marked_truncated():
 
 
 def need_mounts():
-    if os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], check=False,
-                                           stderr=subprocess.DEVNULL).returncode != 0:
+    if (
+        os.geteuid() != 0
+        or subprocess.run(
+            ["unshare", "-m", "true"], check=False, stderr=subprocess.DEVNULL
+        ).returncode
+        != 0
+    ):
         pytest.skip("needs to be root, for port 53 and files of its own below /etc")
 
 
@@ -275,14 +331,22 @@ def resolv_conf(address):
         os.chmod(conf.name, 0o644)
         conf.write("nameserver %s\n" % address)
         conf.flush()
-        yield lambda *command: run("unshare", "-m", "sh", "-c",
-                                   'mount --bind "$1" /etc/resolv.conf && shift && exec "$@"',
-                                   "sh", conf.name, *command)
+        yield lambda *command: run(
+            "unshare",
+            "-m",
+            "sh",
+            "-c",
+            'mount --bind "$1" /etc/resolv.conf && shift && exec "$@"',
+            "sh",
+            conf.name,
+            *command
+        )
 
 
 def wide_addresses_through_dnsmasq():
-    """How many addresses of the service "wide" a client without EDNS gets. Proconsul sends such a client three. Since
-    version 2.91 dnsmasq adds EDNS to the query, truncates the response itself, and the client retries over TCP."""
+    """How many addresses of the service "wide" a client without EDNS gets. Proconsul sends such a
+    client three. Since version 2.91 dnsmasq adds EDNS to the query, truncates the response itself,
+    and the client retries over TCP."""
     version = re.search(r"version (\d+)\.(\d+)", run("dnsmasq", "--version")).groups()
     return WIDE if tuple(map(int, version)) >= (2, 91) else 3
 
@@ -296,7 +360,9 @@ def test_glibc_through_dnsmasq_follows_the_master(server):
             text = run_here("getent", "ahostsv4", MASTER)
             assert {line.split()[0] for line in text.splitlines()} == {master}
         text = run_here("getent", "ahostsv4", "wide.service.consul")
-        assert len({line.split()[0] for line in text.splitlines()}) == wide_addresses_through_dnsmasq()
+        assert (
+            len({line.split()[0] for line in text.splitlines()}) == wide_addresses_through_dnsmasq()
+        )
 
 
 @pytest.fixture(name="musl", scope="module")
@@ -317,23 +383,31 @@ def test_musl_through_dnsmasq_follows_the_master(server, musl):
             set_master(server, master)
             assert run_here(musl, MASTER).split() == [master]
         # musl returns at most 48 addresses.
-        assert len(set(run_here(musl, "wide.service.consul").split())) == min(wide_addresses_through_dnsmasq(), 48)
+        assert len(set(run_here(musl, "wide.service.consul").split())) == min(
+            wide_addresses_through_dnsmasq(), 48
+        )
 
 
 def test_libc_resolvers_can_query_the_agent_directly(musl):
     """musl and glibc query A and AAAA together. An empty response to one must not hide the records
     of the other."""
     need_mounts()
-    ports = {"http": HTTP_PORT, "dns": 53, "server": SERVER_PORT, "serf_lan": SERF_PORT,
-             "serf_wan": -1}
+    ports = {
+        "http": HTTP_PORT,
+        "dns": 53,
+        "server": SERVER_PORT,
+        "serf_lan": SERF_PORT,
+        "serf_wan": -1,
+    }
     recursor = free_port()
     extra = {"ports": ports, "recursors": ["127.0.0.1:%d" % recursor]}
     with Cluster(size=1, extra=extra) as cluster:
         one = cluster.servers[0]
         register(one, "n6", "fd00::6", "six")
         register(one, "out", "db.example.org", "out")
-        with resolv_conf(one.address) as run_here, \
-                recursor_with(recursor, "--host-record=db.example.org,192.0.2.7"):
+        with resolv_conf(one.address) as run_here, recursor_with(
+            recursor, "--host-record=db.example.org,192.0.2.7"
+        ):
             for master in ("10.8.3.5", "10.8.3.6"):
                 set_master(one, master)
                 assert run_here(musl, MASTER).split() == [master]
@@ -354,10 +428,21 @@ def test_libc_resolvers_can_query_the_agent_directly(musl):
 def recursor_with(port, *records):
     """Runs dnsmasq as a recursor that knows only the given `records` in example.org."""
     with tempfile.TemporaryDirectory() as directory:
-        command = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
-                   "--user=root", "--bind-interfaces", "--listen-address=127.0.0.1",
-                   "--port=%d" % port, "--log-facility=-", "--pid-file=", "--local=/example.org/",
-                   *records]
+        command = [
+            "dnsmasq",
+            "--no-daemon",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+            "--user=root",
+            "--bind-interfaces",
+            "--listen-address=127.0.0.1",
+            "--port=%d" % port,
+            "--log-facility=-",
+            "--pid-file=",
+            "--local=/example.org/",
+            *records,
+        ]
         with daemon(command, "127.0.0.1", port, os.path.join(directory, "log")):
             yield
 
@@ -366,15 +451,24 @@ def test_recursor_responses_are_passed_on_unchanged():
     """The first recursor is down. A response that is too large has the TC flag over UDP and is
     complete over TCP."""
     ports = [free_port(), free_port()]
-    records = ["--host-record=www.example.org,192.0.2.10,2001:db8::10",
-               "--srv-host=_db._tcp.example.org,www.example.org,5432,1,2",
-               "--dns-rr=odd.example.org,65280,00ff41c00c",
-               *("--txt-record=wide.example.org,%03d%s" % (i, "x" * 200) for i in range(30))]
+    records = [
+        "--host-record=www.example.org,192.0.2.10,2001:db8::10",
+        "--srv-host=_db._tcp.example.org,www.example.org,5432,1,2",
+        "--dns-rr=odd.example.org,65280,00ff41c00c",
+        *("--txt-record=wide.example.org,%03d%s" % (i, "x" * 200) for i in range(30)),
+    ]
     extra = {"recursors": ["127.0.0.1:%d" % port for port in ports]}
     with Cluster(size=1, extra=extra) as cluster, recursor_with(ports[1], *records):
         address = cluster.servers[0].address
-        for name, kind in (("www", "A"), ("wWw", "AAAA"), ("_db._tcp", "SRV"), ("odd", "TYPE65280"),
-                           ("wide", "TXT"), ("www", "MX"), ("none", "A")):
+        for name, kind in (
+            ("www", "A"),
+            ("wWw", "AAAA"),
+            ("_db._tcp", "SRV"),
+            ("odd", "TYPE65280"),
+            ("wide", "TXT"),
+            ("www", "MX"),
+            ("none", "A"),
+        ):
             for options in ({}, {"use_edns": 0, "payload": 1232}, {"use_edns": 0, "payload": 4096}):
                 question = dns.message.make_query(name + ".example.org", kind, **options)
                 for query_agent in (dns.query.udp, dns.query.tcp):
@@ -394,13 +488,15 @@ def test_a_recursor_may_be_a_host_name():
     must not lose the resolved address."""
     port = free_port()
     extra = {"recursors": ["localhost:%d" % port]}
-    with Cluster(size=1, extra=extra) as cluster, \
-            recursor_with(port, "--host-record=www.example.org,192.0.2.10"):
+    with Cluster(size=1, extra=extra) as cluster, recursor_with(
+        port, "--host-record=www.example.org,192.0.2.10"
+    ):
         server = cluster.servers[0]
         question = dns.message.make_query("www.example.org", "A")
 
         def response():
             return dns.query.udp(question, server.address, timeout=30, port=DNS_PORT)
+
         wait_for("the recursor's address", lambda: response().rcode() != dns.rcode.REFUSED, 60)
         for _ in range(3):
             assert [str(item) for item in response().answer[0]] == ["192.0.2.10"]
@@ -420,8 +516,12 @@ def test_a_reload_changes_settings_but_not_domains():
         wait_for("the server's own name", lambda: response(node + "dc1.one.example").answer, 60)
         with open(path, encoding="utf-8") as file:
             config = json.load(file)
-        config.update(domain="two.example", alt_domain="three.example", datacenter="dc2",
-                      dns_config={"node_ttl": "77s"})
+        config.update(
+            domain="two.example",
+            alt_domain="three.example",
+            datacenter="dc2",
+            dns_config={"node_ttl": "77s"},
+        )
         with open(path, "w", encoding="utf-8") as file:
             json.dump(config, file)
         assert one.request("PUT", "/v1/agent/reload")[0] == 200
@@ -462,6 +562,7 @@ def test_without_allow_stale_every_server_returns_the_latest_write():
         def fails():
             response = dns.query.udp(query, cluster.servers[0].address, timeout=30, port=DNS_PORT)
             return response.rcode() == dns.rcode.SERVFAIL
+
         wait_for("no answer without a leader", fails, 60)
 
 
@@ -480,6 +581,7 @@ def test_only_responses_older_than_max_stale_are_withheld():
             response = dns.query.udp(query, last.address, timeout=30, port=DNS_PORT)
             seen.append(response.rcode())
             return response.rcode() == dns.rcode.SERVFAIL
+
         wait_for("an end of stale answers", fails, 60)
         assert set(seen[:-1]) <= {dns.rcode.NOERROR}
         # Once the quorum is back, the data is current again.
@@ -491,19 +593,47 @@ def test_dnspython_decodes_and_reencodes_responses_unchanged(server):
     """For many kinds of queries, dnspython must be able to decode the response and re-encode it
     without change."""
     set_master(server, "10.8.5.1")
-    names = [MASTER, "wide.service.consul", "n1.node.consul", "consul", "x.consul", "none.consul",
-             "0a070001.addr.consul", "1.0.7.10.in-addr.arpa", "_wide._tcp.service.consul",
-             "MaStEr.pG.SeRvIcE.cOnSuL", "server-1.node.dc1.consul", "www.example.org", ".",
-             "a" * 63 + ".service.consul", "\\000\\255.node.consul"]
+    names = [
+        MASTER,
+        "wide.service.consul",
+        "n1.node.consul",
+        "consul",
+        "x.consul",
+        "none.consul",
+        "0a070001.addr.consul",
+        "1.0.7.10.in-addr.arpa",
+        "_wide._tcp.service.consul",
+        "MaStEr.pG.SeRvIcE.cOnSuL",
+        "server-1.node.dc1.consul",
+        "www.example.org",
+        ".",
+        "a" * 63 + ".service.consul",
+        "\\000\\255.node.consul",
+    ]
     for name in names:
-        for kind in ("A", "AAAA", "SRV", "TXT", "ANY", "SOA", "NS", "PTR", "MX", "TYPE65280",
-                     "HTTPS"):
-            for options in ({}, {"use_edns": 0, "payload": 512}, {"use_edns": 0, "payload": 1232},
-                            {"use_edns": 0, "payload": 4096, "options": [
-                                dns.edns.ECSOption("192.0.2.77", 20)]}):
+        for kind in (
+            "A",
+            "AAAA",
+            "SRV",
+            "TXT",
+            "ANY",
+            "SOA",
+            "NS",
+            "PTR",
+            "MX",
+            "TYPE65280",
+            "HTTPS",
+        ):
+            for options in (
+                {},
+                {"use_edns": 0, "payload": 512},
+                {"use_edns": 0, "payload": 1232},
+                {"use_edns": 0, "payload": 4096, "options": [dns.edns.ECSOption("192.0.2.77", 20)]},
+            ):
                 question = dns.message.make_query(name, kind, **options)
-                response = dns.query.udp(question, server.address, timeout=30, port=DNS_PORT,
-                                         raise_on_truncation=False)
+                response = dns.query.udp(
+                    question, server.address, timeout=30, port=DNS_PORT, raise_on_truncation=False
+                )
                 assert dns.message.from_wire(response.to_wire(max_size=65535)) == response
                 size = len(question.to_wire())
                 limit = max(512, options.get("payload", 0))

@@ -19,16 +19,24 @@ from test_dns_clients import register
 
 CORPUS = os.path.join(ROOT, "tests", "fuzz", "corpus", "dns")
 SEED, MUTANTS = 20, 2500
-SENTINEL = dns.message.make_query("n1.node.consul", "A", id=0xfffe).to_wire()
+SENTINEL = dns.message.make_query("n1.node.consul", "A", id=0xFFFE).to_wire()
 
 
 @pytest.fixture(scope="module")
 def server():
-    with Cluster(size=1, extra={"alt_domain": "alt.example",
-                                "dns_config": {"enable_truncate": True}}) as cluster:
+    with Cluster(
+        size=1, extra={"alt_domain": "alt.example", "dns_config": {"enable_truncate": True}}
+    ) as cluster:
         one = cluster.servers[0]
-        register(one, "n1", "10.7.0.1", "web", ["a.b", "Master"], Meta={"x": "y"},
-                 TaggedAddresses={"lan_ipv6": {"Address": "2001:db8::1", "Port": 80}})
+        register(
+            one,
+            "n1",
+            "10.7.0.1",
+            "web",
+            ["a.b", "Master"],
+            Meta={"x": "y"},
+            TaggedAddresses={"lan_ipv6": {"Address": "2001:db8::1", "Port": 80}},
+        )
         register(one, "six", "2001:db8::6", "web", Address="www.example.org")
         register(one, "alias", "web.service.consul", "inside")
         register(one, "Odd_node.with.dots", "10.7.0.2", "web")
@@ -40,17 +48,61 @@ def server():
 
 def whole_questions(draw):
     """Yields well-formed queries for names and types that exist or nearly exist."""
-    labels = ["consul", "alt", "example", "service", "node", "addr", "query", "connect", "dc1", "dc",
-              "n1", "web", "many", "_web", "_tcp", "_Master", "a", "b", "six", "alias", "inside",
-              "0a070001", "arpa", "in-addr", "10", "7", "0", "1", "x" * 63]
-    kinds = ["A", "AAAA", "SRV", "TXT", "ANY", "SOA", "NS", "PTR", "MX", "CNAME", "TYPE65280", "AXFR"]
+    labels = [
+        "consul",
+        "alt",
+        "example",
+        "service",
+        "node",
+        "addr",
+        "query",
+        "connect",
+        "dc1",
+        "dc",
+        "n1",
+        "web",
+        "many",
+        "_web",
+        "_tcp",
+        "_Master",
+        "a",
+        "b",
+        "six",
+        "alias",
+        "inside",
+        "0a070001",
+        "arpa",
+        "in-addr",
+        "10",
+        "7",
+        "0",
+        "1",
+        "x" * 63,
+    ]
+    kinds = [
+        "A",
+        "AAAA",
+        "SRV",
+        "TXT",
+        "ANY",
+        "SOA",
+        "NS",
+        "PTR",
+        "MX",
+        "CNAME",
+        "TYPE65280",
+        "AXFR",
+    ]
     for _ in range(MUTANTS):
         name = ".".join(draw.choice(labels) for _ in range(draw.randint(1, 6))) + draw.choice(
-            ["", ".service.consul", ".node.consul", ".consul", ".alt.example"])
+            ["", ".service.consul", ".node.consul", ".consul", ".alt.example"]
+        )
         options = {}
         if draw.random() < 0.6:
-            options = {"use_edns": draw.choice([0, 0, 1]),
-                       "payload": draw.choice([0, 512, 600, 1232, 4096, 65535])}
+            options = {
+                "use_edns": draw.choice([0, 0, 1]),
+                "payload": draw.choice([0, 512, 600, 1232, 4096, 65535]),
+            }
             if draw.random() < 0.4:
                 options["options"] = [dns.edns.ECSOption("192.0.2.77", draw.randint(0, 32))]
         try:
@@ -70,12 +122,12 @@ def mutants(draw, messages):
             if kind == 0:
                 message[at] = draw.randrange(256)
             elif kind == 1:
-                del message[at:at + draw.randint(1, 8)]
+                del message[at : at + draw.randint(1, 8)]
             elif kind == 2:
                 message[at:at] = bytes(draw.randrange(256) for _ in range(draw.randint(1, 8)))
             else:
                 other = draw.choice(messages)
-                message[at:] = other[draw.randrange(len(other) + 1):]
+                message[at:] = other[draw.randrange(len(other) + 1) :]
         yield bytes(message[:4000])
 
 
@@ -94,9 +146,9 @@ def check(question, response, limit):
     """Checks the properties that every response must have, and returns the decoded response."""
     assert len(response) <= limit
     assert response[:2] == question[:2] and response[2] & 0x80
-    if response[2] >> 3 & 0xf not in (dns.opcode.QUERY, dns.opcode.NOTIFY):
+    if response[2] >> 3 & 0xF not in (dns.opcode.QUERY, dns.opcode.NOTIFY):
         # dnspython cannot decode every opcode, so check by hand for a bare NOTIMP header.
-        assert len(response) == 12 and response[3] & 0xf == dns.rcode.NOTIMP
+        assert len(response) == 12 and response[3] & 0xF == dns.rcode.NOTIMP
         assert response[4:] == bytes(8)
         return dns.message.Message()
     decoded = dns.message.from_wire(response)  # also fails on trailing bytes
@@ -134,7 +186,11 @@ def test_every_response_decodes_and_fits_its_size_limit(server):
             if len(message) < 12 or message[2] & 0x80:
                 assert udp.recv(65535)[:2] == SENTINEL[:2], message
                 continue
-            reply, = [response for response in (udp.recv(65535), udp.recv(65535)) if response[:2] != SENTINEL[:2]]
+            (reply,) = [
+                response
+                for response in (udp.recv(65535), udp.recv(65535))
+                if response[:2] != SENTINEL[:2]
+            ]
             responded.append((message, check(message, reply, largest(message))))
     assert len(responded) > MUTANTS
     rcodes = {decoded.rcode() for _, decoded in responded}
@@ -148,8 +204,10 @@ def over_tcp(server, responded):
     with socket.create_connection((server.address, DNS_PORT), 30) as tcp:
         stream = tcp.makefile("rb")
         for at in range(0, len(responded), 50):
-            some = [(struct.pack("!H", number) + message[2:], other)
-                    for number, (message, other) in enumerate(responded[at:at + 50])]
+            some = [
+                (struct.pack("!H", number) + message[2:], other)
+                for number, (message, other) in enumerate(responded[at : at + 50])
+            ]
             tcp.sendall(b"".join(struct.pack("!H", len(message)) + message for message, _ in some))
             responses = sorted(stream.read(*struct.unpack("!H", stream.read(2))) for _ in some)
             for (message, other), response in zip(some, responses):

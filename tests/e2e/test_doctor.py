@@ -20,13 +20,25 @@ from test_journal import grant, put
 from test_patroni_status import wait_ties
 from test_tls import CertificateAuthority
 
-KEY, SECOND_KEY, THIRD_KEY = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3))
+KEY, SECOND_KEY, THIRD_KEY = (
+    base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3)
+)
 ROOT_TOKEN = "secret-of-the-root"
 
 
 def acl(**tokens):
-    return {"acl": {"enabled": True, "default_policy": "deny",
-                    "tokens": {"initial_management": ROOT_TOKEN, "agent": ROOT_TOKEN, "dns": ROOT_TOKEN, **tokens}}}
+    return {
+        "acl": {
+            "enabled": True,
+            "default_policy": "deny",
+            "tokens": {
+                "initial_management": ROOT_TOKEN,
+                "agent": ROOT_TOKEN,
+                "dns": ROOT_TOKEN,
+                **tokens,
+            },
+        }
+    }
 
 
 @pytest.fixture(name="site", scope="module")
@@ -45,10 +57,12 @@ def start_site():
 @contextlib.contextmanager
 def reloaded(host, **settings):
     """Reloads one host with other settings during the `with` block."""
+
     def reload(extra):
         shared, host.cluster.extra = host.cluster.extra, {**host.cluster.extra, **extra}
         assert host.reload()[0] == 200
         host.cluster.extra = shared
+
     reload(settings)
     try:
         yield
@@ -57,7 +71,9 @@ def reloaded(host, **settings):
 
 
 def resolve(host, name):
-    response = dns.query.udp(dns.message.make_query(name, "A"), host.address, port=DNS_PORT, timeout=10)
+    response = dns.query.udp(
+        dns.message.make_query(name, "A"), host.address, port=DNS_PORT, timeout=10
+    )
     return [record.address for rrset in response.answer for record in rrset]
 
 
@@ -65,10 +81,20 @@ def test_every_finding_is_documented_and_caused_by_a_test():
     def read(path):
         return pathlib.Path(ROOT, path).read_text()
 
-    codes = set(re.findall(r'\[AUDIT_\w+\] =\s*\{"([a-z-]+)"', read("server/audit/audit_findings.c"))) - {"patroni-"}
-    statuses = re.findall(r'\[PATRONI_\w+\] =\s*\{"([a-z-]+)"', read("server/patroni/status/patroni_text.c"))
+    codes = set(
+        re.findall(r'\[AUDIT_\w+\] =\s*\{"([a-z-]+)"', read("server/audit/audit_findings.c"))
+    ) - {"patroni-"}
+    statuses = re.findall(
+        r'\[PATRONI_\w+\] =\s*\{"([a-z-]+)"', read("server/patroni/status/patroni_text.c")
+    )
     codes |= {"patroni-" + status for status in statuses if status != "unknown"}
-    assert len(codes) > 40 and codes == set(re.findall(r"^\| `([a-z-]+)` \| (?:critical|warning|info|as) ", read("docs/reference/doctor.md"), re.M))
+    assert len(codes) > 40 and codes == set(
+        re.findall(
+            r"^\| `([a-z-]+)` \| (?:critical|warning|info|as) ",
+            read("docs/reference/doctor.md"),
+            re.M,
+        )
+    )
     tests = "".join(path.read_text() for path in pathlib.Path(ROOT, "tests").glob("*/test_*.py"))
     assert codes - set(" ".join(re.findall(r'finds\([^"\n]*"([a-z -]+)"', tests)).split()) == set()
 
@@ -77,36 +103,85 @@ def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
     agent = site.agents[0]
 
     def counters():
-        return [{one["Name"] for one in host.get_json("/v1/agent/metrics")["Counters"] if ".dns." in one["Name"] and one["Sum"]} for host in (agent, site.servers[0])]
+        return [
+            {
+                one["Name"]
+                for one in host.get_json("/v1/agent/metrics")["Counters"]
+                if ".dns." in one["Name"] and one["Sum"]
+            }
+            for host in (agent, site.servers[0])
+        ]
 
     # As in the tutorial, the service for replicas fails its check on the primary.
-    site.main[0].register("", "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}", Service="readers", ID="readers", Tags=[])
+    site.main[0].register(
+        "",
+        "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}",
+        Service="readers",
+        ID="readers",
+        Tags=[],
+    )
     # The catalog can still have the output from before Patroni started.
-    site.main[0].register("", 'Get "http://127.0.0.1:8008/replica": dial tcp: connection refused', Service="early", ID="early", Tags=[])
+    site.main[0].register(
+        "",
+        'Get "http://127.0.0.1:8008/replica": dial tcp: connection refused',
+        Service="early",
+        ID="early",
+        Tags=[],
+    )
     result = agent.cli("doctor")
-    assert (result.returncode, result.stdout) == (0, "No problems found. Audited 5 hosts and 1 Patroni cluster.\n")
+    assert (result.returncode, result.stdout) == (
+        0,
+        "No problems found. Audited 5 hosts and 1 Patroni cluster.\n",
+    )
     assert json.loads(agent.cli("doctor", "-format=json").stdout)["Status"] == "ok"
     assert counters() == [set(), set()]
     for query in ("settle=soon", "max_age=-1s"):
         assert agent.request("GET", "/v1/operator/doctor?" + query)[0] == 400
     for method, path in (("GET", "check"), ("PUT", "report")):
-        assert site.servers[0].request(method, "/v1/operator/doctor/%s?use=dns&ticket=%s" % (path, uuid.uuid4()))[0] == 404
+        assert (
+            site.servers[0].request(
+                method, "/v1/operator/doctor/%s?use=dns&ticket=%s" % (path, uuid.uuid4())
+            )[0]
+            == 404
+        )
 
 
 def test_tokens_are_checked_on_every_host(site):
     server, other, agent = site.servers[0], site.servers[2], site.agents[0]
     with reloaded(other, **acl(dns="")), reloaded(agent, **acl(dns="", agent="")):
         found = finds(server, "dns-denied token-denied")
-        assert found["dns-denied"]["Nodes"] == [agent.name, other.name] and found["token-denied"]["Nodes"] == [agent.name]
-        assert resolve(agent, "primary.main.service.consul") == resolve(other, "primary.main.service.consul") == []
+        assert found["dns-denied"]["Nodes"] == [agent.name, other.name] and found["token-denied"][
+            "Nodes"
+        ] == [agent.name]
+        assert (
+            resolve(agent, "primary.main.service.consul")
+            == resolve(other, "primary.main.service.consul")
+            == []
+        )
         result = server.cli("doctor", "-settle=0s")
-        assert result.returncode == 2 and "CRITICAL: DNS on agent-100 and server-3 does not resolve primary.main.service.consul." in result.stdout
+        assert (
+            result.returncode == 2
+            and "CRITICAL: DNS on agent-100 and server-3 does not resolve primary.main.service.consul."
+            in result.stdout
+        )
         result = server.cli("doctor", "-settle=0s", "-ignore=dns-denied", "-format=json")
-        assert (result.returncode, json.loads(result.stdout)["Status"]) == (1, "warning") and "dns-denied" not in result.stdout
-    brief = put(server, "acl/token", {"ExpirationTTL": "1h", "Policies": [{"Name": "global-management"}]})["SecretID"]
-    with reloaded(agent, **acl(default="revoked-secret", agent=brief), services=[{"name": "web", "token": "revoked-secret"}]):
+        assert (result.returncode, json.loads(result.stdout)["Status"]) == (
+            1,
+            "warning",
+        ) and "dns-denied" not in result.stdout
+    brief = put(
+        server, "acl/token", {"ExpirationTTL": "1h", "Policies": [{"Name": "global-management"}]}
+    )["SecretID"]
+    with reloaded(
+        agent,
+        **acl(default="revoked-secret", agent=brief),
+        services=[{"name": "web", "token": "revoked-secret"}]
+    ):
         found = finds(server, "token-unknown token-expiring registration-rejected")
-        assert "The default token of agent-100" in found["token-unknown"]["Summary"] and " web " in found["registration-rejected"]["Summary"]
+        assert (
+            "The default token of agent-100" in found["token-unknown"]["Summary"]
+            and " web " in found["registration-rejected"]["Summary"]
+        )
         assert not re.search("|".join(("revoked-secret", brief, ROOT_TOKEN)), json.dumps(found))
     finds(server, "")
 
@@ -117,11 +192,24 @@ def test_each_agents_responses_are_compared(site):
     assert resolve(agent, "primary.main.service.consul") == [primary.address]
     with reloaded(agent, dns_config={"service_ttl": {"*": "60s"}}):
         assert "for 60 seconds" in finds(server, "dns-ttl")["dns-ttl"]["Summary"]
-    primary.write("catalog/register", Node=primary.node, SkipNodeUpdate=True, Check={"Name": "load", "Status": "warning"})
-    with reloaded(agent, dns_config={"only_passing": True}), reloaded(site.servers[1], dns_config={"only_passing": True}):
+    primary.write(
+        "catalog/register",
+        Node=primary.node,
+        SkipNodeUpdate=True,
+        Check={"Name": "load", "Status": "warning"},
+    )
+    with reloaded(agent, dns_config={"only_passing": True}), reloaded(
+        site.servers[1], dns_config={"only_passing": True}
+    ):
         found = finds(server, "dns-wrong setting-differs")
-        assert found["dns-wrong"]["Summary"] == "DNS on agent-100 and server-2 answers primary.main.service.consul with NXDOMAIN instead of 10.0.0.1."
-        assert found["setting-differs"]["Nodes"] == ["server-2"] and "only_passing (true instead of false)" in found["setting-differs"]["Summary"]
+        assert (
+            found["dns-wrong"]["Summary"]
+            == "DNS on agent-100 and server-2 answers primary.main.service.consul with NXDOMAIN instead of 10.0.0.1."
+        )
+        assert (
+            found["setting-differs"]["Nodes"] == ["server-2"]
+            and "only_passing (true instead of false)" in found["setting-differs"]["Summary"]
+        )
     with reloaded(agent, domain="example"):
         assert "domain" in finds(server, "restart-pending")["restart-pending"]["Advice"]
     finds(server, "")
@@ -131,14 +219,23 @@ def test_the_findings_respect_the_callers_permissions(site):
     server = site.servers[0]
     operator = grant(server, "operator-only", 'operator = "read"')
     monitor = grant(server, "monitor", blocks("how-to/monitoring.md")["doctor.hcl"])
-    result = server.cli("doctor", "-format=json", token=grant(server, "nodes-only", 'node_prefix "" { policy = "read" }'))
-    assert (result.returncode, json.loads(result.stdout)["Status"]) == (3, "unknown") and "operator:read" in result.stderr
+    result = server.cli(
+        "doctor",
+        "-format=json",
+        token=grant(server, "nodes-only", 'node_prefix "" { policy = "read" }'),
+    )
+    assert (result.returncode, json.loads(result.stdout)["Status"]) == (
+        3,
+        "unknown",
+    ) and "operator:read" in result.stderr
     members = Member(server, "payroll", 1), Member(server, "payroll", 2)
     with reloaded(site.agents[0], **acl(dns="")):
         finds(server, "patroni-no-primary dns-denied")
         assert set(findings(server, token=monitor)) == {"patroni-no-primary", "dns-denied"}
         result = audit(server, token=operator)
-        assert result["Status"] == "critical" and not re.search("payroll|main|agent-100", json.dumps(result))
+        assert result["Status"] == "critical" and not re.search(
+            "payroll|main|agent-100", json.dumps(result)
+        )
         assert "may not see 2 of" in finds(server, "hidden", token=operator)["hidden"]["Summary"]
     remove(*members)
 
@@ -151,16 +248,29 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
     new.report("replica", tags={"nofailover": True})
     third = Member(server, "pg", 3, register=False)
     third.expire()
-    third.write("catalog/register", Node=third.node, SkipNodeUpdate=True, Check={"Name": "serfHealth", "Status": "passing"})
-    third.session = third.write("session/create", Name="pg-pg3", Node=third.node, Behavior="delete", LockDelay="0s")["ID"]
+    third.write(
+        "catalog/register",
+        Node=third.node,
+        SkipNodeUpdate=True,
+        Check={"Name": "serfHealth", "Status": "passing"},
+    )
+    third.session = third.write(
+        "session/create", Name="pg-pg3", Node=third.node, Behavior="delete", LockDelay="0s"
+    )["ID"]
     third.report("replica", "stopped")
     found = finds(server, "patroni-timing patroni-paused patroni-no-candidate patroni-serf-health")
-    assert "at least 30 " in found["patroni-timing"]["Advice"] and " on pg3." in found["patroni-serf-health"]["Advice"]
+    assert (
+        "at least 30 " in found["patroni-timing"]["Advice"]
+        and " on pg3." in found["patroni-serf-health"]["Advice"]
+    )
     third.expire()
     old.write("kv/service/pg/config")
     new.report("replica")
     old.register("primary", "connection refused")
-    assert finds(server, "patroni-not-in-dns check-critical")["patroni-not-in-dns"]["LeaderKey"] == "service/pg/leader"
+    assert (
+        finds(server, "patroni-not-in-dns check-critical")["patroni-not-in-dns"]["LeaderKey"]
+        == "service/pg/leader"
+    )
     old.register("primary")
     twin = Member(server, "pg", 4, "primary", namespace="other")
     twin.lead()
@@ -171,7 +281,9 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
     old.expire()
     new.lead()
     new.register("primary")
-    finds(server, "patroni-former-primary patroni-stale-claim patroni-no-replica patroni-unprotected")
+    finds(
+        server, "patroni-former-primary patroni-stale-claim patroni-no-replica patroni-unprotected"
+    )
     remove(old, new, third)
     finds(server, "")
 
@@ -184,7 +296,8 @@ def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
     stuck.register("primary", "connection refused")
 
     def rounds():
-        """Returns the number of audits. In each, the server requests its own report through a connection that it then closes."""
+        """Returns the number of audits. In each, the server requests its own report through a
+        connection that it then closes."""
         return server.log().count("client agent disconnected: node=" + server.name)
 
     with reloaded(server, log_level="debug"), concurrent.futures.ThreadPoolExecutor() as pool:
@@ -193,7 +306,8 @@ def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
         before = rounds()
         result = pool.submit(findings, server, query="settle=5s")
         wait_for("the first round", lambda: rounds() > before, 60)
-        assert server.request("DELETE", "/v1/kv/service/stuck/leader")[0] == 200  # One critical status follows another.
+        # One critical status follows another.
+        assert server.request("DELETE", "/v1/kv/service/stuck/leader")[0] == 200
         old.report("replica")
         assert server.request("DELETE", "/v1/kv/service/shop/leader")[0] == 200
         new.lead()
@@ -201,7 +315,9 @@ def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
             member.report(role)
             member.register(role)
         found = result.result()
-    assert set(found) == {"patroni-no-primary", "check-critical"} and "shop" not in json.dumps(found)
+    assert set(found) == {"patroni-no-primary", "check-critical"} and "shop" not in json.dumps(
+        found
+    )
     remove(old, new)
     remove(stuck)
 
@@ -210,19 +326,27 @@ def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
     server, agent = site.servers[0], site.agents[1]
     assert server.cli("keyring", "-install", SECOND_KEY).returncode == 0
     assert len(finds(server, "keyring-rotation")["keyring-rotation"]["Nodes"]) == 5
-    # Gossip may still deliver the second key to a new agent, so it gets one that no other member has.
+    # Gossip may still deliver the second key to a new agent, so it gets one that no other member
+    # has.
     keyring = pathlib.Path(site.dir, "agent-%d" % (100 + len(site.agents)), "serf", "local.keyring")
     keyring.parent.mkdir(parents=True)
     keyring.write_text(json.dumps([KEY, THIRD_KEY]))
-    late = site.start_agent({"leave_on_terminate": True, "encrypt_verify_incoming": False, "domain": "example"})
+    late = site.start_agent(
+        {"leave_on_terminate": True, "encrypt_verify_incoming": False, "domain": "example"}
+    )
     found = finds(server, "keyring-rotation keyring-differs gossip-unverified dns-wrong")
-    assert found["keyring-differs"]["Nodes"] == found["gossip-unverified"]["Nodes"] == [late.name] and "REFUSED" in found["dns-wrong"]["Summary"]
+    assert (
+        found["keyring-differs"]["Nodes"] == found["gossip-unverified"]["Nodes"] == [late.name]
+        and "REFUSED" in found["dns-wrong"]["Summary"]
+    )
     assert KEY not in json.dumps(found) and SECOND_KEY not in json.dumps(found)
     assert server.cli("keyring", "-remove", SECOND_KEY).returncode == 0
     late.extra.update(ca_file=CertificateAuthority(tmp_path).ca, verify_outgoing=True)
     assert late.reload()[0] == 200
     found = finds(server, "host-cannot-connect no-server", exactly=False)
-    assert found["host-cannot-connect"]["Nodes"] == [late.name] and agent.name not in json.dumps(found)
+    assert found["host-cannot-connect"]["Nodes"] == [late.name] and agent.name not in json.dumps(
+        found
+    )
     late.stop()
     finds(server, "")
 
@@ -232,13 +356,17 @@ def test_certificates_and_backups(site, tmp_path):
     ca = CertificateAuthority(tmp_path)
     ca.run("proconsul tls cert create -client -days 10")
     files = ca.files("client", len(list(tmp_path.glob("dc1-client-*-key.pem"))) - 1)
-    late = site.start_agent({"leave_on_terminate": True, "ports": {"https": 8501}, "tls": {"https": {"ca_file": ca.ca}}})
+    late = site.start_agent(
+        {"leave_on_terminate": True, "ports": {"https": 8501}, "tls": {"https": {"ca_file": ca.ca}}}
+    )
     assert "https port" in finds(server, "certificate-invalid")["certificate-invalid"]["Advice"]
     late.extra["tls"] = {"https": files}
     assert late.reload()[0] == 200
     with reloaded(server, backup={"directory": str(tmp_path / "missing" / "backups")}):
         found = finds(server, "certificate-expiring backup-failed")
-        assert "9 full days left" in found["certificate-expiring"]["Advice"] and found["backup-failed"]["Nodes"] == [server.name]
+        assert "9 full days left" in found["certificate-expiring"]["Advice"] and found[
+            "backup-failed"
+        ]["Nodes"] == [server.name]
     late.stop()
     finds(server, "")
 
@@ -248,7 +376,9 @@ def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
     with reloaded(site.agents[0], **acl(dns="")), Browser(server) as page:
         finds(server, "dns-denied")  # The page shows the server's last audit if it is recent.
         page.sees("does not have permission")
-        page.execute_script("sessionStorage.setItem('token', arguments[0]); location.reload()", ROOT_TOKEN)
+        page.execute_script(
+            "sessionStorage.setItem('token', arguments[0]); location.reload()", ROOT_TOKEN
+        )
         page.sees("DNS on agent-100 does not resolve primary.main.service.consul.")
         assert "The cluster is healthy" not in page.texts("main")[0]
         first = audit(server, "max_age=1h")["Time"]

@@ -1,5 +1,6 @@
-"""Tests early failover on three servers and three client agents. The tests write what Patroni writes, and listen on its ports.
-tests/unit/server/state/test_patroni_early.c has the conditions in the keys, and test_server_early_decision.c the rules for the probes."""
+"""Tests early failover on three servers and three client agents. The tests write what Patroni
+writes, and listen on its ports. tests/unit/server/state/test_patroni_early.c has the conditions in
+the keys, and test_server_early_decision.c the rules for the probes."""
 import concurrent.futures
 import contextlib
 import json
@@ -24,7 +25,11 @@ class Port:
     """A listening port that records who connects, and what they send."""
 
     def __init__(self, address):
-        self.socket, self.connections, self.received = socket.create_server((address, 0), backlog=128), 0, b""
+        self.socket, self.connections, self.received = (
+            socket.create_server((address, 0), backlog=128),
+            0,
+            b"",
+        )
         self.number = self.socket.getsockname()[1]
         threading.Thread(target=self.serve, daemon=True).start()
 
@@ -42,37 +47,79 @@ class Port:
 
 
 class Patroni:
-    """A cluster with the primary m0, the synchronous standby m1 and the replica m2, each with its own agent."""
+    """A cluster with the primary m0, the synchronous standby m1 and the replica m2, each with its
+    own agent."""
 
     def __init__(self, cluster, scope, config=None, agents=None, api_works=True):
-        self.agents, self.server, self.scope, self.prefix = agents or cluster.agents[:3], cluster.servers[0], scope, "service/%s/" % scope
+        self.agents, self.server, self.scope, self.prefix = (
+            agents or cluster.agents[:3],
+            cluster.servers[0],
+            scope,
+            "service/%s/" % scope,
+        )
         self.postgres, self.api = Port(self.agents[0].address), Port(self.agents[0].address)
         if not api_works:
             self.api.close()
-        self.sessions = [self.join(number, "replica" if number else "primary") for number in range(len(self.agents))]
+        self.sessions = [
+            self.join(number, "replica" if number else "primary")
+            for number in range(len(self.agents))
+        ]
         self.lead(0)
         self.server.put(self.prefix + "sync", json.dumps({"leader": "m0", "sync_standby": "m1"}))
         self.configure(config or ON)
 
     def join(self, number, role):
         agent = self.agents[number]
-        session = put(agent, "/v1/session/create", {"Name": "%s-m%d" % (self.scope, number), "TTL": "600s", "Checks": [], "Behavior": "delete",
-                                                    "LockDelay": "0s"})["ID"]
-        put(agent, "/v1/agent/service/register", {"Name": self.scope, "ID": "%s/m%d" % (self.scope, number), "Address": agent.address,
-                                                  "Port": self.postgres.number, "Tags": [role]})
-        assert agent.put("%smembers/m%d" % (self.prefix, number), json.dumps({
-            "conn_url": "postgres://%s:%d/postgres" % (agent.address, self.postgres.number), "role": role, "state": "running",
-            "api_url": "http://%s:%d/patroni" % (agent.address, self.api.number)}), "?acquire=" + session)
+        session = put(
+            agent,
+            "/v1/session/create",
+            {
+                "Name": "%s-m%d" % (self.scope, number),
+                "TTL": "600s",
+                "Checks": [],
+                "Behavior": "delete",
+                "LockDelay": "0s",
+            },
+        )["ID"]
+        put(
+            agent,
+            "/v1/agent/service/register",
+            {
+                "Name": self.scope,
+                "ID": "%s/m%d" % (self.scope, number),
+                "Address": agent.address,
+                "Port": self.postgres.number,
+                "Tags": [role],
+            },
+        )
+        assert agent.put(
+            "%smembers/m%d" % (self.prefix, number),
+            json.dumps(
+                {
+                    "conn_url": "postgres://%s:%d/postgres" % (agent.address, self.postgres.number),
+                    "role": role,
+                    "state": "running",
+                    "api_url": "http://%s:%d/patroni" % (agent.address, self.api.number),
+                }
+            ),
+            "?acquire=" + session,
+        )
         return session
 
     def lead(self, number):
-        assert self.server.put(self.prefix + "leader", "m%d" % number, "?acquire=" + self.sessions[number])
+        assert self.server.put(
+            self.prefix + "leader", "m%d" % number, "?acquire=" + self.sessions[number]
+        )
 
     def configure(self, config):
         self.server.put(self.prefix + "config", json.dumps(config))
 
     def status(self):
-        [cluster] = [one for one in self.server.get_json("/v1/operator/patroni") if one["LeaderKey"] == self.prefix + "leader"]
+        [cluster] = [
+            one
+            for one in self.server.get_json("/v1/operator/patroni")
+            if one["LeaderKey"] == self.prefix + "leader"
+        ]
         return cluster["EarlyFailover"]
 
     def state(self):
@@ -91,16 +138,23 @@ class Patroni:
         return self.server.get_json("/v1/kv/%sleader" % self.prefix) is not None
 
     def wait_end(self, meanwhile=lambda: None):
-        wait_for("the lock of %s to end" % self.scope, lambda: meanwhile() or not self.is_locked(), 60)
+        wait_for(
+            "the lock of %s to end" % self.scope, lambda: meanwhile() or not self.is_locked(), 60
+        )
 
 
 @pytest.fixture(name="cluster", scope="module")
 def start_cluster():
-    settings = {**PATIENT, "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True},
-                "acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}}}
+    settings = {
+        **PATIENT,
+        "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True},
+        "acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}},
+    }
     with Cluster(3, settings) as cluster:
         server = cluster.servers[0]
-        wait_for("the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60)
+        wait_for(
+            "the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60
+        )
         for number in range(3):  # An agent's token needs no access to keys or sessions.
             token = grant(server, 'node "agent-%d" { policy = "write" }' % (100 + number))[0]
             cluster.start_agent({"acl": {**ACL, "tokens": {"agent": token}}})
@@ -113,9 +167,16 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     off = Patroni(cluster, "off", {"synchronous_mode": True})
     asynchronous = Patroni(cluster, "async", {**ON, "synchronous_mode": False})
     firewalled = Patroni(cluster, "firewalled", api_works=False)
-    armed = [Patroni(cluster, scope) for scope in ("dead", "patroni-runs", "postgres-runs", "renews", "restarted")]
+    armed = [
+        Patroni(cluster, scope)
+        for scope in ("dead", "patroni-runs", "postgres-runs", "renews", "restarted")
+    ]
     dead, patroni_runs, postgres_runs, renews, restarted = (one.expect() for one in armed)
-    assert (off.state(), asynchronous.state(), dead.status()["DelayMillis"]) == ("off", "asynchronous", 3000)
+    assert (off.state(), asynchronous.state(), dead.status()["DelayMillis"]) == (
+        "off",
+        "asynchronous",
+        3000,
+    )
     firewalled.expect("unreached")
     finds(dead.server, "early-failover-armed early-failover-not-armed", exactly=False)
     sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
@@ -129,6 +190,7 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
 
     def renew():
         put(renews.agents[0], "/v1/session/renew/" + renews.sessions[0])
+
     # The other primaries fail a second earlier, so their locks would end first.
     seen = postgres_runs.postgres.connections
     wait_for("more probes", lambda: renew() or postgres_runs.postgres.connections >= seen + 8, 60)
@@ -136,25 +198,46 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     dead.die()
     dead.wait_end(renew)
     assert time.monotonic() - died >= DELAY - 0.1
-    assert [one.scope for one in armed + [off, asynchronous, firewalled] if not one.is_locked()] == ["dead"]
+    assert [
+        one.scope for one in armed + [off, asynchronous, firewalled] if not one.is_locked()
+    ] == ["dead"]
     assert dead.postgres.received == dead.api.received == b""
 
     # The old primary's delayed attempt to drop its standby fails.
     after = dead.server.get_json("/v1/kv/service/dead/sync")[0]
     assert after == {**sync, "ModifyIndex": after["ModifyIndex"]}
-    assert not dead.agents[0].put("service/dead/sync", '{"leader":"m0"}', "?cas=%d" % sync["ModifyIndex"])
+    assert not dead.agents[0].put(
+        "service/dead/sync", '{"leader":"m0"}', "?cas=%d" % sync["ModifyIndex"]
+    )
 
-    [lost] = [entry for entry in dead.server.get_json("/v1/operator/journal?key=service/dead/leader") if entry["Kind"] == "lock-lost"]
-    assert (lost["Cause"], lost["Witnesses"].split(", ")[-1], lost["Witnesses"].count(",")) == ("early-failover", "agent-101", 3)
-    assert lost["Detail"] == "ports %d and %d of %s accepted no connection for 3 s" % (dead.postgres.number, dead.api.number, dead.agents[0].address)
-    assert lost["Detail"] in " ".join(dead.server.cli("explain", "service/dead/leader").stdout.split())
+    [lost] = [
+        entry
+        for entry in dead.server.get_json("/v1/operator/journal?key=service/dead/leader")
+        if entry["Kind"] == "lock-lost"
+    ]
+    assert (lost["Cause"], lost["Witnesses"].split(", ")[-1], lost["Witnesses"].count(",")) == (
+        "early-failover",
+        "agent-101",
+        3,
+    )
+    assert lost["Detail"] == "ports %d and %d of %s accepted no connection for 3 s" % (
+        dead.postgres.number,
+        dead.api.number,
+        dead.agents[0].address,
+    )
+    assert lost["Detail"] in " ".join(
+        dead.server.cli("explain", "service/dead/leader").stdout.split()
+    )
 
 
 def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(cluster):
     pg = Patroni(cluster, "strict", {**ON, "synchronous_mode_strict": True}).expect()
     standby, replica = pg.agents[1:]
     index = pg.server.get_json("/v1/kv/service/strict/leader")[0]["ModifyIndex"]
-    paths = ["/v1/kv/service/strict/leader?wait=5m&index=%d" % index, "/v1/kv/service/strict/?recurse"]
+    paths = [
+        "/v1/kv/service/strict/leader?wait=5m&index=%d" % index,
+        "/v1/kv/service/strict/?recurse",
+    ]
     with concurrent.futures.ThreadPoolExecutor() as pool:
         watches = [pool.submit(agent.get_json, paths[0], 60) for agent in (standby, replica)]
         assert not concurrent.futures.wait(watches, 0.3).done
@@ -174,7 +257,8 @@ def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(clust
 
 def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
     with Cluster(3, {**PATIENT, "ui": True}) as cluster:
-        pg = Patroni(cluster, "pg", agents=cluster.servers).expect()  # The servers share the hosts of the databases.
+        # The servers share the hosts of the databases.
+        pg = Patroni(cluster, "pg", agents=cluster.servers).expect()
         with Browser(cluster.servers[0]) as page:
             page.sees("armed, 3 s")
             cluster.servers[2].stop()
@@ -193,7 +277,11 @@ def test_a_primary_keeps_its_name_while_only_its_agent_is_down(cluster):
         query = dns.message.make_query("primary.%s.service.consul" % scope, "A")
         return bool(dns.query.udp(query, server.address, 10, DNS_PORT).answer)
 
-    put(server, "/v1/acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"ID": grant(server, READ_CATALOG)[1]}]})
+    put(
+        server,
+        "/v1/acl/token/00000000-0000-0000-0000-000000000002",
+        {"Policies": [{"ID": grant(server, READ_CATALOG)[1]}]},
+    )
     wait_for("both names", lambda: named("serving") and named("gone"), 60)
     put(agent, "/v1/session/renew/" + pg.sessions[0])
     assert pg.postgres.connections == 0

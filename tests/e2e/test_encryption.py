@@ -7,19 +7,27 @@ import subprocess
 from cluster import BINARY, Cluster, wait_for
 
 OLD = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
-STEPS = ({"encrypt": OLD, "encrypt_verify_incoming": False, "encrypt_verify_outgoing": False},
-         {"encrypt": OLD, "encrypt_verify_incoming": False},
-         {"encrypt": OLD})
+STEPS = (
+    {"encrypt": OLD, "encrypt_verify_incoming": False, "encrypt_verify_outgoing": False},
+    {"encrypt": OLD, "encrypt_verify_incoming": False},
+    {"encrypt": OLD},
+)
 
 
 def consul(server, *command):
-    return subprocess.run([BINARY, command[0], "-http-addr", server.address + ":8500", *command[1:]], capture_output=True,
-                          text=True, check=False)
+    return subprocess.run(
+        [BINARY, command[0], "-http-addr", server.address + ":8500", *command[1:]],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
 
 def keys(server):
     """Returns {key in base64: "members that have the key/all members"}."""
-    return dict(re.findall(r"^  (\S+) \[(\d+/\d+)\]$", consul(server, "keyring", "-list").stdout, re.M))
+    return dict(
+        re.findall(r"^  (\S+) \[(\d+/\d+)\]$", consul(server, "keyring", "-list").stdout, re.M)
+    )
 
 
 def wait_all_alive(cluster):
@@ -28,8 +36,12 @@ def wait_all_alive(cluster):
     names = {member.name for member in members}
 
     def agreed():
-        return all({member["Name"]: member["Status"] for member in one.get_json("/v1/agent/members")}
-                   == {name: 1 for name in names} for one in members)
+        return all(
+            {member["Name"]: member["Status"] for member in one.get_json("/v1/agent/members")}
+            == {name: 1 for name in names}
+            for one in members
+        )
+
     wait_for("all alive everywhere", agreed, 60)
 
 
@@ -49,12 +61,19 @@ def test_a_running_cluster_is_encrypted_and_gets_another_key():
                 wait_all_alive(cluster)
         assert keys(agent) == {OLD: "4/4"}
 
-        new = subprocess.run([BINARY, "keygen"], capture_output=True, text=True, check=True).stdout.strip()
+        new = subprocess.run(
+            [BINARY, "keygen"], capture_output=True, text=True, check=True
+        ).stdout.strip()
         for action in ("install", "use", "remove"):
-            response = consul(agent, "keyring", "-%s=%s" % (action, OLD if action == "remove" else new))
+            response = consul(
+                agent, "keyring", "-%s=%s" % (action, OLD if action == "remove" else new)
+            )
             assert response.returncode == 0, response.stderr
         assert keys(cluster.servers[0]) == {new: "4/4"}
-        assert "Removing the primary key is not allowed" in consul(agent, "keyring", "-remove=" + new).stderr
+        assert (
+            "Removing the primary key is not allowed"
+            in consul(agent, "keyring", "-remove=" + new).stderr
+        )
         wait_all_alive(cluster)
 
         # After a restart, the saved keyring takes precedence over the configured key.
@@ -63,13 +82,17 @@ def test_a_running_cluster_is_encrypted_and_gets_another_key():
         wait_all_alive(cluster)
         for member in members:
             assert "EventMemberFailed" not in member.log(), member.name
-            with open(os.path.join(member.data_dir, "serf", "local.keyring"), encoding="utf-8") as file:
+            with open(
+                os.path.join(member.data_dir, "serf", "local.keyring"), encoding="utf-8"
+            ) as file:
                 assert file.read() == '["%s"]' % new
 
 
 def test_a_lone_server_takes_a_corrected_key_but_keeps_a_rotated_one():
     corrected, rotated = ("%s=" % (letter * 42 + "A") for letter in "BC")
-    with Cluster(1, {"encrypt": OLD, "ports": {"serf_wan": 8302}, "retry_join_wan": ["127.0.0.1:1"]}) as cluster:
+    with Cluster(
+        1, {"encrypt": OLD, "ports": {"serf_wan": 8302}, "retry_join_wan": ["127.0.0.1:1"]}
+    ) as cluster:
         server = cluster.servers[0]
 
         def restart_with(key):
@@ -82,7 +105,8 @@ def test_a_lone_server_takes_a_corrected_key_but_keeps_a_rotated_one():
 
         cluster.wait_leader()
         assert restart_with(corrected) == [corrected]
-        assert not os.path.exists(os.path.join(server.data_dir, "serf", "remote.keyring"))  # The WAN pool follows the LAN pool.
+        # The WAN pool follows the LAN pool.
+        assert not os.path.exists(os.path.join(server.data_dir, "serf", "remote.keyring"))
         assert restart_with("") == [corrected]
         for option in ("-install=" + rotated, "-use=" + rotated, "-remove=" + corrected):
             assert consul(server, "keyring", option).returncode == 0

@@ -46,7 +46,10 @@ class Database(Node):
             super().start()
 
     def leads(self):
-        return self.server.request("GET", "/v1/kv/%s?raw" % self.key)[2] == self.name.encode() and self.is_primary()
+        return (
+            self.server.request("GET", "/v1/kv/%s?raw" % self.key)[2] == self.name.encode()
+            and self.is_primary()
+        )
 
     def signal(self, number):
         for pid in subprocess.check_output(["ip", "netns", "pids", self.server.namespace]).split():
@@ -58,10 +61,25 @@ def build_site():
     site = NetworkCluster(5)
     site.extra = {"ui": True}
     site.agents = [Host(site, number) for number in range(11, 16)]
-    site.databases = [Database(site, number + 1, host, scope, checks) for number, (host, (scope, checks)) in enumerate(zip(
-        site.agents + site.servers[-1:],
-        [(PAIR, []), (PAIR, []), ("orders", []), ("billing", ["serfHealth", "disk"]), ("reports", ["serfHealth"]), ("audit", ["serfHealth"])]))]
-    site.agents[3].extra = {"check": {"id": "disk", "name": "disk", "ttl": "1h", "status": "passing"}}
+    site.databases = [
+        Database(site, number + 1, host, scope, checks)
+        for number, (host, (scope, checks)) in enumerate(
+            zip(
+                site.agents + site.servers[-1:],
+                [
+                    (PAIR, []),
+                    (PAIR, []),
+                    ("orders", []),
+                    ("billing", ["serfHealth", "disk"]),
+                    ("reports", ["serfHealth"]),
+                    ("audit", ["serfHealth"]),
+                ],
+            )
+        )
+    ]
+    site.agents[3].extra = {
+        "check": {"id": "disk", "name": "disk", "ttl": "1h", "status": "passing"}
+    }
     try:
         site.start()
         for agent in site.agents:
@@ -79,14 +97,22 @@ def build_site():
 
 
 def status_of(database):
-    return next(cluster for cluster in database.server.get_json("/v1/operator/patroni") if cluster["LeaderKey"] == database.key)
+    return next(
+        cluster
+        for cluster in database.server.get_json("/v1/operator/patroni")
+        if cluster["LeaderKey"] == database.key
+    )
 
 
 def explained(site, cause, *subject):
     """Waits for an event with this cause. Returns its summary and evidence as one string."""
+
     def found():
-        events = json.loads(site.live()[0].cli("explain", "-format=json", *subject).stdout)["Events"]
+        events = json.loads(site.live()[0].cli("explain", "-format=json", *subject).stdout)[
+            "Events"
+        ]
         return next((event for event in reversed(events) if event["Cause"] == cause), None)
+
     try:
         event = wait_for(cause, found, 120)
     finally:
@@ -99,41 +125,94 @@ def explained(site, cause, *subject):
 def test_a_manually_deleted_lock_and_a_flapping_check_are_explained(site):
     database = site.databases[3]
     assert database.server.cli("kv", "delete", database.key).returncode == 0
-    assert "came from 10.213.77.254, through agent db-14" in explained(site, "deleted", database.key)
+    assert "came from 10.213.77.254, through agent db-14" in explained(
+        site, "deleted", database.key
+    )
     for verb in ("warn", "pass", "fail", "pass", "fail", "pass"):
         if verb == "fail":
             wait_for("the lock", database.leads, 120)
-        assert database.server.request("PUT", "/v1/agent/check/%s/disk?note=97%%25+full" % verb)[0] == 200
+        assert (
+            database.server.request("PUT", "/v1/agent/check/%s/disk?note=97%%25+full" % verb)[0]
+            == 200
+        )
         status = {"warn": "warning", "pass": "passing", "fail": "critical"}[verb]
-        wait_for(status, lambda: "disk" in [one["CheckID"] for one in database.server.get_json("/v1/health/state/" + status)], 60)
-    assert "critical through agent db-14: 97% full The check changed status 6 times" in explained(site, "check-flapping", database.key)
+        wait_for(
+            status,
+            lambda: "disk"
+            in [one["CheckID"] for one in database.server.get_json("/v1/health/state/" + status)],
+            60,
+        )
+    assert "critical through agent db-14: 97% full The check changed status 6 times" in explained(
+        site, "check-flapping", database.key
+    )
     wait_for("the lock", database.leads, 120)
 
 
 def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
     first, second = site.databases[:2]
-    switchover = ["patronictl", "-c", os.path.join(site.dir, "pg1.yml"), "switchover", "--force", "--candidate", "pg2"]
+    switchover = [
+        "patronictl",
+        "-c",
+        os.path.join(site.dir, "pg1.yml"),
+        "switchover",
+        "--force",
+        "--candidate",
+        "pg2",
+    ]
     with Browser(first.server) as page:
         page.sees("can lose 2 servers")
         page.click("Locks")
         page.click(first.key)
         page.sees("replica", "aside")
-        wait_for("a switchover", lambda: second.leads() or subprocess.run(switchover, capture_output=True, check=False) is None, 180)
+        wait_for(
+            "a switchover",
+            lambda: second.leads()
+            or subprocess.run(switchover, capture_output=True, check=False) is None,
+            180,
+        )
         assert "pg1 released" in explained(site, "switchover", first.key)
         page.sees("Held by pg-ha-cluster-pg2 on db-12")
-        wait_for("a replica", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=replica&filter=Node.Node==`db-11`" % PAIR), 180)
-        # The promotion can make pg2's check critical until Patroni registers its new role. The kill is
-        # explained only if it changes the check.
-        wait_for("the primary's check", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=master&filter=Node.Node==`db-12`" % PAIR), 180)
-        wait_for("a healthy status", lambda: (cluster := status_of(first))["Status"] == "ok" and "LagBytes" in cluster["Members"][0], 60)
-        # Patroni renews its session every other second. The lock is held for 20 s after the last renewal,
-        # which must therefore follow the acquisition.
-        wait_for("a renewal", lambda: first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"][-1]["Seconds"] > 6, 60)
+        wait_for(
+            "a replica",
+            lambda: first.server.get_json(
+                "/v1/health/service/%s?passing&tag=replica&filter=Node.Node==`db-11`" % PAIR
+            ),
+            180,
+        )
+        # The promotion can make pg2's check critical until Patroni registers its new role. The kill
+        # is explained only if it changes the check.
+        wait_for(
+            "the primary's check",
+            lambda: first.server.get_json(
+                "/v1/health/service/%s?passing&tag=master&filter=Node.Node==`db-12`" % PAIR
+            ),
+            180,
+        )
+        wait_for(
+            "a healthy status",
+            lambda: (cluster := status_of(first))["Status"] == "ok"
+            and "LagBytes" in cluster["Members"][0],
+            60,
+        )
+        # Patroni renews its session every other second. The lock is held for 20 s after the last
+        # renewal, which must therefore follow the acquisition.
+        wait_for(
+            "a renewal",
+            lambda: first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"][-1][
+                "Seconds"
+            ]
+            > 6,
+            60,
+        )
         second.kill()
         words = explained(site, "holder-stopped", first.key)
         assert "from 10.213.77.12, through agent db-12, on server server-" in words
         # The connection is not refused if a check is in progress at the moment of the kill.
-        assert re.search(r"Check service:%s/pg2 became critical .*(connection refused|connection reset by peer|EOF)" % PAIR, words)
+        assert re.search(
+            r"Check service:%s/pg2 became critical .*(connection refused|connection reset by peer|EOF)"
+            % PAIR,
+            words,
+        )
         page.sees("Held by pg-ha-cluster-pg1 on db-11")
         page.click("Services")
         page.click(PAIR)
@@ -157,10 +236,15 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         assert not page.faults()
     spans = first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"]
     assert [span.get("Node") for span in spans] == ["db-11", None, "db-12", None, "db-11"]
-    assert all(one["To"] == other["From"] for one, other in zip(spans, spans[1:])) and spans[2]["Seconds"] >= 20
+    assert (
+        all(one["To"] == other["From"] for one, other in zip(spans, spans[1:]))
+        and spans[2]["Seconds"] >= 20
+    )
     assert "changed to critical" in first.server.cli("explain", "service", PAIR).stdout
     if os.environ.get("RECORD"):
-        pathlib.Path(ROOT, "build", "explain.txt").write_text(first.server.cli("explain", first.key).stdout)
+        pathlib.Path(ROOT, "build", "explain.txt").write_text(
+            first.server.cli("explain", first.key).stdout
+        )
 
 
 def test_host_agent_and_server_outages_are_explained(site):
@@ -189,7 +273,12 @@ def test_a_lost_raft_leader_and_a_lost_quorum_are_explained(site):
     held = primary.server.get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]
     leader = site.wait_leader()
     leader.kill()
-    wait_for("its name", lambda: "the previous leader, %s," % leader.name in explained(site, "raft-leader-gone", primary.key), 60)
+    wait_for(
+        "its name",
+        lambda: "the previous leader, %s," % leader.name
+        in explained(site, "raft-leader-gone", primary.key),
+        60,
+    )
     away = [leader] + site.live()[:2]
     for server in away:
         server.kill()
@@ -198,4 +287,7 @@ def test_a_lost_raft_leader_and_a_lost_quorum_are_explained(site):
     for server in away:
         server.start()
     assert "could reach 2 of 5 servers" in explained(site, "no-majority", primary.key)
-    assert site.wait_leader().get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]["From"] == held["From"]
+    assert (
+        site.wait_leader().get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]["From"]
+        == held["From"]
+    )

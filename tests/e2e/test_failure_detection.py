@@ -30,7 +30,10 @@ class NetworkAgent(clusters.Agent):
 class Fleet(network.NetworkCluster):
     def __init__(self):
         super().__init__(3)
-        self.extra = {"session_check_grace": "%ds" % GRACE, "limits": {"http_max_conns_per_client": 1000}}
+        self.extra = {
+            "session_check_grace": "%ds" % GRACE,
+            "limits": {"http_max_conns_per_client": 1000},
+        }
         self.agents = [NetworkAgent(self, 10 + number) for number in range(2)]
         self.outsider = NetworkAgent(self, 20)
         self.outsider.extra = {"retry_join": []}
@@ -44,7 +47,9 @@ class Fleet(network.NetworkCluster):
             agent.start()
         self.wait_leader()
         for agent in self.agents:
-            wait_for("%s to pass" % agent.name, lambda agent=agent: self.health(agent) == "passing", 60)
+            wait_for(
+                "%s to pass" % agent.name, lambda agent=agent: self.health(agent) == "passing", 60
+            )
 
     def health(self, agent):
         """Returns the status of the agent's serfHealth check, or None if no server knows the
@@ -63,7 +68,9 @@ class Fleet(network.NetworkCluster):
         return {one["Node"]["Node"] for one in response or []}
 
     def create_session(self, agent, **session):
-        status, _, body = self.servers[0].request("PUT", "/v1/session/create", json.dumps({"Node": agent.name, **session}))
+        status, _, body = self.servers[0].request(
+            "PUT", "/v1/session/create", json.dumps({"Node": agent.name, **session})
+        )
         assert status == 200, body
         return json.loads(body)["ID"]
 
@@ -156,8 +163,14 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
         database = socket.create_server(("127.0.0.1", 0))
     port = database.getsockname()[1]
     check = {"tcp": "127.0.0.1:%d" % port, "interval": "10m", "status": "passing"}
-    assert agent.request("PUT", "/v1/agent/service/register",
-                         json.dumps({"name": "primary", "port": port, "check": check}))[0] == 200
+    assert (
+        agent.request(
+            "PUT",
+            "/v1/agent/service/register",
+            json.dumps({"name": "primary", "port": port, "check": check}),
+        )[0]
+        == 200
+    )
     wait_for("the service to be named", lambda: fleet.passing("primary") == {agent.name}, 30)
     fleet.cut_off(agent)
     try:
@@ -173,7 +186,8 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
 
 
 def test_an_agent_keeps_its_servers_while_only_gossip_is_blocked(fleet):
-    """Regression test: the agent dropped each server that its gossip marked failed, and knew none after a restart."""
+    """Regression test: the agent dropped each server that its gossip marked failed, and knew none
+    after a restart."""
     agent = fleet.agents[0]
     session = fleet.create_session(agent, Checks=[], TTL="120s")
 
@@ -186,18 +200,33 @@ def test_an_agent_keeps_its_servers_while_only_gossip_is_blocked(fleet):
 
     def firewall(action):
         for port in ("sport", "dport"):
-            network.run("ip", "-n", agent.namespace, "rule", action, port, str(clusters.SERF_PORT), "blackhole")
+            network.run(
+                "ip",
+                "-n",
+                agent.namespace,
+                "rule",
+                action,
+                port,
+                str(clusters.SERF_PORT),
+                "blackhole",
+            )
 
     def restart(**gossip_lan):
         agent.kill()
         agent.extra["gossip_lan"] = gossip_lan
         agent.start()
         wait_for("a renewal after the restart", renews, 30)
-    restart(probe_interval="200ms", probe_timeout="100ms")  # The agent then notices the block sooner.
+
+    # The agent then notices the block sooner.
+    restart(probe_interval="200ms", probe_timeout="100ms")
     wait_for("the saved servers", has_saved_the_servers, 30)
     firewall("add")
     try:
-        wait_for("all others to fail", lambda: sum(one["Status"] == 1 for one in agent.get_json("/v1/agent/members")) == 1, 90)
+        wait_for(
+            "all others to fail",
+            lambda: sum(one["Status"] == 1 for one in agent.get_json("/v1/agent/members")) == 1,
+            90,
+        )
         assert renews()
         restart()
     finally:
@@ -228,13 +257,24 @@ def test_the_leader_finds_members_at_the_addresses_of_their_nodes(fleet):
     agent.start()
     try:
         path = os.path.join(agent.data_dir, "node-id")
-        wait_for("the agent to have an id", lambda: os.path.exists(path) and os.path.getsize(path) > 0, 30)
+        wait_for(
+            "the agent to have an id",
+            lambda: os.path.exists(path) and os.path.getsize(path) > 0,
+            30,
+        )
         with open(path, encoding="utf-8") as file:
             node_id = file.read().strip()
-        node = {"Node": agent.name, "ID": node_id, "Address": agent.address,
-                "Check": {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"}}
+        node = {
+            "Node": agent.name,
+            "ID": node_id,
+            "Address": agent.address,
+            "Check": {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"},
+        }
         assert fleet.servers[0].request("PUT", "/v1/catalog/register", json.dumps(node))[0] == 200
-        wait_for("the agent to know the servers",
-                 lambda: len(agent.get_json("/v1/agent/members") or []) > len(fleet.servers), 30)
+        wait_for(
+            "the agent to know the servers",
+            lambda: len(agent.get_json("/v1/agent/members") or []) > len(fleet.servers),
+            30,
+        )
     finally:
         agent.kill()

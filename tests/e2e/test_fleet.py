@@ -29,7 +29,11 @@ def test_a_fleet_keeps_its_database_reachable():
         expect(fleet, report("agent upgraded", outages.agent_upgraded(fleet)), primary)
         expect(fleet, report("agent killed", outages.agent_killed(fleet)), primary)
         expect(fleet, report("leader killed", outages.servers_killed(fleet, [leader], 3)), primary)
-        expect(fleet, report("two servers killed", outages.servers_killed(fleet, [leader, other], 3)), primary)
+        expect(
+            fleet,
+            report("two servers killed", outages.servers_killed(fleet, [leader, other], 3)),
+            primary,
+        )
         expect(fleet, report("server replaced", outages.server_replaced(fleet, other)), primary)
         gone, back = outages.servers_all_gone(fleet)
         expect(fleet, report("all servers gone", gone), primary)

@@ -1,4 +1,5 @@
-"""Tests that expensive requests are served in bounded steps and memory, and leave room for Patroni."""
+"""Tests that expensive requests are served in bounded steps and memory, and leave room for
+Patroni."""
 import contextlib
 import gzip
 import json
@@ -41,11 +42,23 @@ def test_a_prepared_query_is_executed_in_chunks(server):
     everyone = {"n%d" % number for number in range(COUNT)}
     code, headers, text = server.request("GET", "/v1/query/web/execute")
     first = [one["Node"]["Node"] for one in json.loads(text)["Nodes"]]
-    assert (code, headers["Transfer-Encoding"], len(first), set(first)) == (200, "chunked", COUNT, everyone)
-    second = [one["Node"]["Node"] for one in server.get_json("/v1/query/web/execute?limit=50")["Nodes"]]
+    assert (code, headers["Transfer-Encoding"], len(first), set(first)) == (
+        200,
+        "chunked",
+        COUNT,
+        everyone,
+    )
+    second = [
+        one["Node"]["Node"] for one in server.get_json("/v1/query/web/execute?limit=50")["Nodes"]
+    ]
     assert len(second) == 50 and second != first[:50]
     # The client's node is the last one in the store.
-    nearest = wire.Caller(server)("PreparedQuery.Execute", QueryIDOrName="web", Limit=1, Source={"Node": "_ip", "Ip": "10.0.3.231"})
+    nearest = wire.Caller(server)(
+        "PreparedQuery.Execute",
+        QueryIDOrName="web",
+        Limit=1,
+        Source={"Node": "_ip", "Ip": "10.0.3.231"},
+    )
     assert [one["Node"]["Node"] for one in nearest["Nodes"]] == ["n999"]
 
 
@@ -54,18 +67,33 @@ def test_a_long_reply_equals_the_response(server, plain):
     call = wire.Caller(server, plain)
     sessions = server.get_json("/v1/session/list")
     assert len({one["ID"] for one in sessions}) == len(sessions) == COUNT + 1
-    assert [(one["ID"], one["Name"]) for one in call("Session.List")["Sessions"]] == [(one["ID"], one["Name"]) for one in sessions]
-    assert {one["Key"]: one["Value"] for one in call("KVS.List", Key="bulk/")["Entries"]} == {"bulk/%d" % n: "%d" % n * 100 for n in range(COUNT)}
+    assert [(one["ID"], one["Name"]) for one in call("Session.List")["Sessions"]] == [
+        (one["ID"], one["Name"]) for one in sessions
+    ]
+    assert {one["Key"]: one["Value"] for one in call("KVS.List", Key="bulk/")["Entries"]} == {
+        "bulk/%d" % n: "%d" % n * 100 for n in range(COUNT)
+    }
 
 
 def test_a_body_with_too_many_values_is_not_parsed(server):
-    code, _, text = server.request("PUT", "/v1/catalog/register", json.dumps({"Node": "a", "Address": "b", "Other": [{}] * 100_000}))
+    code, _, text = server.request(
+        "PUT",
+        "/v1/catalog/register",
+        json.dumps({"Node": "a", "Address": "b", "Other": [{}] * 100_000}),
+    )
     assert code == 413 and b"too many JSON values" in text
     assert server.put("text", "{}," * 100_000) and server.get_json("/v1/catalog/node/a") is None
 
 
-H2_FLOODS = {"headers": lambda stream: frame(1, 4, stream, head(b"PUT", b"/v1/kv/a") + floods.field(b"content-length", b"1") + padding(stream)),
-             "responses": lambda stream: frame(1, 5, stream, head(b"GET", b"/v1/kv/large?raw"))}
+H2_FLOODS = {
+    "headers": lambda stream: frame(
+        1,
+        4,
+        stream,
+        head(b"PUT", b"/v1/kv/a") + floods.field(b"content-length", b"1") + padding(stream),
+    ),
+    "responses": lambda stream: frame(1, 5, stream, head(b"GET", b"/v1/kv/large?raw")),
+}
 
 
 @pytest.mark.parametrize("kind", H2_FLOODS)
@@ -76,7 +104,11 @@ def test_http_2_holds_bounded_memory(ca, kind):
         before = peak_mib(server)
         for _ in range(3):
             link = stack.enter_context(floods.connect_h2(server, ca.context()))
-            link.sendall(preface(0) + b"".join(map(H2_FLOODS[kind], range(1, 2000, 2))) + frame(6, 0, 0, bytes(8)))
+            link.sendall(
+                preface(0)
+                + b"".join(map(H2_FLOODS[kind], range(1, 2000, 2)))
+                + frame(6, 0, 0, bytes(8))
+            )
             with link.makefile("rb") as file:
                 while floods.read_frame(file)[0] != 6:
                     pass
@@ -90,7 +122,13 @@ def test_http_2_holds_bounded_memory(ca, kind):
 
 @pytest.fixture(name="guarded", scope="module")
 def start_with_acls():
-    cluster = Cluster(1, {"primary_datacenter": "dc1", "acl": {**ACL, "tokens": {"master": MASTER, "agent": MASTER}}})
+    cluster = Cluster(
+        1,
+        {
+            "primary_datacenter": "dc1",
+            "acl": {**ACL, "tokens": {"master": MASTER, "agent": MASTER}},
+        },
+    )
     cluster.token = MASTER
     with cluster:
         yield cluster.servers[0]
@@ -98,10 +136,20 @@ def start_with_acls():
 
 def test_a_large_body_is_authorized_before_it_is_parsed(guarded):
     """The bodies are malformed, so the error shows whether the server has parsed them."""
-    reader, writer = grant(guarded, READ_CATALOG)[0], grant(guarded, 'key "a" { policy = "write" }')[0]
+    reader, writer = (
+        grant(guarded, READ_CATALOG)[0],
+        grant(guarded, 'key "a" { policy = "write" }')[0],
+    )
     call, nested = wire.Caller(guarded), json.loads("[" * 40 + "]" * 40)
-    for token, refusal in (("", "Permission denied"), (reader, "Permission denied"), (str(uuid.uuid4()), "ACL not found")):
-        assert guarded.request("PUT", "/v1/txn", "[" + "{}," * 5000, token=token)[::2] == (403, refusal.encode())
+    for token, refusal in (
+        ("", "Permission denied"),
+        (reader, "Permission denied"),
+        (str(uuid.uuid4()), "ACL not found"),
+    ):
+        assert guarded.request("PUT", "/v1/txn", "[" + "{}," * 5000, token=token)[::2] == (
+            403,
+            refusal.encode(),
+        )
         with pytest.raises(wire.Refused, match=refusal):
             call("Catalog.Register", Token=token, Padding="x" * 200_000, Other=nested)
     assert guarded.request("PUT", "/v1/txn", "[" + "{}," * 5000, token=writer)[0] == 400
@@ -115,19 +163,49 @@ def test_a_large_body_is_authorized_before_it_is_parsed(guarded):
 
 def test_expired_tokens_do_not_pile_up(guarded):
     """Regression test: the leader removed at most 512 tokens a minute."""
+
     def tokens(description, **more):
-        return [(17, {"AccessorID": str(uuid.uuid4()), "SecretID": str(uuid.uuid4()), "Description": description, **more}) for _ in range(COUNT)]
+        return [
+            (
+                17,
+                {
+                    "AccessorID": str(uuid.uuid4()),
+                    "SecretID": str(uuid.uuid4()),
+                    "Description": description,
+                    **more,
+                },
+            )
+            for _ in range(COUNT)
+        ]
 
     def stored():
         status, _, body = guarded.request("GET", "/v1/snapshot")
-        return status == 200 and [gzip.decompress(body).count(text) for text in (b"has-expired", b"is-valid")]
+        return status == 200 and [
+            gzip.decompress(body).count(text) for text in (b"has-expired", b"is-valid")
+        ]
 
     valid = tokens("is-valid")
-    status, _, text = guarded.request("PUT", "/v1/snapshot", wire.archive(valid + tokens("has-expired", ExpirationTime={"$time": "2020-01-01T00:00:00.000000000Z"})))
+    status, _, text = guarded.request(
+        "PUT",
+        "/v1/snapshot",
+        wire.archive(
+            valid
+            + tokens("has-expired", ExpirationTime={"$time": "2020-01-01T00:00:00.000000000Z"})
+        ),
+    )
     assert status == 200, text
     guarded.kill()
     guarded.start()  # A new leader searches at once.
     wait_for("the removal", lambda: stored() == [0, COUNT], 55)
     ids = sorted(token["AccessorID"] for _, token in valid)
-    assert [one["AccessorID"] for one in guarded.get_json("/v1/acl/tokens") if one["Description"] == "is-valid"] == ids
-    assert [one["AccessorID"] for one in wire.Caller(guarded)("ACL.TokenBatchRead", Token=MASTER, AccessorIDs=ids)["Tokens"]] == ids
+    assert [
+        one["AccessorID"]
+        for one in guarded.get_json("/v1/acl/tokens")
+        if one["Description"] == "is-valid"
+    ] == ids
+    assert [
+        one["AccessorID"]
+        for one in wire.Caller(guarded)("ACL.TokenBatchRead", Token=MASTER, AccessorIDs=ids)[
+            "Tokens"
+        ]
+    ] == ids

@@ -33,9 +33,11 @@ def cluster_id(server):
 
 def wait_id(cluster):
     """Waits until all servers have saved the same cluster id, and returns it."""
+
     def common():
         ids = {cluster_id(server) for server in cluster.servers}
         return ids.pop() if len(ids) == 1 else None
+
     return wait_for("one cluster id", common, 60)
 
 
@@ -51,13 +53,22 @@ def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_di
         stray = theirs.servers[0]
         stray.joins = [server.address for server in ours.servers]
         stray.start()
-        wait_for("a refusal in the server's log",
-                 lambda: "belongs to cluster " + own in stray.log() and "data_dir" in stray.log(), 60)
+        wait_for(
+            "a refusal in the server's log",
+            lambda: "belongs to cluster " + own in stray.log() and "data_dir" in stray.log(),
+            60,
+        )
         for server in ours.servers:
-            wait_for("a refusal in the log of " + server.name,
-                     lambda log=server.log: "belongs to cluster " + other in log() and "data_dir" in log(), 60)
+            wait_for(
+                "a refusal in the log of " + server.name,
+                lambda log=server.log: "belongs to cluster " + other in log()
+                and "data_dir" in log(),
+                60,
+            )
         assert len(ours.configuration()) == 3
-        assert stray.name not in {one["Name"] for one in ours.servers[0].get_json("/v1/agent/members")}
+        assert stray.name not in {
+            one["Name"] for one in ours.servers[0].get_json("/v1/agent/members")
+        }
         assert stray.get_json("/v1/kv/k/ours/?keys&stale") is None
 
         for server in ours.servers:  # The cluster id must survive a restart of all servers.
@@ -72,5 +83,9 @@ def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_di
         stray.start()
         ours.wait_voters(ours.servers + [stray])
         wait_for("its cluster id", lambda: cluster_id(stray) == own, 60)
-        wait_for("their keys", lambda: stray.get_json("/v1/kv/k/?keys&stale") ==
-                 ["k/ours/%d" % number for number in range(5)], 60)
+        wait_for(
+            "their keys",
+            lambda: stray.get_json("/v1/kv/k/?keys&stale")
+            == ["k/ours/%d" % number for number in range(5)],
+            60,
+        )

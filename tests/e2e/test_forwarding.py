@@ -1,5 +1,5 @@
-"""Tests requests and DNS names for other datacenters, above all while the link has failed. The conformance suite
-tests/conformance/test_datacenters.py tests the endpoints themselves."""
+"""Tests requests and DNS names for other datacenters, above all while the link has failed. The
+conformance suite tests/conformance/test_datacenters.py tests the endpoints themselves."""
 import concurrent.futures
 import contextlib
 import http.client
@@ -32,17 +32,36 @@ CONNECTIONS_MAX = 8  # of each client address
 
 def lookup(agent, name, kind="A"):
     """Returns the sorted data of the answer, or the name of the error."""
-    response = dns.query.udp(dns.message.make_query(name + ".consul", kind), agent.address, 20, DNS_PORT)
-    return dns.rcode.to_text(response.rcode()) if response.rcode() else sorted(str(item) for records in response.answer for item in records)
+    response = dns.query.udp(
+        dns.message.make_query(name + ".consul", kind), agent.address, 20, DNS_PORT
+    )
+    return (
+        dns.rcode.to_text(response.rcode())
+        if response.rcode()
+        else sorted(str(item) for records in response.answer for item in records)
+    )
 
 
 def expect(agents, name, response):
     for agent in agents:
-        wait_for("%s to resolve %s to %s" % (agent.name, name, response), lambda: lookup(agent, name) == response, 30)
+        wait_for(
+            "%s to resolve %s to %s" % (agent.name, name, response),
+            lambda: lookup(agent, name) == response,
+            30,
+        )
 
 
 def register(server, service, address, **more):
-    put(server, "/v1/catalog/register", {"Node": service + "-node", "Address": address, "Service": {"Service": service, "Port": 5432}, **more})
+    put(
+        server,
+        "/v1/catalog/register",
+        {
+            "Node": service + "-node",
+            "Address": address,
+            "Service": {"Service": service, "Port": 5432},
+            **more,
+        },
+    )
 
 
 def timed(function, *arguments):
@@ -69,7 +88,8 @@ def restart(agent):
 
 @pytest.fixture(name="sites", scope="module")
 def start_sites():
-    """dc1 has a server and three client agents. With Consul's timings, gossip does not notice a short cut."""
+    """dc1 has a server and three client agents. With Consul's timings, gossip does not notice a
+    short cut."""
     settings = {**METRICS, "gossip_wan": {}, "session_ttl_min": "1s", "leave_on_terminate": False}
     with Federation({"dc1": 1, "dc2": 1}, settings) as sites:
         sites["dc1"].start_agent({"limits": {"http_max_conns_per_client": CONNECTIONS_MAX}})
@@ -87,7 +107,13 @@ def test_only_the_first_query_for_a_name_crosses_the_link(sites):
         for agent in agents:
             response, seconds = timed(lookup, agent, "far.service.dc2")
             assert response == ["10.2.0.1"] and seconds >= 0.4
-            assert statistics.median(timed(lookup, agent, "far.service.dc2", kind)[1] for kind in ("A", "AAAA", "SRV") * 5) < 0.2
+            assert (
+                statistics.median(
+                    timed(lookup, agent, "far.service.dc2", kind)[1]
+                    for kind in ("A", "AAAA", "SRV") * 5
+                )
+                < 0.2
+            )
         # With allow_stale off, no query is answered from the mirror alone.
         strict = sites["dc1"].agents[2]
         assert lookup(strict, "far.service.dc2") == ["10.2.0.1"]
@@ -103,7 +129,8 @@ def test_a_remote_primary_is_named_only_with_the_lock(sites):
     wait_rule(sites["dc2"], 1)
     agents, there = [sites["dc1"].servers[0], sites["dc1"].agents[0]], sites["dc2"].servers[0]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("test_primary_name.grant", lambda *_: ("", ""))  # This federation has no ACLs.
+        # This federation has no ACLs.
+        patch.setattr("test_primary_name.grant", lambda *_: ("", ""))
         pg = Patroni(sites["dc2"], "pg")
     pg.lead(1)
     with Subscriber(agents[0]) as subscriber:
@@ -115,10 +142,25 @@ def test_a_remote_primary_is_named_only_with_the_lock(sites):
         expect(agents, "master.pg.service.dc2", ["10.0.0.2"])
         while view.primaries() != [2]:
             view.next()
-        assert subscriber.subscribe(Key="pg", Datacenter="dc9").error() == ("UNKNOWN", "No path to datacenter")
-    assert [entry["Service"]["ID"] for entry in agents[1].get_json("/v1/health/service/pg?tag=master&dc=dc2")] == ["pg/m2"]
-    question = {"Datacenter": "dc2", "ServiceName": "pg", "TagFilter": True, "ServiceTags": ["master"]}
-    assert Caller(agents[0])("Health.ServiceNodes", **question)["Nodes"] == Caller(there)("Health.ServiceNodes", **question)["Nodes"] != []
+        assert subscriber.subscribe(Key="pg", Datacenter="dc9").error() == (
+            "UNKNOWN",
+            "No path to datacenter",
+        )
+    assert [
+        entry["Service"]["ID"]
+        for entry in agents[1].get_json("/v1/health/service/pg?tag=master&dc=dc2")
+    ] == ["pg/m2"]
+    question = {
+        "Datacenter": "dc2",
+        "ServiceName": "pg",
+        "TagFilter": True,
+        "ServiceTags": ["master"],
+    }
+    assert (
+        Caller(agents[0])("Health.ServiceNodes", **question)["Nodes"]
+        == Caller(there)("Health.ServiceNodes", **question)["Nodes"]
+        != []
+    )
 
 
 def test_a_host_name_is_resolved_in_the_datacenter_that_it_names(sites):
@@ -134,19 +176,48 @@ def test_a_host_name_is_resolved_in_the_datacenter_that_it_names(sites):
 
 def test_addresses_are_translated_for_an_agent_that_requests_it(sites):
     plain, translating = sites["dc1"].agents[:2]
-    tagged = {"wan": {"Address": "192.0.2.30", "Port": 15432}, "lan_ipv4": {"Address": "10.2.0.30", "Port": 5432}}
-    tagged["wan_ipv4"] = tagged["lan_ipv4"]  # An agent adds this by default. It must not override "wan".
-    register(sites["dc2"].servers[0], "mapped", "10.2.0.3", TaggedAddresses={"wan": "192.0.2.3"},
-             Service={"Service": "mapped", "Address": "10.2.0.30", "Port": 5432, "TaggedAddresses": tagged})
-    for agent, node, service, port in ((plain, "10.2.0.3", "10.2.0.30", 5432), (translating, "192.0.2.3", "192.0.2.30", 15432)):
-        found, = agent.get_json("/v1/catalog/service/mapped?dc=dc2")
-        assert (found["Address"], found["ServiceAddress"], found["ServicePort"]) == (node, service, port)
+    tagged = {
+        "wan": {"Address": "192.0.2.30", "Port": 15432},
+        "lan_ipv4": {"Address": "10.2.0.30", "Port": 5432},
+    }
+    # An agent adds this by default. It must not override "wan".
+    tagged["wan_ipv4"] = tagged["lan_ipv4"]
+    register(
+        sites["dc2"].servers[0],
+        "mapped",
+        "10.2.0.3",
+        TaggedAddresses={"wan": "192.0.2.3"},
+        Service={
+            "Service": "mapped",
+            "Address": "10.2.0.30",
+            "Port": 5432,
+            "TaggedAddresses": tagged,
+        },
+    )
+    for agent, node, service, port in (
+        (plain, "10.2.0.3", "10.2.0.30", 5432),
+        (translating, "192.0.2.3", "192.0.2.30", 15432),
+    ):
+        (found,) = agent.get_json("/v1/catalog/service/mapped?dc=dc2")
+        assert (found["Address"], found["ServiceAddress"], found["ServicePort"]) == (
+            node,
+            service,
+            port,
+        )
         found = agent.get_json("/v1/catalog/node/mapped-node?dc=dc2")
         assert (found["Node"]["Address"], found["Services"]["mapped"]["Address"]) == (node, service)
         for _ in range(3):  # The third query is answered from the cache.
-            assert lookup(agent, "mapped.service.dc2", "SRV") == ["1 1 %d %s.addr.dc2.consul." % (port, socket.inet_aton(service).hex())]
+            assert lookup(agent, "mapped.service.dc2", "SRV") == [
+                "1 1 %d %s.addr.dc2.consul." % (port, socket.inet_aton(service).hex())
+            ]
     # Patroni registers an address without tagged ones, which stays as it is.
-    register(sites["dc2"].servers[0], "untagged", "10.2.0.3", TaggedAddresses={"wan": "192.0.2.3"}, Service={"Service": "untagged", "Address": "10.2.0.31"})
+    register(
+        sites["dc2"].servers[0],
+        "untagged",
+        "10.2.0.3",
+        TaggedAddresses={"wan": "192.0.2.3"},
+        Service={"Service": "untagged", "Address": "10.2.0.31"},
+    )
     assert lookup(translating, "untagged.service.dc2") == ["10.2.0.31"]
 
 
@@ -155,8 +226,13 @@ def test_large_and_chunked_bodies_are_forwarded(sites):
     for agent in (sites["dc1"].servers[0], sites["dc1"].agents[0]):
         assert agent.put(agent.name, iter([value[:9], value[9:]]), "?dc=dc2")
         assert agent.request("GET", "/v1/kv/%s?raw&dc=dc2" % agent.name)[2] == value
-        body = json.dumps({"Node": "of-" + agent.name, "Address": "10.2.0.4", "Datacenter": "dc2"}).encode()
-        assert agent.request("PUT", "/v1/catalog/register", iter([body[:9], body[9:]]))[::2] == (200, b"true")
+        body = json.dumps(
+            {"Node": "of-" + agent.name, "Address": "10.2.0.4", "Datacenter": "dc2"}
+        ).encode()
+        assert agent.request("PUT", "/v1/catalog/register", iter([body[:9], body[9:]]))[::2] == (
+            200,
+            b"true",
+        )
         assert there.get_json("/v1/catalog/node/of-" + agent.name)
         assert agent.request("GET", "/v1/internal/service/far?dc=dc2")[0] == 404
 
@@ -166,10 +242,17 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
     register(there, "spared", "10.2.0.5")
 
     def hold(count, head):
-        """Opens `count` requests on one connection, as a client agent does, and waits until one of them is refused."""
+        """Opens `count` requests on one connection, as a client agent does, and waits until one of
+        them is refused."""
         request = b"\x04\x7f\0\0\1" + head + b"\r\nHost: x\r\n\r\n"
         link = socket.create_connection((here.address, SERVER_PORT), 30)
-        link.sendall(b"A\x01\x03dc1\x04busy" + b"".join(struct.pack(">BBHII", 0, 0, 1, 1 + 2 * i, len(request)) + request for i in range(count)))
+        link.sendall(
+            b"A\x01\x03dc1\x04busy"
+            + b"".join(
+                struct.pack(">BBHII", 0, 0, 1, 1 + 2 * i, len(request)) + request
+                for i in range(count)
+            )
+        )
         heard = b""
         while b" 500 " not in heard:
             more = link.recv(65536)
@@ -179,6 +262,7 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
 
     def write():
         return here.request("PUT", "/v1/kv/limited?dc=dc2", "x")[::2]
+
     refusal = (500, b"too many requests are waiting for datacenter dc2; try again later")
     with hold(6144 + 1, b"GET /v1/kv/idle?dc=dc2&index=999999 HTTP/1.1"):
         wait_for("the limit on requests", lambda: write() == refusal, 30)
@@ -201,12 +285,19 @@ def test_cached_names_survive_a_cut_link_and_requests_fail(sites):
         stack.callback(sites.heal)
         sites.cut()
         blocked = pool.submit(timed, here.request, "GET", "/v1/kv/x?dc=dc2&wait=5m&index=" + index)
-        # More requests wait for the link than the address may have connections. Patroni's are served meanwhile.
-        waiting = [stack.enter_context(contextlib.closing(http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=30)))
-                   for _ in range(3 * CONNECTIONS_MAX)]
+        # More requests wait for the link than the address may have connections. Patroni's are
+        # served meanwhile.
+        waiting = [
+            stack.enter_context(
+                contextlib.closing(http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=30))
+            )
+            for _ in range(3 * CONNECTIONS_MAX)
+        ]
         for connection in waiting:
             connection.request("PUT", "/v1/kv/lost?dc=dc2", "x")
-        assert agent.put("service/pg/leader", "me") and lookup(strict, "near.service") == ["10.1.0.6"]
+        assert agent.put("service/pg/leader", "me") and lookup(strict, "near.service") == [
+            "10.1.0.6"
+        ]
         assert not blocked.done()
         assert {connection.getresponse().status for connection in waiting} == {500}
         response, seconds = blocked.result()
@@ -230,7 +321,9 @@ def test_cached_names_survive_a_cut_link_and_requests_fail(sites):
         assert lookup(here, "never-asked.service.dc2") == "SERVFAIL"
         wait_for("the age of the saved mirror", lambda: (staleness_s(agent) or 0) > 8, 4)
         register(there, "kept", "10.2.0.7")
-    _, seconds = timed(wait_for, "the link", lambda: here.request("GET", "/v1/catalog/nodes?dc=dc2")[0] == 200, 30)
+    _, seconds = timed(
+        wait_for, "the link", lambda: here.request("GET", "/v1/catalog/nodes?dc=dc2")[0] == 200, 30
+    )
     assert seconds < 8
     expect([here, agent, bounded, strict], "kept.service.dc2", ["10.2.0.7"])
     wait_for("a current mirror", lambda: staleness_s(here) == 0, 10)
@@ -251,7 +344,11 @@ def test_a_rebuilt_datacenter_is_followed_despite_lower_indexes(sites):
     sites["dc2"].wait_leader()
     register(there, "rebuilt", "10.2.0.9")
     expect(agents, "rebuilt.service.dc2", ["10.2.0.9"])
-    wait_for("the old names to disappear", lambda: all(lookup(agent, "far.service.dc2") == "NXDOMAIN" for agent in agents), 30)
+    wait_for(
+        "the old names to disappear",
+        lambda: all(lookup(agent, "far.service.dc2") == "NXDOMAIN" for agent in agents),
+        30,
+    )
 
 
 def test_requests_skip_a_silent_server():
@@ -271,10 +368,14 @@ def test_requests_skip_a_silent_server():
 def as_remote(line, origin=b"dc2"):
     """Returns a request as a server of another datacenter sends it."""
     hello = b"A\x01\x03dc1\x08stranger"
-    return b"D" + hello[1:] + bytes([len(origin)]) + origin + as_agent(line)[len(hello):]
+    return b"D" + hello[1:] + bytes([len(origin)]) + origin + as_agent(line)[len(hello) :]
 
 
-@pytest.mark.parametrize("settings", [STRICT, {"verify_incoming": True, "verify_outgoing": True}], ids=["hostname", "no hostname"])
+@pytest.mark.parametrize(
+    "settings",
+    [STRICT, {"verify_incoming": True, "verify_outgoing": True}],
+    ids=["hostname", "no hostname"],
+)
 def test_a_server_of_another_datacenter_gets_no_link_and_no_second_hop(tmp_path, settings):
     ca = CertificateAuthority(tmp_path)
     ca.run("proconsul tls cert create -server -dc dc2")
@@ -284,33 +385,67 @@ def test_a_server_of_another_datacenter_gets_no_link_and_no_second_hop(tmp_path,
         here, theirs = sites["dc1"].servers[0], ca.context(files["dc2"])
         wait_link(sites)
         assert not knock(here, theirs, as_server(str(uuid.uuid4())))
-        assert b" 200 OK" in knock(here, theirs, as_remote(b"GET /v1/status/leader"), until=b"HTTP/1.1")
-        assert b"No path to datacenter" in knock(here, theirs, as_remote(b"GET /v1/status/leader?dc=dc2"), until=b"datacenter")
-        assert b" 404 " in knock(here, theirs, as_remote(b"PUT /v1/internal/restarted"), until=b"HTTP/1.1")
+        assert b" 200 OK" in knock(
+            here, theirs, as_remote(b"GET /v1/status/leader"), until=b"HTTP/1.1"
+        )
+        assert b"No path to datacenter" in knock(
+            here, theirs, as_remote(b"GET /v1/status/leader?dc=dc2"), until=b"datacenter"
+        )
+        assert b" 404 " in knock(
+            here, theirs, as_remote(b"PUT /v1/internal/restarted"), until=b"HTTP/1.1"
+        )
         for context, origin in ((theirs, b"dc3"), (ca.context(ca.files("client")), b"dc2")):
-            assert knock(here, context, as_remote(b"GET /v1/status/leader", origin))[1] == YAMUX_GO_AWAY
+            assert (
+                knock(here, context, as_remote(b"GET /v1/status/leader", origin))[1]
+                == YAMUX_GO_AWAY
+            )
 
 
 def test_a_local_token_is_not_forwarded():
-    """The datacenters have separate ACLs here, and the same secret exists in both. It works over there only if it is sent."""
-    acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER, "initial_management": MASTER}}
+    """The datacenters have separate ACLs here, and the same secret exists in both. It works over
+    there only if it is sent."""
+    acl = {
+        "enabled": True,
+        "default_policy": "deny",
+        "tokens": {"agent": MASTER, "initial_management": MASTER},
+    }
     secrets = {local: str(uuid.uuid4()) for local in (False, True)}
     with Federation(extra={"acl": acl, "encrypt": KEY}, links=False) as sites:
         here, there = sites["dc1"].servers[0], sites["dc2"].servers[0]
         for server in (here, there):
-            wait_for("the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60)
+            wait_for(
+                "the management token",
+                lambda: server.request("GET", "/v1/acl/tokens")[0] == 200,
+                60,
+            )
             policy = grant(server, READ_CATALOG + ' key_prefix "" { policy = "write" }')[1]
             for local, secret in secrets.items():
-                put(server, "/v1/acl/token", {"SecretID": secret, "Local": local, "Policies": [{"ID": policy}]})
+                put(
+                    server,
+                    "/v1/acl/token",
+                    {"SecretID": secret, "Local": local, "Policies": [{"ID": policy}]},
+                )
         register(there, "guarded", "10.2.0.1")
         agent = sites["dc1"].start_agent({"acl": {"enabled": True, "tokens": {"agent": MASTER}}})
         wait_link(sites)
         for one in (here, agent):
             for local, secret in secrets.items():
-                for query, headers in (("", {"X-Consul-Token": secret}), ("", {"Authorization": "Bearer " + secret}), ("&%74oken=" + secret, {})):
-                    with contextlib.closing(http.client.HTTPConnection(one.address, HTTP_PORT, timeout=30)) as connection:
-                        connection.request("PUT", "/v1/kv/a%20b?dc=dc2&flags=1" + query, "x", headers)
-                        assert connection.getresponse().read() == (b"Permission denied" if local else b"true")
+                for query, headers in (
+                    ("", {"X-Consul-Token": secret}),
+                    ("", {"Authorization": "Bearer " + secret}),
+                    ("&%74oken=" + secret, {}),
+                ):
+                    with contextlib.closing(
+                        http.client.HTTPConnection(one.address, HTTP_PORT, timeout=30)
+                    ) as connection:
+                        connection.request(
+                            "PUT", "/v1/kv/a%20b?dc=dc2&flags=1" + query, "x", headers
+                        )
+                        assert connection.getresponse().read() == (
+                            b"Permission denied" if local else b"true"
+                        )
                 put(one, "/v1/agent/token/default", {"Token": secret})
-                assert one.request("PUT", "/v1/kv/a?dc=dc2", "x", token="")[0] == (403 if local else 200)
+                assert one.request("PUT", "/v1/kv/a?dc=dc2", "x", token="")[0] == (
+                    403 if local else 200
+                )
                 expect([one], "guarded.service.dc2", "NXDOMAIN" if local else ["10.2.0.1"])

@@ -43,11 +43,26 @@ def fill(server):
             node = "n%04d" % number
             operations += [
                 {"Node": {"Verb": "set", "Node": {"Node": node, "Address": "10.0.0.1"}}},
-                {"Service": {"Verb": "set", "Node": node, "Service": {
-                    "ID": "db", "Service": "db", "Tags": ["replica"], "Port": 5432}}},
-                {"Check": {"Verb": "set", "Check": {
-                    "Node": node, "CheckID": "c", "Name": "c", "Status": "passing",
-                    "Output": "o" * 400}}}]
+                {
+                    "Service": {
+                        "Verb": "set",
+                        "Node": node,
+                        "Service": {"ID": "db", "Service": "db", "Tags": ["replica"], "Port": 5432},
+                    }
+                },
+                {
+                    "Check": {
+                        "Verb": "set",
+                        "Check": {
+                            "Node": node,
+                            "CheckID": "c",
+                            "Name": "c",
+                            "Status": "passing",
+                            "Output": "o" * 400,
+                        },
+                    }
+                },
+            ]
         status, _, text = server.request("PUT", "/v1/txn", json.dumps(operations))
         assert status == 200, text
 
@@ -58,8 +73,12 @@ def url(server, path):
 
 def curl(server, path, *options):
     """Returns the response headers as lower-case text, and the decoded body."""
-    done = subprocess.run(["curl", "-sS", "-i", *options, url(server, path)],
-                          stdout=subprocess.PIPE, timeout=60, check=True)
+    done = subprocess.run(
+        ["curl", "-sS", "-i", *options, url(server, path)],
+        stdout=subprocess.PIPE,
+        timeout=60,
+        check=True,
+    )
     head, _, body = done.stdout.partition(b"\r\n\r\n")
     return head.decode().lower(), body
 
@@ -72,9 +91,12 @@ class Reader:
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
         self.socket.connect((server.address, HTTP_PORT))
         self.socket.settimeout(60)
-        self.socket.sendall(("GET %s HTTP/1.1\r\nHost: %s:%d\r\nUser-Agent: Go-http-client/1.1\r\n"
-                             "Accept-Encoding: gzip\r\n\r\n"
-                             % (path, server.address, HTTP_PORT)).encode())
+        self.socket.sendall(
+            (
+                "GET %s HTTP/1.1\r\nHost: %s:%d\r\nUser-Agent: Go-http-client/1.1\r\n"
+                "Accept-Encoding: gzip\r\n\r\n" % (path, server.address, HTTP_PORT)
+            ).encode()
+        )
 
     def read_all(self):
         """Reads a chunked gzip response. Returns the headers and the decompressed body."""
@@ -97,9 +119,20 @@ class Reader:
         self.socket.close()
 
 
-PATHS = ["/v1/kv/text", "/v1/kv/text?raw", "/v1/kv/bytes?raw", "/v1/kv/large/0", "/v1/kv/large/?recurse",
-         "/v1/kv/?keys", "/v1/catalog/nodes?pretty", "/v1/catalog/service/db", "/v1/health/service/db",
-         "/v1/health/state/any", "/v1/status/leader", "/v1/catalog/services"]
+PATHS = [
+    "/v1/kv/text",
+    "/v1/kv/text?raw",
+    "/v1/kv/bytes?raw",
+    "/v1/kv/large/0",
+    "/v1/kv/large/?recurse",
+    "/v1/kv/?keys",
+    "/v1/catalog/nodes?pretty",
+    "/v1/catalog/service/db",
+    "/v1/health/service/db",
+    "/v1/health/state/any",
+    "/v1/status/leader",
+    "/v1/catalog/services",
+]
 
 
 @pytest.mark.parametrize("path", PATHS)
@@ -122,7 +155,9 @@ def test_errors_are_compressed_too(one):
     assert (response.status_code, response.content) == (405, b"")
     response = requests.get(url(one, "/v1/kv/none"), timeout=60)
     assert (response.status_code, response.content) == (404, b"")
-    request = urllib.request.Request(url(one, "/v1/agent/service/none"), headers={"Accept-Encoding": "gzip"})
+    request = urllib.request.Request(
+        url(one, "/v1/agent/service/none"), headers={"Accept-Encoding": "gzip"}
+    )
     with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(request, timeout=60)
     with raised.value as error:
@@ -131,7 +166,9 @@ def test_errors_are_compressed_too(one):
 
 def test_gzip_is_used_only_on_request(one):
     for header in ("identity", "gzip;q=0", "deflate, br", "*"):
-        response = requests.get(url(one, "/v1/kv/text"), headers={"Accept-Encoding": header}, timeout=60)
+        response = requests.get(
+            url(one, "/v1/kv/text"), headers={"Accept-Encoding": header}, timeout=60
+        )
         assert "Content-Encoding" not in response.headers
         assert response.json()[0]["Key"] == "text"
     # With urllib's default headers.
@@ -156,12 +193,23 @@ def test_blocking_queries_get_the_same_content_with_and_without_gzip(one):
         response = requests.get(url(one, path), headers={"Accept-Encoding": encoding}, timeout=90)
         responses.append((encoding, response.headers.get("Content-Encoding"), response.content))
 
-    threads = [threading.Thread(target=wait, args=(("gzip", "identity")[number % 2],))
-               for number in range(20)]
+    threads = [
+        threading.Thread(target=wait, args=(("gzip", "identity")[number % 2],))
+        for number in range(20)
+    ]
     for thread in threads:
         thread.start()
-    status, _, text = one.request("PUT", "/v1/catalog/register", json.dumps(
-        {"Node": "n0000", "Address": "10.0.0.1", "Service": {"ID": "db", "Service": "db", "Port": 1}}))
+    status, _, text = one.request(
+        "PUT",
+        "/v1/catalog/register",
+        json.dumps(
+            {
+                "Node": "n0000",
+                "Address": "10.0.0.1",
+                "Service": {"ID": "db", "Service": "db", "Port": 1},
+            }
+        ),
+    )
     assert status == 200, text
     for thread in threads:
         thread.join(90)

@@ -19,7 +19,15 @@ from cluster import BINARY, DNS_PORT, HTTP_PORT, Cluster, Server, wait_for
 
 
 def with_resolv_conf(cluster, command):
-    return ["unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/resolv.conf; exec "$@"', cluster.dir + "/resolv.conf", *command]
+    return [
+        "unshare",
+        "--mount",
+        "sh",
+        "-ec",
+        'mount --bind "$0" /etc/resolv.conf; exec "$@"',
+        cluster.dir + "/resolv.conf",
+        *command,
+    ]
 
 
 class ServerWithResolvConf(Server):
@@ -29,10 +37,12 @@ class ServerWithResolvConf(Server):
 
 @contextlib.contextmanager
 def name_server(cluster, zone):
-    """Serves the A records in the dictionary `zone` to the cluster, or nothing if it is None. Yields
-    the set of names that have been queried so far."""
+    """Serves the A records in the dictionary `zone` to the cluster, or nothing if it is None.
+    Yields the set of names that have been queried so far."""
     address, queries, done = cluster.network + "53", set(), threading.Event()
-    pathlib.Path(cluster.dir, "resolv.conf").write_text("nameserver %s\nsearch site.example\n" % address, encoding="utf-8")
+    pathlib.Path(cluster.dir, "resolv.conf").write_text(
+        "nameserver %s\nsearch site.example\n" % address, encoding="utf-8"
+    )
 
     def serve():
         while not done.is_set():
@@ -49,10 +59,14 @@ def name_server(cluster, zone):
             if name not in zone:
                 response.set_rcode(dns.rcode.NXDOMAIN)
             elif question.rdtype == dns.rdatatype.A:
-                response.answer.append(dns.rrset.from_text(question.name, 3600, "IN", "A", zone[name]))
+                response.answer.append(
+                    dns.rrset.from_text(question.name, 3600, "IN", "A", zone[name])
+                )
             server.sendto(response.to_wire(), client)
 
-    with socket.socket(type=socket.SOCK_DGRAM) as server, concurrent.futures.ThreadPoolExecutor() as pool:
+    with socket.socket(
+        type=socket.SOCK_DGRAM
+    ) as server, concurrent.futures.ThreadPoolExecutor() as pool:
         server.bind((address, 53))
         server.settimeout(0.2)
         serving = pool.submit(serve)
@@ -68,12 +82,21 @@ def build_site():
     """Yields two servers that know each other only by name, the zone, and a statsd receiver."""
     cluster = Cluster(2, server_class=ServerWithResolvConf)
     zone = {server.name + ".site.example": server.address for server in cluster.servers}
-    zone.update({"statsd.site.example": "127.0.0.1", "recursor.site.example": cluster.network + "53", "www.example": "192.0.2.1"})
+    zone.update(
+        {
+            "statsd.site.example": "127.0.0.1",
+            "recursor.site.example": cluster.network + "53",
+            "www.example": "192.0.2.1",
+        }
+    )
     with name_server(cluster, zone), socket.socket(type=socket.SOCK_DGRAM) as statsd:
         statsd.bind(("127.0.0.1", 0))
         statsd.settimeout(60)
-        cluster.extra = {"retry_join": [server.name for server in cluster.servers], "recursors": ["recursor"],
-                         "telemetry": {"statsd_address": "statsd:%d" % statsd.getsockname()[1]}}
+        cluster.extra = {
+            "retry_join": [server.name for server in cluster.servers],
+            "recursors": ["recursor"],
+            "telemetry": {"statsd_address": "statsd:%d" % statsd.getsockname()[1]},
+        }
         with cluster:
             yield cluster, zone, statsd
 
@@ -103,7 +126,9 @@ def test_a_check_follows_the_record_of_its_target(site):
 
 def test_a_recursor_is_resolved(site):
     def response():
-        return dns.query.udp(dns.message.make_query("www.example", "A"), site[0].servers[0].address, 30, DNS_PORT).answer
+        return dns.query.udp(
+            dns.message.make_query("www.example", "A"), site[0].servers[0].address, 30, DNS_PORT
+        ).answer
 
     assert wait_for("an answer", response, 30)[0][0].address == "192.0.2.1"
 
@@ -114,32 +139,77 @@ def test_the_statsd_receiver_is_resolved(site):
 
 def test_commands_resolve_their_addresses(site):
     def run(*arguments):
-        done = subprocess.run(with_resolv_conf(site[0], [BINARY, *arguments]), capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(
+            with_resolv_conf(site[0], [BINARY, *arguments]),
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
         return done.stdout + done.stderr
 
     assert "server-2" in run("members", "-http-addr=server-1:%d" % HTTP_PORT)
-    assert "dial tcp: lookup missing: no such host" in run("members", "-http-addr=missing:%d" % HTTP_PORT)
+    assert "dial tcp: lookup missing: no such host" in run(
+        "members", "-http-addr=missing:%d" % HTTP_PORT
+    )
     assert "invalid port" in run("members", "-http-addr=server-1:65536")
-    assert "Port %d on server-1 is open" % HTTP_PORT in run("troubleshoot", "ports", "-host=server-1", "-ports=%d" % HTTP_PORT)
+    assert "Port %d on server-1 is open" % HTTP_PORT in run(
+        "troubleshoot", "ports", "-host=server-1", "-ports=%d" % HTTP_PORT
+    )
 
 
 def test_a_silent_name_server_delays_neither_other_lookups_nor_a_shutdown():
-    names = ["%s.example" % name for name in ("join1", "join2", "join3", "recursor1", "recursor2", "statsd", "check", "request")]
-    cluster = Cluster(1, {"retry_join": names[:3], "recursors": names[3:5], "telemetry": {"statsd_address": names[5]}},
-                      server_class=ServerWithResolvConf)
+    names = [
+        "%s.example" % name
+        for name in (
+            "join1",
+            "join2",
+            "join3",
+            "recursor1",
+            "recursor2",
+            "statsd",
+            "check",
+            "request",
+        )
+    ]
+    cluster = Cluster(
+        1,
+        {
+            "retry_join": names[:3],
+            "recursors": names[3:5],
+            "telemetry": {"statsd_address": names[5]},
+        },
+        server_class=ServerWithResolvConf,
+    )
     server = cluster.servers[0]
-    with name_server(cluster, None) as queries, concurrent.futures.ThreadPoolExecutor() as pool, cluster:
+    with name_server(
+        cluster, None
+    ) as queries, concurrent.futures.ThreadPoolExecutor() as pool, cluster:
         for name, host in (("far", "check.example"), ("near", "localhost")):
             check = {"Name": name, "TCP": "%s:1" % host, "Interval": "1s", "Timeout": "1h"}
             assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200
-        wait_for("the local check", lambda: "refused" in server.get_json("/v1/agent/checks")["near"]["Output"], 30)
-        wait_for("the time limit", lambda: "did not respond" in server.get_json("/v1/agent/checks")["far"]["Output"], 60)
+        wait_for(
+            "the local check",
+            lambda: "refused" in server.get_json("/v1/agent/checks")["near"]["Output"],
+            30,
+        )
+        wait_for(
+            "the time limit",
+            lambda: "did not respond" in server.get_json("/v1/agent/checks")["far"]["Output"],
+            60,
+        )
         # Retried joins do not pile up. A lookup may have one socket for A and one for AAAA.
         remote = "%s:0035" % socket.inet_aton(cluster.network + "53")[::-1].hex().upper()
-        sockets = [line.split()[2] for line in pathlib.Path("/proc/net/udp").read_text(encoding="utf-8").splitlines()]
+        sockets = [
+            line.split()[2]
+            for line in pathlib.Path("/proc/net/udp").read_text(encoding="utf-8").splitlines()
+        ]
         assert sockets.count(remote) <= 2 * len(names)
         assert server.reload()[0] == 200
         pool.submit(server.request, "PUT", "/v1/agent/join/request.example")
         wait_for("a query for each name", lambda: queries >= set(names), 60)
         server.stop()
-        assert "shutdown complete" in server.log() and "the event loop was not empty" not in server.log()
+        assert (
+            "shutdown complete" in server.log()
+            and "the event loop was not empty" not in server.log()
+        )

@@ -1,4 +1,5 @@
-"""Tests HTTP/2 on the HTTPS port, and that one client's blocking queries cannot lock out another."""
+"""Tests HTTP/2 on the HTTPS port, and that one client's blocking queries cannot lock out
+another."""
 import collections
 import gzip
 import json
@@ -27,8 +28,12 @@ def create_ca(tmp_path_factory):
 
 @pytest.fixture(name="cluster", scope="module")
 def start_cluster(ca):
-    settings = {**ca.files("server"), **HTTPS, "limits": {"http_max_conns_per_client": LIMIT},
-                "http_config": {"allow_write_http_from": ["127.0.0.1/32"]}}
+    settings = {
+        **ca.files("server"),
+        **HTTPS,
+        "limits": {"http_max_conns_per_client": LIMIT},
+        "http_config": {"allow_write_http_from": ["127.0.0.1/32"]},
+    }
     with Cluster(1, {**settings, **PATIENT}) as cluster:
         cluster.start_agent(settings).store("ready", "1")
         yield cluster
@@ -37,12 +42,20 @@ def start_cluster(ca):
 @pytest.fixture(name="node", params=["server", "agent"])
 def choose_node(request, cluster):
     node = (cluster.servers if request.param == "server" else cluster.agents)[0]
-    wait_for("the connections of earlier tests to close", lambda: gauge(node, "http.connections") < 10, 60)
+    wait_for(
+        "the connections of earlier tests to close",
+        lambda: gauge(node, "http.connections") < 10,
+        60,
+    )
     return node
 
 
 def gauge(node, name):
-    return next(one["Value"] for one in node.get_json("/v1/agent/metrics")["Gauges"] if one["Name"].endswith(name))
+    return next(
+        one["Value"]
+        for one in node.get_json("/v1/agent/metrics")["Gauges"]
+        if one["Name"].endswith(name)
+    )
 
 
 class Response:
@@ -60,10 +73,17 @@ class Client:
     def __init__(self, node, ca, source="127.0.0.1"):
         context = ca.context()
         context.set_alpn_protocols(["http/1.1", "h2"])
-        self.socket = context.wrap_socket(socket.create_connection((node.address, 8501), 60, (source, 0)))
+        self.socket = context.wrap_socket(
+            socket.create_connection((node.address, 8501), 60, (source, 0))
+        )
         assert self.socket.selected_alpn_protocol() == "h2"
-        self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(
-            header_encoding="utf-8", validate_outbound_headers=False, normalize_outbound_headers=False))
+        self.h2 = h2.connection.H2Connection(
+            h2.config.H2Configuration(
+                header_encoding="utf-8",
+                validate_outbound_headers=False,
+                normalize_outbound_headers=False,
+            )
+        )
         self.h2.initiate_connection()
         self.responses = collections.defaultdict(Response)
         self.stalled = set()  # the streams whose window is not reopened
@@ -94,8 +114,17 @@ class Client:
 
     def begin(self, method, path, body=None, headers=()):
         stream = self.h2.get_next_available_stream_id()
-        self.h2.send_headers(stream, [(":method", method), (":scheme", "https"), (":authority", "node"), (":path", path), *headers],
-                             end_stream=body is None)
+        self.h2.send_headers(
+            stream,
+            [
+                (":method", method),
+                (":scheme", "https"),
+                (":authority", "node"),
+                (":path", path),
+                *headers,
+            ],
+            end_stream=body is None,
+        )
         while body is not None and not self.responses[stream].ended:
             size = min(self.h2.local_flow_control_window(stream), 16384)
             if size == 0:
@@ -119,25 +148,56 @@ def test_responses_equal_those_of_http_1(node, ca):
     with Client(node, ca) as client:
         for number in range(4):
             value = os.urandom(500_000)
-            length = [("content-length", str(len(value))), ("expect", "100-continue")] if number % 2 else []
+            length = (
+                [("content-length", str(len(value))), ("expect", "100-continue")]
+                if number % 2
+                else []
+            )
             assert client("PUT", "/v1/kv/large/%d" % number, value, length).body == b"true"
             assert client("GET", "/v1/kv/large/%d?raw" % number).body == value
-        for method, path in (("GET", "/v1/kv/large/?recurse"), ("GET", "/v1/kv/none"), ("HEAD", "/v1/status/leader"),
-                             ("POST", "/v1/kv/k"), ("GET", "/v1//status/leader"), ("GET", "/v1/agent/services")):
+        for method, path in (
+            ("GET", "/v1/kv/large/?recurse"),
+            ("GET", "/v1/kv/none"),
+            ("HEAD", "/v1/status/leader"),
+            ("POST", "/v1/kv/k"),
+            ("GET", "/v1//status/leader"),
+            ("GET", "/v1/agent/services"),
+        ):
             status, headers, body = node.request(method, path)
             response = client(method, path)
             assert (response.status, response.body) == (status, body)
-            assert set(response.headers) - {":status"} == {name.lower() for name in headers} - {"transfer-encoding", "connection"}
+            assert set(response.headers) - {":status"} == {name.lower() for name in headers} - {
+                "transfer-encoding",
+                "connection",
+            }
         packed = client("GET", "/v1/kv/large/?recurse", headers=[("accept-encoding", "gzip")])
         assert json.loads(gzip.decompress(packed.body)) == node.get_json("/v1/kv/large/?recurse")
-        assert client("PUT", "/v1/kv/huge", bytes(2_000_000), [("content-length", "2000000")]).status == 413
+        assert (
+            client("PUT", "/v1/kv/huge", bytes(2_000_000), [("content-length", "2000000")]).status
+            == 413
+        )
         assert client("PUT", "/v1/snapshot", client("GET", "/v1/snapshot").body).status == 200
 
 
 def test_curl_negotiates_the_version(node, ca):
     for option, version in (("--http2", b"2"), ("--http1.1", b"1.1")):
-        done = subprocess.run(["curl", "-sSk", "--noproxy", "*", option, "-XPUT", "-dx", "-w", " %{http_version}",
-                               "https://%s:8501/v1/kv/curl" % node.address], capture_output=True, timeout=60, check=True)
+        done = subprocess.run(
+            [
+                "curl",
+                "-sSk",
+                "--noproxy",
+                "*",
+                option,
+                "-XPUT",
+                "-dx",
+                "-w",
+                " %{http_version}",
+                "https://%s:8501/v1/kv/curl" % node.address,
+            ],
+            capture_output=True,
+            timeout=60,
+            check=True,
+        )
         assert done.stdout == b"true " + version
     context = ca.context()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -154,9 +214,12 @@ def test_the_client_address_restricts_writes(node, ca):
 
 def test_fields_cannot_smuggle_a_request(node, ca):
     hidden = "PUT /v1/kv/smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
-    for path, body, headers in (("/", None, [("x", "y\r\n\r\n" + hidden)]), ("/ HTTP/1.1\r\nHost: x\r\n\r\n" + hidden, None, []),
-                                ("/", hidden.encode(), [("content-length", "0")]),
-                                ("/", b"0\r\n\r\n" + hidden.encode(), [("transfer-encoding", "chunked")])):
+    for path, body, headers in (
+        ("/", None, [("x", "y\r\n\r\n" + hidden)]),
+        ("/ HTTP/1.1\r\nHost: x\r\n\r\n" + hidden, None, []),
+        ("/", hidden.encode(), [("content-length", "0")]),
+        ("/", b"0\r\n\r\n" + hidden.encode(), [("transfer-encoding", "chunked")]),
+    ):
         with Client(node, ca) as client:
             assert client("GET", path, body, headers).ended
             assert client("GET", "/v1/kv/smuggled?consistent").status == 404
@@ -179,7 +242,10 @@ def test_blocking_queries_share_a_connection_and_are_limited(node, ca):
     index = node.request("GET", "/v1/kv/woken?recurse")[1]["X-Consul-Index"]
     with Client(node, ca) as client:
         woken = client.begin("GET", "/v1/kv/woken?recurse&wait=5m&index=" + index)
-        streams = [client.begin("GET", "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(10 * LIMIT)]
+        streams = [
+            client.begin("GET", "/v1/health/service/s%d%s" % (number, FOREVER))
+            for number in range(10 * LIMIT)
+        ]
         assert client.wait(streams.pop()).status == 429
         assert client("PUT", "/v1/kv/woken", node.name.encode()).body == b"true"
         assert client.wait(woken).status == 200
@@ -203,20 +269,26 @@ def refused(connections, status=429):
             return connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 %d" % status
         except BlockingIOError:
             return False
+
     return sum(map(is_refused, connections))
 
 
 def test_watches_in_plain_http_leave_connections_for_patroni(node):
     node.pause()  # The node then finds a burst of connections, with Patroni's at the end.
-    watches = [watch(node, "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(8 * LIMIT)]
+    watches = [
+        watch(node, "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(8 * LIMIT)
+    ]
     patroni = watch(node, "/v1/kv/ready")
     node.resume()
     assert patroni.recv(12) == b"HTTP/1.1 200" and refused(watches) == 0
-    watches += [watch(node, "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(4 * LIMIT)]
+    watches += [
+        watch(node, "/v1/health/service/s%d%s" % (number, FOREVER)) for number in range(4 * LIMIT)
+    ]
     wait_for("the excess to be refused", lambda: refused(watches) == 2 * LIMIT, 60)
     assert node.request("GET", "/v1/kv/ready?index=999999999&wait=1ms")[0] == 200
     keys = [watch(node, "/v1/kv/k%d%s" % (number, FOREVER)) for number in range(2 * LIMIT)]
-    wait_for("the excess to be refused", lambda: refused(keys, 500) >= 3 * LIMIT // 2, 60)  # Patroni retries only status 500.
+    # Patroni retries only status 500.
+    wait_for("the excess to be refused", lambda: refused(keys, 500) >= 3 * LIMIT // 2, 60)
     assert node.put("leader", "x")
     for connection in (*watches, *keys, patroni):
         connection.close()
@@ -225,7 +297,10 @@ def test_watches_in_plain_http_leave_connections_for_patroni(node):
 def test_the_first_queries_of_watches_leave_connections_for_patroni(node):
     """Regression test: the first query of Prometheus for each service has no index. Its connections
     then stayed idle in the general limit, and all other clients of the host got status 429."""
-    watches = [watch(node, "/v1/health/service/s%d?stale=&wait=120000ms" % number) for number in range(2 * LIMIT)]
+    watches = [
+        watch(node, "/v1/health/service/s%d?stale=&wait=120000ms" % number)
+        for number in range(2 * LIMIT)
+    ]
     assert {connection.recv(12) for connection in watches} == {b"HTTP/1.1 200"}
     assert node.put("leader", "x")
     for connection in watches:
@@ -258,10 +333,18 @@ def test_a_stopping_agent_completes_its_streams(cluster, ca):
         data = client.socket.makefile("rb").read()
     frames = []
     while data:
-        frames.append((data[3], int.from_bytes(data[5:9], "big"), data[9:9 + int.from_bytes(data[:3], "big")]))
-        data = data[9 + len(frames[-1][2]):]
+        frames.append(
+            (
+                data[3],
+                int.from_bytes(data[5:9], "big"),
+                data[9 : 9 + int.from_bytes(data[:3], "big")],
+            )
+        )
+        data = data[9 + len(frames[-1][2]) :]
     assert any(kind == 7 for kind, _, _ in frames)
-    assert b'"Key":"ready"' in b"".join(payload for kind, number, payload in frames if (kind, number) == (0, stream))
+    assert b'"Key":"ready"' in b"".join(
+        payload for kind, number, payload in frames if (kind, number) == (0, stream)
+    )
 
 
 def test_the_service_discovery_of_prometheus_fits_on_one_connection(ca):
@@ -274,24 +357,54 @@ def test_the_service_discovery_of_prometheus_fits_on_one_connection(ca):
 
         def register(port):
             for first in range(0, 320, 64):
-                operations = [{"Service": {"Verb": "set", "Node": "far", "Service": {"ID": "p%d" % n, "Service": "p%d" % n, "Port": port}}}
-                              for n in range(first, first + 64)]
+                operations = [
+                    {
+                        "Service": {
+                            "Verb": "set",
+                            "Node": "far",
+                            "Service": {"ID": "p%d" % n, "Service": "p%d" % n, "Port": port},
+                        }
+                    }
+                    for n in range(first, first + 64)
+                ]
                 assert agent.request("PUT", "/v1/txn", json.dumps(operations))[0] == 200
 
         def watch(name, query=""):
-            return client.begin("GET", "/v1/health/service/%s?%sstale=&wait=120000ms" % (name, query), headers=[("accept-encoding", "gzip")])
+            return client.begin(
+                "GET",
+                "/v1/health/service/%s?%sstale=&wait=120000ms" % (name, query),
+                headers=[("accept-encoding", "gzip")],
+            )
 
         def ports(streams):
             responses = [client.wait(stream) for stream in streams]
-            return [json.loads(gzip.decompress(one.body) if "content-encoding" in one.headers else one.body)[0]["Service"]["Port"]
-                    for one in responses]
+            return [
+                json.loads(
+                    gzip.decompress(one.body) if "content-encoding" in one.headers else one.body
+                )[0]["Service"]["Port"]
+                for one in responses
+            ]
 
-        assert agent.request("PUT", "/v1/catalog/register", json.dumps({"Node": "far", "Address": "127.0.0.1"}))[0] == 200
+        assert (
+            agent.request(
+                "PUT", "/v1/catalog/register", json.dumps({"Node": "far", "Address": "127.0.0.1"})
+            )[0]
+            == 200
+        )
         register(1)
         with Client(agent, ca) as client:
-            names = [name for name in json.loads(client("GET", "/v1/catalog/services?stale=&wait=120000ms").body) if name != "consul"]
+            names = [
+                name
+                for name in json.loads(
+                    client("GET", "/v1/catalog/services?stale=&wait=120000ms").body
+                )
+                if name != "consul"
+            ]
             streams = [watch(name) for name in names]
             assert ports(streams) == [1] * 320
-            streams = [watch(name, "index=%s&" % client.responses[stream].headers["x-consul-index"]) for name, stream in zip(names, streams)]
+            streams = [
+                watch(name, "index=%s&" % client.responses[stream].headers["x-consul-index"])
+                for name, stream in zip(names, streams)
+            ]
             register(2)  # This also shows that the host's other clients are served.
             assert ports(streams) == [2] * 320

@@ -7,8 +7,11 @@ from test_membership import GrowingCluster, leave, node_id, replace
 
 
 def register(server, name):
-    status, _, body = server.request("PUT", "/v1/agent/service/register", json.dumps(
-        {"Name": name, "Port": 5432, "Check": {"TTL": "1h", "Status": "passing"}}))
+    status, _, body = server.request(
+        "PUT",
+        "/v1/agent/service/register",
+        json.dumps({"Name": name, "Port": 5432, "Check": {"TTL": "1h", "Status": "passing"}}),
+    )
     assert status == 200, body
 
 
@@ -20,23 +23,35 @@ def session(server, **fields):
 
 def named(server, service):
     """Returns the nodes that have a passing instance of the service."""
-    return {one["Node"]["Node"] for one in server.get_json("/v1/health/service/%s?passing" % service)}
+    return {
+        one["Node"]["Node"] for one in server.get_json("/v1/health/service/%s?passing" % service)
+    }
 
 
 def test_a_rebuilt_server_keeps_its_node_and_services():
     """Regression test: half a minute after a server was rebuilt under the same name, the cleanup of
     its predecessor removed its node, sessions and locks. The dead predecessor also counted as a
     fourth voter."""
-    with GrowingCluster(size=3, extra={"autopilot": {"server_stabilization_time": "1s",
-                                                     "cleanup_dead_servers": True}}) as cluster:
+    with GrowingCluster(
+        size=3,
+        extra={"autopilot": {"server_stabilization_time": "1s", "cleanup_dead_servers": True}},
+    ) as cluster:
         cluster.wait_members()
         leader = cluster.wait_leader()
         rebuilt = next(server for server in cluster.servers if server is not leader)
         register(rebuilt, "former")
         wait_for("the service of before", lambda: named(leader, "former") == {rebuilt.name}, 30)
         replace(rebuilt)
-        wait_for("its node under its new id", lambda: {"Node": rebuilt.name, "ID": node_id(rebuilt)}.items() <= next(
-            node for node in leader.get_json("/v1/catalog/nodes") if node["Node"] == rebuilt.name).items(), 30)
+        wait_for(
+            "its node under its new id",
+            lambda: {"Node": rebuilt.name, "ID": node_id(rebuilt)}.items()
+            <= next(
+                node
+                for node in leader.get_json("/v1/catalog/nodes")
+                if node["Node"] == rebuilt.name
+            ).items(),
+            30,
+        )
         assert named(leader, "former") == set()
         lock = session(rebuilt, Name="app", LockDelay="0s")
         assert rebuilt.put("lock", "held", "?acquire=" + lock)
@@ -81,10 +96,16 @@ def test_a_backup_of_the_former_cluster_keeps_the_live_nodes():
         assert status == 200, body
 
         def all_are_registered():
-            nodes = {node["Node"]: node["ID"] for node in cluster.servers[0].get_json("/v1/catalog/nodes")}
-            return (nodes == {server.name: node_id(server) for server in cluster.servers}
-                    and named(cluster.servers[0], "db") == {cluster.servers[1].name}
-                    and named(cluster.servers[0], "old") == set())
+            nodes = {
+                node["Node"]: node["ID"]
+                for node in cluster.servers[0].get_json("/v1/catalog/nodes")
+            }
+            return (
+                nodes == {server.name: node_id(server) for server in cluster.servers}
+                and named(cluster.servers[0], "db") == {cluster.servers[1].name}
+                and named(cluster.servers[0], "old") == set()
+            )
+
         # The timeout is shorter than the one-minute periodic sync, so that sync cannot be what
         # passes the test.
         wait_for("everybody in the catalog again", all_are_registered, 20)

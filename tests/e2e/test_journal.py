@@ -11,7 +11,13 @@ from selenium.webdriver.common.keys import Keys
 from browser import Browser
 from cluster import PATIENT, ROOT, Cluster, wait_for
 
-ACL = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root", "agent": "root"}}}
+ACL = {
+    "acl": {
+        "enabled": True,
+        "default_policy": "deny",
+        "tokens": {"initial_management": "root", "agent": "root"},
+    }
+}
 
 
 @pytest.fixture(name="one")
@@ -45,20 +51,57 @@ def journal(server, query="", token=None):
 
 
 def recorded(server, query):
-    return [(entry["Kind"] + " " + entry.get("Cause", "")).strip() for entry in journal(server, query)]
+    return [
+        (entry["Kind"] + " " + entry.get("Cause", "")).strip() for entry in journal(server, query)
+    ]
 
 
 def test_each_way_to_lose_a_lock_is_recorded(one):
-    put(one, "catalog/register", {"Node": "n", "Address": "10.0.0.1", "Checks": [{"Name": name, "Status": "passing"} for name in "ab"]})
+    put(
+        one,
+        "catalog/register",
+        {
+            "Node": "n",
+            "Address": "10.0.0.1",
+            "Checks": [{"Name": name, "Status": "passing"} for name in "ab"],
+        },
+    )
     ways = [
         ("lock-released", [], lambda key, id: one.put(key, "", "?release=" + id)),
         ("lock-lost deleted", [], lambda key, id: one.request("DELETE", "/v1/kv/%s?recurse" % key)),
-        ("lock-lost deleted", [], lambda key, id: one.request("DELETE", "/v1/kv/%s?cas=%d" % (key, one.get_json("/v1/kv/" + key)[0]["ModifyIndex"]))),
-        ("lock-lost deleted", [], lambda key, id: put(one, "txn", [{"KV": {"Verb": "delete", "Key": key}}])),
+        (
+            "lock-lost deleted",
+            [],
+            lambda key, id: one.request(
+                "DELETE",
+                "/v1/kv/%s?cas=%d" % (key, one.get_json("/v1/kv/" + key)[0]["ModifyIndex"]),
+            ),
+        ),
+        (
+            "lock-lost deleted",
+            [],
+            lambda key, id: put(one, "txn", [{"KV": {"Verb": "delete", "Key": key}}]),
+        ),
         ("lock-lost destroyed", [], lambda key, id: put(one, "session/destroy/" + id)),
-        ("lock-lost check-critical", ["a"], lambda key, id: put(one, "catalog/register", {"Node": "n", "SkipNodeUpdate": True, "Check": {"Name": "a"}})),
-        ("lock-lost check-removed", ["b"], lambda key, id: put(one, "catalog/deregister", {"Node": "n", "CheckID": "b"})),
-        ("lock-lost node-removed", [], lambda key, id: put(one, "catalog/deregister", {"Node": "n"})),
+        (
+            "lock-lost check-critical",
+            ["a"],
+            lambda key, id: put(
+                one,
+                "catalog/register",
+                {"Node": "n", "SkipNodeUpdate": True, "Check": {"Name": "a"}},
+            ),
+        ),
+        (
+            "lock-lost check-removed",
+            ["b"],
+            lambda key, id: put(one, "catalog/deregister", {"Node": "n", "CheckID": "b"}),
+        ),
+        (
+            "lock-lost node-removed",
+            [],
+            lambda key, id: put(one, "catalog/deregister", {"Node": "n"}),
+        ),
     ]
     for key, (expected, checks, lose) in zip("stuvwxyz", ways):
         session = hold(one, key, Node="n", NodeChecks=checks)
@@ -74,12 +117,15 @@ def test_a_failed_acquisition_is_recorded_once_for_each_reason(one):
     for _ in range(2):
         assert not any(one.put("k", "", "?acquire=" + second) for _ in range(5))
         put(one, "session/destroy/" + first)
-    assert recorded(one, "key=k&session=" + second) == ["lock-refused held", "lock-refused lock-delay"]
+    assert recorded(one, "key=k&session=" + second) == [
+        "lock-refused held",
+        "lock-refused lock-delay",
+    ]
 
 
 def test_a_blocking_query_waits_for_a_matching_entry(one):
     session = hold(one, "k")
-    entry, = journal(one, "key=k")
+    (entry,) = journal(one, "key=k")
     with concurrent.futures.ThreadPoolExecutor() as pool:
         waiting = pool.submit(recorded, one, "key=k&after=%(ID)d&index=%(Index)d" % entry)
         hold(one, "other")
@@ -87,7 +133,12 @@ def test_a_blocking_query_waits_for_a_matching_entry(one):
         put(one, "session/destroy/" + session)
         assert waiting.result(30) == ["lock-lost destroyed"]
     assert journal(one, "key=k&since=%(Time)s&until=%(Time)s" % entry) == [entry]
-    assert recorded(one, "until=1h") == recorded(one, "node=nobody") == recorded(one, "after=18446744073709551615") == []
+    assert (
+        recorded(one, "until=1h")
+        == recorded(one, "node=nobody")
+        == recorded(one, "after=18446744073709551615")
+        == []
+    )
     assert recorded(one, "service=CONSUL") == ["service-registered"]
     assert one.request("GET", "/v1/operator/journal?since=yesterday")[0] == 400
 
@@ -96,10 +147,14 @@ def test_the_journal_shows_only_what_the_token_may_read(one):
     hold(one, "open", Name="holder\x1b[2J\x9b")
     hold(one, "secret")
     hold(one, "open/" + "x" * 300)
-    carol = grant(one, "carol", 'key_prefix "open" { policy = "write" } session_prefix "" { policy = "read" }')
+    carol = grant(
+        one, "carol", 'key_prefix "open" { policy = "write" } session_prefix "" { policy = "read" }'
+    )
     assert one.request("DELETE", "/v1/kv/open", token=carol)[0] == 200
     seen = journal(one, token=carol)
-    assert {entry.get("Key") for entry in seen} == {None, "open"} and all("Session" in entry for entry in seen)
+    assert {entry.get("Key") for entry in seen} == {None, "open"} and all(
+        "Session" in entry for entry in seen
+    )
     assert not {"Token", "Accessor", "Address"} & {name for entry in seen for name in entry}
     assert not journal(one, token=grant(one, "keys", 'key_prefix "" { policy = "read" }'))
     assert "403" in one.cli("explain", "secret", token=carol).stderr
@@ -110,7 +165,11 @@ def test_the_journal_shows_only_what_the_token_may_read(one):
 def test_explain_accepts_a_scope(one):
     for key in ("service/pg/leader", "sites/pg/leader", "service/both/leader", "both"):
         hold(one, key)
-    narrow = grant(one, "narrow", 'key_prefix "service/pg/" { policy = "read" } session_prefix "" { policy = "read" }')
+    narrow = grant(
+        one,
+        "narrow",
+        'key_prefix "service/pg/" { policy = "read" } session_prefix "" { policy = "read" }',
+    )
     assert "acquired service/pg/leader" in one.cli("explain", "pg", token=narrow).stdout
     assert "acquired sites/pg/leader" in one.cli("explain", "sites/pg").stdout
     assert "acquired both" in one.cli("explain", "both").stdout
@@ -122,19 +181,35 @@ def test_the_journal_lists_no_keys_without_list_permission():
         cluster.wait_members()
         one = cluster.servers[0]
         hold(one, "unlisted")
-        reader = grant(one, "reader", " ".join('%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session")))
+        reader = grant(
+            one,
+            "reader",
+            " ".join(
+                '%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session")
+            ),
+        )
         assert journal(one, "key=unlisted", reader)
         for path in ("operator/journal", "operator/explain/node/server-1", "internal/ui/locks"):
-            assert [b"unlisted" in one.request("GET", "/v1/" + path, token=token)[2] for token in ("root", reader)] == [True, False]
+            assert [
+                b"unlisted" in one.request("GET", "/v1/" + path, token=token)[2]
+                for token in ("root", reader)
+            ] == [True, False]
 
 
 def test_a_busy_client_is_muted_but_its_lost_locks_are_recorded(one):
     session, busy = hold(one, "k"), hold(one, "busy")
-    wait_for("the muting", lambda: [one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200] and recorded(one, "kind=sender"), 120)
+    wait_for(
+        "the muting",
+        lambda: [
+            one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200
+        ]
+        and recorded(one, "kind=sender"),
+        120,
+    )
     hold(one, "unseen")
     put(one, "session/destroy/" + session)
     assert recorded(one, "key=k")[-1] == "lock-lost destroyed" and not recorded(one, "key=unseen")
-    span, = one.get_json("/v1/operator/explain/key/unseen")["Spans"]
+    (span,) = one.get_json("/v1/operator/explain/key/unseen")["Spans"]
     assert span["Current"] and "From" not in span
 
 
@@ -144,13 +219,18 @@ def test_the_journal_is_replicated_and_survives_a_restore():
         leader = cluster.wait_leader()
         follower = next(server for server in cluster.servers if server is not leader)
         put(follower, "session/renew/" + hold(leader, "k", TTL="2s"))
-        lost, = wait_for("the expiry", lambda: journal(leader, "kind=lock-lost"), 60)
-        assert (lost["Cause"], lost["Server"]) == ("ttl-expired", follower.name) and lost["Since"] < lost["Time"]
+        (lost,) = wait_for("the expiry", lambda: journal(leader, "kind=lock-lost"), 60)
+        assert (lost["Cause"], lost["Server"]) == ("ttl-expired", follower.name) and lost[
+            "Since"
+        ] < lost["Time"]
         snapshot = leader.request("GET", "/v1/snapshot")[2]
         hold(leader, "later")
         for server in (leader, other.servers[0]):
             assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
-            assert recorded(server, "key=k") == ["lock-acquired", "lock-lost ttl-expired"] and recorded(server, "kind=state")
+            assert recorded(server, "key=k") == [
+                "lock-acquired",
+                "lock-lost ttl-expired",
+            ] and recorded(server, "kind=state")
         assert recorded(leader, "key=later") == ["lock-acquired"]
         follower.kill()
         # Simulate a power loss, after which the log is replayed.
@@ -162,10 +242,16 @@ def test_the_journal_is_replicated_and_survives_a_restore():
 @pytest.mark.parametrize("form", [[], ["-format=consul"]])
 def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp_path, form):
     path = str(tmp_path / "backup.snap")
-    backup = "-token=" + grant(one, "backup", 'acl = "write"')  # This token cannot read keys or sessions.
-    old, gone, _ = (hold(one, key, Name=name) for key, name in [("moved", "pg1"), ("freed", "pg\x1b"), ("same", "pg3")])
+    # This token cannot read keys or sessions.
+    backup = "-token=" + grant(one, "backup", 'acl = "write"')
+    old, gone, _ = (
+        hold(one, key, Name=name)
+        for key, name in [("moved", "pg1"), ("freed", "pg\x1b"), ("same", "pg3")]
+    )
     assert one.cli("snapshot", "save", backup, *form, path).returncode == 0
-    assert one.cli("snapshot", "restore", backup, "-dry-run", path).stdout.startswith("No lock would change hands.")
+    assert one.cli("snapshot", "restore", backup, "-dry-run", path).stdout.startswith(
+        "No lock would change hands."
+    )
     for session in old, gone:
         put(one, "session/destroy/" + session)
     new, added = hold(one, "moved", Name="pg2"), hold(one, "added")
@@ -174,10 +260,14 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
     assert [" ".join(row.split()) for row in table.splitlines()[1:]] == [
         "added session on server-1 (%.8s) nobody" % added,
         "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
-        "freed nobody pg\\x1b on server-1 (%.8s)" % gone]
+        "freed nobody pg\\x1b on server-1 (%.8s)" % gone,
+    ]
     assert done.returncode == 0 and "pause and stop" in advice
     assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not recorded(one, "kind=state")
-    for arguments, error in [([backup, __file__], "Error verifying snapshot"), (["-token=" + grant(one, "other", 'operator = "read"'), path], "403")]:
+    for arguments, error in [
+        ([backup, __file__], "Error verifying snapshot"),
+        (["-token=" + grant(one, "other", 'operator = "read"'), path], "403"),
+    ]:
         done = one.cli("snapshot", "restore", "-dry-run", *arguments)
         assert done.returncode == 1 and error in done.stderr and not done.stdout
 
@@ -190,35 +280,72 @@ def test_an_agent_reports_that_it_is_back_after_a_restart():
         assert "restarted" not in server.cli("explain", "node", agent.name).stdout
         agent.stop()
         agent.start()
-        wait_for("the note", lambda: "The agent on %s restarted." % agent.name in server.cli("explain", "node", agent.name).stdout, 60)
+        wait_for(
+            "the note",
+            lambda: "The agent on %s restarted." % agent.name
+            in server.cli("explain", "node", agent.name).stdout,
+            60,
+        )
 
 
 # --- web UI ---
+
 
 def test_the_web_ui_is_small_and_served_at_the_configured_path():
     with Cluster(1, {"disable_journal": True}) as cluster:
         agent = cluster.start_agent({"ui": True, "ui_content_path": "/a/b"})
         assert cluster.servers[0].request("GET", "/ui/")[0] == 404
-        assert wait_for("the agent", lambda: agent.request("GET", "/"), 60)[1]["Location"] == agent.request("GET", "/a/b")[1]["Location"] == "/a/b/"
-        responses = [agent.request("GET", "/a/b/" + name) for name in os.listdir(os.path.join(ROOT, "server", "ui"))]
-        assert all(status == 200 and "default-src 'none'" in headers["Content-Security-Policy"] for status, headers, _ in responses)
+        assert (
+            wait_for("the agent", lambda: agent.request("GET", "/"), 60)[1]["Location"]
+            == agent.request("GET", "/a/b")[1]["Location"]
+            == "/a/b/"
+        )
+        responses = [
+            agent.request("GET", "/a/b/" + name)
+            for name in os.listdir(os.path.join(ROOT, "server", "ui"))
+        ]
+        assert all(
+            status == 200 and "default-src 'none'" in headers["Content-Security-Policy"]
+            for status, headers, _ in responses
+        )
         assert sum(len(gzip.compress(body)) for _, _, body in responses) <= 150 * 1024
         cluster.wait_members()
         assert "journal is empty" in cluster.servers[0].cli("explain", "k").stdout
 
 
 def test_the_web_ui_handles_many_nodes_and_keys(one):
-    operations = [{"KV": {"Verb": "set", "Key": "many/%d" % n, "Value": "b2xk", "Flags": 2**63 - 1}} for n in range(10000)]
+    operations = [
+        {"KV": {"Verb": "set", "Key": "many/%d" % n, "Value": "b2xk", "Flags": 2**63 - 1}}
+        for n in range(10000)
+    ]
     for n in range(300):
-        operations += [{"Node": {"Verb": "set", "Node": {"Node": "db-%d" % n, "Address": "10.0.0.1"}}}]
-        operations += [{"Check": {"Verb": "set", "Check": {"Node": "db-%d" % n, "CheckID": "c%d" % k, "Status": "passing"}}} for k in range(20)]
+        operations += [
+            {"Node": {"Verb": "set", "Node": {"Node": "db-%d" % n, "Address": "10.0.0.1"}}}
+        ]
+        operations += [
+            {
+                "Check": {
+                    "Verb": "set",
+                    "Check": {"Node": "db-%d" % n, "CheckID": "c%d" % k, "Status": "passing"},
+                }
+            }
+            for k in range(20)
+        ]
     for at in range(0, len(operations), 64):
-        put(one, "txn", operations[at:at + 64])
+        put(one, "txn", operations[at : at + 64])
     # Large enough to be sent in several chunks.
     assert len({entry["ID"] for entry in journal(one, "kind=check")}) == 6000
     hold(one, "many/9999%20%3F%23", Name="<b>bold</b>")
-    reader = grant(one, "reader", " ".join('%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session", "service")))
+    reader = grant(
+        one,
+        "reader",
+        " ".join(
+            '%s_prefix "" { policy = "read" }' % kind
+            for kind in ("key", "node", "session", "service")
+        ),
+    )
     with Browser(one) as page:
+
         def log_in(token):
             page.find_element("id", "token").clear()
             page.find_element("id", "token").send_keys(token, Keys.ENTER)
@@ -227,10 +354,26 @@ def test_the_web_ui_handles_many_nodes_and_keys(one):
         log_in(reader)
         page.click("Nodes")
         page.sees("100 of 301")
-        put(one, "catalog/register", {"Node": "db-299", "SkipNodeUpdate": True, "Check": {"Name": "c0", "Output": "<i>broken</i>"}})
+        put(
+            one,
+            "catalog/register",
+            {
+                "Node": "db-299",
+                "SkipNodeUpdate": True,
+                "Check": {"Name": "c0", "Output": "<i>broken</i>"},
+            },
+        )
         page.click("db-299", "tr:first-child a")
         page.sees("<i>broken</i>", "article")
-        put(one, "catalog/register", {"Node": "db-299", "SkipNodeUpdate": True, "Check": {"Name": "c0", "Status": "warning"}})
+        put(
+            one,
+            "catalog/register",
+            {
+                "Node": "db-299",
+                "SkipNodeUpdate": True,
+                "Check": {"Name": "c0", "Status": "warning"},
+            },
+        )
         page.sees("changed to warning", "article")
         page.click("Sessions")
         page.click("<b>bold</b>")
@@ -249,8 +392,11 @@ def test_the_web_ui_handles_many_nodes_and_keys(one):
         page.click(selector="textarea")
         page.type(" änew", Keys.TAB, Keys.ENTER)
         page.sees("Saved.")
-        entry, = one.get_json("/v1/kv/many/9999")
-        assert (base64.b64decode(entry["Value"]).decode(), entry["Flags"]) == ("old änew", 2**63 - 1)
+        (entry,) = one.get_json("/v1/kv/many/9999")
+        assert (base64.b64decode(entry["Value"]).decode(), entry["Flags"]) == (
+            "old änew",
+            2**63 - 1,
+        )
         page.click(selector="textarea")
         page.type(" mine")
         one.put("many/9999", "theirs")

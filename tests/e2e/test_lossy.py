@@ -14,14 +14,20 @@ WARNING = "packets from a peer are being lost"
 
 @pytest.fixture(scope="module", name="site")
 def fixture_site():
-    extra = {"encrypt": "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
+    extra = {
+        "encrypt": "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=",
+        "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True},
+    }
     with lossy.Site(2, extra=extra) as site:
         yield site
 
 
 def losses(host):
     text = host.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
-    return {peer: float(value) for peer, value in re.findall(r'^consul_net_packet_loss\{peer="(.*)"\} (.*)$', text, re.M)}
+    return {
+        peer: float(value)
+        for peer, value in re.findall(r'^consul_net_packet_loss\{peer="(.*)"\} (.*)$', text, re.M)
+    }
 
 
 def test_loss_causes_no_election_and_is_reported(site):
@@ -31,13 +37,29 @@ def test_loss_causes_no_election_and_is_reported(site):
         lossy.drop(site, 30)
         value = bytes(range(256)) * 400
         assert agent.put("large", value, timeout=lossy.RETRY_TIMEOUT)
-        assert site.agents[1].request("GET", "/v1/kv/large?raw", timeout=lossy.RETRY_TIMEOUT)[2] == value
+        assert (
+            site.agents[1].request("GET", "/v1/kv/large?raw", timeout=lossy.RETRY_TIMEOUT)[2]
+            == value
+        )
         wait_for("twenty cycles", lambda: len(lossy.durations(cyclers)) >= 20, 60)
         wait_for("a warning", lambda: WARNING in agent.log(), 30)
-        wait_for("the metric", lambda: any(0.1 < losses(server).get(agent.address, 0) < 0.6 for server in site.servers), 30)
-        wait_for("a journal entry", lambda: any(
-            entry["Kind"] == "server-unreachable" and entry["Node"] == agent.name and entry["Status"].endswith("%")
-            for entry in agent.get_json("/v1/operator/journal")), 30)
+        wait_for(
+            "the metric",
+            lambda: any(
+                0.1 < losses(server).get(agent.address, 0) < 0.6 for server in site.servers
+            ),
+            30,
+        )
+        wait_for(
+            "a journal entry",
+            lambda: any(
+                entry["Kind"] == "server-unreachable"
+                and entry["Node"] == agent.name
+                and entry["Status"].endswith("%")
+                for entry in agent.get_json("/v1/operator/journal")
+            ),
+            30,
+        )
     lossy.drop(site, 0)
     assert lossy.durations(cyclers)[-1] < lossy.RETRY_TIMEOUT / 2
     assert lossy.term(site) == term

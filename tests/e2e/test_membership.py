@@ -32,16 +32,21 @@ class GrowingCluster(Cluster):
     def configuration(self):
         """Returns the Raft configuration as {address: server}."""
         server = self.live()[0]
-        return {one["Address"]: one
-                for one in server.get_json("/v1/operator/raft/configuration")["Servers"]}
+        return {
+            one["Address"]: one
+            for one in server.get_json("/v1/operator/raft/configuration")["Servers"]
+        }
 
     def voters(self):
         return {address for address, one in self.configuration().items() if one["Voter"]}
 
     def wait_voters(self, servers, seconds=120):
         wanted = {"%s:%d" % (server.address, SERVER_PORT) for server in servers}
-        wait_for("%d voters" % len(wanted),
-                 lambda: self.voters() == wanted and set(self.configuration()) == wanted, seconds)
+        wait_for(
+            "%d voters" % len(wanted),
+            lambda: self.voters() == wanted and set(self.configuration()) == wanted,
+            seconds,
+        )
 
 
 def node_id(server):
@@ -96,8 +101,12 @@ def test_servers_come_and_go_under_load():
         wait_for("the new one's id", lambda: node_id(lost) not in ("", old_id), 60)
         new_id = node_id(lost)
         cluster.wait_voters(staying)
-        wait_for("only the new id", lambda: {one["ID"] for one in cluster.configuration().values()} ==
-                 {node_id(server) for server in staying}, 60)
+        wait_for(
+            "only the new id",
+            lambda: {one["ID"] for one in cluster.configuration().values()}
+            == {node_id(server) for server in staying},
+            60,
+        )
         assert new_id in {one["ID"] for one in cluster.configuration().values()}
 
         leader = cluster.wait_leader()
@@ -129,15 +138,22 @@ def test_a_dead_server_is_removed_and_causes_no_disruption_when_it_returns():
         others = [server for server in cluster.servers if server is not dead]
         dead.kill()
         cluster.wait_voters(others)
-        wait_for("its node out of the catalog",
-                 lambda: leader.get_json("/v1/catalog/node/" + dead.name) is None, 60)
+        wait_for(
+            "its node out of the catalog",
+            lambda: leader.get_json("/v1/catalog/node/" + dead.name) is None,
+            60,
+        )
         term = leader.get_json("/v1/agent/self")["Stats"]["raft"]["term"]
         dead.start()
         cluster.wait_voters(cluster.servers)
         cluster.wait_members()
         assert cluster.wait_leader() is leader
         assert leader.get_json("/v1/agent/self")["Stats"]["raft"]["term"] == term
-        wait_for("a healthy state", lambda: leader.get_json("/v1/operator/autopilot/state")["Healthy"], 60)
+        wait_for(
+            "a healthy state",
+            lambda: leader.get_json("/v1/operator/autopilot/state")["Healthy"],
+            60,
+        )
         wait_for("health", lambda: leader.get_json("/v1/operator/autopilot/health")["Healthy"], 60)
 
 
@@ -153,7 +169,10 @@ def test_leadership_is_handed_over_under_load():
                 except Exception as error:  # noqa: BLE001
                     failures.append(error)
 
-        threads = [threading.Thread(target=write, args=(server,), daemon=True) for server in cluster.servers]
+        threads = [
+            threading.Thread(target=write, args=(server,), daemon=True)
+            for server in cluster.servers
+        ]
         for thread in threads:
             thread.start()
         try:
@@ -163,11 +182,14 @@ def test_leadership_is_handed_over_under_load():
                 target = others[iteration % 2]
                 contacted = cluster.servers[iteration % 3]
                 status, _, body = contacted.request(
-                    "POST", "/v1/operator/raft/transfer-leader?id=" + node_id(target))
+                    "POST", "/v1/operator/raft/transfer-leader?id=" + node_id(target)
+                )
                 assert (status, body.strip()) == (200, b'{"Success":true}')
                 assert cluster.wait_leader() is target
                 before = len(done)
-                wait_for("writes by the new leader", lambda: len(done) > before + 10 or failures, 60)
+                wait_for(
+                    "writes by the new leader", lambda: len(done) > before + 10 or failures, 60
+                )
         finally:
             ending.set()
         for thread in threads:
@@ -175,7 +197,8 @@ def test_leadership_is_handed_over_under_load():
             assert not thread.is_alive()
         assert not failures
         status, _, body = cluster.servers[0].request(
-            "PUT", "/v1/operator/raft/transfer-leader?id=nobody")
+            "PUT", "/v1/operator/raft/transfer-leader?id=nobody"
+        )
         assert (status, body) == (500, b'id "nobody" was not found in the Raft configuration')
 
 
@@ -199,11 +222,18 @@ def test_two_of_five_servers_recover_with_peers_json():
             shutil.rmtree(server.data_dir)
         for server in left:
             server.kill()
-        peers = [{"id": node_id(server), "address": "%s:%d" % (server.address, SERVER_PORT),
-                  "non_voter": False} for server in left]
+        peers = [
+            {
+                "id": node_id(server),
+                "address": "%s:%d" % (server.address, SERVER_PORT),
+                "non_voter": False,
+            }
+            for server in left
+        ]
         for server in left:
-            with open(os.path.join(server.data_dir, "raft", "peers.json"), "w",
-                      encoding="utf-8") as file:
+            with open(
+                os.path.join(server.data_dir, "raft", "peers.json"), "w", encoding="utf-8"
+            ) as file:
                 json.dump(peers, file)
             server.start()
         cluster.wait_leader()
@@ -229,11 +259,16 @@ def test_an_invalid_peers_json_is_refused():
         assert server.put("k", "v") is True
         path = os.path.join(server.data_dir, "raft", "peers.json")
         address = "%s:%d" % (server.address, SERVER_PORT)
-        for peers, text in (("[]", "list of 1 to"), ("{", "peers.json"),
-                            ('["%s"]' % address, '"id" of a server'),
-                            ('[{"id": "x", "address": "%s"}]' % address, '"id" of a server'),
-                            ('[{"id": "11111111-1111-1111-1111-111111111111", "address": "%s"}]' %
-                             address, "does not list this server's own id")):
+        for peers, text in (
+            ("[]", "list of 1 to"),
+            ("{", "peers.json"),
+            ('["%s"]' % address, '"id" of a server'),
+            ('[{"id": "x", "address": "%s"}]' % address, '"id" of a server'),
+            (
+                '[{"id": "11111111-1111-1111-1111-111111111111", "address": "%s"}]' % address,
+                "does not list this server's own id",
+            ),
+        ):
             server.kill()
             with open(path, "w", encoding="utf-8") as file:
                 file.write(peers)

@@ -1,5 +1,6 @@
 """Tests `proconsul migrate` and the standby of the servers against a fake Consul server.
-test_takeover.py and tests/release run the same guide against real servers if CONSUL_BINARY is set."""
+test_takeover.py and tests/release run the same guide against real servers if CONSUL_BINARY is
+set."""
 import collections
 import contextlib
 import http.server
@@ -40,7 +41,9 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("X-Consul-Index", "1000")
         self.end_headers()
-        self.wfile.write(body if isinstance(body, bytes) else json.dumps(body, separators=",:").encode())
+        self.wfile.write(
+            body if isinstance(body, bytes) else json.dumps(body, separators=",:").encode()
+        )
 
     def do_GET(self):
         fake, path = self.server, self.path.partition("?")[0]
@@ -53,20 +56,47 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         elif path == "/v1/agent/self":
             self.reply(200, fake.describe())
         elif path == "/v1/snapshot":
-            self.reply(*((500, b"broken") if fake.left and fake.breaks else (200, archive([(2, key), *fake.records]))))
+            self.reply(
+                *(
+                    (500, b"broken")
+                    if fake.left and fake.breaks
+                    else (200, archive([(2, key), *fake.records]))
+                )
+            )
         elif path == "/v1/acl/token/self":
-            self.reply(*((200, {"AccessorID": "sent"}) if "X-Consul-Token" in self.headers else fake.default_token))
+            self.reply(
+                *(
+                    (200, {"AccessorID": "sent"})
+                    if "X-Consul-Token" in self.headers
+                    else fake.default_token
+                )
+            )
         elif fake.left:
             self.reply(500, b"No cluster leader")
         elif path == "/v1/agent/members" and fake.lag > 0:
             fake.lag -= 1
             self.reply(200, [])
         elif path == "/v1/agent/members":
-            self.reply(200, fake.wan if "wan" in self.path else [one for one in fake.peer.get_json(path) if "cluster" in one["Tags"] and not fake.apart] + fake.agents)
+            self.reply(
+                200,
+                fake.wan
+                if "wan" in self.path
+                else [
+                    one
+                    for one in fake.peer.get_json(path)
+                    if "cluster" in one["Tags"] and not fake.apart
+                ]
+                + fake.agents,
+            )
         elif fake.lists is not None:
             self.reply(200, {"/v1/catalog/services": {"consul": []}, **fake.lists}.get(path, []))
         else:
-            self.reply(200, {"/v1/kv/": [{**key, "Value": fake.value}], "/v1/catalog/services": {}}.get(path, []))
+            self.reply(
+                200,
+                {"/v1/kv/": [{**key, "Value": fake.value}], "/v1/catalog/services": {}}.get(
+                    path, []
+                ),
+            )
 
     def do_PUT(self):
         fake = self.server
@@ -79,7 +109,9 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
             self.reply(200, b"")
         else:
             fake.member.terminate()
-            wait_for("the server to leave", lambda: members(fake.peer)["old"]["Status"] > LEAVING, 60)
+            wait_for(
+                "the server to leave", lambda: members(fake.peer)["old"]["Status"] > LEAVING, 60
+            )
             if fake.heir:
                 fake.heir = gossip(fake.peer.cluster, "heir", 2, fake.peer.address, "--server")
             fake.left = True
@@ -95,7 +127,14 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         self.denies = None  # A path that gets status 403.
         self.late = set()  # The paths that were requested after the server left.
         self.leader = self.address
-        self.value, self.restored, self.records, self.agents, self.wan, self.tags = None, None, [], [], [], {}
+        self.value, self.restored, self.records, self.agents, self.wan, self.tags = (
+            None,
+            None,
+            [],
+            [],
+            [],
+            {},
+        )
         self.lag = 0  # The number of requests that get an empty member list.
         self.lists = None  # If set, maps paths to responses. Any other list is empty.
         self.default_token = (403, b"ACL not found")
@@ -108,11 +147,26 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         self.server_close()
 
     def describe(self):
-        return {"Config": {"NodeName": "old", "Datacenter": "dc1", "Version": "1.8.7"}, "DebugConfig": self.config,
-                "Member": {"Addr": self.address, "Port": 8301, "Status": 3 if self.left else ALIVE, "Tags": {"role": "consul", "port": "8300", **self.tags}},
-                "Stats": {"raft": {"last_log_index": "1000"},
-                          "consul": {"leader": "false" if self.left and self.heir or self.leader != self.address else "true", "leader_addr": self.leader + ":8300",
-                                     "known_datacenters": str(1 + len(self.wan))}}}
+        return {
+            "Config": {"NodeName": "old", "Datacenter": "dc1", "Version": "1.8.7"},
+            "DebugConfig": self.config,
+            "Member": {
+                "Addr": self.address,
+                "Port": 8301,
+                "Status": 3 if self.left else ALIVE,
+                "Tags": {"role": "consul", "port": "8300", **self.tags},
+            },
+            "Stats": {
+                "raft": {"last_log_index": "1000"},
+                "consul": {
+                    "leader": "false"
+                    if self.left and self.heir or self.leader != self.address
+                    else "true",
+                    "leader_addr": self.leader + ":8300",
+                    "known_datacenters": str(1 + len(self.wan)),
+                },
+            },
+        }
 
     def start(self, join="-"):
         self.kill()
@@ -126,7 +180,8 @@ class FakeConsul(http.server.ThreadingHTTPServer):
 
 
 class FakeServerPort(socketserver.BaseRequestHandler):
-    """Imitates the calls that a Proconsul server makes for its final copy. A test sets the iterators `stats` and `snapshots`."""
+    """Imitates the calls that a Proconsul server makes for its final copy. A test sets the
+    iterators `stats` and `snapshots`."""
 
     def call(self, method):
         port = self.server
@@ -141,7 +196,10 @@ class FakeServerPort(socketserver.BaseRequestHandler):
             if self.request.recv(1) == b"\5":
                 self.server.calls.append("snapshot")
                 index = next(self.server.snapshots)
-                self.request.sendall(rpc.encode({"Error": "", "Index": index}) + archive([(2, {"Key": "a", "ModifyIndex": index})], index))
+                self.request.sendall(
+                    rpc.encode({"Error": "", "Index": index})
+                    + archive([(2, {"Key": "a", "ModifyIndex": index})], index)
+                )
                 self.request.shutdown(socket.SHUT_WR)
                 self.request.makefile("rb").read()
             while data := self.request.recv(65536):
@@ -151,13 +209,31 @@ class FakeServerPort(socketserver.BaseRequestHandler):
                     for message in streams[stream].feed(payload):
                         error, body = self.call(message["header"]["ServiceMethod"])
                         reply = rpc.encode({**message["header"], "Error": error}, body)
-                        self.request.sendall(rpc.FRAME.pack(0, rpc.DATA, rpc.ACK, stream, len(reply)) + reply)
+                        self.request.sendall(
+                            rpc.FRAME.pack(0, rpc.DATA, rpc.ACK, stream, len(reply)) + reply
+                        )
 
 
 def gossip(cluster, name, number, join, *more):
     """Starts a member of the gossip pool, and waits until it has joined or was refused."""
-    member = subprocess.Popen([sys.executable, TOOL, "join", join, "--name", name, "--bind", cluster.network + str(number), "--seconds", "600", *more],
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    member = subprocess.Popen(
+        [
+            sys.executable,
+            TOOL,
+            "join",
+            join,
+            "--name",
+            name,
+            "--bind",
+            cluster.network + str(number),
+            "--seconds",
+            "600",
+            *more,
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
     member.output = ""
     for line in member.stdout:
         member.output += line
@@ -177,8 +253,20 @@ def running(member):
 
 def join_as_pool(server):
     """Joins on behalf of a pool of one Consul server and one agent. Returns the error, if any."""
-    pool = [gossip_tool.Member(types.SimpleNamespace(key=None, address="-", bind=server.cluster.network + str(number), port=8301, name=name, dc="dc1", server=number == 5))
-            for number, name in ((4, "stray"), (5, "its-server"))]
+    pool = [
+        gossip_tool.Member(
+            types.SimpleNamespace(
+                key=None,
+                address="-",
+                bind=server.cluster.network + str(number),
+                port=8301,
+                name=name,
+                dc="dc1",
+                server=number == 5,
+            )
+        )
+        for number, name in ((4, "stray"), (5, "its-server"))
+    ]
     pool[0].nodes.update(pool[1].nodes)
     try:
         pool[0].sync((server.address, 8301), True)
@@ -201,14 +289,27 @@ def run(name, server, more=""):
 
 
 def in_standby(server):
-    for method, path in (("GET", "/v1/kv/a?stale"), ("PUT", "/v1/kv/a"), ("PUT", "/v1/session/create"), ("PUT", "/v1/txn"), ("GET", "/v1/health/state/any"),
-                         ("GET", "/v1/catalog/service/pg"), ("GET", "/v1/query"), ("PUT", "/v1/catalog/register")):
+    for method, path in (
+        ("GET", "/v1/kv/a?stale"),
+        ("PUT", "/v1/kv/a"),
+        ("PUT", "/v1/session/create"),
+        ("PUT", "/v1/txn"),
+        ("GET", "/v1/health/state/any"),
+        ("GET", "/v1/catalog/service/pg"),
+        ("GET", "/v1/query"),
+        ("PUT", "/v1/catalog/register"),
+    ):
         status, _, body = server.request(method, path, "{}" if method == "PUT" else None)
         if status != 500 or b"standby" not in body:
             return False
     with pytest.raises(Refused, match="No cluster leader"):
         Caller(server)("KVS.Get", Key="a", AllowStale=True)
-    return dns.query.udp(dns.message.make_query("pg.service.consul", "A"), server.address, 10, DNS_PORT).rcode() == dns.rcode.SERVFAIL
+    return (
+        dns.query.udp(
+            dns.message.make_query("pg.service.consul", "A"), server.address, 10, DNS_PORT
+        ).rcode()
+        == dns.rcode.SERVFAIL
+    )
 
 
 def everywhere(cluster, what, condition):
@@ -223,7 +324,9 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         assert "have not joined a Consul cluster" in run("switch", server)[1]
         fake.start()
         assert run("join", server)[0] == 0
-        assert [name for name, one in members(server).items() if one["Tags"]["role"] == "consul"] == ["old"]
+        assert [
+            name for name, one in members(server).items() if one["Tags"]["role"] == "consul"
+        ] == ["old"]
 
         fake.value = "b3RoZXI="
         assert "1 records differ" in run("switch", server)[1]
@@ -232,7 +335,12 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         assert status == 0 and output.count("Left out") == 2
         for more, missing in ((" -accept-losses", "mesh"), (" -accept-loss=mesh", "auth-methods")):
             status, output = run("switch", server, more)
-            assert status == 1 and "add -accept-loss=" + missing in output and "Consul still serves" in output and not fake.left
+            assert (
+                status == 1
+                and "add -accept-loss=" + missing in output
+                and "Consul still serves" in output
+                and not fake.left
+            )
         everywhere(cluster, "the standby after the rehearsal", in_standby)
 
         # The final copy fails while the last Consul server leaves.
@@ -245,11 +353,24 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         waiting, fake.breaks = Caller(cluster.servers[1]), False
         waiting.begin("KVS.Get", Key="a")
         status, output = run("switch", server, accept)
-        assert status == 0 and "Resuming" in output and waiting.reply()["Entries"][0]["ModifyIndex"] == 8
-        assert fake.late == {"/v1/agent/self", "/v1/session/node/-", "/v1/snapshot"}, "Nothing is compared while the site waits."
-        everywhere(cluster, "the final copy", lambda one: Caller(one)("KVS.Get", Key="a")["Entries"][0]["ModifyIndex"] == 8)
+        assert (
+            status == 0
+            and "Resuming" in output
+            and waiting.reply()["Entries"][0]["ModifyIndex"] == 8
+        )
+        assert fake.late == {
+            "/v1/agent/self",
+            "/v1/session/node/-",
+            "/v1/snapshot",
+        }, "Nothing is compared while the site waits."
+        everywhere(
+            cluster,
+            "the final copy",
+            lambda one: Caller(one)("KVS.Get", Key="a")["Entries"][0]["ModifyIndex"] == 8,
+        )
 
-        # Neither a restart, nor the old server, nor another run of the command brings the old data back.
+        # Neither a restart, nor the old server, nor another run of the command brings the old data
+        # back.
         for one in cluster.servers:
             one.kill()
         cluster.start()
@@ -257,19 +378,35 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         fake.start(server.address)
         assert "cannot share members with a Consul server" in fake.member.output
         assert run("switch", server)[0] == 0 and server.request("GET", "/v1/kv/a?raw")[2] == b"new"
-        assert join_as_pool(server) == "" and "stray" in members(server) and "its-server" not in members(server)
+        assert (
+            join_as_pool(server) == ""
+            and "stray" in members(server)
+            and "its-server" not in members(server)
+        )
 
         fake.start()
         fake.apart, fake.breaks, fake.denies = True, True, "/v1/snapshot"
         output = run("back", server)[1]
         assert "Set acl.tokens.master" in output and "stopped accepting" not in output
         fake.denies = None
-        # A cluster without client agents may still be in use. It may even have keys with the same names.
-        fake.lists = {"/v1/kv/": server.get_json("/v1/kv/a"), "/v1/session/list": [{"ID": "lock"}], "/v1/query": [{"ID": "query"}],
-                      "/v1/catalog/services": {"consul": [], "pg": []}}
-        for more, names in (("", ["a", "lock", "pg", "query"]), (" -accept-loss=consul-data", ["lock"])):
+        # A cluster without client agents may still be in use. It may even have keys with the same
+        # names.
+        fake.lists = {
+            "/v1/kv/": server.get_json("/v1/kv/a"),
+            "/v1/session/list": [{"ID": "lock"}],
+            "/v1/query": [{"ID": "query"}],
+            "/v1/catalog/services": {"consul": [], "pg": []},
+        }
+        for more, names in (
+            ("", ["a", "lock", "pg", "query"]),
+            (" -accept-loss=consul-data", ["lock"]),
+        ):
             status, output = run("back", server, " -accept-loss=expelled-names" + more)
-            assert status == 1 and re.findall('Cannot migrate.*it has 1, such as "(.*)"', output) == names and fake.restored is None
+            assert (
+                status == 1
+                and re.findall('Cannot migrate.*it has 1, such as "(.*)"', output) == names
+                and fake.restored is None
+            )
         fake.lists = {}
         status, output = run("back", server, " -accept-loss=expelled-names")
         assert status == 1 and "Proconsul serves the site" in output and fake.restored
@@ -282,18 +419,28 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         wait_for("the server to fail", lambda: members(server)[absent.name]["Status"] != ALIVE, 60)
         assert absent.name + " is down" in run("back", server, " -accept-loss=expelled-names")[1]
         absent.start()
-        wait_for("the server to recover", lambda: members(server)[absent.name]["Status"] == ALIVE, 60)
+        wait_for(
+            "the server to recover", lambda: members(server)[absent.name]["Status"] == ALIVE, 60
+        )
 
         watching = Caller(server)
         watching.begin("KVS.Get", Key="a", MinQueryIndex=2**40, MaxQueryTime=600 * 10**9)
         # After an interruption, Consul may already have the copy. Only other data is an obstacle.
-        copy, serial = server.get_json("/v1/kv/a"), server.get_json("/v1/operator/takeover")["Serial"]
-        assert server.request("PUT", "/v1/operator/takeover?phase=returning&cas=%d" % serial)[2].startswith(b"true")
+        copy, serial = (
+            server.get_json("/v1/kv/a"),
+            server.get_json("/v1/operator/takeover")["Serial"],
+        )
+        assert server.request("PUT", "/v1/operator/takeover?phase=returning&cas=%d" % serial)[
+            2
+        ].startswith(b"true")
         everywhere(cluster, "the standby on the way back", in_standby)
         fake.lists = {"/v1/kv/": [{**copy[0], "CreateIndex": 99}]}
         assert "its keys would be erased" in run("back", server, " -accept-loss=expelled-names")[1]
         fake.lists = {"/v1/kv/": copy}
-        assert run("back", server, " -accept-loss=expelled-names")[0] == 0 and members(server)["old"]["Status"] == ALIVE
+        assert (
+            run("back", server, " -accept-loss=expelled-names")[0] == 0
+            and members(server)["old"]["Status"] == ALIVE
+        )
         assert watching.reply()["Entries"], "A watch must end, so that it moves to Consul."
         everywhere(cluster, "the standby after going back", in_standby)
         pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)
@@ -312,15 +459,29 @@ def test_a_switch_stops_if_another_consul_server_takes_over():
 
 @pytest.fixture(name="switching")
 def begun_switch():
-    """Yields a server, a fake Consul and its server port, at the moment at which the command asks Consul to leave."""
-    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake, \
-            socketserver.ThreadingTCPServer((fake.address, SERVER_PORT), FakeServerPort) as port:
+    """Yields a server, a fake Consul and its server port, at the moment at which the command asks
+    Consul to leave."""
+    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(
+        cluster.servers[0]
+    ) as fake, socketserver.ThreadingTCPServer((fake.address, SERVER_PORT), FakeServerPort) as port:
         server, port.daemon_threads, port.block_on_close = cluster.servers[0], True, False
-        port.calls, port.refuses, port.stats, port.snapshots = [], False, itertools.repeat(("0", 1, 900)), itertools.repeat(900)
+        port.calls, port.refuses, port.stats, port.snapshots = (
+            [],
+            False,
+            itertools.repeat(("0", 1, 900)),
+            itertools.repeat(900),
+        )
         threading.Thread(target=port.serve_forever, args=(0.05,), daemon=True).start()
         fake.start()
         assert run("join", server)[0] == 0 and "Ready" in run("rehearse", server)[1]
-        assert server.request("PUT", "/v1/operator/takeover?phase=switching&cas=%d" % server.get_json("/v1/operator/takeover")["Serial"])[0] == 200
+        assert (
+            server.request(
+                "PUT",
+                "/v1/operator/takeover?phase=switching&cas=%d"
+                % server.get_json("/v1/operator/takeover")["Serial"],
+            )[0]
+            == 200
+        )
         yield server, fake, port
         port.shutdown()
 
@@ -329,17 +490,33 @@ def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_
     server, fake, port = switching
     fake.member.terminate()
 
-    wait_for("the server to wait for Consul's last write", lambda: port.calls.count("Session.NodeSessions") >= 3, 60)
+    wait_for(
+        "the server to wait for Consul's last write",
+        lambda: port.calls.count("Session.NodeSessions") >= 3,
+        60,
+    )
     assert "snapshot" not in port.calls
     # A server that has restarted, or that follows another one, also refuses requests.
-    for stats in ((("0", term, 900) for term in itertools.count(2)), itertools.repeat(("20ms", 1, 900))):
+    for stats in (
+        (("0", term, 900) for term in itertools.count(2)),
+        itertools.repeat(("20ms", 1, 900)),
+    ):
         port.stats, port.refuses, port.calls = stats, True, []
         wait_for("several attempts", lambda: port.calls.count("Status.RaftStats") >= 5, 60)
-    wait_for("the remedy", lambda: "the site is down" in server.log() and "-retry-join" in server.log(), 60)
-    assert server.get_json("/v1/operator/takeover")["Phase"] == "switching" and "completing it" not in server.log()
+    wait_for(
+        "the remedy",
+        lambda: "the site is down" in server.log() and "-retry-join" in server.log(),
+        60,
+    )
+    assert (
+        server.get_json("/v1/operator/takeover")["Phase"] == "switching"
+        and "completing it" not in server.log()
+    )
 
     # The first snapshot misses a write that was in progress.
-    port.snapshots, port.stats = itertools.chain([1001], itertools.repeat(1002)), itertools.repeat(("0", 1, 1002))
+    port.snapshots, port.stats = itertools.chain([1001], itertools.repeat(1002)), itertools.repeat(
+        ("0", 1, 1002)
+    )
     assert wait_for("the switch", lambda: server.get_json("/v1/kv/a"), 60)[0]["ModifyIndex"] == 1002
     assert "Switched" in run("switch", server)[1]
     # Consul closes the whole connection if the channel that accompanies a download stays empty.
@@ -361,17 +538,26 @@ def test_the_rehearsal_keeps_consuls_leader_and_removes_failed_servers_first():
 
         def steps():
             return re.findall("(?:Next|Then): (.*?)(?:[,.] |$)", run("rehearse", server)[1], re.M)
+
         with running(gossip(cluster, "gone", 3, server.address, "--server")):
             wait_for("the member", lambda: "gone" in members(server), 60)
         wait_for("the failure", lambda: members(server)["gone"]["Status"] != ALIVE, 60)
         with running(gossip(cluster, "follower", 2, server.address, "--server")):
             wait_for("the member", lambda: "follower" in members(server), 60)
             fake.leader = cluster.network + "2"
-            assert steps() == ["run this command with Consul's leader"] and fake.leader + ", as -from" in run("switch", server)[1]
+            assert (
+                steps() == ["run this command with Consul's leader"]
+                and fake.leader + ", as -from" in run("switch", server)[1]
+            )
             fake.leader, fake.config["LeaveDrainTime"] = fake.address, "100ms"
-            assert [one.partition(" to ")[0] for one in steps()] == ["set performance.leave_drain_time"]
+            assert [one.partition(" to ")[0] for one in steps()] == [
+                "set performance.leave_drain_time"
+            ]
             fake.config["LeaveDrainTime"] = "60s"
-            assert steps() == ["run `consul force-leave gone`", "run `consul leave` on follower"] and not fake.left
+            assert (
+                steps() == ["run `consul force-leave gone`", "run `consul leave` on follower"]
+                and not fake.left
+            )
 
 
 def test_a_server_that_is_still_starting_is_not_reported_as_an_outage():
@@ -382,8 +568,19 @@ def test_a_server_that_is_still_starting_is_not_reported_as_an_outage():
         assert "Consul still serves the site, but" in run("back", server)[1]
         fake.start()
         server.kill()
-        command = subprocess.Popen([BINARY, "migrate", "-http-addr", server.address + ":8500", "-from", fake.address + ":8500"],
-                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        command = subprocess.Popen(
+            [
+                BINARY,
+                "migrate",
+                "-http-addr",
+                server.address + ":8500",
+                "-from",
+                fake.address + ":8500",
+            ],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
         assert "Waiting for the server" in command.stdout.readline()
         server.start()
         wait_for("the join", lambda: run("join", server)[0] == 0, 60)
@@ -419,11 +616,17 @@ def test_servers_hide_before_they_join_consul_and_stay_in_standby():
 
 
 def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
-    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(
+        cluster.servers[0]
+    ) as fake:
         server = cluster.servers[0]
         cluster.wait_members()
         session = json.loads(server.request("PUT", "/v1/session/create")[2])["ID"]
-        wait_for("the cluster to be established", lambda: members(server)[server.name]["Tags"].get("takeover") == "established", 60)
+        wait_for(
+            "the cluster to be established",
+            lambda: members(server)[server.name]["Tags"].get("takeover") == "established",
+            60,
+        )
         fake.start()
         with running(gossip(cluster, "theirs", 2, fake.address)) as theirs:
             assert "cannot share members" in server.cli("join", fake.address).stderr
@@ -439,25 +642,45 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
         assert Caller(server)("KVS.Get", Key="lock")["Entries"][0]["Session"] == session
         # The server's member list now holds the expulsion, which must not make it unreadable.
         newcomer = cluster.start_agent({"retry_join": []})
-        wait_for("another agent to join", lambda: newcomer.cli("join", server.address).returncode == 0, 10)
+        wait_for(
+            "another agent to join",
+            lambda: newcomer.cli("join", server.address).returncode == 0,
+            10,
+        )
         fake.apart = fake.config["AutoEncryptAllowTLS"] = True
         output = run("back", server)[1]
-        assert "that was expelled" in output and "the CA of auto_encrypt" in output and fake.restored is None
+        assert (
+            "that was expelled" in output
+            and "the CA of auto_encrypt" in output
+            and fake.restored is None
+        )
 
 
 @pytest.mark.parametrize("recorded", (False, True))
 def test_one_server_with_takeover_cannot_give_away_a_cluster_in_use(recorded):
-    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(
+        cluster.servers[0]
+    ) as fake:
         server, odd = cluster.servers[0], NewServer(cluster, 2)
         cluster.wait_members()
         assert server.request("PUT", "/v1/session/create")[0] == 200
         if recorded:
             assert server.request("PUT", "/v1/operator/takeover?phase=established&cas=0")[0] == 200
-        wait_for("the cluster to be established", lambda: members(server)[server.name]["Tags"].get("takeover") == "established", 60)
+        wait_for(
+            "the cluster to be established",
+            lambda: members(server)[server.name]["Tags"].get("takeover") == "established",
+            60,
+        )
         cluster.size = 0  # The second server must not bootstrap.
         cluster.servers.append(odd)
         odd.start()
-        wait_for("the record", lambda: odd.get_json("/v1/operator/takeover")["Serial"] == recorded and odd.leader() == server.leader() and server.name in members(odd), 60)
+        wait_for(
+            "the record",
+            lambda: odd.get_json("/v1/operator/takeover")["Serial"] == recorded
+            and odd.leader() == server.leader()
+            and server.name in members(odd),
+            60,
+        )
         fake.start()
         assert "cannot share members" in odd.cli("join", fake.address).stderr
         server.store("a", "")
@@ -467,17 +690,30 @@ def test_one_server_with_takeover_cannot_give_away_a_cluster_in_use(recorded):
             cluster.servers[0] = NewServer(cluster, 1)
             cluster.servers[0].start()
             wait_for("the join", lambda: odd.cli("join", fake.address).returncode == 0, 60)
-            wait_for("the standby", lambda: odd.get_json("/v1/operator/takeover")["Phase"] == "standby", 60)
+            wait_for(
+                "the standby",
+                lambda: odd.get_json("/v1/operator/takeover")["Phase"] == "standby",
+                60,
+            )
         else:  # After a restart, the server finds Consul before it finds the other servers.
             odd.kill()
             server.pause()
             odd.config = lambda: {**NewServer.config(odd), "retry_join": [fake.address]}
             odd.start()
-            wait_for("the join to be postponed", lambda: "that pool belongs to Consul" in odd.log(), 60)
+            wait_for(
+                "the join to be postponed", lambda: "that pool belongs to Consul" in odd.log(), 60
+            )
             server.resume()
-            wait_for("the join to be refused", lambda: "cannot share members" in odd.log().rpartition("---- started")[2], 60)
+            wait_for(
+                "the join to be refused",
+                lambda: "cannot share members" in odd.log().rpartition("---- started")[2],
+                60,
+            )
             assert "old" not in members(odd)
-            assert wait_for("the record", lambda: odd.get_json("/v1/operator/takeover"), 60)["Phase"] != "standby"
+            assert (
+                wait_for("the record", lambda: odd.get_json("/v1/operator/takeover"), 60)["Phase"]
+                != "standby"
+            )
             server.store("a", "")
 
 
@@ -493,27 +729,44 @@ def test_new_servers_that_list_consul_in_retry_join_never_serve():
 
 @pytest.mark.parametrize("rebuilds", (False, True))
 def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_live(rebuilds):
-    """Version 0.3.0 recorded no phase, so only the sessions distinguish its migrations from its rehearsals.
+    """Version 0.3.0 recorded no phase, so only the sessions distinguish its migrations from its
+    rehearsals.
 
     Regression test: a server that was still applying its log, as after a power failure, found no
     session and put the whole cluster in standby."""
-    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+    with Cluster(1, PATIENT, server_class=PlainServer) as cluster, FakeConsul(
+        cluster.servers[0]
+    ) as fake:
         server = cluster.servers[0]
-        assert server.request("PUT", "/v1/snapshot", archive([(2, {"Key": "a", "ModifyIndex": 7})]))[0] == 200
+        assert (
+            server.request("PUT", "/v1/snapshot", archive([(2, {"Key": "a", "ModifyIndex": 7})]))[0]
+            == 200
+        )
         cluster.wait_members()
-        session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
+        session = json.loads(
+            server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2]
+        )["ID"]
         fake.start()
         server.kill()
         if rebuilds:
             shutil.rmtree(pathlib.Path(server.data_dir, "state"))
-        server.config = lambda: {**NewServer.config(server), "retry_join": [fake.address], "retry_interval": "1h"}
+        server.config = lambda: {
+            **NewServer.config(server),
+            "retry_join": [fake.address],
+            "retry_interval": "1h",
+        }
         server.start()
         wait_for("the Consul server", lambda: "old" in members(server), 60)
-        wait_for("a renewal", lambda: server.request("PUT", "/v1/session/renew/" + session)[0] == 200, 30)
+        wait_for(
+            "a renewal", lambda: server.request("PUT", "/v1/session/renew/" + session)[0] == 200, 30
+        )
         assert server.put("lock", "", "?acquire=" + session)
         with pytest.raises(Refused, match="No cluster leader"):
             Caller(server)("KVS.Get", Key="lock")
-        assert members(server)["old"]["Status"] == ALIVE and server.get_json("/v1/operator/takeover")["Phase"] == "none"
+        assert (
+            members(server)["old"]["Status"] == ALIVE
+            and server.get_json("/v1/operator/takeover")["Phase"] == "none"
+        )
         assert server.request("PUT", "/v1/session/destroy/" + session)[0] == 200
         everywhere(cluster, "the standby", in_standby)
 
@@ -522,76 +775,198 @@ def test_on_the_way_back_only_a_quorum_expels_a_consul_server():
     """A server that is cut off cannot know whether the data has been returned to Consul."""
     with Cluster(2, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server, other = cluster.servers
-        wait_for("the phase", lambda: server.request("PUT", "/v1/operator/takeover?phase=returning&cas=0")[0] == 200, 60)
-        everywhere(cluster, "the tag", lambda one: members(one)[one.name]["Tags"].get("takeover") == "returning")
+        wait_for(
+            "the phase",
+            lambda: server.request("PUT", "/v1/operator/takeover?phase=returning&cas=0")[0] == 200,
+            60,
+        )
+        everywhere(
+            cluster,
+            "the tag",
+            lambda one: members(one)[one.name]["Tags"].get("takeover") == "returning",
+        )
         assert "cannot share members" in join_as_pool(server)
         other.kill()
         with running(gossip(cluster, "ours", 3, server.address)):
             fake.start(cluster.network + "3")
-            wait_for("the Consul server", lambda: members(server).get("old", {}).get("Status") == ALIVE, 60)
+            wait_for(
+                "the Consul server",
+                lambda: members(server).get("old", {}).get("Status") == ALIVE,
+                60,
+            )
             other.start()
-            wait_for("the expulsion", lambda: members(server).get("old", {}).get("Status") != ALIVE, 60)
+            wait_for(
+                "the expulsion", lambda: members(server).get("old", {}).get("Status") != ALIVE, 60
+            )
         assert server.get_json("/v1/operator/takeover")["Phase"] == "switched"
 
 
 @pytest.fixture(name="site", scope="module")
 def secured_site(tmp_path_factory):
-    """Yields a server with ACLs and TLS, a fake Consul with the same settings, and the certificates of two CAs."""
+    """Yields a server with ACLs and TLS, a fake Consul with the same settings, and the certificates
+    of two CAs."""
     files = []
     for _ in range(2):
         directory = tmp_path_factory.mktemp("tls")
         for words in ("ca create", "cert create -server"):
-            subprocess.run([BINARY, "tls", *words.split()], cwd=directory, capture_output=True, check=True)
-        files.append({"ca_file": str(directory / "consul-agent-ca.pem"), "cert_file": str(directory / "dc1-server-consul-0.pem"),
-                      "key_file": str(directory / "dc1-server-consul-0-key.pem")})
-    settings = {**PATIENT, **files[0], "verify_incoming_rpc": True, "verify_outgoing": True, "rpc_allowed_cidrs": ["127.0.0.0/8"],
-                "acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}}}
-    with Cluster(1, settings, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+            subprocess.run(
+                [BINARY, "tls", *words.split()], cwd=directory, capture_output=True, check=True
+            )
+        files.append(
+            {
+                "ca_file": str(directory / "consul-agent-ca.pem"),
+                "cert_file": str(directory / "dc1-server-consul-0.pem"),
+                "key_file": str(directory / "dc1-server-consul-0-key.pem"),
+            }
+        )
+    settings = {
+        **PATIENT,
+        **files[0],
+        "verify_incoming_rpc": True,
+        "verify_outgoing": True,
+        "rpc_allowed_cidrs": ["127.0.0.0/8"],
+        "acl": {
+            "enabled": True,
+            "default_policy": "deny",
+            "tokens": {"initial_management": MASTER},
+        },
+    }
+    with Cluster(1, settings, server_class=NewServer) as cluster, FakeConsul(
+        cluster.servers[0]
+    ) as fake:
         fake.config.update(ACLsEnabled=True, ACLDefaultPolicy="deny", VerifyIncomingRPC=True)
-        fake.records = [(17, {"AccessorID": MASTER[:-1] + "2", "SecretID": MASTER, "Policies": [{"ID": "00000000-0000-0000-0000-000000000001"}]}),
-                        (19, {"ID": "00000000-0000-0000-0000-000000000001", "Name": "global-management",
-                              "Rules": 'acl = "write" operator = "write" ' + " ".join('%s_prefix "" { policy = "write" }' % kind for kind in ("agent", "node", "key"))})]
+        fake.records = [
+            (
+                17,
+                {
+                    "AccessorID": MASTER[:-1] + "2",
+                    "SecretID": MASTER,
+                    "Policies": [{"ID": "00000000-0000-0000-0000-000000000001"}],
+                },
+            ),
+            (
+                19,
+                {
+                    "ID": "00000000-0000-0000-0000-000000000001",
+                    "Name": "global-management",
+                    "Rules": 'acl = "write" operator = "write" '
+                    + " ".join(
+                        '%s_prefix "" { policy = "write" }' % kind
+                        for kind in ("agent", "node", "key")
+                    ),
+                },
+            ),
+        ]
         fake.start()
         wait_for("the join", lambda: run("join", cluster.servers[0])[0] == 0, 60)
         yield cluster.servers[0], fake, files
 
 
 def agent(name, address, status=4, **tags):
-    return {"Name": name, "Addr": address, "Status": status, "Tags": {"role": "node", "dc": "dc1", "build": "1.8.7:", **tags}}
+    return {
+        "Name": name,
+        "Addr": address,
+        "Status": status,
+        "Tags": {"role": "node", "dc": "dc1", "build": "1.8.7:", **tags},
+    }
 
 
-LATER = {"ACLDefaultPolicy": None, "VerifyIncoming": None, "VerifyIncomingRPC": None, "ACLResolverSettings": {"ACLDefaultPolicy": "deny"},
-         "TLS": {"InternalRPC": {"VerifyIncoming": True}}}
+LATER = {
+    "ACLDefaultPolicy": None,
+    "VerifyIncoming": None,
+    "VerifyIncomingRPC": None,
+    "ACLResolverSettings": {"ACLDefaultPolicy": "deny"},
+    "TLS": {"InternalRPC": {"VerifyIncoming": True}},
+}
 
 
-@pytest.mark.parametrize("config, changes, expected, kind", [
-    (LATER, {}, None, None),
-    ({"KVMaxValueSize": 1024, "SessionTTLMin": "1m0s", "DNSPort": -1}, {}, None, None),
-    ({**LATER, "ACLResolverSettings": {"ACLDefaultPolicy": "allow"}}, {}, 'acl.default_policy is "allow" in Consul', None),
-    ({"ACLDefaultPolicy": None}, {}, "acl.default_policy is unknown", "acl.default_policy"),
-    ({"ACLEnableKeyListPolicy": True}, {}, "acl.enable_key_list_policy is true", None),
-    ({"VerifyIncomingRPC": False}, {}, "verify_incoming_rpc is false", "verify_incoming_rpc"),
-    ({"KVMaxValueSize": 2**20}, {}, "limits.kv_max_value_size is 1048576", "limits.kv_max_value_size"),
-    ({"RPCMaxConnsPerClient": 0}, {}, "limits.rpc_max_conns_per_client is 0", "limits.rpc_max_conns_per_client"),
-    ({"SessionTTLMin": "2s"}, {}, "session_ttl_min is 2", "session_ttl_min"),
-    ({"DNSDomain": "example."}, {}, 'domain is "example"', "domain"),
-    ({"HTTPBlockEndpoints": ["/v1/kv"]}, {}, "http_config.block_endpoints", "http_config.block_endpoints"),
-    ({"AutoEncryptAllowTLS": True}, {}, "auto_encrypt.allow_tls is true", "auto_encrypt.allow_tls"),
-    ({}, {"agents": [agent("far", "192.0.2.1")]}, "agent far (192.0.2.1) would be cut off: its address is not in rpc_allowed_cidrs", "agents"),
-    ({}, {"agents": [agent("unseen", "127.0.0.9", ALIVE)]}, "agent unseen (127.0.0.9) would be cut off", "agents"),
-    ({}, {"agents": [agent("ancient", "127.0.0.9", build="1.4.0:")]}, "older than Consul 1.8", "agents"),
-    ({}, {"wan": [agent("x.dc2", "127.0.0.9", ALIVE, dc="dc2")]}, "do not know its datacenter", "federation"),
-    ({}, {"default_token": (200, {"AccessorID": "theirs"})}, "acl.tokens.default is theirs in Consul, and none", "acl.tokens.default"),
-    ({}, {"default_token": (500, b"")}, "acl.tokens.default is unknown", "acl.tokens.default"),
-    ({}, {"tags": {"use_tls": "1"}}, "its certificate could not be read", "certificates"),
-])
+@pytest.mark.parametrize(
+    "config, changes, expected, kind",
+    [
+        (LATER, {}, None, None),
+        ({"KVMaxValueSize": 1024, "SessionTTLMin": "1m0s", "DNSPort": -1}, {}, None, None),
+        (
+            {**LATER, "ACLResolverSettings": {"ACLDefaultPolicy": "allow"}},
+            {},
+            'acl.default_policy is "allow" in Consul',
+            None,
+        ),
+        ({"ACLDefaultPolicy": None}, {}, "acl.default_policy is unknown", "acl.default_policy"),
+        ({"ACLEnableKeyListPolicy": True}, {}, "acl.enable_key_list_policy is true", None),
+        ({"VerifyIncomingRPC": False}, {}, "verify_incoming_rpc is false", "verify_incoming_rpc"),
+        (
+            {"KVMaxValueSize": 2**20},
+            {},
+            "limits.kv_max_value_size is 1048576",
+            "limits.kv_max_value_size",
+        ),
+        (
+            {"RPCMaxConnsPerClient": 0},
+            {},
+            "limits.rpc_max_conns_per_client is 0",
+            "limits.rpc_max_conns_per_client",
+        ),
+        ({"SessionTTLMin": "2s"}, {}, "session_ttl_min is 2", "session_ttl_min"),
+        ({"DNSDomain": "example."}, {}, 'domain is "example"', "domain"),
+        (
+            {"HTTPBlockEndpoints": ["/v1/kv"]},
+            {},
+            "http_config.block_endpoints",
+            "http_config.block_endpoints",
+        ),
+        (
+            {"AutoEncryptAllowTLS": True},
+            {},
+            "auto_encrypt.allow_tls is true",
+            "auto_encrypt.allow_tls",
+        ),
+        (
+            {},
+            {"agents": [agent("far", "192.0.2.1")]},
+            "agent far (192.0.2.1) would be cut off: its address is not in rpc_allowed_cidrs",
+            "agents",
+        ),
+        (
+            {},
+            {"agents": [agent("unseen", "127.0.0.9", ALIVE)]},
+            "agent unseen (127.0.0.9) would be cut off",
+            "agents",
+        ),
+        (
+            {},
+            {"agents": [agent("ancient", "127.0.0.9", build="1.4.0:")]},
+            "older than Consul 1.8",
+            "agents",
+        ),
+        (
+            {},
+            {"wan": [agent("x.dc2", "127.0.0.9", ALIVE, dc="dc2")]},
+            "do not know its datacenter",
+            "federation",
+        ),
+        (
+            {},
+            {"default_token": (200, {"AccessorID": "theirs"})},
+            "acl.tokens.default is theirs in Consul, and none",
+            "acl.tokens.default",
+        ),
+        ({}, {"default_token": (500, b"")}, "acl.tokens.default is unknown", "acl.tokens.default"),
+        ({}, {"tags": {"use_tls": "1"}}, "its certificate could not be read", "certificates"),
+    ],
+)
 def test_the_preflight_names_each_obstacle(site, monkeypatch, config, changes, expected, kind):
     server, fake, _ = site
-    monkeypatch.setattr(fake, "config", {name: value for name, value in {**fake.config, **config}.items() if value is not None})
+    monkeypatch.setattr(
+        fake,
+        "config",
+        {name: value for name, value in {**fake.config, **config}.items() if value is not None},
+    )
     for name, value in changes.items():
         monkeypatch.setattr(fake, name, value)
     status, output = run("rehearse", server)
-    assert (status, output.count("Cannot migrate")) == ((1, 1) if expected else (0, 0)) and (expected or "Ready") in output
+    assert (status, output.count("Cannot migrate")) == ((1, 1) if expected else (0, 0)) and (
+        expected or "Ready"
+    ) in output
     assert ("-accept-loss" in output) == bool(kind)
     if kind:
         assert "Ready" in run("rehearse", server, " -accept-loss=" + kind)[1]
@@ -607,24 +982,54 @@ def test_the_rehearsal_waits_for_gossip_after_a_restart(site):
 def test_the_comparison_passes_over_records_that_were_left_out(site, monkeypatch):
     server, fake, _ = site
     node, long = {"Node": "db", "Address": "10.0.0.1"}, "x" * 65537
-    monkeypatch.setattr(fake, "records", [*fake.records, (2, {"Key": long}), (0, {**node, "Service": {"ID": "s", "Service": "s", "Port": 70000}}),
-                                          (0, {**node, "Node": long[:1025], "Service": {"ID": "s", "Service": "s"}})])
+    monkeypatch.setattr(
+        fake,
+        "records",
+        [
+            *fake.records,
+            (2, {"Key": long}),
+            (0, {**node, "Service": {"ID": "s", "Service": "s", "Port": 70000}}),
+            (0, {**node, "Node": long[:1025], "Service": {"ID": "s", "Service": "s"}}),
+        ],
+    )
     instances = [{"Node": name, "ServiceID": "s", "ModifyIndex": 7} for name in ("db", long[:1025])]
-    monkeypatch.setattr(fake, "lists", {"/v1/kv/": [{"Key": long, "ModifyIndex": 7}], "/v1/catalog/services": {"s": []}, "/v1/catalog/service/s": instances})
+    monkeypatch.setattr(
+        fake,
+        "lists",
+        {
+            "/v1/kv/": [{"Key": long, "ModifyIndex": 7}],
+            "/v1/catalog/services": {"s": []},
+            "/v1/catalog/service/s": instances,
+        },
+    )
     assert "add -accept-loss=invalid-records" in run("rehearse", server)[1]
     assert "Ready" in run("rehearse", server, " -accept-loss=invalid-records")[1]
     instances.append({"Node": "other", "ServiceID": "s", "ModifyIndex": 7})
     assert "1 records differ" in run("rehearse", server, " -accept-loss=invalid-records")[1]
 
 
-@pytest.mark.parametrize("config, ready", [({"ttl": 30}, False), ({"pause": True}, True), ([], True)])
-def test_a_patroni_that_uses_a_consul_server_as_its_agent_must_be_paused(site, monkeypatch, config, ready):
+@pytest.mark.parametrize(
+    "config, ready", [({"ttl": 30}, False), ({"pause": True}, True), ([], True)]
+)
+def test_a_patroni_that_uses_a_consul_server_as_its_agent_must_be_paused(
+    site, monkeypatch, config, ready
+):
     """The empty list stands for a lock without Patroni's `config` key."""
     server, fake, _ = site
-    monkeypatch.setattr(fake, "lists", {"/v1/session/list": [{"ID": "lock", "Node": "old"}], "/v1/kv/service/pg/config": config,
-                                        "/v1/kv/": [{"Key": "service/pg/leader", "Session": "lock", "ModifyIndex": 1001}]})
+    monkeypatch.setattr(
+        fake,
+        "lists",
+        {
+            "/v1/session/list": [{"ID": "lock", "Node": "old"}],
+            "/v1/kv/service/pg/config": config,
+            "/v1/kv/": [{"Key": "service/pg/leader", "Session": "lock", "ModifyIndex": 1001}],
+        },
+    )
     output = run("rehearse", server, " -accept-loss=server-nodes")[1]
-    assert ("Ready" in output, "patronictl pause --wait` for the cluster that holds service/pg/leader" in output) == (ready, not ready)
+    assert (
+        "Ready" in output,
+        "patronictl pause --wait` for the cluster that holds service/pg/leader" in output,
+    ) == (ready, not ready)
 
 
 @pytest.mark.parametrize("ca", (0, 1))
@@ -638,6 +1043,7 @@ def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatc
         with listener.accept()[0] as connection, contextlib.suppress(OSError):
             connection.recv(1)
             context.wrap_socket(connection, server_side=True).close()
+
     with socket.create_server((fake.address, SERVER_PORT)) as listener:
         threading.Thread(target=serve, daemon=True).start()
         assert ("another issuer" if ca else "Ready") in run("rehearse", server)[1]
@@ -645,22 +1051,44 @@ def test_the_preflight_compares_the_issuers_of_the_certificates(site, monkeypatc
 
 def test_the_acl_settings_are_reported_where_later_versions_have_them(site):
     settings = site[0].get_json("/v1/agent/self")["DebugConfig"]["ACLResolverSettings"]
-    assert (settings["ACLsEnabled"], settings["ACLDefaultPolicy"], settings["ACLDownPolicy"]) == (True, "deny", "extend-cache")
+    assert (settings["ACLsEnabled"], settings["ACLDefaultPolicy"], settings["ACLDownPolicy"]) == (
+        True,
+        "deny",
+        "extend-cache",
+    )
 
 
 def test_a_standby_server_does_not_trust_a_copied_token_with_the_copy(site):
     """Consul may have revoked the token since the copy was made."""
     server, fake, _ = site
-    copied = {"AccessorID": MASTER[:-1] + "3", "SecretID": MASTER[:-1] + "4", "Policies": fake.records[0][1]["Policies"]}
-    assert server.request("PUT", "/v1/snapshot", archive([*fake.records, (17, copied), (2, {"Key": "a"})]))[0] == 200
+    copied = {
+        "AccessorID": MASTER[:-1] + "3",
+        "SecretID": MASTER[:-1] + "4",
+        "Policies": fake.records[0][1]["Policies"],
+    }
+    assert (
+        server.request(
+            "PUT", "/v1/snapshot", archive([*fake.records, (17, copied), (2, {"Key": "a"})])
+        )[0]
+        == 200
+    )
     assert server.request("GET", "/v1/agent/self", token=copied["SecretID"])[0] == 200
     for path in ("snapshot", "acl/tokens", "kv/a?takeover", "operator/takeover"):
-        assert [server.request("GET", "/v1/" + path, token=token)[0] for token in (copied["SecretID"], MASTER)] == [403, 200], path
+        assert [
+            server.request("GET", "/v1/" + path, token=token)[0]
+            for token in (copied["SecretID"], MASTER)
+        ] == [403, 200], path
 
 
 def test_an_agent_with_an_unknown_certificate_gets_a_retryable_error(site):
-    """A Consul agent retries a write after "No cluster leader", but not after a closed connection."""
+    """A Consul agent retries a write after "No cluster leader", but not after a closed
+    connection."""
     server, _, files = site
-    pem = "".join(pathlib.Path(files[1][name]).read_text(encoding="ascii") for name in ("cert_file", "key_file"))
-    with connect(server.cluster, pem) as connection, pytest.raises(Refused, match="No cluster leader"):
+    pem = "".join(
+        pathlib.Path(files[1][name]).read_text(encoding="ascii")
+        for name in ("cert_file", "key_file")
+    )
+    with connect(server.cluster, pem) as connection, pytest.raises(
+        Refused, match="No cluster leader"
+    ):
         call(connection, "KVS.Get", Key="a", Token=MASTER, AllowStale=True)

@@ -53,7 +53,8 @@ class Client(threading.Thread):
         end = time.monotonic() if outcome is not None else None
         self.responded += outcome is not None
         self.history.setdefault(key, []).append(
-            Operation(start, end, kind, done=bool(outcome), **fields))
+            Operation(start, end, kind, done=bool(outcome), **fields)
+        )
 
     def server(self):
         return random.choice(self.cluster.servers)
@@ -92,15 +93,34 @@ class Client(threading.Thread):
         found = self.read(key)
         if found is not None:
             value, start = self.value(), time.monotonic()
-            self.note(key, start, "cas", self.put(key, value, "?cas=%d" % found[1]), value=value,
-                      expected=found[0])
+            self.note(
+                key,
+                start,
+                "cas",
+                self.put(key, value, "?cas=%d" % found[1]),
+                value=value,
+                expected=found[0],
+            )
 
 
 def inject(cluster, counts):
     """Injects one random fault for a few seconds, then repairs it."""
     servers = random.sample(cluster.servers, 3)
-    kind = random.choice(("cut", "cut leader", "one way", "partly", "kill", "pause", "pause leader",
-                          "lossy", "lossy leader", "slow", "slow leader"))
+    kind = random.choice(
+        (
+            "cut",
+            "cut leader",
+            "one way",
+            "partly",
+            "kill",
+            "pause",
+            "pause leader",
+            "lossy",
+            "lossy leader",
+            "slow",
+            "slow leader",
+        )
+    )
     if kind.split()[0] in ("lossy", "slow") and kind.split()[0] not in cluster.faults:
         return
     counts[kind] = counts.get(kind, 0) + 1
@@ -166,8 +186,10 @@ def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
             thread.start()
         deadline = time.monotonic() + SECONDS
         # On a busy machine, run longer to collect enough responses.
-        while time.monotonic() < deadline or (time.monotonic() < deadline + 2 * SECONDS and
-                                              sum(client.responded for client in clients) <= 10 * SECONDS):
+        while time.monotonic() < deadline or (
+            time.monotonic() < deadline + 2 * SECONDS
+            and sum(client.responded for client in clients) <= 10 * SECONDS
+        ):
             inject(cluster, counts)
         healed = progress(cluster)
         ending.set()
@@ -184,13 +206,20 @@ def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
             result = check(operations)
             undecided += result is None
             assert result is not False, "not linearizable: %s\n%s" % (
-                key, "\n".join(map(repr, sorted(operations, key=lambda one: one.start))))
+                key,
+                "\n".join(map(repr, sorted(operations, key=lambda one: one.start))),
+            )
         responded = sum(client.responded for client in clients)
         assert responded > 10 * SECONDS
         assert undecided <= len(histories) // 10
         assert_never_held_twice(lockers)
-        print("faults: %s; answered: %d; registers: %d, undecided: %d; progress after healing: %.2f s" % (
-            counts, responded, len(histories), undecided, healed))
+        print(
+            "faults: %s; answered: %d; registers: %d, undecided: %d; progress after healing: %.2f s"
+            % (counts, responded, len(histories), undecided, healed)
+        )
         unsupported = {"lossy", "slow"} - cluster.faults
         if unsupported:
-            pytest.skip("because the kernel cannot make a link %s; the other faults passed" % " or ".join(sorted(unsupported)))
+            pytest.skip(
+                "because the kernel cannot make a link %s; the other faults passed"
+                % " or ".join(sorted(unsupported))
+            )

@@ -19,16 +19,23 @@ from cluster import BINARY, Cluster, Server, wait_for
 # tools write them.
 RELEASES = {
     "1.8": '"server" = true\nui = true\nbootstrap_expect=3\nraft_protocol = 3\nenable_syslog = true\n"acl" = {\n"enabled" = true\n"tokens" = { "master" = "t" }\n}\n'
-           'addresses = {\n  http = "0.0.0.0"\n  grpc = "0.0.0.0"\n}\nretry_join = [\n  "a.example",\n]\ndisable_update_check = true\n',
+    'addresses = {\n  http = "0.0.0.0"\n  grpc = "0.0.0.0"\n}\nretry_join = [\n  "a.example",\n]\ndisable_update_check = true\n',
     "1.14": 'ui_config{\n  enabled = true\n}\nbind_addr = "[::]" # all\nadvertise_addr = "127.0.0.1"\nretry_join = ["[::1]:8301"]\nports { grpc = 8502, grpc_tls = -1 }\n'
-            'license_path = "/none"\nconnect { enabled = false }\npeering { enabled = false }\nlog_rotate_duration = "24h"\n',
+    'license_path = "/none"\nconnect { enabled = false }\npeering { enabled = false }\nlog_rotate_duration = "24h"\n',
     "1.22": 'server = true\nraft_logstore { backend = "wal" }\nlimits { request_limits { mode = "permissive" } }\ntls { defaults { tls_min_version = "TLSv1_3" } }\n'
-            'acl { tokens { dns = "t" } }\nservices { name = "a" }\nservices { name = "b" }\nwatches = [{ type = "nodes", args = ["true"] }]\n',
+    'acl { tokens { dns = "t" } }\nservices { name = "a" }\nservices { name = "b" }\nwatches = [{ type = "nodes", args = ["true"] }]\n',
 }
 
 
 def run(*arguments):
-    return subprocess.run([BINARY, *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60, check=False)
+    return subprocess.run(
+        [BINARY, *arguments],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=60,
+        check=False,
+    )
 
 
 @pytest.fixture(name="directory")
@@ -39,7 +46,15 @@ def config_directory(tmp_path):
 
 @pytest.fixture(name="server", scope="module")
 def one_server():
-    with Cluster(1, {"ui": True, "raft_protocol": 3, "disable_anonymous_signature": True, "check": {"name": "never", "tcp": "127.0.0.1:1", "interval": "1s"}}) as cluster:
+    with Cluster(
+        1,
+        {
+            "ui": True,
+            "raft_protocol": 3,
+            "disable_anonymous_signature": True,
+            "check": {"name": "never", "tcp": "127.0.0.1:1", "interval": "1s"},
+        },
+    ) as cluster:
         cluster.wait_members()
         yield cluster.servers[0]
 
@@ -52,27 +67,54 @@ def test_hcl_of_consuls_releases_is_valid(directory, release):
 
 
 @pytest.mark.parametrize("command", (["validate"], ["agent", "-config-dir"]))
-@pytest.mark.parametrize("files, locations", [
-    ({"a.hcl": 'sever = true\nports {\n  dns = "x"\n}\n', "b.json": '{\n  "server": 3,\n  "nonsense": 1}', "c.json": '{\n "a" 1}', "d.hcl": "\na = ]"},
-     ["a.hcl:1:1", "a.hcl:3:3", "b.json:2:3", "b.json:3:3", "c.json:2:", "d.hcl:2:5"]),
-    ({"a.hcl": 'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\ncheck { name = "c" }'}, ["a.hcl:%d:" % line for line in (1, 2, 3, 4)])])
-def test_all_problems_are_reported_at_once_with_their_locations(directory, command, files, locations):
+@pytest.mark.parametrize(
+    "files, locations",
+    [
+        (
+            {
+                "a.hcl": 'sever = true\nports {\n  dns = "x"\n}\n',
+                "b.json": '{\n  "server": 3,\n  "nonsense": 1}',
+                "c.json": '{\n "a" 1}',
+                "d.hcl": "\na = ]",
+            },
+            ["a.hcl:1:1", "a.hcl:3:3", "b.json:2:3", "b.json:3:3", "c.json:2:", "d.hcl:2:5"],
+        ),
+        (
+            {
+                "a.hcl": 'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\ncheck { name = "c" }'
+            },
+            ["a.hcl:%d:" % line for line in (1, 2, 3, 4)],
+        ),
+    ],
+)
+def test_all_problems_are_reported_at_once_with_their_locations(
+    directory, command, files, locations
+):
     for name, text in files.items():
         (directory / name).write_text(text)
     done = run(*command, directory)
-    assert done.returncode == 1 and all(location in done.stdout for location in locations), done.stdout
+    assert done.returncode == 1 and all(
+        location in done.stdout for location in locations
+    ), done.stdout
 
 
-@pytest.mark.parametrize("setting, named", [
-    ('ca_file = "DIR/missing.pem"', "missing.pem"),
-    ('cert_file = "DIR/0.hcl", key_file = "DIR/0.hcl"', "0.hcl"),
-    ('tls { https { ca_path = "DIR/missing" } }', "missing"),
-    ('tls_cipher_suites = "TLS_NONSENSE"', "TLS_NONSENSE"),
-    ('data_dir = "DIR/0.hcl"', "data_dir"),
-    ('log_file = "DIR/missing/a.log"', "log_file"),
-    ('addresses { http = "127.0.0.1 unix://DIR/missing/s" }', "missing/"),
-    ('addresses { http = "unix://DIR/s" }\nunix_sockets { user = "no-such-user" }', "no-such-user"),
-    ('server = true\npid_file = "DIR/missing/pid"', "missing/")])
+@pytest.mark.parametrize(
+    "setting, named",
+    [
+        ('ca_file = "DIR/missing.pem"', "missing.pem"),
+        ('cert_file = "DIR/0.hcl", key_file = "DIR/0.hcl"', "0.hcl"),
+        ('tls { https { ca_path = "DIR/missing" } }', "missing"),
+        ('tls_cipher_suites = "TLS_NONSENSE"', "TLS_NONSENSE"),
+        ('data_dir = "DIR/0.hcl"', "data_dir"),
+        ('log_file = "DIR/missing/a.log"', "log_file"),
+        ('addresses { http = "127.0.0.1 unix://DIR/missing/s" }', "missing/"),
+        (
+            'addresses { http = "unix://DIR/s" }\nunix_sockets { user = "no-such-user" }',
+            "no-such-user",
+        ),
+        ('server = true\npid_file = "DIR/missing/pid"', "missing/"),
+    ],
+)
 def test_validate_rejects_the_files_that_a_start_would_reject(directory, setting, named):
     (directory / "a.hcl").write_text(setting.replace("DIR", str(directory)))
     done = run("validate", directory)
@@ -81,18 +123,40 @@ def test_validate_rejects_the_files_that_a_start_would_reject(directory, setting
 
 
 def test_validate_accepts_directories_that_a_start_creates(directory):
-    (directory / "a.hcl").write_text('server = true\npid_file = "%s/data/pid"\naddresses { http = "unix:///run/proconsul/s" }' % directory)
+    (directory / "a.hcl").write_text(
+        'server = true\npid_file = "%s/data/pid"\naddresses { http = "unix:///run/proconsul/s" }'
+        % directory
+    )
     assert run("validate", directory).returncode == 0
 
 
 def test_a_start_that_fails_says_why_in_the_log_file(directory):
-    assert run("agent", "-config-dir", directory, "-log-file", directory / "a.log", "-hcl", "nonsense = 1").returncode == 1
+    assert (
+        run(
+            "agent",
+            "-config-dir",
+            directory,
+            "-log-file",
+            directory / "a.log",
+            "-hcl",
+            "nonsense = 1",
+        ).returncode
+        == 1
+    )
     assert "nonsense" in next(directory.glob("a-*.log")).read_text()
 
 
 def test_log_files_are_json_and_rotate(tmp_path):
     (tmp_path / "consul-other.log").write_text("")
-    with Cluster(1, {"log_file": "%s/" % tmp_path, "log_json": True, "log_rotate_bytes": 500, "log_rotate_max_files": 4}) as cluster:
+    with Cluster(
+        1,
+        {
+            "log_file": "%s/" % tmp_path,
+            "log_json": True,
+            "log_rotate_bytes": 500,
+            "log_rotate_max_files": 4,
+        },
+    ) as cluster:
         server = cluster.servers[0]
         for number in range(30):
             server.request("PUT", "/v1/kv/%d?cas=x" % number)
@@ -100,7 +164,9 @@ def test_log_files_are_json_and_rotate(tmp_path):
         assert all(json.loads(line)["@level"] for line in server.log().splitlines()[1:])
     files = list(tmp_path.glob("consul-[0-9]*.log"))
     assert len(files) == 5 and (tmp_path / "consul-other.log").exists()
-    assert "/v1/kv/29" in [json.loads(line).get("url") for file in files for line in file.read_text().splitlines()]
+    assert "/v1/kv/29" in [
+        json.loads(line).get("url") for file in files for line in file.read_text().splitlines()
+    ]
 
 
 def receive(listener, pattern):
@@ -118,7 +184,9 @@ def test_syslog_and_the_watchdog_receive_messages(tmp_path):
             return ["unshare", "--mount", "sh", "-ec", script, tmp_path] + super().command(path)
 
     (tmp_path / "null").touch()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log, socket.socket(
+        socket.AF_UNIX, socket.SOCK_DGRAM
+    ) as notify:
         log.bind(str(tmp_path / "log"))
         notify.bind(str(tmp_path / "notify"))
         with Cluster(1, {"enable_syslog": True, "syslog_facility": "LOCAL3"}, server_class=Managed):
@@ -128,11 +196,21 @@ def test_syslog_and_the_watchdog_receive_messages(tmp_path):
 
 
 def test_statsd_and_dogstatsd_receive_metrics():
-    with socket.socket(type=socket.SOCK_DGRAM) as plain, socket.socket(type=socket.SOCK_DGRAM) as dog:
+    with socket.socket(type=socket.SOCK_DGRAM) as plain, socket.socket(
+        type=socket.SOCK_DGRAM
+    ) as dog:
         for one in (plain, dog):
             one.bind(("127.0.0.1", 0))
-        with Cluster(1, {"telemetry": {"statsd_address": "%s:%d" % plain.getsockname(), "dogstatsd_addr": "%s:%d" % dog.getsockname(),
-                                       "dogstatsd_tags": ["env:test"]}}) as cluster:
+        with Cluster(
+            1,
+            {
+                "telemetry": {
+                    "statsd_address": "%s:%d" % plain.getsockname(),
+                    "dogstatsd_addr": "%s:%d" % dog.getsockname(),
+                    "dogstatsd_tags": ["env:test"],
+                }
+            },
+        ) as cluster:
             cluster.servers[0].store("a", "b")
             receive(plain, r"consul\.fsm\.kvs\.set:[\d.]+\|ms")
             receive(dog, r"consul\.fsm\.kvs:.*\|#env:test,op:set")
@@ -143,9 +221,22 @@ def test_failed_requests_are_logged_with_the_client_without_secrets_and_rate_lim
         server.request("PUT", "/v1/kv/bad?cas=x&token=hush")
     server.request("GET", "/v1/acl/info/hush")
     server.request("POST", "/v1/operator/keyring", '{"Key": "hush"}')
-    assert 10 <= len(re.findall(r"\[ERROR\] agent.http: Request error: method=PUT url=/v1/kv/bad from=127\.\S+ error=", server.log())) < 30
+    assert (
+        10
+        <= len(
+            re.findall(
+                r"\[ERROR\] agent.http: Request error: method=PUT url=/v1/kv/bad from=127\.\S+ error=",
+                server.log(),
+            )
+        )
+        < 30
+    )
     assert "hush" not in server.log()
-    wait_for("the log message about the failing check", lambda: "Check is now critical: check=never" in server.log(), 60)
+    wait_for(
+        "the log message about the failing check",
+        lambda: "Check is now critical: check=never" in server.log(),
+        60,
+    )
 
 
 def test_watches_run_their_handlers_until_a_reload_or_the_agents_death(tmp_path):
@@ -153,27 +244,67 @@ def test_watches_run_their_handlers_until_a_reload_or_the_agents_death(tmp_path)
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
-            posts.put((self.path, self.headers["X-Mine"], json.loads(self.rfile.read(int(self.headers["Content-Length"])))))
+            posts.put(
+                (
+                    self.path,
+                    self.headers["X-Mine"],
+                    json.loads(self.rfile.read(int(self.headers["Content-Length"]))),
+                )
+            )
             self.send_response(204)
             self.end_headers()
 
     def running(pids):
-        return [line for line in subprocess.run(["ps", "-o", "stat=", *pids], capture_output=True, check=False).stdout.split() if b"Z" not in line]
+        return [
+            line
+            for line in subprocess.run(
+                ["ps", "-o", "stat=", *pids], capture_output=True, check=False
+            ).stdout.split()
+            if b"Z" not in line
+        ]
 
-    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as receiver, Cluster(1, {"watches": [
-            {"type": "key", "key": "a/b", "args": ["sh", "-c", "{ echo $CONSUL_INDEX; cat; } >%s" % seen]}]}) as cluster:
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as receiver, Cluster(
+        1,
+        {
+            "watches": [
+                {
+                    "type": "key",
+                    "key": "a/b",
+                    "args": ["sh", "-c", "{ echo $CONSUL_INDEX; cat; } >%s" % seen],
+                }
+            ]
+        },
+    ) as cluster:
         server = cluster.servers[0]
 
         def children():
-            return subprocess.run(["pgrep", "-P", str(server.process.pid)], capture_output=True, check=True).stdout.split()
+            return subprocess.run(
+                ["pgrep", "-P", str(server.process.pid)], capture_output=True, check=True
+            ).stdout.split()
+
         for value in ("1", "2"):
             server.store("a/b", value)
             entry = server.get_json("/v1/kv/a/b")[0]
-            wait_for("the script", lambda: re.match(r"%d\n.*%s" % (entry["ModifyIndex"], entry["Value"]), seen.read_text()), 60)
+            wait_for(
+                "the script",
+                lambda: re.match(
+                    r"%d\n.*%s" % (entry["ModifyIndex"], entry["Value"]), seen.read_text()
+                ),
+                60,
+            )
         former = children()
         threading.Thread(target=receiver.handle_request, daemon=True).start()
-        cluster.extra["watches"] = [{"type": "keyprefix", "prefix": "a/", "handler_type": "http",
-                                     "http_handler_config": {"path": "http://%s:%d/hook?x" % receiver.server_address, "header": {"X-Mine": ["yes"]}}}]
+        cluster.extra["watches"] = [
+            {
+                "type": "keyprefix",
+                "prefix": "a/",
+                "handler_type": "http",
+                "http_handler_config": {
+                    "path": "http://%s:%d/hook?x" % receiver.server_address,
+                    "header": {"X-Mine": ["yes"]},
+                },
+            }
+        ]
         assert server.reload()[0] == 200
         path, header, body = posts.get(timeout=60)
         assert (path, header, body[0]["Key"]) == ("/hook?x", "yes", "a/b")
@@ -183,15 +314,22 @@ def test_watches_run_their_handlers_until_a_reload_or_the_agents_death(tmp_path)
         wait_for("no orphan", lambda: not running(latter), 60)
 
 
-@pytest.mark.parametrize("command", ("members", "members -detailed", "catalog nodes", "operator raft list-peers", "session list"))
+@pytest.mark.parametrize(
+    "command",
+    ("members", "members -detailed", "catalog nodes", "operator raft list-peers", "session list"),
+)
 def test_tables_can_be_printed_as_json(server, command):
     server.request("PUT", "/v1/session/create")
     assert json.loads(server.cli(*command.split(), "-format=json").stdout)[0]["Node"] == server.name
 
 
 def test_long_work_shows_progress_on_a_terminal_only(server):
-    for command in (["snapshot", "save", "s"], ["snapshot", "restore", "s"], ["kv", "import", '[{"key": "a", "value": ""}]'],
-                    ["operator", "log", "verify", "-data-dir", server.data_dir]):
+    for command in (
+        ["snapshot", "save", "s"],
+        ["snapshot", "restore", "s"],
+        ["kv", "import", '[{"key": "a", "value": ""}]'],
+        ["operator", "log", "verify", "-data-dir", server.data_dir],
+    ):
         assert server.cli(*command).stderr == ""
         ours, theirs = pty.openpty()
         server.cli(*command, preexec_fn=lambda: os.dup2(theirs, 2))
@@ -205,4 +343,6 @@ def test_debug_collects_an_archive(server):
     assert done.returncode == 0, done.stderr
     with tarfile.open(os.path.join(server.cluster.dir, "d.tar.gz")) as archive:
         assert json.load(archive.extractfile("d/agent.json"))["Config"]["NodeName"] == server.name
-        assert {"cluster.json", "metrics.json", "consul.log"} <= set(map(os.path.basename, archive.getnames()))
+        assert {"cluster.json", "metrics.json", "consul.log"} <= set(
+            map(os.path.basename, archive.getnames())
+        )

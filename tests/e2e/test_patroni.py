@@ -32,8 +32,18 @@ def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
         server = cluster.wait_leader()
         cluster.wait_members()
         # Patroni requests half of its 15 s ttl, which is below the session_ttl_min of 10 s.
-        dcs = get_dcs({"consul": {"host": "%s:%d" % (server.address, HTTP_PORT)}, "scope": SCOPE, "namespace": "/service/",
-                       "name": "pg1", "ttl": 15, "loop_wait": 5, "retry_timeout": 10, "patronictl": True})
+        dcs = get_dcs(
+            {
+                "consul": {"host": "%s:%d" % (server.address, HTTP_PORT)},
+                "scope": SCOPE,
+                "namespace": "/service/",
+                "name": "pg1",
+                "ttl": 15,
+                "loop_wait": 5,
+                "retry_timeout": 10,
+                "patronictl": True,
+            }
+        )
         with caplog.at_level(logging.WARNING):
             with pytest.raises(ConsulError):
                 dcs.refresh_session()
@@ -63,8 +73,13 @@ def drill(cluster, group, hosts):
     report["promoted after"] = time.monotonic() - start
     group.wait_dns(primary, 120)
     report["DNS names it after"] = time.monotonic() - start
-    # The dead member is still tagged as the primary, so the real keys must have tied it to the lock.
-    omitted = [entry for entry in primary.server.get_json("/v1/operator/journal") if entry["Kind"] == "primary-omitted"]
+    # The dead member is still tagged as the primary, so the real keys must have tied it to the
+    # lock.
+    omitted = [
+        entry
+        for entry in primary.server.get_json("/v1/operator/journal")
+        if entry["Kind"] == "primary-omitted"
+    ]
     assert [(entry["Status"], entry["Detail"]) for entry in omitted] == [(old.name, primary.name)]
     inserter.wait_progress(120)
     report["inserts acknowledged after"] = time.monotonic() - start
@@ -105,8 +120,14 @@ def drill(cluster, group, hosts):
     report["primary again after"] = time.monotonic() - start
     group.wait_dns(primary, 120)
     inserter.wait_progress(120)
-    after = {entry["Key"]: entry for entry in wait_for("Patroni's keys", lambda: primary.server.get_json(
-        "/v1/kv/service/%s/?recurse" % SCOPE), 60)}
+    after = {
+        entry["Key"]: entry
+        for entry in wait_for(
+            "Patroni's keys",
+            lambda: primary.server.get_json("/v1/kv/service/%s/?recurse" % SCOPE),
+            60,
+        )
+    }
     for entry in before:
         name = entry["Key"].rpartition("/")[2]
         if name in ("initialize", "config"):
@@ -123,7 +144,10 @@ def drill(cluster, group, hosts):
 def move_leader_away(cluster, hosts):
     """Returns a Raft leader that no Patroni node uses, transferring leadership if necessary."""
     other = next(server for server in cluster.servers if server not in hosts)
-    path = "/v1/operator/raft/transfer-leader?id=" + other.get_json("/v1/agent/self")["Config"]["NodeID"]
+    path = (
+        "/v1/operator/raft/transfer-leader?id="
+        + other.get_json("/v1/agent/self")["Config"]["NodeID"]
+    )
 
     def away():
         leader = cluster.wait_leader()
@@ -131,6 +155,7 @@ def move_leader_away(cluster, hosts):
             leader.request("PUT", path)
             return None
         return leader
+
     return wait_for("a leader away from Patroni's nodes", away, 60)
 
 
@@ -146,5 +171,9 @@ def watch_steady(group, inserter, primary, timeline, seconds):
         time.sleep(0.5)
     assert primary.timeline() == timeline
     for server in group.cluster.live():
-        wait_for("DNS of " + server.name, lambda one=server: group.resolve(server=one) == [primary.address], 60)
+        wait_for(
+            "DNS of " + server.name,
+            lambda one=server: group.resolve(server=one) == [primary.address],
+            60,
+        )
     group.wait_dns(primary, 120)

@@ -1,4 +1,5 @@
-"""Tests real Patroni behind HAProxy, which spreads its requests over the servers. There are no client agents."""
+"""Tests real Patroni behind HAProxy, which spreads its requests over the servers. There are no
+client agents."""
 import os
 import signal
 import subprocess
@@ -43,7 +44,10 @@ class BalancedGroup(Group):
         with open(path, "w", encoding="utf-8") as file:
             file.write(HAPROXY % (self.balancer_address, HTTP_PORT))
             for server in self.cluster.servers:
-                file.write("    server %s %s:%d check inter 500ms\n" % (server.name, server.address, HTTP_PORT))
+                file.write(
+                    "    server %s %s:%d check inter 500ms\n"
+                    % (server.name, server.address, HTTP_PORT)
+                )
         self.helpers.append(subprocess.Popen(["/usr/sbin/haproxy", "-db", "-f", path]))
         for node in self.nodes:
             node.start()
@@ -51,12 +55,20 @@ class BalancedGroup(Group):
     def wait_name(self, tag, node):
         name = "%s.%s.service.consul" % (tag, SCOPE)
         for server in self.cluster.live():
-            wait_for("%s to resolve %s" % (server.name, name), lambda: self.resolve(name, server) == [node.address], 180)
+            wait_for(
+                "%s to resolve %s" % (server.name, name),
+                lambda: self.resolve(name, server) == [node.address],
+                180,
+            )
 
 
 def primary_nodes(server):
     """Returns the catalog's nodes that have an instance with the primary's tag."""
-    return {entry["Node"] for entry in server.get_json("/v1/catalog/service/" + SCOPE) if "master" in entry["ServiceTags"]}
+    return {
+        entry["Node"]
+        for entry in server.get_json("/v1/catalog/service/" + SCOPE)
+        if "master" in entry["ServiceTags"]
+    }
 
 
 def test_the_name_survives_its_server_and_follows_the_lock():
@@ -78,14 +90,29 @@ def drill(cluster, group):
     group.wait_name("master", primary)
     group.wait_name("replica", replica)
 
-    # The server with the primary's registration dies and is removed. An election is not part of the test.
+    # The server with the primary's registration dies and is removed. An election is not part of the
+    # test.
     victim = next(server for server in cluster.servers if server.name in primary_nodes(server))
     other = next(server for server in cluster.servers if server is not victim)
-    transfer = "/v1/operator/raft/transfer-leader?id=" + other.get_json("/v1/agent/self")["Config"]["NodeID"]
-    wait_for("another leader", lambda: cluster.wait_leader() is not victim or not victim.request("PUT", transfer), 60)
+    transfer = (
+        "/v1/operator/raft/transfer-leader?id="
+        + other.get_json("/v1/agent/self")["Config"]["NodeID"]
+    )
+    wait_for(
+        "another leader",
+        lambda: cluster.wait_leader() is not victim or not victim.request("PUT", transfer),
+        60,
+    )
     victim.kill()
-    wait_for("the failure", lambda: any(check["Node"] == victim.name for check in other.get_json("/v1/health/state/critical")
-                                        if check["CheckID"] == "serfHealth"), 120)
+    wait_for(
+        "the failure",
+        lambda: any(
+            check["Node"] == victim.name
+            for check in other.get_json("/v1/health/state/critical")
+            if check["CheckID"] == "serfHealth"
+        ),
+        120,
+    )
     assert other.request("PUT", "/v1/agent/force-leave/" + victim.name)[0] == 200
     wait_for("the move", lambda: victim.name + "-removed" in primary_nodes(other), 120)
     group.wait_name("master", primary)
@@ -98,5 +125,11 @@ def drill(cluster, group):
     assert other.request("PUT", "/v1/session/destroy/" + session)[0] == 200
     group.wait_name("master", replica)
     assert primary.is_primary(30)
-    omitted = [entry for entry in other.get_json("/v1/operator/journal") if entry["Kind"] == "primary-omitted"]
-    assert {(entry["Status"], entry["Detail"]) for entry in omitted} == {(primary.name, replica.name)}
+    omitted = [
+        entry
+        for entry in other.get_json("/v1/operator/journal")
+        if entry["Kind"] == "primary-omitted"
+    ]
+    assert {(entry["Status"], entry["Detail"]) for entry in omitted} == {
+        (primary.name, replica.name)
+    }

@@ -19,9 +19,12 @@ def clusters(server, token=None):
 
 
 def status_of(member, token=None):
-    """Returns the status of the member's cluster, and the nodes that are reported as named by DNS."""
+    """Returns the status of the member's cluster, and the nodes that are reported as named by
+    DNS."""
     cluster = clusters(member.server, token)[member.prefix + "/leader"]
-    return cluster["Status"], sorted(instance["Node"] for instance in cluster["Instances"] if instance["Primary"])
+    return cluster["Status"], sorted(
+        instance["Node"] for instance in cluster["Instances"] if instance["Primary"]
+    )
 
 
 def problems_of(member):
@@ -44,14 +47,21 @@ def history(member):
 def wait_ties(server):
     """Waits until the new cluster has turned the rule on."""
     member = Member(server, "probe", 1, "primary")
-    wait_for("a tie", lambda: clusters(server)[member.prefix + "/leader"]["Instances"][0]["Tied"], 60)
+    wait_for(
+        "a tie", lambda: clusters(server)[member.prefix + "/leader"]["Instances"][0]["Tied"], 60
+    )
     wait_level(server)
     put(server, "catalog/deregister", {"Node": member.node})
     assert not clusters(server)
 
 
 def wait_level(server):
-    wait_for("feature level 5", lambda: server.request("PUT", "/v1/operator/patroni/dismiss?key=a/leader&member=a")[0] == 404, 60)
+    wait_for(
+        "feature level 5",
+        lambda: server.request("PUT", "/v1/operator/patroni/dismiss?key=a/leader&member=a")[0]
+        == 404,
+        60,
+    )
 
 
 @pytest.fixture(name="one", scope="module")
@@ -67,7 +77,10 @@ def test_the_status_follows_a_failover_and_agrees_with_lookups(one):
 
     def expect(status, *nodes):
         assert status_of(old) == (status, list(nodes))
-        assert [entry["Node"]["Node"] for entry in one.get_json("/v1/health/service/pg?passing&tag=primary")] == list(nodes)
+        assert [
+            entry["Node"]["Node"]
+            for entry in one.get_json("/v1/health/service/pg?passing&tag=primary")
+        ] == list(nodes)
 
     old.lead()
     expect("ok", "pg-1")
@@ -87,15 +100,29 @@ def test_the_status_follows_a_failover_and_agrees_with_lookups(one):
     old.register("primary", ID="by-hand")
     expect("wrong-name", "pg-1", "pg-2")
     for subject in ([old.prefix + "/leader"], ["node", "pg-1"], ["service", "pg"]):
-        event, = [event for event in json.loads(one.cli("explain", "-format=json", *subject).stdout)["Events"] if event["Cause"] == "not-lock-holder"]
-        assert "pg/pg1 on pg-1 was omitted" in event["Summary"] and "pg2 holds service/pg/leader" in event["Summary"] and event["Advice"]
+        (event,) = [
+            event
+            for event in json.loads(one.cli("explain", "-format=json", *subject).stdout)["Events"]
+            if event["Cause"] == "not-lock-holder"
+        ]
+        assert (
+            "pg/pg1 on pg-1 was omitted" in event["Summary"]
+            and "pg2 holds service/pg/leader" in event["Summary"]
+            and event["Advice"]
+        )
 
 
 def test_services_from_files_are_omitted_on_replicas_without_an_alarm(one):
     members = [Member(one, "files", number, register=False) for number in (1, 2)]
     for member, failure in zip(members, [None, "503"]):
-        member.register("", failure, Service="postgresql", ID="postgresql", Tags=[],
-                        Meta={"patroni-leader-key": "service/files/leader", "patroni-member": member.name})
+        member.register(
+            "",
+            failure,
+            Service="postgresql",
+            ID="postgresql",
+            Tags=[],
+            Meta={"patroni-leader-key": "service/files/leader", "patroni-member": member.name},
+        )
     members[0].lead()
     assert status_of(members[0]) == ("ok", ["files-1"])
 
@@ -104,15 +131,34 @@ def test_clusters_are_found_without_services_and_without_members(one):
     session = hold(one, "club/members/ann", Name="not Patroni")
     # Enough locks for the search to take several steps.
     for at in range(0, 4480, 64):
-        put(one, "txn", [{"KV": {"Verb": "lock", "Key": "lock/%d" % number, "Session": session}} for number in range(at, at + 64)])
+        put(
+            one,
+            "txn",
+            [
+                {"KV": {"Verb": "lock", "Key": "lock/%d" % number, "Session": session}}
+                for number in range(at, at + 64)
+            ],
+        )
     keys_only = Member(one, "bare", 1, register=False, namespace="a/b")
     assert status_of(keys_only) == ("no-primary", [])
     keys_only.lead()
     assert status_of(keys_only) == ("unprotected", []) and problems_of(keys_only) == "no-service"
-    for key in ["down", "down-too/config", "down-too/initialize", "down/config", "down/initialize", "other/config", ""]:
+    for key in [
+        "down",
+        "down-too/config",
+        "down-too/initialize",
+        "down/config",
+        "down/initialize",
+        "other/config",
+        "",
+    ]:
         assert one.put("service/" + key, "{}")
     found = clusters(one)
-    assert found["service/down/leader"]["Status"] == found["service/down-too/leader"]["Status"] == "no-primary"
+    assert (
+        found["service/down/leader"]["Status"]
+        == found["service/down-too/leader"]["Status"]
+        == "no-primary"
+    )
     assert not {"club/leader", "service/other/leader"} & set(found)
 
 
@@ -123,18 +169,32 @@ def test_a_token_sees_only_what_it_may_read(one):
     leader = 'key "service/secret/leader" { policy = "read" }'
     assert clusters(one, grant(one, "catalog", catalog)) == {}
     member.write("kv/service/secret/config", pause=True)
-    cluster, = clusters(one, grant(one, "leader", leader)).values()
+    (cluster,) = clusters(one, grant(one, "leader", leader)).values()
     assert [problem["Status"] for problem in cluster.pop("Problems")] == ["unknown"]
-    assert cluster == {"LeaderKey": "service/secret/leader", "Holder": "pg1", "FormerPrimaries": [], "Members": [], "Instances": [], "Status": "unknown"}
+    assert cluster == {
+        "LeaderKey": "service/secret/leader",
+        "Holder": "pg1",
+        "FormerPrimaries": [],
+        "Members": [],
+        "Instances": [],
+        "Status": "unknown",
+    }
     keys = 'key_prefix "service/secret/" { policy = "read" }'
     for kind in "node", "service":
-        cluster, = clusters(one, grant(one, kind, keys + ' %s_prefix "" { policy = "read" }' % kind)).values()
-        assert (cluster["Members"], cluster["Instances"]) == ([{"Name": "pg1", "Role": "primary", "State": "running"}], [])
+        (cluster,) = clusters(
+            one, grant(one, kind, keys + ' %s_prefix "" { policy = "read" }' % kind)
+        ).values()
+        assert (cluster["Members"], cluster["Instances"]) == (
+            [{"Name": "pg1", "Role": "primary", "State": "running"}],
+            [],
+        )
     assert status_of(member, grant(one, "all", keys + catalog)) == ("ok", ["secret-1"])
 
 
 def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
-    old, new = primary(one, "frozen", 1, namespace="other"), Member(one, "frozen", 2, namespace="other")
+    old, new = primary(one, "frozen", 1, namespace="other"), Member(
+        one, "frozen", 2, namespace="other"
+    )
     key = old.prefix + "/leader"
     old.register("primary", "timeout")
     old.expire()
@@ -142,22 +202,52 @@ def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
     new.register("primary")
     put(one, "catalog/deregister", {"Node": old.node, "ServiceID": "frozen/pg1"})
     assert status_of(old) == ("former-primary", ["frozen-2"])
-    assert "deregistered while it was omitted from the primary's name: pg1 had not reported its demotion" in history(old)
-    assert "pg1 on frozen-1 has NOT reported" in history(old) and "no longer omitted" not in history(old)
+    assert (
+        "deregistered while it was omitted from the primary's name: pg1 had not reported its demotion"
+        in history(old)
+    )
+    assert "pg1 on frozen-1 has NOT reported" in history(
+        old
+    ) and "no longer omitted" not in history(old)
     status = one.cli("operator", "patroni", "status")
     assert status.returncode == 2 and status.stdout.startswith(key + ": former-primary")
     # Nothing else is left of the cluster.
     put(one, "catalog/deregister", {"Node": new.node})
-    former, = clusters(one)[key]["FormerPrimaries"]
-    assert former.pop("Since") and former == {"Name": "pg1", "Reporting": False, "Address": "10.0.0.1:5432", "Node": "frozen-1"}
+    (former,) = clusters(one)[key]["FormerPrimaries"]
+    assert former.pop("Since") and former == {
+        "Name": "pg1",
+        "Reporting": False,
+        "Address": "10.0.0.1:5432",
+        "Node": "frozen-1",
+    }
 
     reader = grant(one, "reader", 'key "%s" { policy = "read" } operator = "write"' % key)
     assert set(clusters(one, reader)[key]["FormerPrimaries"][0]) == {"Name", "Reporting", "Since"}
-    assert b"former-primary" not in one.request("GET", "/v1/operator/journal", token=grant(one, "nodes", 'node_prefix "" { policy = "read" }'))[2]
-    for query, token, expected in [("member=pg1", reader, 403), ("member=pg2", None, 404), ("", None, 400), ("member=pg1&no-replica", None, 400)]:
-        assert one.request("PUT", "/v1/operator/patroni/dismiss?key=%s&%s" % (key, query), token=token)[0] == expected
+    assert (
+        b"former-primary"
+        not in one.request(
+            "GET",
+            "/v1/operator/journal",
+            token=grant(one, "nodes", 'node_prefix "" { policy = "read" }'),
+        )[2]
+    )
+    for query, token, expected in [
+        ("member=pg1", reader, 403),
+        ("member=pg2", None, 404),
+        ("", None, 400),
+        ("member=pg1&no-replica", None, 400),
+    ]:
+        assert (
+            one.request(
+                "PUT", "/v1/operator/patroni/dismiss?key=%s&%s" % (key, query), token=token
+            )[0]
+            == expected
+        )
     writer = grant(one, "writer", 'key "%s" { policy = "write" }' % key)
-    assert [one.cli("operator", "patroni", "dismiss", "-token=" + writer, key, "pg1").returncode for _ in range(2)] == [0, 1]
+    assert [
+        one.cli("operator", "patroni", "dismiss", "-token=" + writer, key, "pg1").returncode
+        for _ in range(2)
+    ] == [0, 1]
     assert key not in clusters(one)
     assert "pg1 was dismissed. - The request came from" in history(old)
 
@@ -178,9 +268,20 @@ def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path
         leader.stop()
         heir = cluster.wait_leader()
         leader.start()
-        wait_for("the gauge", lambda: any(gauge["Name"].endswith("patroni.former_primary") and gauge["Value"] == 1
-                                          for gauge in heir.get_json("/v1/agent/metrics")["Gauges"]), 60)
-        assert wait_for("the restarted server", lambda: clusters(leader), 60)["service/pg/leader"]["FormerPrimaries"] == formers
+        wait_for(
+            "the gauge",
+            lambda: any(
+                gauge["Name"].endswith("patroni.former_primary") and gauge["Value"] == 1
+                for gauge in heir.get_json("/v1/agent/metrics")["Gauges"]
+            ),
+            60,
+        )
+        assert (
+            wait_for("the restarted server", lambda: clusters(leader), 60)["service/pg/leader"][
+                "FormerPrimaries"
+            ]
+            == formers
+        )
         old.start("replica")
         assert problems_of(old) == "wrong-name rule-off"
         assert heir.cli("snapshot", "restore", str(tmp_path / "backup")).returncode == 0
@@ -188,21 +289,35 @@ def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path
 
 
 def test_clusters_that_share_a_name_are_not_ok_unless_they_are_citus_groups(one):
-    for first, second in [(primary(one, "db_main", 1), primary(one, "db-main", 2)), (primary(one, "twice", 1), primary(one, "twice", 2, namespace="eu")),
-                          (primary(one, "7", 1), primary(one, "7", 2, namespace="eu"))]:
-        assert status_of(first) == status_of(second) == ("shared-name", sorted([first.node, second.node]))
+    for first, second in [
+        (primary(one, "db_main", 1), primary(one, "db-main", 2)),
+        (primary(one, "twice", 1), primary(one, "twice", 2, namespace="eu")),
+        (primary(one, "7", 1), primary(one, "7", 2, namespace="eu")),
+    ]:
+        assert (
+            status_of(first)
+            == status_of(second)
+            == ("shared-name", sorted([first.node, second.node]))
+        )
     groups = [primary(one, "citus", group + 1, group=group) for group in (0, 1, 12)]
     assert [status_of(group) for group in groups] == [("ok", [group.node]) for group in groups]
     primary(one, "citus", 9, namespace="eu", group=0)
     assert problems_of(groups[0]) == "shared-name"
-    source, standby = primary(one, "copied", 1), Member(one, "copied", 2, "standby_leader", register=False, namespace="dr")
+    source, standby = primary(one, "copied", 1), Member(
+        one, "copied", 2, "standby_leader", register=False, namespace="dr"
+    )
     standby.register("standby-leader")
     standby.lead()
-    assert (status_of(source), status_of(standby)) == (("ok", [source.node]), ("ok", [standby.node]))
+    assert (status_of(source), status_of(standby)) == (
+        ("ok", [source.node]),
+        ("ok", [standby.node]),
+    )
 
 
 def test_a_cluster_without_ties_is_unprotected_and_its_name_is_still_judged(one):
-    holder, other = primary(one, "moved", 1, register=False), Member(one, "moved", 2, register=False)
+    holder, other = primary(one, "moved", 1, register=False), Member(
+        one, "moved", 2, register=False
+    )
     holder.register("primary", Address="10.9.9.1")
     assert problems_of(holder) == "address-mismatch"
     other.register("primary", Address="10.9.9.2")
@@ -218,7 +333,11 @@ def test_a_cluster_without_ties_is_unprotected_and_its_name_is_still_judged(one)
     by_file = primary(one, "plain", 1, register=False)
     by_file.register("primary", ID="db")
     assert problems_of(by_file) == "not-declared"
-    by_file.register("primary", ID="db", Meta={"patroni-leader-key": "service/plain/leader", "patroni-member": "typo"})
+    by_file.register(
+        "primary",
+        ID="db",
+        Meta={"patroni-leader-key": "service/plain/leader", "patroni-member": "typo"},
+    )
     assert "unknown-holder" in problems_of(by_file)
 
 
@@ -245,14 +364,19 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
     leader.write("kv/service/repl/config", pause=True, synchronous_mode=True)
     cluster = clusters(one)["service/repl/leader"]
     assert (cluster["Status"], cluster["Paused"], cluster["SynchronousMode"]) == ("ok", True, True)
-    assert [(member.get("Synchronous"), member.get("LagBytes")) for member in cluster["Members"]] == [(None, None), (True, 0), (None, 1 << 32)]
+    assert [
+        (member.get("Synchronous"), member.get("LagBytes")) for member in cluster["Members"]
+    ] == [(None, None), (True, 0), (None, 1 << 32)]
     far.expire()
     assert problems_of(leader) == ""
     near.report("replica", "stopped")
     assert problems_of(leader) == "no-replica"
     near.expire()
     assert problems_of(leader) == "no-replica"
-    assert one.cli("operator", "patroni", "dismiss", "-no-replica", "service/repl/leader").returncode == 0
+    assert (
+        one.cli("operator", "patroni", "dismiss", "-no-replica", "service/repl/leader").returncode
+        == 0
+    )
     assert problems_of(leader) == ""
 
 
@@ -262,12 +386,21 @@ def test_the_list_can_be_filtered_paged_and_waited_for(one):
     token = grant(one, "pages", catalog + ' key_prefix "paged/page1/" { policy = "deny" }')
 
     def get(**query):
-        status, headers, text = one.request("GET", "/v1/operator/patroni?" + urlencode(query), token=token, timeout=90)
+        status, headers, text = one.request(
+            "GET", "/v1/operator/patroni?" + urlencode(query), token=token, timeout=90
+        )
         assert status == 200, text
-        return "".join(cluster["LeaderKey"][len("paged/page")] for cluster in json.loads(text)), int(headers["X-Consul-Index"])
+        return "".join(
+            cluster["LeaderKey"][len("paged/page")] for cluster in json.loads(text)
+        ), int(headers["X-Consul-Index"])
 
     assert (get(limit=2)[0], get(limit=2, after="paged/page2/leader")[0]) == ("02", "3")
-    assert get(filter='Members.Name == pg1 and Instances.Service != page0 and Paused == false', limit=1)[0] == "2"
+    assert (
+        get(
+            filter="Members.Name == pg1 and Instances.Service != page0 and Paused == false", limit=1
+        )[0]
+        == "2"
+    )
     # A filter must not reveal what the token may not read.
     assert get(filter='HolderNode == "page0-1" or LeaderKey contains page1')[0] == ""
     troubled, index = get(filter="Status != ok")
@@ -279,7 +412,13 @@ def test_the_list_can_be_filtered_paged_and_waited_for(one):
         troubled, later = waiting.result()
     assert troubled == "3" and later > index
     assert get(sort="status", limit=2)[0] == "30"
-    for query in "limit=0", "limit=-1", "limit=99999999999999999999", "sort=name", "sort=status&after=a":
+    for query in (
+        "limit=0",
+        "limit=-1",
+        "limit=99999999999999999999",
+        "sort=name",
+        "sort=status&after=a",
+    ):
         assert one.request("GET", "/v1/operator/patroni?" + query)[0] == 400, query
     assert one.request("GET", "/v1/operator/patroni?filter=Nothing==1")[0] == 500
 
@@ -289,18 +428,30 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
         cluster.wait_members()
         server = cluster.servers[0]
         wait_ties(server)
-        old, new, third = Member(server, "billing", 1, "primary"), Member(server, "billing", 2, "primary"), Member(server, "billing", 3)
+        old, new, third = (
+            Member(server, "billing", 1, "primary"),
+            Member(server, "billing", 2, "primary"),
+            Member(server, "billing", 3),
+        )
         with Browser(server) as page:
             page.sees("Patroni cluster billing has no primary.")
             # As in the tutorial, the service for replicas fails its check on the primary.
-            new.register("", "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}", Service="readers", ID="readers", Tags=[])
+            new.register(
+                "",
+                "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}",
+                Service="readers",
+                ID="readers",
+                Tags=[],
+            )
             page.sees("1 critical check")
             assert "The cluster is healthy" not in page.texts("main")[0]
             old.expire()
             new.lead()
             third.register("replica", "dial tcp 10.0.0.3:8008: connect: connection refused")
             page.sees("the catalog still lists pg1 as primary")
-            assert "billing may have two primaries: pg1 has not reported" in page.texts("section p")[0]
+            assert (
+                "billing may have two primaries: pg1 has not reported" in page.texts("section p")[0]
+            )
             third.report("replica", xlog_location=1 << 20)
             third.write("kv/service/billing/status", optime=4 << 20)
             third.write("kv/service/billing/sync", leader="pg2", sync_standby="pg3")
@@ -309,7 +460,9 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.sees("pg3", "dd")
             page.sees("3.0 MiB", "td")
             page.sees("pg2 at 10.0.0.2 port 5432, as primary.billing.service.consul", "dd")
-            page.sees("Omitted from the primary's name, because pg2 holds service/billing/leader.", "td")
+            page.sees(
+                "Omitted from the primary's name, because pg2 holds service/billing/leader.", "td"
+            )
             page.sees("1 critical check")
             assert "readers" not in page.texts("main")[0]
             page.picture("omitted")
@@ -319,25 +472,38 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.execute_script("confirm = () => true")
             page.click("Dismiss")
             wait_for("the warning to end", lambda: "two primaries" not in page.texts("main")[0], 60)
-            third.write("catalog/register", Node=third.node, SkipNodeUpdate=True, Check={"Name": "_node_maintenance", "Notes": "new disks"})
+            third.write(
+                "catalog/register",
+                Node=third.node,
+                SkipNodeUpdate=True,
+                Check={"Name": "_node_maintenance", "Notes": "new disks"},
+            )
             page.click("Nodes")
             page.sees("_node_maintenance on billing-3: new disks", "td")
             page.screen(360, 800)
-            assert page.execute_script("""return [...document.querySelectorAll('td[data-head=Address] > div')]
-                .every(cell => cell.offsetHeight < 2 * parseFloat(getComputedStyle(cell).lineHeight) - 1)""")
+            assert page.execute_script(
+                """return [...document.querySelectorAll('td[data-head=Address] > div')]
+                .every(cell => cell.offsetHeight < 2 * parseFloat(getComputedStyle(cell).lineHeight) - 1)"""
+            )
             page.screen(1200, 800)
             page.click("Services")
             page.sees("new disks", "td")
             page.click("billing")
             page.sees("because pg2 holds", "td")
-            assert [" ".join(row.split()) for row in page.texts("tr") if row.startswith("master.")] == ["master.billing.service.consul 10.0.0.2 port 5432"]
+            assert [
+                " ".join(row.split()) for row in page.texts("tr") if row.startswith("master.")
+            ] == ["master.billing.service.consul 10.0.0.2 port 5432"]
             page.sees("was omitted from the primary's name", "article")
             # Converting these values to text throws an exception.
-            third.write("kv/%s/members/%s" % (third.prefix, third.name), **dict.fromkeys(("role", "state", "timeline"), {"toString": 1}))
+            third.write(
+                "kv/%s/members/%s" % (third.prefix, third.name),
+                **dict.fromkeys(("role", "state", "timeline"), {"toString": 1})
+            )
             page.click("Locks")
             page.sees("pg3", "td")
             assert not page.faults()
-            # More clusters than fit on the page: the one with a problem is shown, and a search finds any other.
+            # More clusters than fit on the page: the one with a problem is shown, and a search
+            # finds any other.
             for number in range(101):
                 primary(server, "many%03d" % number, 1)
             Member(server, "zulu", 1)
@@ -346,4 +512,9 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.sees("Patroni cluster zulu", "h2")
             assert "many100" not in page.texts("main")[0]
             page.type("/", "many100-1")
-            wait_for("the search", lambda: [text for text in page.texts("h2") if "Patroni" in text] == ["Patroni cluster many100"], 60)
+            wait_for(
+                "the search",
+                lambda: [text for text in page.texts("h2") if "Patroni" in text]
+                == ["Patroni cluster many100"],
+                60,
+            )

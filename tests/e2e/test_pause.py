@@ -14,8 +14,11 @@ from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, Server, wait_for
 def query_while_stopped(server, request):
     """Sends a request that stays queued in the paused server's socket. Returns the connection."""
     connection = socket.create_connection((server.address, HTTP_PORT), timeout=60)
-    connection.sendall(("%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
-                        % request).encode())
+    connection.sendall(
+        (
+            "%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n" % request
+        ).encode()
+    )
     return connection
 
 
@@ -36,8 +39,9 @@ def value_of(body):
 
 
 def create_session(server, ttl):
-    status, _, body = server.request("PUT", "/v1/session/create",
-                                     json.dumps({"TTL": ttl, "Checks": []}))
+    status, _, body = server.request(
+        "PUT", "/v1/session/create", json.dumps({"TTL": ttl, "Checks": []})
+    )
     assert status == 200, body
     return json.loads(body)["ID"]
 
@@ -49,11 +53,14 @@ def test_a_paused_leader_never_returns_an_old_value():
             leader.store("k", "old-%d" % iteration)
             leader.pause()
             others = [server for server in cluster.servers if server is not leader]
-            wait_for("a write through the others",
-                     lambda: others[0].put("k", "new-%d" % iteration), 60)
+            wait_for(
+                "a write through the others", lambda: others[0].put("k", "new-%d" % iteration), 60
+            )
             time.sleep(3)
-            waiting = [query_while_stopped(leader, "GET /v1/kv/k" + query)
-                       for query in ["", "?consistent"] * 10]
+            waiting = [
+                query_while_stopped(leader, "GET /v1/kv/k" + query)
+                for query in ["", "?consistent"] * 10
+            ]
             leader.resume()
             for connection in waiting:
                 status, body = response_of(connection)
@@ -77,8 +84,9 @@ def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():
 
 def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
     # Let a renewal wait until a new leader is elected.
-    with Cluster(size=3, extra={"performance": {"raft_multiplier": 1,
-                                                "rpc_hold_timeout": "25s"}}) as cluster:
+    with Cluster(
+        size=3, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "25s"}}
+    ) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
         session = create_session(leader, "10s")
@@ -100,8 +108,19 @@ def test_a_busy_leader_continues_without_any_two_followers():
     paused, the others must take over without missing an entry."""
     with Cluster(5, PATIENT) as cluster:
         leader = cluster.wait_leader()
-        clients = [os.path.join(ROOT, "build", "release", "tests", "bench_clients"), leader.address, str(HTTP_PORT), "16", "200", "put", "100", "1"]
-        for pair in itertools.combinations([server for server in cluster.servers if server is not leader], 2):
+        clients = [
+            os.path.join(ROOT, "build", "release", "tests", "bench_clients"),
+            leader.address,
+            str(HTTP_PORT),
+            "16",
+            "200",
+            "put",
+            "100",
+            "1",
+        ]
+        for pair in itertools.combinations(
+            [server for server in cluster.servers if server is not leader], 2
+        ):
             for change in (Server.pause, Server.resume):
                 for server in pair:
                     change(server)

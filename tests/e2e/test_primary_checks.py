@@ -1,4 +1,5 @@
-"""Tests that servers and client agents learn the ties of their services, and run their checks when a Patroni member takes a new role.
+"""Tests that servers and client agents learn the ties of their services, and run their checks when
+a Patroni member takes a new role.
 
 The checks have an interval of years, so a check that passes was run because of the tie."""
 import json
@@ -41,9 +42,18 @@ def put(agent, path, body):
 
 
 def start_member(agent, scope):
-    """Creates the session of the member db1. Returns a function that writes one of the cluster's keys with it."""
-    session = json.loads(put(agent, "/v1/session/create", {"Name": scope + "-db1", "Checks": [], "Behavior": "delete"}))["ID"]
-    return lambda key, value: put(agent, "/v1/kv/service/%s/%s?acquire=%s" % (scope, key, session), value)
+    """Creates the session of the member db1. Returns a function that writes one of the cluster's
+    keys with it."""
+    session = json.loads(
+        put(
+            agent,
+            "/v1/session/create",
+            {"Name": scope + "-db1", "Checks": [], "Behavior": "delete"},
+        )
+    )["ID"]
+    return lambda key, value: put(
+        agent, "/v1/kv/service/%s/%s?acquire=%s" % (scope, key, session), value
+    )
 
 
 def member(role):
@@ -56,8 +66,18 @@ def passes(agent, service_id):
 
 def register_primary(agent, scope, check):
     start_member(agent, scope)("members/db1", member("primary"))
-    put(agent, "/v1/agent/service/register", {"Name": scope, "ID": scope + "/db1", "Address": "10.0.0.1", "Port": 5432,
-                                              "Tags": ["primary", "master"], "Check": check})
+    put(
+        agent,
+        "/v1/agent/service/register",
+        {
+            "Name": scope,
+            "ID": scope + "/db1",
+            "Address": "10.0.0.1",
+            "Port": 5432,
+            "Tags": ["primary", "master"],
+            "Check": check,
+        },
+    )
 
 
 def test_a_new_role_is_checked_at_once(agent, check):
@@ -70,8 +90,16 @@ def test_a_declared_service_is_checked_when_its_member_leads(agent, check):
     scope = "declared-" + agent.name
     write = start_member(agent, scope)
     write("members/db1", member("replica"))
-    put(agent, "/v1/agent/service/register", {"Name": scope, "Tags": ["master"], "Check": check, "Meta": {
-        "patroni-leader-key": "service/%s/leader" % scope, "patroni-member": "db1"}})
+    put(
+        agent,
+        "/v1/agent/service/register",
+        {
+            "Name": scope,
+            "Tags": ["master"],
+            "Check": check,
+            "Meta": {"patroni-leader-key": "service/%s/leader" % scope, "patroni-member": "db1"},
+        },
+    )
     write("leader", "db1")
     time.sleep(0.5)  # Nothing may happen, because PostgreSQL is still read-only.
     assert not passes(agent, scope)

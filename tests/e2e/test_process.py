@@ -52,8 +52,14 @@ def test_an_address_template_prefers_the_default_route_and_skips_link_local_addr
     """Regression test: {{ GetPrivateIP }} chose the first interface, a container bridge, and {{
     GetPublicIP }} chose a link-local address (169.254.0.0/16). In this setup, Consul 1.8.7 picks
     10.0.0.5 and finds no public address."""
-    done = subprocess.run(["unshare", "-n", "sh", "-c", INTERFACES, BINARY], stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        ["unshare", "-n", "sh", "-c", INTERFACES, BINARY],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert "invalid ip address: 10.0.0.5x" in done.stderr, done.stderr
     assert "invalid ip address: x" in done.stderr, done.stderr
 
@@ -78,8 +84,11 @@ def test_signals_that_the_parent_ignored_or_blocked_work():
         check = {"Name": "script", "Args": ["true"], "Interval": "1s", "Status": "warning"}
         status, _, body = server.request("PUT", "/v1/agent/check/register", json.dumps(check))
         assert status == 200, body
-        wait_for("a result", lambda: server.get_json("/v1/agent/checks")["script"]["Status"] !=
-                 "warning", 60)
+        wait_for(
+            "a result",
+            lambda: server.get_json("/v1/agent/checks")["script"]["Status"] != "warning",
+            60,
+        )
         assert server.get_json("/v1/agent/checks")["script"]["Status"] == "passing"
         assert server.stop() == 1
 
@@ -95,8 +104,14 @@ def test_a_second_server_leaves_the_first_ones_files_alone():
         server.start()
         cluster.wait_leader()
         config = os.path.join(cluster.dir, server.name + ".json")
-        second = subprocess.run(server.command(config), stdin=subprocess.DEVNULL,
-                                capture_output=True, text=True, timeout=60, check=False)
+        second = subprocess.run(
+            server.command(config),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
         assert second.returncode == 1
         assert "in use by another process" in second.stderr
         with open(pid_file, encoding="utf-8") as file:
@@ -133,8 +148,11 @@ def test_a_blocked_worker_does_not_block_shutdown():
         service = json.dumps({"Name": "service"})
         assert server.request("PUT", "/v1/agent/service/register", service)[0] == 200
         directory = os.path.join(server.data_dir, "services")
-        name = wait_for("the file of the service", lambda: [
-            name for name in os.listdir(directory) if "." not in name], 60)[0]
+        name = wait_for(
+            "the file of the service",
+            lambda: [name for name in os.listdir(directory) if "." not in name],
+            60,
+        )[0]
         os.mkfifo(os.path.join(directory, name + ".tmp"))
         assert server.request("PUT", "/v1/agent/service/register", service)[0] == 200
         assert server.stop(60) == 1

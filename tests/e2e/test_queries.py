@@ -1,5 +1,5 @@
-"""Tests prepared queries in one datacenter: on a client agent, with ACLs, through RPC and in snapshots.
-tests/conformance/http-query and dns-query compare a server's responses with Consul's."""
+"""Tests prepared queries in one datacenter: on a client agent, with ACLs, through RPC and in
+snapshots. tests/conformance/http-query and dns-query compare a server's responses with Consul's."""
 import json
 
 import dns.edns
@@ -16,30 +16,52 @@ from wire import Caller, Refused, archive
 @pytest.fixture(name="cluster", scope="module")
 def start_cluster():
     """DNS uses the anonymous token, which may read the nodes and all services but "secret"."""
-    settings = {**PATIENT, "session_ttl_min": "1s", "acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}}}
+    settings = {
+        **PATIENT,
+        "session_ttl_min": "1s",
+        "acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}},
+    }
     with Cluster(1, settings) as cluster:
         server = cluster.servers[0]
-        wait_for("the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60)
+        wait_for(
+            "the management token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60
+        )
         policy = grant(server, READ_CATALOG + ' service "secret" { policy = "deny" }')[1]
-        put(server, "/v1/acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"ID": policy}]})
-        wait_serving(cluster.start_agent({"acl": ACL, "dns_config": {"use_cache": True}}))  # It must not freeze results.
+        put(
+            server,
+            "/v1/acl/token/00000000-0000-0000-0000-000000000002",
+            {"Policies": [{"ID": policy}]},
+        )
+        # It must not freeze results.
+        wait_serving(cluster.start_agent({"acl": ACL, "dns_config": {"use_cache": True}}))
         yield cluster
 
 
 def create(agent, name, service, more=None, **selection):
-    status, _, text = agent.request("POST", "/v1/query", json.dumps({"Name": name, "Service": {"Service": service, **selection}, **(more or {})}))
+    status, _, text = agent.request(
+        "POST",
+        "/v1/query",
+        json.dumps({"Name": name, "Service": {"Service": service, **selection}, **(more or {})}),
+    )
     assert status == 200, text
     return json.loads(text)["ID"]
 
 
 def expect(cluster, name, wanted):
-    """Waits for less time than a mirror's blocking query lasts, so a change must wake that query."""
+    """Waits for less time than a mirror's blocking query lasts, so a change must wake that
+    query."""
     for agent in cluster.servers + cluster.agents:
-        wait_for("%s to be %s on %s" % (name, wanted, agent.name), lambda: resolve(agent, name + ".query.consul") == wanted, 20)
+        wait_for(
+            "%s to be %s on %s" % (name, wanted, agent.name),
+            lambda: resolve(agent, name + ".query.consul") == wanted,
+            20,
+        )
 
 
 def nodes(agent, name):
-    return sorted(entry["Node"]["Node"] for entry in agent.get_json("/v1/query/%s/execute" % name)["Nodes"])
+    return sorted(
+        entry["Node"]["Node"] for entry in agent.get_json("/v1/query/%s/execute" % name)["Nodes"]
+    )
 
 
 def test_an_agent_follows_the_catalog_and_the_definition(cluster):
@@ -55,14 +77,23 @@ def test_an_agent_follows_the_catalog_and_the_definition(cluster):
     expect(cluster, "follow", ["10.1.0.2"])
     register(server, "f3", "10.1.0.3", "second")
     expect(cluster, "follow", ["10.1.0.2", "10.1.0.3"])
-    assert resolve(agent, "follow.query.consul", "SRV") == ["1 1 5432 f2.node.dc1.consul.", "1 1 5432 f3.node.dc1.consul."]
+    assert resolve(agent, "follow.query.consul", "SRV") == [
+        "1 1 5432 f2.node.dc1.consul.",
+        "1 1 5432 f3.node.dc1.consul.",
+    ]
     assert agent.request("DELETE", "/v1/query/" + query)[0] == 200
     expect(cluster, "follow", "NXDOMAIN")
 
 
 def test_a_query_for_the_primary_follows_the_lock(cluster):
     pg = Patroni(cluster, "locked")
-    create(pg.server, "lock-", "locked", {"Template": {"Type": "name_prefix_match"}}, Tags=["${name.suffix}"])
+    create(
+        pg.server,
+        "lock-",
+        "locked",
+        {"Template": {"Type": "name_prefix_match"}},
+        Tags=["${name.suffix}"],
+    )
     expect(cluster, "lock-primary", ["10.0.0.1", "10.0.0.2"])
     for member in (1, 2):
         pg.lead(member)
@@ -100,10 +131,21 @@ def test_an_agent_sorts_for_itself_and_for_each_client(cluster):
     create(server, "by-agent", "near", Near="_agent")
 
     def first(name, subnet):
-        question = dns.message.make_query(name + ".query.consul", "A", use_edns=0, options=[dns.edns.ECSOption(subnet, 32)])
-        return {dns.query.udp(question, agent.address, 15, DNS_PORT, one_rr_per_rrset=True).answer[0][0].address for _ in range(12)}
+        question = dns.message.make_query(
+            name + ".query.consul", "A", use_edns=0, options=[dns.edns.ECSOption(subnet, 32)]
+        )
+        return {
+            dns.query.udp(question, agent.address, 15, DNS_PORT, one_rr_per_rrset=True)
+            .answer[0][0]
+            .address
+            for _ in range(12)
+        }
+
     wait_for("the agent's own instance", lambda: first("by-agent", "10.3.0.1") == {"10.3.0.9"}, 30)
-    assert agent.get_json("/v1/query/by-agent/execute?limit=1")["Nodes"][0]["Node"]["Node"] == agent.name
+    assert (
+        agent.get_json("/v1/query/by-agent/execute?limit=1")["Nodes"][0]["Node"]["Node"]
+        == agent.name
+    )
     for subnet in ("10.3.0.1", "10.3.0.3"):
         assert first("by-ip", subnet) == {subnet}
     assert len(first("by-ip", "10.9.9.9")) > 1
@@ -112,7 +154,11 @@ def test_an_agent_sorts_for_itself_and_for_each_client(cluster):
 def test_a_query_ends_with_a_session_that_a_check_ends(cluster):
     server = cluster.servers[0]
     register(server, "owner", "10.4.0.1", "owned")
-    session = put(server, "/v1/session/create", {"Node": "owner", "NodeChecks": [], "ServiceChecks": [{"ID": "pg"}]})["ID"]
+    session = put(
+        server,
+        "/v1/session/create",
+        {"Node": "owner", "NodeChecks": [], "ServiceChecks": [{"ID": "pg"}]},
+    )["ID"]
     query = create(server, "", "owned", {"Session": session}, IgnoreCheckIDs=["pg"])
     expect(cluster, query, ["10.4.0.1"])
     register(server, "owner", "10.4.0.1", "owned", status="critical")
@@ -125,7 +171,11 @@ def test_query_calls_of_consul_agents_and_servers_work(cluster):
     call = Caller(server)
     for number in (1, 2):
         register(server, "r%d" % number, "10.5.0.%d" % number, "rpc")
-    query = {"Name": "rpc", "Service": {"Service": "rpc", "Near": "_ip", "Tags": []}, "DNS": {"TTL": "3s"}}
+    query = {
+        "Name": "rpc",
+        "Service": {"Service": "rpc", "Near": "_ip", "Tags": []},
+        "DNS": {"TTL": "3s"},
+    }
     query["ID"] = call("PreparedQuery.Apply", Op="create", Query=query, Token=MASTER)
     assert call("PreparedQuery.Apply", Op="update", Query=query, Token=MASTER) == query["ID"]
     stored = call("PreparedQuery.Get", QueryID=query["ID"], Token=MASTER)["Queries"][0]
@@ -133,8 +183,17 @@ def test_query_calls_of_consul_agents_and_servers_work(cluster):
     assert stored in call("PreparedQuery.List", Token=MASTER)["Queries"]
     assert call("PreparedQuery.Explain", QueryIDOrName="RPC", Token=MASTER)["Query"] == stored
     for number in (1, 2):
-        found = call("PreparedQuery.Execute", QueryIDOrName="rpc", Limit=1, Connect=False, Source={"Ip": "10.5.0.%d" % number})
-        assert ([entry["Node"]["Node"] for entry in found["Nodes"]], found["DNS"]) == (["r%d" % number], {"TTL": "3s"})
+        found = call(
+            "PreparedQuery.Execute",
+            QueryIDOrName="rpc",
+            Limit=1,
+            Connect=False,
+            Source={"Ip": "10.5.0.%d" % number},
+        )
+        assert ([entry["Node"]["Node"] for entry in found["Nodes"]], found["DNS"]) == (
+            ["r%d" % number],
+            {"TTL": "3s"},
+        )
     found = call("PreparedQuery.ExecuteRemote", Query=stored, Limit=-1)
     assert (len(found["Nodes"]), found["Datacenter"]) == (2, "dc1")
     with pytest.raises(Refused, match="ACL not found"):
@@ -149,22 +208,53 @@ def test_query_calls_of_consul_agents_and_servers_work(cluster):
 
 def test_a_template_has_escapes_and_blanks_as_in_consul(cluster):
     server = cluster.servers[0]
-    create(server, "escape", "s", {"Template": {"Type": "name_prefix_match", "Regexp": "(e)"}},
-           Tags=["a$$b", "$${x}", "a$", "$$${name.full}", "${ match( 1 ) }"])
-    assert server.get_json("/v1/query/escaped/explain")["Query"]["Service"]["Tags"] == ["a$b", "${x}", "a$", "$escaped", "e"]
+    create(
+        server,
+        "escape",
+        "s",
+        {"Template": {"Type": "name_prefix_match", "Regexp": "(e)"}},
+        Tags=["a$$b", "$${x}", "a$", "$$${name.full}", "${ match( 1 ) }"],
+    )
+    assert server.get_json("/v1/query/escaped/explain")["Query"]["Service"]["Tags"] == [
+        "a$b",
+        "${x}",
+        "a$",
+        "$escaped",
+        "e",
+    ]
 
 
-@pytest.mark.parametrize("body, error", [
-    ({"Name": "x" * 1025}, "too large"),
-    ({"Service": {"Service": "s", "Tags": ["t"] * 257}}, "too large"),
-    ({"Service": {"Service": "s", "Failover": {"Targets": [{"Peer": "p"}]}}}, "Failover.Targets with a Peer, Partition or Namespace is not supported"),
-    ({"Service": {"Service": "s", "Failover": {"Targets": [{"Datacenter": "dc2", "Partition": "p"}]}}}, "is not supported"),
-    ({"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${match(1) + 1}"}}, "Bad evaluation"),
-    ({"Session": "short"}, "invalid session")])
+@pytest.mark.parametrize(
+    "body, error",
+    [
+        ({"Name": "x" * 1025}, "too large"),
+        ({"Service": {"Service": "s", "Tags": ["t"] * 257}}, "too large"),
+        (
+            {"Service": {"Service": "s", "Failover": {"Targets": [{"Peer": "p"}]}}},
+            "Failover.Targets with a Peer, Partition or Namespace is not supported",
+        ),
+        (
+            {
+                "Service": {
+                    "Service": "s",
+                    "Failover": {"Targets": [{"Datacenter": "dc2", "Partition": "p"}]},
+                }
+            },
+            "is not supported",
+        ),
+        (
+            {"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${match(1) + 1}"}},
+            "Bad evaluation",
+        ),
+        ({"Session": "short"}, "invalid session"),
+    ],
+)
 def test_a_definition_that_cannot_be_honoured_changes_nothing(cluster, body, error):
     server = cluster.servers[0]
     before = server.get_json("/v1/query")
-    status, _, text = server.request("POST", "/v1/query", json.dumps({"Name": "bad", "Service": {"Service": "s"}, **body}))
+    status, _, text = server.request(
+        "POST", "/v1/query", json.dumps({"Name": "bad", "Service": {"Service": "s"}, **body})
+    )
     assert status == 500 and error in text.decode()
     assert server.get_json("/v1/query") == before
 
@@ -193,26 +283,61 @@ def test_snapshots_replace_the_queries_in_both_formats():
         register(server, "db", "10.7.0.1", "pg")
         session = put(server, "/v1/session/create", {"Node": "db", "Checks": []})["ID"]
         create(server, "bound", "pg", {"Session": session}, Tags=[], NodeMeta={})
-        create(server, "", "${name.full}", {"Template": {"Type": "name_prefix_match", "Regexp": "(.*?)"}, "Token": "t"})
+        create(
+            server,
+            "",
+            "${name.full}",
+            {"Template": {"Type": "name_prefix_match", "Regexp": "(.*?)"}, "Token": "t"},
+        )
 
         def definitions():
             return [{**query, "ModifyIndex": 0} for query in server.get_json("/v1/query")]
+
         before = definitions()
-        for data in [server.request("GET", "/v1/snapshot" + query)[2] for query in ("", "?format=consul")]:
+        for data in [
+            server.request("GET", "/v1/snapshot" + query)[2] for query in ("", "?format=consul")
+        ]:
             create(server, "later", "pg")
             put(server, "/v1/session/destroy/" + session)
             index = int(server.request("GET", "/v1/query")[1]["X-Consul-Index"])
             status, _, report = server.request("PUT", "/v1/snapshot", data)
             assert status == 200 and b"Left out" not in report
-            assert definitions() == before and int(server.request("GET", "/v1/query")[1]["X-Consul-Index"]) > index
-            assert [nodes(server, name) for name in ("bound", "pg", "later")] == [["db"], ["db"], []]
+            assert (
+                definitions() == before
+                and int(server.request("GET", "/v1/query")[1]["X-Consul-Index"]) > index
+            )
+            assert [nodes(server, name) for name in ("bound", "pg", "later")] == [
+                ["db"],
+                ["db"],
+                [],
+            ]
         assert b"From Consul: 2 prepared queries" in report
-        foreign = {"ID": session, "Name": "hil", "Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${1 + 1}"}}
-        assert b"Left out: 1 prepared queries" in server.request("PUT", "/v1/snapshot", archive([(7, foreign)]))[2]
+        foreign = {
+            "ID": session,
+            "Name": "hil",
+            "Template": {"Type": "name_prefix_match"},
+            "Service": {"Service": "${1 + 1}"},
+        }
+        assert (
+            b"Left out: 1 prepared queries"
+            in server.request("PUT", "/v1/snapshot", archive([(7, foreign)]))[2]
+        )
         assert server.get_json("/v1/query") == []
 
 
-@pytest.mark.parametrize("failover", [{"Targets": [{"Datacenter": "dc2"}], "NearestN": 1}, {"Targets": [{"Datacenter": "dc2"}], "Datacenters": ["dc3"]},
-                                      {"Targets": ["dc2"]}, {"Targets": [{"Datacenter": 2}]}])
+@pytest.mark.parametrize(
+    "failover",
+    [
+        {"Targets": [{"Datacenter": "dc2"}], "NearestN": 1},
+        {"Targets": [{"Datacenter": "dc2"}], "Datacenters": ["dc3"]},
+        {"Targets": ["dc2"]},
+        {"Targets": [{"Datacenter": 2}]},
+    ],
+)
 def test_malformed_failover_targets_are_refused(cluster, failover):
-    assert cluster.servers[0].request("POST", "/v1/query", json.dumps({"Service": {"Service": "s", "Failover": failover}}))[0] == 400
+    assert (
+        cluster.servers[0].request(
+            "POST", "/v1/query", json.dumps({"Service": {"Service": "s", "Failover": failover}})
+        )[0]
+        == 400
+    )

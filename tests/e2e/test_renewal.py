@@ -26,12 +26,16 @@ DAY = 86400
 @pytest.fixture(name="clock_shim", scope="module")
 def build_clock_shim(tmp_path_factory):
     path = tmp_path_factory.mktemp("shim") / "clock_shim.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", path, pathlib.Path(__file__).with_name("clock_shim.c")], check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-o", path, pathlib.Path(__file__).with_name("clock_shim.c")],
+        check=True,
+    )
     return str(path)
 
 
 class Clocked:
     """A host whose wall clock is `days` ahead."""
+
     days = 0
 
     def set_clock(self, days):
@@ -42,14 +46,23 @@ class Clocked:
 
     def command(self, path):
         self.set_clock(self.days)
-        return ["env", "LD_PRELOAD=" + self.cluster.shim, "CLOCK_SHIM_FILE=%s.clock" % self.log_path,
-                "ASAN_OPTIONS=verify_asan_link_order=0", *super().command(path)]
+        return [
+            "env",
+            "LD_PRELOAD=" + self.cluster.shim,
+            "CLOCK_SHIM_FILE=%s.clock" % self.log_path,
+            "ASAN_OPTIONS=verify_asan_link_order=0",
+            *super().command(path),
+        ]
 
     def renewals(self):
         return len(re.findall("received a certificate|issued a new certificate", self.log()))
 
     def gauge(self, name):
-        return next(gauge["Value"] for gauge in self.get_json("/v1/agent/metrics")["Gauges"] if gauge["Name"].endswith(name))
+        return next(
+            gauge["Value"]
+            for gauge in self.get_json("/v1/agent/metrics")["Gauges"]
+            if gauge["Name"].endswith(name)
+        )
 
 
 class ClockedServer(Clocked, Server):
@@ -78,7 +91,12 @@ class ClockedAgent(Clocked, Agent):
 def create_ca(directory, *options):
     """Returns the paths of a new CA's certificate and key."""
     directory.mkdir()
-    subprocess.run([BINARY, "tls", "ca", "create", "-common-name", directory.name, *options], cwd=directory, capture_output=True, check=True)
+    subprocess.run(
+        [BINARY, "tls", "ca", "create", "-common-name", directory.name, *options],
+        cwd=directory,
+        capture_output=True,
+        check=True,
+    )
     return directory / "consul-agent-ca.pem", directory / "consul-agent-ca-key.pem"
 
 
@@ -86,13 +104,25 @@ class Site(Cluster):
     """A cluster with the settings of docs/how-to/certificates.md."""
 
     def __init__(self, shim, size, ca, agent_days=365, **more):
-        super().__init__(size, {**PATIENT, "encrypt": GOSSIP_KEY, "verify_incoming": True, "verify_server_hostname": True,
-                                "connect": {"ca_config": {"leaf_cert_ttl": "%dh" % (agent_days * 24)}}, **more}, server_class=ClockedServer)
+        super().__init__(
+            size,
+            {
+                **PATIENT,
+                "encrypt": GOSSIP_KEY,
+                "verify_incoming": True,
+                "verify_server_hostname": True,
+                "connect": {"ca_config": {"leaf_cert_ttl": "%dh" % (agent_days * 24)}},
+                **more,
+            },
+            server_class=ClockedServer,
+        )
         self.shim = shim
         self.use_ca(*ca)
 
     def use_ca(self, certificates, key):
-        self.extra.update(ca_file=str(certificates), auto_encrypt={"allow_tls": True, "ca_key_file": str(key)})
+        self.extra.update(
+            ca_file=str(certificates), auto_encrypt={"allow_tls": True, "ca_key_file": str(key)}
+        )
 
     def add_agent(self, **extra):
         agent = ClockedAgent(self, 100 + len(self.agents))
@@ -118,7 +148,9 @@ class Lock:
 
     def __init__(self, agent):
         self.agent = agent
-        self.session = json.loads(agent.request("PUT", "/v1/session/create", '{"TTL": "120s", "Checks": []}')[2])["ID"]
+        self.session = json.loads(
+            agent.request("PUT", "/v1/session/create", '{"TTL": "120s", "Checks": []}')[2]
+        )["ID"]
         assert agent.put("leader", "", "?acquire=" + self.session)
 
     def check(self):
@@ -135,8 +167,16 @@ def run_for_three_years(site, step_days, steps_between_restarts):
     for step in range(1, steps + 1):
         counts = {agent: agent.renewals() for agent in site.agents if agent.alive()}
         site.set_clocks(step * step_days)
-        wait_for("the agents' renewals", lambda: all(agent.renewals() > count for agent, count in counts.items()), 60)
-        wait_for("the servers' renewals", lambda: all(server.days_left() > 180 for server in site.live()), 60)
+        wait_for(
+            "the agents' renewals",
+            lambda: all(agent.renewals() > count for agent, count in counts.items()),
+            60,
+        )
+        wait_for(
+            "the servers' renewals",
+            lambda: all(server.days_left() > 180 for server in site.live()),
+            60,
+        )
         if step == leaves:
             for host in absent:
                 host.kill()
@@ -144,10 +184,15 @@ def run_for_three_years(site, step_days, steps_between_restarts):
             for host in absent:
                 site.restart(host)
         elif step % steps_between_restarts == 0 and not leaves < step < returns:
-            site.restart(site.servers[0])  # The other servers must accept it with what they have renewed.
+            # The other servers must accept it with what they have renewed.
+            site.restart(site.servers[0])
         lock.check()
     assert site.servers[1].log().count("---- started") == 1 and site.servers[1].renewals() > 3
-    wait_for("no faults", lambda: all(host.gauge("tls.faults") == 0 for host in site.servers + site.agents), 60)
+    wait_for(
+        "no faults",
+        lambda: all(host.gauge("tls.faults") == 0 for host in site.servers + site.agents),
+        60,
+    )
 
 
 def test_a_site_runs_for_three_years(clock_shim, tmp_path):
@@ -184,11 +229,24 @@ def test_a_backup_does_not_yield_a_servers_certificate(clock_shim, tmp_path):
         assert len(keys) == 1 and keys[0] != ca[1].read_bytes()
 
         # That key belongs to the CA for agents. It can sign the name of a server, to no effect.
-        issuer = x509.load_pem_x509_certificate(re.search(rb"-----BEGIN CERT.*?END CERTIFICATE-----", backup, re.S)[0])
+        issuer = x509.load_pem_x509_certificate(
+            re.search(rb"-----BEGIN CERT.*?END CERTIFICATE-----", backup, re.S)[0]
+        )
         real, key = server.certificate(), ec.generate_private_key(ec.SECP256R1())
-        forged = x509.CertificateBuilder(issuer.subject, real.subject, key.public_key(), 1, real.not_valid_before, real.not_valid_after)
-        forged = forged.add_extension(x509.SubjectAlternativeName([x509.DNSName("server.dc1.consul")]), False)
-        pem = forged.sign(serialization.load_pem_private_key(keys[0], None), hashes.SHA256()).public_bytes(PEM).decode() + key_pem(key)
+        forged = x509.CertificateBuilder(
+            issuer.subject,
+            real.subject,
+            key.public_key(),
+            1,
+            real.not_valid_before,
+            real.not_valid_after,
+        )
+        forged = forged.add_extension(
+            x509.SubjectAlternativeName([x509.DNSName("server.dc1.consul")]), False
+        )
+        pem = forged.sign(
+            serialization.load_pem_private_key(keys[0], None), hashes.SHA256()
+        ).public_bytes(PEM).decode() + key_pem(key)
         assert is_trusted(site, pem)
         with connect(site, pem, b"P") as link:
             assert link.recv(1) == b""
@@ -201,26 +259,54 @@ def test_failing_renewals_are_reported_before_the_expiry(clock_shim, tmp_path):
         assert agent.request("PUT", "/v1/agent/token/agent", '{"Token": ""}')[0] == 200
         site.set_clocks(250)
         wait_for("the fault", lambda: agent.gauge("tls.faults") == 1, 60)
-        assert "cannot be renewed: Permission denied" in agent.log() and 114 < agent.gauge("cert.expiry") / DAY < 116
-        assert agent.request("PUT", "/v1/agent/token/agent", json.dumps({"Token": MASTER}))[0] == 200
+        assert (
+            "cannot be renewed: Permission denied" in agent.log()
+            and 114 < agent.gauge("cert.expiry") / DAY < 116
+        )
+        assert (
+            agent.request("PUT", "/v1/agent/token/agent", json.dumps({"Token": MASTER}))[0] == 200
+        )
         wait_for("the renewal", lambda: agent.gauge("tls.faults") == 0, 60)
 
 
-def test_a_certificate_from_a_file_is_only_monitored_until_a_reload_replaces_it(clock_shim, tmp_path):
+def test_a_certificate_from_a_file_is_only_monitored_until_a_reload_replaces_it(
+    clock_shim, tmp_path
+):
     ca = create_ca(tmp_path / "ca")
-    subprocess.run([BINARY, "tls", "cert", "create", "-server"], cwd=tmp_path / "ca", capture_output=True, check=True)
-    site = Site(clock_shim, 1, ca, cert_file=str(tmp_path / "ca/dc1-server-consul-0.pem"), key_file=str(tmp_path / "ca/dc1-server-consul-0-key.pem"))
+    subprocess.run(
+        [BINARY, "tls", "cert", "create", "-server"],
+        cwd=tmp_path / "ca",
+        capture_output=True,
+        check=True,
+    )
+    site = Site(
+        clock_shim,
+        1,
+        ca,
+        cert_file=str(tmp_path / "ca/dc1-server-consul-0.pem"),
+        key_file=str(tmp_path / "ca/dc1-server-consul-0-key.pem"),
+    )
     site.extra["auto_encrypt"] = {"allow_tls": True}
     with site:
         server = site.servers[0]
-        for days, state, line in ((340, "expiring", "the certificate expires soon"), (366, "expired", "the certificate has expired")):
+        for days, state, line in (
+            (340, "expiring", "the certificate expires soon"),
+            (366, "expired", "the certificate has expired"),
+        ):
             server.set_clock(days)
-            assert server.states() == server.states() == [state, "ok"] and server.log().count(line) == 1
+            assert (
+                server.states() == server.states() == [state, "ok"]
+                and server.log().count(line) == 1
+            )
         site.extra.update(cert_file=None, key_file=None)
         site.use_ca(ca[0], create_ca(tmp_path / "other")[1])
         assert server.reload()[0] == 500 and server.days_left() < 0
         site.use_ca(*ca)
-        assert server.reload()[0] == 200 and server.days_left() > 360 and server.states() == ["ok", "ok"]
+        assert (
+            server.reload()[0] == 200
+            and server.days_left() > 360
+            and server.states() == ["ok", "ok"]
+        )
 
 
 def test_an_agent_gets_its_certificate_while_gossip_is_blocked(clock_shim, tmp_path):
@@ -232,17 +318,34 @@ def test_an_agent_gets_its_certificate_while_gossip_is_blocked(clock_shim, tmp_p
         agent.store("k", "v")
 
 
-@pytest.mark.parametrize("change, error", [
-    ({"server": False, "auto_encrypt": {"ca_key_file": "ca/consul-agent-ca-key.pem"}}, "can only be used on a server"),
-    ({"ca_file": ""}, "needs a CA"),
-    ({"cert_file": "a", "key_file": "b"}, "replaces cert_file"),
-    ({"auto_encrypt": {"ca_key_file": "missing"}}, "No such file"),
-    ({"auto_encrypt": {"ca_key_file": "ca/consul-agent-ca.pem"}}, "not an unencrypted private key"),
-    ({"domain": "example"}, "permitted subtree violation"),
-])
+@pytest.mark.parametrize(
+    "change, error",
+    [
+        (
+            {"server": False, "auto_encrypt": {"ca_key_file": "ca/consul-agent-ca-key.pem"}},
+            "can only be used on a server",
+        ),
+        ({"ca_file": ""}, "needs a CA"),
+        ({"cert_file": "a", "key_file": "b"}, "replaces cert_file"),
+        ({"auto_encrypt": {"ca_key_file": "missing"}}, "No such file"),
+        (
+            {"auto_encrypt": {"ca_key_file": "ca/consul-agent-ca.pem"}},
+            "not an unencrypted private key",
+        ),
+        ({"domain": "example"}, "permitted subtree violation"),
+    ],
+)
 def test_validate_rejects_a_key_that_cannot_be_used(tmp_path, change, error):
     certificate, key = create_ca(tmp_path / "ca", "-name-constraint")
-    config = {"server": True, "data_dir": "data", "bind_addr": "127.0.0.1", "ca_file": str(certificate), "auto_encrypt": {"ca_key_file": str(key)}}
+    config = {
+        "server": True,
+        "data_dir": "data",
+        "bind_addr": "127.0.0.1",
+        "ca_file": str(certificate),
+        "auto_encrypt": {"ca_key_file": str(key)},
+    }
     (tmp_path / "a.json").write_text(json.dumps({**config, **change}))
-    result = subprocess.run([BINARY, "validate", "a.json"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        [BINARY, "validate", "a.json"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
     assert result.returncode == 1 and error in result.stdout + result.stderr

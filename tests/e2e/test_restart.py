@@ -80,7 +80,9 @@ def client_agent():
         agent.stop()
         agent.sockets = Sockets(agent.address)
         agent.start()
-        agent.request("PUT", "/v1/agent/service/register", json.dumps({"Name": "db", "Check": {"TTL": "1h"}}))
+        agent.request(
+            "PUT", "/v1/agent/service/register", json.dumps({"Name": "db", "Check": {"TTL": "1h"}})
+        )
         agent.request("PUT", "/v1/agent/check/pass/service:db")
         wait_for("the service in DNS", lambda: query_dns(agent) is None, 60)
         yield agent
@@ -96,10 +98,15 @@ def restart(agent, clients, end):
         before = [client.responded for client in clients]
         end()
         agent.start()
-        wait_for("answers to all", lambda: all(a.responded > b + 5 for a, b in zip(clients, before)), 60)
+        wait_for(
+            "answers to all", lambda: all(a.responded > b + 5 for a, b in zip(clients, before)), 60
+        )
     for client in clients:
         client.end()
-        print("%s: %d answers, longest wait %.3f s" % (client.send.__name__, client.responded, client.longest))
+        print(
+            "%s: %d answers, longest wait %.3f s"
+            % (client.send.__name__, client.responded, client.longest)
+        )
     return [failure for client in clients for failure in client.failures]
 
 

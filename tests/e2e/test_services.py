@@ -14,6 +14,7 @@ PORTS = (6432, 6433, 6434)
 
 class Role(http.server.BaseHTTPRequestHandler):
     """Imitates Patroni's /replica endpoint, which returns 200 on a replica and 503 otherwise."""
+
     status = 200
 
     def do_GET(self):
@@ -25,17 +26,34 @@ class Role(http.server.BaseHTTPRequestHandler):
 
 
 def definitions(address, port):
-    return {"services": [
-        {"name": "db-replica", "id": "db-replica-%d" % number, "port": pooler,
-         "checks": [{"name": "replica", "http": "http://%s:%d/replica" % (address, port),
-                     "interval": "1s", "timeout": "30s"}]}
-        for number, pooler in enumerate(PORTS)]}
+    return {
+        "services": [
+            {
+                "name": "db-replica",
+                "id": "db-replica-%d" % number,
+                "port": pooler,
+                "checks": [
+                    {
+                        "name": "replica",
+                        "http": "http://%s:%d/replica" % (address, port),
+                        "interval": "1s",
+                        "timeout": "30s",
+                    }
+                ],
+            }
+            for number, pooler in enumerate(PORTS)
+        ]
+    }
 
 
 def dig(server, *arguments):
-    response = subprocess.run(["dig", "+short", "+time=5", "+tries=3", "@" + server.address,
-                               "-p", str(DNS_PORT)] + list(arguments),
-                              capture_output=True, text=True, check=False)
+    response = subprocess.run(
+        ["dig", "+short", "+time=5", "+tries=3", "@" + server.address, "-p", str(DNS_PORT)]
+        + list(arguments),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if response.returncode != 0:  # Do not mistake a timeout for an empty response.
         raise OSError("dig: %s" % response.stdout)
     return sorted(response.stdout.split("\n")[:-1])
@@ -67,15 +85,22 @@ def test_poolers_of_a_replica_are_found_by_srv_while_their_check_passes():
 
         # A service registered through the API survives a restart. A service removed from the
         # configuration disappears on reload.
-        assert server.request("PUT", "/v1/agent/service/register", json.dumps(
-            {"name": "kept", "port": 1234}))[0] == 200
+        assert (
+            server.request(
+                "PUT", "/v1/agent/service/register", json.dumps({"name": "kept", "port": 1234})
+            )[0]
+            == 200
+        )
         wait_for("the registered service", lambda: dig(server, "SRV", "kept.service.consul"), 60)
         server.stop()
         server.start()
         cluster.wait_leader()
-        wait_for("the service after a restart",
-                 lambda: dig(server, "SRV", "kept.service.consul") ==
-                 ["1 1 1234 %s.node.dc1.consul." % server.name], 60)
+        wait_for(
+            "the service after a restart",
+            lambda: dig(server, "SRV", "kept.service.consul")
+            == ["1 1 1234 %s.node.dc1.consul." % server.name],
+            60,
+        )
         cluster.extra["services"] = cluster.extra["services"][:1]
         with open(os.path.join(cluster.dir, server.name + ".json"), "w", encoding="utf-8") as file:
             json.dump(server.config(), file)

@@ -32,7 +32,9 @@ def acquire(server, key, session):
 
 def unreachable(server, node):
     checks = server.get_json("/v1/health/node/" + node)
-    return any(check["CheckID"] == "serfHealth" and check["Status"] == "critical" for check in checks)
+    return any(
+        check["CheckID"] == "serfHealth" and check["Status"] == "critical" for check in checks
+    )
 
 
 def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_network():
@@ -56,6 +58,7 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
             def gone():
                 renew(leader, free)
                 return not there(leader, bound)
+
             wait_for("the end of the session that depends on it", gone, 60)
             renew(leader, free)
             assert there(leader, free)
@@ -84,4 +87,6 @@ def test_a_new_leader_keeps_lock_delays_and_restarts_session_ttls():
         wait_for("the lock", lambda: acquire(other, "lock", waiter) is True, 60)
         assert time.monotonic() - destroyed >= LOCK_DELAY_S, "granted in lock-delay"
         wait_for("the end of the session that nobody renews", lambda: not there(other, mortal), 90)
-        assert time.monotonic() - killed >= 2 * TTL_S, "the new leader took over an earlier deadline"
+        assert (
+            time.monotonic() - killed >= 2 * TTL_S
+        ), "the new leader took over an earlier deadline"

@@ -14,15 +14,37 @@ SERVERS = "s1=10.0.0.1,s2=10.0.0.2,s3=10.0.0.3"
 
 
 def site(directory, *arguments):
-    return subprocess.run([BINARY, "site", *arguments], cwd=directory, capture_output=True, text=True, timeout=120, check=False, umask=0)
+    return subprocess.run(
+        [BINARY, "site", *arguments],
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+        umask=0,
+    )
 
 
 def tree(directory):
-    return {str(path.relative_to(directory)): path.is_file() and path.read_text() for path in directory.rglob("*")}
+    return {
+        str(path.relative_to(directory)): path.is_file() and path.read_text()
+        for path in directory.rglob("*")
+    }
 
 
 def test_each_host_gets_only_its_own_secrets(tmp_path):
-    done = site(tmp_path, "create", "-server", SERVERS, "-database", "s1,db1", "-scope", "main", "-app", "app1=fd00::21")
+    done = site(
+        tmp_path,
+        "create",
+        "-server",
+        SERVERS,
+        "-database",
+        "s1,db1",
+        "-scope",
+        "main",
+        "-app",
+        "app1=fd00::21",
+    )
     assert done.returncode == 0, done.stderr
     for path in tmp_path.rglob("*"):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
@@ -31,38 +53,53 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     assert set(tree(hosts / "app1")) == common
     assert set(tree(hosts / "db1")) == common | {"patroni-main.yml"}
     assert set(tree(hosts / "s1")) == common | {"patroni-main.yml", "server.hcl", "ca-key.pem"}
-    secrets = re.findall(r'(?:initial_management|site_key) = "(.*)"', (hosts / "s2" / "server.hcl").read_text())
+    secrets = re.findall(
+        r'(?:initial_management|site_key) = "(.*)"', (hosts / "s2" / "server.hcl").read_text()
+    )
     assert len(secrets) == 2
     for text in [*tree(hosts / "db1").values(), done.stdout]:
         assert not any(secret in text for secret in [*secrets, "PRIVATE KEY"])
     assert (hosts / "db1" / "patroni-main.yml").read_text() in done.stdout
 
 
-@pytest.mark.parametrize("arguments, message", [
-    ("create -server " + SERVERS, "site already exists"),
-    ("create -dir new -server s1=10.0.0.1,s2=10.0.0.2", "needs 3, 5 or 7 servers"),
-    ("create -dir new -app a", "needs 3, 5 or 7 servers"),
-    ("create -dir new -server s1=10.0.0.1 -data-dir relative", "-data-dir must be an absolute path"),
-    ('create -dir new -server s1=10.0.0.1 -config-dir /a"b', "-config-dir must be an absolute path"),
-    ("create -dir new -server s1=10.0.0.1 -datacenter d.c", "Invalid datacenter"),
-    ("create -dir new -server s1=10.0.0.1 -app a -service " + ",".join(letter * 60 for letter in "abc"), "do not fit in a token"),
-    ("add", "Name at least one host"),
-    ("add -dir missing -app a", "Cannot read missing/site.hcl"),
-    ("add -app new,s1", "site/hosts/s1 already exists"),
-    ("add -app ../a", "Invalid host name"),
-    ("add -app a:b", "Invalid host name"),
-    ("add -app a,", "Invalid host name"),
-    ("add -app " + "a" * 64, "Invalid host name"),
-    ("add -app a=0.0.0.0", "Invalid address"),
-    ("add -app a=example.com", "Invalid address"),
-    ("add -app a=10.0.0.7,b=10.0.0.7", "have the same address"),
-    ("add -app a=10.0.0.7 -server a=10.0.0.8", "has two addresses"),
-    ("add -server s4", "needs an address"),
-    ("add -database db1", "together with -scope"),
-    ("add -app a -scope main", "together with -scope"),
-    ("add -database db1 -scope a/b", "Invalid scope"),
-    ("add -server s4=10.0.0.4 -service web", "-service applies to"),
-])
+@pytest.mark.parametrize(
+    "arguments, message",
+    [
+        ("create -server " + SERVERS, "site already exists"),
+        ("create -dir new -server s1=10.0.0.1,s2=10.0.0.2", "needs 3, 5 or 7 servers"),
+        ("create -dir new -app a", "needs 3, 5 or 7 servers"),
+        (
+            "create -dir new -server s1=10.0.0.1 -data-dir relative",
+            "-data-dir must be an absolute path",
+        ),
+        (
+            'create -dir new -server s1=10.0.0.1 -config-dir /a"b',
+            "-config-dir must be an absolute path",
+        ),
+        ("create -dir new -server s1=10.0.0.1 -datacenter d.c", "Invalid datacenter"),
+        (
+            "create -dir new -server s1=10.0.0.1 -app a -service "
+            + ",".join(letter * 60 for letter in "abc"),
+            "do not fit in a token",
+        ),
+        ("add", "Name at least one host"),
+        ("add -dir missing -app a", "Cannot read missing/site.hcl"),
+        ("add -app new,s1", "site/hosts/s1 already exists"),
+        ("add -app ../a", "Invalid host name"),
+        ("add -app a:b", "Invalid host name"),
+        ("add -app a,", "Invalid host name"),
+        ("add -app " + "a" * 64, "Invalid host name"),
+        ("add -app a=0.0.0.0", "Invalid address"),
+        ("add -app a=example.com", "Invalid address"),
+        ("add -app a=10.0.0.7,b=10.0.0.7", "have the same address"),
+        ("add -app a=10.0.0.7 -server a=10.0.0.8", "has two addresses"),
+        ("add -server s4", "needs an address"),
+        ("add -database db1", "together with -scope"),
+        ("add -app a -scope main", "together with -scope"),
+        ("add -database db1 -scope a/b", "Invalid scope"),
+        ("add -server s4=10.0.0.4 -service web", "-service applies to"),
+    ],
+)
 def test_a_command_that_fails_changes_nothing(tmp_path, arguments, message):
     assert site(tmp_path, "create", "-server", SERVERS).returncode == 0
     before = tree(tmp_path)
@@ -78,17 +115,37 @@ class SiteServer(Server):
         return {"client_addr": self.address, "ports": {"serf_wan": -1}, **PATIENT}
 
     def command(self, path):
-        return [BINARY, "agent", "-config-dir", self.cluster.dir + "/site/hosts/server-1", "-config-file", path]
+        return [
+            BINARY,
+            "agent",
+            "-config-dir",
+            self.cluster.dir + "/site/hosts/server-1",
+            "-config-file",
+            path,
+        ]
 
 
 @pytest.fixture(name="server", scope="module")
 def start_site():
     cluster = Cluster(1, server_class=SiteServer)
     server, directory = cluster.servers[0], pathlib.Path(cluster.dir, "site")
-    site(cluster.dir, "create", "-server", "server-1=" + server.address, "-config-dir", directory, "-data-dir", server.data_dir).check_returncode()
+    site(
+        cluster.dir,
+        "create",
+        "-server",
+        "server-1=" + server.address,
+        "-config-dir",
+        directory,
+        "-data-dir",
+        server.data_dir,
+    ).check_returncode()
     cluster.token = (directory / "management.token").read_text().strip()
     with cluster:
-        wait_for("the site key", lambda: known(server, (directory / "operator.token").read_text().strip()), 60)
+        wait_for(
+            "the site key",
+            lambda: known(server, (directory / "operator.token").read_text().strip()),
+            60,
+        )
         yield server
 
 
@@ -98,23 +155,53 @@ def known(server, token):
 
 def add_database(server, name, scope, *more, directory="site"):
     """Returns the host's token, Patroni's token, and the accessor IDs of both."""
-    site(server.cluster.dir, "add", "-dir", directory, "-database", name, "-scope", scope, *more).check_returncode()
+    site(
+        server.cluster.dir, "add", "-dir", directory, "-database", name, "-scope", scope, *more
+    ).check_returncode()
     files = tree(pathlib.Path(server.cluster.dir, directory, "hosts", name))
-    return re.search(r'agent += "(.*)"', files["host.hcl"])[1], yaml.safe_load(files["patroni-%s.yml" % scope])["consul"]["token"], files["token-ids"].split()
+    return (
+        re.search(r'agent += "(.*)"', files["host.hcl"])[1],
+        yaml.safe_load(files["patroni-%s.yml" % scope])["consul"]["token"],
+        files["token-ids"].split(),
+    )
 
 
 def test_a_hosts_tokens_change_only_its_node_and_its_cluster(server):
     host, patroni, _ = add_database(server, "db1", "pg_main", "-service", "pool,web")
     for node in ("db1", "db10"):
-        assert server.request("PUT", "/v1/catalog/register", json.dumps({"Node": node, "Address": "10.0.0.1"}))[0] == 200
-    tokens = {"host": host, "patroni": patroni, "anonymous": "",
-              **{name: pathlib.Path(server.cluster.dir, "site", name + ".token").read_text().strip() for name in ("operator", "monitoring")}}
+        assert (
+            server.request(
+                "PUT", "/v1/catalog/register", json.dumps({"Node": node, "Address": "10.0.0.1"})
+            )[0]
+            == 200
+        )
+    tokens = {
+        "host": host,
+        "patroni": patroni,
+        "anonymous": "",
+        **{
+            name: pathlib.Path(server.cluster.dir, "site", name + ".token").read_text().strip()
+            for name in ("operator", "monitoring")
+        },
+    }
 
     def service(name):
-        return "PUT", "/v1/catalog/register", {"Node": "db1", "SkipNodeUpdate": True, "Address": "10.0.0.1", "Service": {"Service": name}}
+        return (
+            "PUT",
+            "/v1/catalog/register",
+            {
+                "Node": "db1",
+                "SkipNodeUpdate": True,
+                "Address": "10.0.0.1",
+                "Service": {"Service": name},
+            },
+        )
 
     for request, expected in [
-        (("PUT", "/v1/catalog/register", {"Node": "db1", "Address": "10.0.0.2"}), {"host", "operator"}),
+        (
+            ("PUT", "/v1/catalog/register", {"Node": "db1", "Address": "10.0.0.2"}),
+            {"host", "operator"},
+        ),
         (("PUT", "/v1/catalog/register", {"Node": "db10", "Address": "10.0.0.2"}), {"operator"}),
         (service("web"), {"host", "operator"}),
         (service("pg-main"), {"patroni", "operator"}),
@@ -134,14 +221,20 @@ def test_a_hosts_tokens_change_only_its_node_and_its_cluster(server):
     ]:
         method, path, body = request
         body = None if body is None else json.dumps(body)
-        assert {name for name, token in tokens.items() if server.request(method, path, body, token=token)[0] == 200} == expected, request
+        assert {
+            name
+            for name, token in tokens.items()
+            if server.request(method, path, body, token=token)[0] == 200
+        } == expected, request
 
 
 def test_an_altered_or_foreign_token_is_unknown(server):
     _, token, _ = add_database(server, "db2", "main")
     assert known(server, token)
     for position, letter in enumerate(token):
-        assert not known(server, token[:position] + ("0" if letter != "0" else "1") + token[position + 1:]), position
+        assert not known(
+            server, token[:position] + ("0" if letter != "0" else "1") + token[position + 1 :]
+        ), position
     assert not known(server, token[:-1]) and not known(server, token + "0")
     site(server.cluster.dir, "create", "-dir", "other", "-server", SERVERS).check_returncode()
     assert not known(server, add_database(server, "db2", "main", directory="other")[1])
@@ -160,14 +253,26 @@ def test_a_revoked_token_stays_revoked(server):
 
 
 def test_the_configured_key_cannot_be_deleted(server):
-    key, = [token for token in server.get_json("/v1/acl/tokens") if token["Description"].startswith("Site key")]
-    assert "acl.tokens.site_key" in server.cli("acl", "token", "delete", "-id", key["AccessorID"]).stderr
+    (key,) = [
+        token
+        for token in server.get_json("/v1/acl/tokens")
+        if token["Description"].startswith("Site key")
+    ]
+    assert (
+        "acl.tokens.site_key"
+        in server.cli("acl", "token", "delete", "-id", key["AccessorID"]).stderr
+    )
     assert server.request("PUT", "/v1/kv/service/key", "", token=key["SecretID"])[0] == 403
 
 
 @pytest.mark.parametrize("form", ["proconsul", "consul"])
 def test_a_token_survives_the_restore_of_an_older_snapshot(server, form):
-    assert server.cli("snapshot", "save", *(["-format=consul"] if form == "consul" else []), "old.snap").returncode == 0
+    assert (
+        server.cli(
+            "snapshot", "save", *(["-format=consul"] if form == "consul" else []), "old.snap"
+        ).returncode
+        == 0
+    )
     _, token, _ = add_database(server, "late-" + form, "main")
     assert server.cli("snapshot", "restore", "old.snap").returncode == 0
     assert known(server, token)
@@ -175,8 +280,24 @@ def test_a_token_survives_the_restore_of_an_older_snapshot(server, form):
 
 def test_the_leader_stores_the_key_again_after_the_restore_of_another_cluster(server):
     _, token, _ = add_database(server, "db4", "main")
-    with Cluster(1, {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": server.cluster.token}}}) as other:
-        wait_for("a snapshot", lambda: other.servers[0].cli("snapshot", "save", server.cluster.dir + "/other.snap").returncode == 0, 60)
+    with Cluster(
+        1,
+        {
+            "acl": {
+                "enabled": True,
+                "default_policy": "deny",
+                "tokens": {"initial_management": server.cluster.token},
+            }
+        },
+    ) as other:
+        wait_for(
+            "a snapshot",
+            lambda: other.servers[0]
+            .cli("snapshot", "save", server.cluster.dir + "/other.snap")
+            .returncode
+            == 0,
+            60,
+        )
         assert not known(other.servers[0], token)
     assert server.cli("snapshot", "restore", "other.snap").returncode == 0
     wait_for("the token", lambda: known(server, token), 60)

@@ -7,8 +7,11 @@ import time
 from cluster import Cluster, wait_for
 
 # Take a snapshot every few hundred entries, so that each test sees many.
-EXTRA = {"raft_snapshot_threshold": 300, "raft_snapshot_interval": "200ms",
-         "raft_trailing_logs": 100}
+EXTRA = {
+    "raft_snapshot_threshold": 300,
+    "raft_snapshot_interval": "200ms",
+    "raft_trailing_logs": 100,
+}
 
 
 def write(server, first, count):

@@ -69,8 +69,11 @@ class Writer(Worker):
         """Returns the keys whose value is older than the last acknowledged write."""
         lost = []
         for slot, number in self.acknowledged.items():
-            entries = wait_for("an answer", lambda path="/v1/kv/%s?consistent" % self.key(slot): [
-                server.get_json(path)], 60)[0]
+            entries = wait_for(
+                "an answer",
+                lambda path="/v1/kv/%s?consistent" % self.key(slot): [server.get_json(path)],
+                60,
+            )[0]
             value = base64.b64decode(entries[0]["Value"]).decode() if entries else "0"
             if int(value.split(" ")[0]) < number:
                 lost.append((self.key(slot), number, value[:20]))
@@ -83,27 +86,53 @@ class Reader(Worker):
     def once(self):
         server = self.server()
         key = "soak/%d/%d" % (random.randrange(WRITERS), random.randrange(SLOTS))
-        random.choice((self.read, self.read, self.wait, self.listing, self.lock, self.service,
-                       self.transaction))(server, key)
+        random.choice(
+            (
+                self.read,
+                self.read,
+                self.wait,
+                self.listing,
+                self.lock,
+                self.service,
+                self.transaction,
+            )
+        )(server, key)
 
     def read(self, server, key):
-        server.request("GET", "/v1/kv/%s%s" % (key, random.choice(("", "?stale", "?consistent",
-                                                                   "?raw"))))
+        server.request(
+            "GET", "/v1/kv/%s%s" % (key, random.choice(("", "?stale", "?consistent", "?raw")))
+        )
 
     def wait(self, server, key):
         index = server.request("GET", "/v1/kv/" + key)[1]["X-Consul-Index"]
-        server.request("GET", "/v1/kv/%s?index=%s&wait=%dms" % (
-            random.choice((key, "soak/?recurse")), index, random.randrange(1, 500)))
+        server.request(
+            "GET",
+            "/v1/kv/%s?index=%s&wait=%dms"
+            % (random.choice((key, "soak/?recurse")), index, random.randrange(1, 500)),
+        )
 
     def listing(self, server, key):
-        server.request("GET", random.choice((
-            "/v1/kv/soak/?recurse", "/v1/kv/?keys&separator=/", "/v1/kv/long/?recurse",
-            "/v1/catalog/services", "/v1/health/state/any", "/v1/session/list",
-            "/v1/agent/self", "/v1/agent/members", "/v1/agent/metrics")))
+        server.request(
+            "GET",
+            random.choice(
+                (
+                    "/v1/kv/soak/?recurse",
+                    "/v1/kv/?keys&separator=/",
+                    "/v1/kv/long/?recurse",
+                    "/v1/catalog/services",
+                    "/v1/health/state/any",
+                    "/v1/session/list",
+                    "/v1/agent/self",
+                    "/v1/agent/members",
+                    "/v1/agent/metrics",
+                )
+            ),
+        )
 
     def lock(self, server, key):
-        _, _, body = server.request("PUT", "/v1/session/create",
-                                    '{"TTL":"10s","LockDelay":"0s","Behavior":"delete"}')
+        _, _, body = server.request(
+            "PUT", "/v1/session/create", '{"TTL":"10s","LockDelay":"0s","Behavior":"delete"}'
+        )
         session = json.loads(body)["ID"]
         server.put("lock/%d" % random.randrange(5), "x", "?acquire=" + session)
         if random.random() < 0.9:  # The remaining sessions expire by TTL.
@@ -111,16 +140,26 @@ class Reader(Worker):
 
     def service(self, server, key):
         name = "soak-%d" % random.randrange(10)
-        server.request("PUT", "/v1/agent/service/register",
-                       json.dumps({"Name": name, "Port": 1, "Check": {"TTL": "30s"}}))
+        server.request(
+            "PUT",
+            "/v1/agent/service/register",
+            json.dumps({"Name": name, "Port": 1, "Check": {"TTL": "30s"}}),
+        )
         server.request("PUT", "/v1/agent/check/pass/service:" + name)
         server.request("PUT", "/v1/agent/service/deregister/" + name)
 
     def transaction(self, server, key):
         value = base64.b64encode(os.urandom(100)).decode()
-        server.request("PUT", "/v1/txn", json.dumps(
-            [{"KV": {"Verb": "set", "Key": "txn/%d" % random.randrange(50), "Value": value}},
-             {"KV": {"Verb": "get", "Key": "txn/%d" % random.randrange(50)}}]))
+        server.request(
+            "PUT",
+            "/v1/txn",
+            json.dumps(
+                [
+                    {"KV": {"Verb": "set", "Key": "txn/%d" % random.randrange(50), "Value": value}},
+                    {"KV": {"Verb": "get", "Key": "txn/%d" % random.randrange(50)}},
+                ]
+            ),
+        )
 
 
 class HostileClient(Worker):
@@ -134,9 +173,21 @@ class HostileClient(Worker):
     def once(self):
         client = self.open()
         try:
-            random.choice((self.garbage, self.half_head, self.half_body, self.deaf, self.pipeline,
-                           self.reset, self.huge_head, self.abandoned_wait, self.trickle,
-                           self.broken_chunks, self.bad_json))(client)
+            random.choice(
+                (
+                    self.garbage,
+                    self.half_head,
+                    self.half_body,
+                    self.deaf,
+                    self.pipeline,
+                    self.reset,
+                    self.huge_head,
+                    self.abandoned_wait,
+                    self.trickle,
+                    self.broken_chunks,
+                    self.bad_json,
+                )
+            )(client)
         finally:
             client.close()
 
@@ -145,12 +196,14 @@ class HostileClient(Worker):
         client.recv(1000)
 
     def half_head(self, client):
-        client.sendall(b"GET /v1/kv/soak HTTP/1.1\r\nHost: x\r\nX-Half"[:random.randrange(1, 40)])
+        client.sendall(b"GET /v1/kv/soak HTTP/1.1\r\nHost: x\r\nX-Half"[: random.randrange(1, 40)])
         time.sleep(random.uniform(0, 0.5))
 
     def half_body(self, client):
-        client.sendall(b"PUT /v1/kv/half HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n"
-                       + b"b" * random.randrange(100000))
+        client.sendall(
+            b"PUT /v1/kv/half HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n"
+            + b"b" * random.randrange(100000)
+        )
         time.sleep(random.uniform(0, 0.5))
 
     def deaf(self, client):
@@ -167,8 +220,13 @@ class HostileClient(Worker):
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def huge_head(self, client):
-        client.sendall(b"GET /v1/kv/" + b"k" * random.randrange(200000) + b" HTTP/1.1\r\n"
-                       + b"X: y\r\n" * random.randrange(400) + b"\r\n")
+        client.sendall(
+            b"GET /v1/kv/"
+            + b"k" * random.randrange(200000)
+            + b" HTTP/1.1\r\n"
+            + b"X: y\r\n" * random.randrange(400)
+            + b"\r\n"
+        )
         client.recv(1000)
 
     def abandoned_wait(self, client):
@@ -182,15 +240,24 @@ class HostileClient(Worker):
         client.recv(1000)
 
     def broken_chunks(self, client):
-        client.sendall(b"PUT /v1/kv/chunks HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
-                       + random.choice((b"5\r\nab", b"zz\r\n", b"ffffffffffffffff\r\n", b"-1\r\n")))
+        client.sendall(
+            b"PUT /v1/kv/chunks HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+            + random.choice((b"5\r\nab", b"zz\r\n", b"ffffffffffffffff\r\n", b"-1\r\n"))
+        )
         client.recv(1000)
 
     def bad_json(self, client):
         body = random.choice((b"{", b"[" * 5000, b'{"Name":"\xff"}', b"\x00", b"[{}]"))
-        client.sendall(b"PUT /v1/%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (
-            random.choice((b"txn", b"session/create", b"catalog/register",
-                           b"agent/service/register")), len(body), body))
+        client.sendall(
+            b"PUT /v1/%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s"
+            % (
+                random.choice(
+                    (b"txn", b"session/create", b"catalog/register", b"agent/service/register")
+                ),
+                len(body),
+                body,
+            )
+        )
         client.recv(1000)
 
 
@@ -255,25 +322,34 @@ def test_the_cluster_survives_long_load_hostile_clients_and_kills():
 
         assert all(server.alive() for server in cluster.servers)
         assert watched.process.pid == pid
-        wait_for("descriptors given back",
-                 lambda: descriptors(watched) <= before + DESCRIPTORS_SLACK, 60)
+        wait_for(
+            "descriptors given back", lambda: descriptors(watched) <= before + DESCRIPTORS_SLACK, 60
+        )
         leader = cluster.wait_leader(60)
         assert [lost for writer in writers for lost in writer.lost(leader)] == []
         cluster.wait_equal(60)
 
         quarter = len(samples) // 4
-        early = statistics.median(samples[quarter:2 * quarter])
+        early = statistics.median(samples[quarter : 2 * quarter])
         late = statistics.median(samples[-quarter:])
         sixtieth = max(1, len(samples) // 60)
-        figures = {"seconds": SECONDS, "kills": kills,
-                   "writes": sum(writer.done for writer in writers),
-                   "reads": sum(reader.done for reader in readers),
-                   "strangers": sum(one.done + one.failed for one in untrusted),
-                   "memory_kib": {"second quarter": early, "last quarter": late,
-                                  "highest": max(samples),
-                                  "by sixtieths": [statistics.median(samples[i:i + sixtieth])
-                                                   for i in range(0, len(samples), sixtieth)]},
-                   "descriptors": {"before": before, "after": descriptors(watched)}}
+        figures = {
+            "seconds": SECONDS,
+            "kills": kills,
+            "writes": sum(writer.done for writer in writers),
+            "reads": sum(reader.done for reader in readers),
+            "strangers": sum(one.done + one.failed for one in untrusted),
+            "memory_kib": {
+                "second quarter": early,
+                "last quarter": late,
+                "highest": max(samples),
+                "by sixtieths": [
+                    statistics.median(samples[i : i + sixtieth])
+                    for i in range(0, len(samples), sixtieth)
+                ],
+            },
+            "descriptors": {"before": before, "after": descriptors(watched)},
+        }
         print(json.dumps(figures))
         if REPORT:
             with open(REPORT, "w", encoding="utf-8") as file:

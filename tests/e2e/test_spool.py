@@ -76,7 +76,9 @@ class Sender(Connection):
 
     def __init__(self, server, size):
         super().__init__(server)
-        self.socket.sendall(b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size)
+        self.socket.sendall(
+            b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size
+        )
 
     def send(self, data):
         self.socket.sendall(data)
@@ -132,14 +134,16 @@ def test_snapshot_transfers_use_bounded_memory():
                 reader.close()
             wait_for("the temporary files to be closed", lambda: not spooled(server), 60)
             status, headers, data = server.request("GET", "/v1/snapshot", timeout=60)
-        assert status == 200 and len(data) > 50 << 20 and int(headers["Content-Length"]) == len(data)
+        assert (
+            status == 200 and len(data) > 50 << 20 and int(headers["Content-Length"]) == len(data)
+        )
         assert peak.growth_mib() < GROWTH_MIB_MAX
 
         with Peak(server) as peak:
             senders = [Sender(server, len(data)) for _ in range(2)]
             for at in range(0, len(data) - CHUNK_BYTES, CHUNK_BYTES):
                 for sender in senders:
-                    sender.send(data[at:at + CHUNK_BYTES])
+                    sender.send(data[at : at + CHUNK_BYTES])
             peak.look()
             wait_for("both files", lambda: len(spooled(server)) == 2, 60)
             for sender in senders:
@@ -165,7 +169,7 @@ def test_an_aborted_snapshot_transfer_leaves_nothing_behind():
             wait_for("the response to start", reader.begun, 60)
             wait_for("the temporary file", lambda: spooled(server), 60)
             sender = Sender(server, len(data))
-            sender.send(data[:4 << 20])
+            sender.send(data[: 4 << 20])
             wait_for("the temporary file", lambda: len(spooled(server)) == 2, 60)
             reader.close()
             sender.close()
@@ -199,7 +203,7 @@ def test_a_server_killed_during_snapshot_transfers_leaves_no_files():
         data = server.request("GET", "/v1/snapshot", timeout=60)[2]
         for amid_making in (True, False):
             sender = Sender(server, len(data))
-            sender.send(data[:4 << 20])
+            sender.send(data[: 4 << 20])
             wait_for("the temporary file", lambda: spooled(server), 60)
             reader = being_made(server) if amid_making else Reader(server)
             if not amid_making:
@@ -210,7 +214,11 @@ def test_a_server_killed_during_snapshot_transfers_leaves_no_files():
             sender.close()
             server.start()
             cluster.wait_leader()
-            wait_for("the temporary files to be removed", lambda: sorted(os.listdir(server.data_dir)) == before, 60)
+            wait_for(
+                "the temporary files to be removed",
+                lambda: sorted(os.listdir(server.data_dir)) == before,
+                60,
+            )
             assert not spooled(server)
 
 
@@ -228,10 +236,12 @@ def chunked(server, data):
     """Uploads a snapshot with chunked encoding and returns (status, body). The server may respond
     and close the connection before the upload ends."""
     sender = Connection(server)
-    sender.socket.sendall(b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
+    sender.socket.sendall(
+        b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+    )
     try:
         for at in range(0, len(data), CHUNK_BYTES):
-            chunk = data[at:at + CHUNK_BYTES]
+            chunk = data[at : at + CHUNK_BYTES]
             sender.socket.sendall(b"%x\r\n%s\r\n" % (len(chunk), chunk))
         sender.socket.sendall(b"0\r\n\r\n")
     except (BrokenPipeError, ConnectionResetError):
@@ -255,8 +265,14 @@ def test_a_full_disk_refuses_snapshots_with_a_reason_and_changes_nothing(one):
         wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
         # Allow a few blocks for the server's log and other files. Poll, because the kernel frees a
         # file's blocks some time after it is closed.
-        wait_for("the disk space to be released", lambda: os.statvfs(server.data_dir).f_bavail >= idle - 64, 60)
-        hint = ("no space left for the snapshot: free disk space in %s (" % server.data_dir).encode()
+        wait_for(
+            "the disk space to be released",
+            lambda: os.statvfs(server.data_dir).f_bavail >= idle - 64,
+            60,
+        )
+        hint = (
+            "no space left for the snapshot: free disk space in %s (" % server.data_dir
+        ).encode()
         # 12 MiB holds only part of the state. 30 MiB holds the state but not also its archive.
         for left_mib in (12, 30):
             disk.fill(left_mib << 10)
@@ -274,7 +290,11 @@ def test_a_full_disk_refuses_snapshots_with_a_reason_and_changes_nothing(one):
             status, text = chunked(server, data)
             assert status == 500 and text.startswith(hint), text
             wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
-            wait_for("the disk space to be released", lambda: os.statvfs(server.data_dir).f_bavail >= free - 64, 60)
+            wait_for(
+                "the disk space to be released",
+                lambda: os.statvfs(server.data_dir).f_bavail >= free - 64,
+                60,
+            )
             assert state_of(server) == saved
             disk.clear()
         assert server.request("PUT", "/v1/snapshot", data, timeout=60)[0] == 200

@@ -18,7 +18,10 @@ from test_disk import leader_besides
 
 STALL_S = 3
 # Logs a line for almost every read, without refusing it.
-VERBOSE = {"log_level": "debug", "limits": {"request_limits": {"mode": "permissive", "read_rate": 0.001}}}
+VERBOSE = {
+    "log_level": "debug",
+    "limits": {"request_limits": {"mode": "permissive", "read_rate": 0.001}},
+}
 
 
 class Counter(threading.Thread):
@@ -53,7 +56,9 @@ def test_a_stall_during_writes_stops_no_read_or_renewal(tmp_path, stalled):
         volume = outer = stack.enter_context(mounted(str(tmp_path)))
         if stalled == "device":
             volume = stack.enter_context(mounted(outer))
-        cluster = stack.enter_context(Cluster(size=1, parent_dir=volume, extra={"log_file": volume + "/", **VERBOSE}))
+        cluster = stack.enter_context(
+            Cluster(size=1, parent_dir=volume, extra={"log_file": volume + "/", **VERBOSE})
+        )
         server, agent = cluster.servers[0], cluster.start_agent()
         cluster.wait_members()
         agent.store("counter", "0")
@@ -92,19 +97,33 @@ def test_a_frozen_follower_with_a_large_state_keeps_up_with_the_others(tmp_path)
             for number in range(80):
                 assert leader.put("large/%d" % number, "v" * 500_000)
             for batch in range(200):
-                operations = [{"KV": {"Verb": "set", "Key": "tree/%d/%d" % (batch, number)}} for number in range(64)]
+                operations = [
+                    {"KV": {"Verb": "set", "Key": "tree/%d/%d" % (batch, number)}}
+                    for number in range(64)
+                ]
                 assert leader.request("PUT", "/v1/txn", json.dumps(operations))[0] == 200
             assert follower.request("GET", "/v1/kv/tree/199/63")[0] == 200
             with frozen(volume):
                 assert leader.request("DELETE", "/v1/kv/tree/?recurse")[0] == 200
                 assert follower.request("GET", "/v1/kv/tree/199/63")[0] == 404
-                assert leader.request("PUT", "/v1/catalog/register", '{"Node": "new", "Address": "192.0.2.1"}')[0] == 200
+                assert (
+                    leader.request(
+                        "PUT", "/v1/catalog/register", '{"Node": "new", "Address": "192.0.2.1"}'
+                    )[0]
+                    == 200
+                )
                 assert follower.request("GET", "/v1/kv/large/79?raw")[2] == b"v" * 500_000
                 query = dns.message.make_query("new.node.consul", "A")
                 assert dns.query.udp(query, follower.address, timeout=30, port=DNS_PORT).answer
                 assert "the state is kept in memory" in follower.log()
-            wait_for("the disk", lambda: leader.put("k", "v") and follower.get_json("/v1/kv/k") and
-                     follower.log().count("disk has caught up") == follower.log().count("kept in memory"), 60)
+            wait_for(
+                "the disk",
+                lambda: leader.put("k", "v")
+                and follower.get_json("/v1/kv/k")
+                and follower.log().count("disk has caught up")
+                == follower.log().count("kept in memory"),
+                60,
+            )
             follower.kill()
             follower.start()
             wait_for("the node", lambda: follower.get_json("/v1/catalog/node/new?stale"), 60)

@@ -14,7 +14,8 @@ BLOCKS = blocks("how-to/systemd.md")
 ENV = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "container": "test"}
 CONFIG = 'data_dir = "/var/lib/proconsul"\nserver = true\nbootstrap_expect = 1\nbind_addr = "127.0.0.1"\n'
 
-# Runs the rest of its arguments in a new control group below the current one, and removes that afterwards. $0 is a scratch directory.
+# Runs the rest of its arguments in a new control group below the current one, and removes that
+# afterwards. $0 is a scratch directory.
 CONFINE = r"""
 mkdir "$0/cgroup" "$0/layers" "$0/root"
 mount -t cgroup2 cgroup2 "$0/cgroup"
@@ -62,8 +63,15 @@ class Machine:
         return pathlib.Path("/proc/%d/root%s" % (self.pid, path))
 
     def run(self, script, check=True):
-        result = subprocess.run(["nsenter", "--target", str(self.pid), "--all", "sh", "-ec", script], env=ENV, text=True,
-                                stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=120, check=False)
+        result = subprocess.run(
+            ["nsenter", "--target", str(self.pid), "--all", "sh", "-ec", script],
+            env=ENV,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=120,
+            check=False,
+        )
         assert not check or result.returncode == 0, script + "\n" + result.stdout
         return result
 
@@ -90,14 +98,26 @@ def child(pid):
 @pytest.fixture(name="files", scope="module")
 def install(tmp_path_factory):
     files = tmp_path_factory.mktemp("files")
-    subprocess.run(["cmake", "--install", os.path.dirname(os.path.abspath(BINARY)), "--strip", "--prefix", files / "usr"], check=True)
+    subprocess.run(
+        [
+            "cmake",
+            "--install",
+            os.path.dirname(os.path.abspath(BINARY)),
+            "--strip",
+            "--prefix",
+            files / "usr",
+        ],
+        check=True,
+    )
     units = files / "usr/lib/systemd/system"
     for name in ("basic", "multi-user", "network-online", "shutdown", "sockets", "sysinit"):
         (units / (name + ".target")).write_text("[Unit]\nDefaultDependencies=no\n")
     for name in ("patroni.service", "patroni@.service"):
         (units / name).write_text(PATRONI)
     (units / "service.d").mkdir()
-    (units / "service.d" / "log.conf").write_text("[Service]\nStandardOutput=append:/run/units.log\n")
+    (units / "service.d" / "log.conf").write_text(
+        "[Service]\nStandardOutput=append:/run/units.log\n"
+    )
     (files / "etc/proconsul.d").mkdir(parents=True)
     return files
 
@@ -105,15 +125,22 @@ def install(tmp_path_factory):
 @pytest.fixture(name="machine")
 def boot(files, tmp_path):
     (tmp_path / "files").symlink_to(files)
-    with subprocess.Popen(["unshare", "--mount", "sh", "-ec", CONFINE, tmp_path, "sh", "-ec", BOOT, tmp_path], env=ENV) as outer:
+    with subprocess.Popen(
+        ["unshare", "--mount", "sh", "-ec", CONFINE, tmp_path, "sh", "-ec", BOOT, tmp_path], env=ENV
+    ) as outer:
+
         def init():
             assert outer.poll() is None, "systemd did not boot"
             try:
                 pid = child(child(outer.pid))
             except (IndexError, OSError):
                 return None
-            return pid if os.path.exists("/proc/%d/root/run/systemd/private" % pid) and \
-                pathlib.Path("/proc/%d/comm" % pid).read_text() == "systemd\n" else None
+            return (
+                pid
+                if os.path.exists("/proc/%d/root/run/systemd/private" % pid)
+                and pathlib.Path("/proc/%d/comm" % pid).read_text() == "systemd\n"
+                else None
+            )
 
         machine = Machine(wait_for("systemd", init, 60))
         try:
@@ -138,7 +165,10 @@ def test_the_commands_in_the_guide_work(machine):
 def test_patroni_stops_before_the_agent_at_shutdown(machine, patroni):
     machine.run("systemctl start proconsul %s; proconsul kv put %s held" % (patroni, patroni))
     machine.run("systemctl start shutdown.target")
-    assert machine.show("ActiveState") == "inactive" and machine.path("/run/released-" + patroni).exists()
+    assert (
+        machine.show("ActiveState") == "inactive"
+        and machine.path("/run/released-" + patroni).exists()
+    )
 
 
 def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
@@ -146,13 +176,20 @@ def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
     acl = 'acl { enabled = true, default_policy = "deny", tokens { initial_management = "secret" } }\n'
     machine.configure(acl)
     machine.run("systemctl start proconsul")
-    wait_for("the management token", lambda: machine.run("proconsul acl token read -self -token secret", check=False).returncode == 0, 60)
+    wait_for(
+        "the management token",
+        lambda: machine.run("proconsul acl token read -self -token secret", check=False).returncode
+        == 0,
+        60,
+    )
     pid = machine.show("MainPID")
-    for text, reason in (("no_such_key = 1\n", "no_such_key"),
-                         ('check { name = "c", args = ["true"], interval = "1s" }\n', "Scripts are disabled"),
-                         # `validate` accepts these two.
-                         ('cert_file = "/missing.pem"\nkey_file = "/missing.pem"\n', "missing.pem"),
-                         ('check { name = "c", ttl = "1s", service_id = "nowhere" }\n', "nowhere")):
+    for text, reason in (
+        ("no_such_key = 1\n", "no_such_key"),
+        ('check { name = "c", args = ["true"], interval = "1s" }\n', "Scripts are disabled"),
+        # `validate` accepts these two.
+        ('cert_file = "/missing.pem"\nkey_file = "/missing.pem"\n', "missing.pem"),
+        ('check { name = "c", ttl = "1s", service_id = "nowhere" }\n', "nowhere"),
+    ):
         machine.configure(acl + text)
         assert machine.run("systemctl reload proconsul", check=False).returncode != 0
         assert reason in machine.log()
@@ -160,40 +197,70 @@ def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
         assert result.returncode == 1 and "500" in result.stdout and reason in result.stdout
     machine.configure(acl + 'service { name = "added" }\n')
     machine.run("systemctl reload proconsul")
-    assert "added" in machine.run("curl -s -H 'X-Consul-Token: secret' 127.0.0.1:8500/v1/agent/services").stdout
+    assert (
+        "added"
+        in machine.run(
+            "curl -s -H 'X-Consul-Token: secret' 127.0.0.1:8500/v1/agent/services"
+        ).stdout
+    )
     assert machine.show("MainPID") == pid
-    assert machine.run("setpriv --reuid nobody proconsul reload -socket /run/proconsul/reload.sock", check=False).returncode == 1
+    assert (
+        machine.run(
+            "setpriv --reuid nobody proconsul reload -socket /run/proconsul/reload.sock",
+            check=False,
+        ).returncode
+        == 1
+    )
 
 
 def test_unused_sockets_reject_clients_until_they_are_configured_again(machine):
     machine.configure('client_addr = "127.0.0.2"\n')
     machine.override("proconsul.socket", "[Socket]\nListenStream=/run/unused.sock\n")
-    machine.run("systemctl start proconsul.socket proconsul.service; proconsul members -http-addr 127.0.0.2:8500")
+    machine.run(
+        "systemctl start proconsul.socket proconsul.service; proconsul members -http-addr 127.0.0.2:8500"
+    )
     assert "proconsul.socket listens on 127.0.0.1 port 8500" in machine.log()
     for target in ("127.0.0.1:8500", "127.0.0.1:8600", "--unix-socket /run/unused.sock localhost"):
-        assert machine.run("curl -m 30 " + target, check=False).returncode in (52, 55, 56)  # closed or reset; a timeout is 28
+        # closed or reset; a timeout is 28
+        assert machine.run("curl -m 30 " + target, check=False).returncode in (52, 55, 56)
     dig = "dig +tries=1 +time=30 -p 8600 @127.0.0.1 consul.service.consul"
     assert "connection refused" in machine.run(dig, check=False).stdout
     machine.configure()
     machine.run("systemctl restart proconsul.service; proconsul members; " + dig)
 
 
-@pytest.mark.parametrize("config, listen, held", [
-    ('client_addr = "0.0.0.0"\n', "", "127.0.0.1 port 8"),
-    ('client_addr = "::"\n', "", "127.0.0.1 port 8"),
-    ("", "ListenStream=\nListenStream=0.0.0.0:8500\n", "0.0.0.0 port 8500"),
-    ("", "ListenStream=\nListenStream=8500\n", "port 8500"),
-    ("", "ListenStream=\nListenDatagram=0.0.0.0:8600\n", "0.0.0.0 port 8600 (UDP)"),
-    ("", "ListenStream=127.0.0.1:8300\n", "port 8300"),
-    ("", "ListenStream=127.0.0.1:8301\n", "port 8301"),
-    ("", "ListenFIFO=/run/fifo\n", "cannot use"),
-], ids=["wider", "wider IPv6", "narrower", "port alone", "UDP", "RPC", "gossip", "FIFO"])
+@pytest.mark.parametrize(
+    "config, listen, held",
+    [
+        ('client_addr = "0.0.0.0"\n', "", "127.0.0.1 port 8"),
+        ('client_addr = "::"\n', "", "127.0.0.1 port 8"),
+        ("", "ListenStream=\nListenStream=0.0.0.0:8500\n", "0.0.0.0 port 8500"),
+        ("", "ListenStream=\nListenStream=8500\n", "port 8500"),
+        ("", "ListenStream=\nListenDatagram=0.0.0.0:8600\n", "0.0.0.0 port 8600 (UDP)"),
+        ("", "ListenStream=127.0.0.1:8300\n", "port 8300"),
+        ("", "ListenStream=127.0.0.1:8301\n", "port 8301"),
+        ("", "ListenFIFO=/run/fifo\n", "cannot use"),
+    ],
+    ids=["wider", "wider IPv6", "narrower", "port alone", "UDP", "RPC", "gossip", "FIFO"],
+)
 def test_a_socket_that_blocks_a_configured_address_stops_the_agent(machine, config, listen, held):
     machine.configure(config)
     machine.override("proconsul.socket", "[Socket]\n" + listen)
-    assert machine.run("systemctl start proconsul.socket; systemctl start proconsul.service", check=False).returncode != 0
-    assert any("socket unit proconsul.socket" in line and held in line for line in machine.log().splitlines())
-    assert (machine.show("ActiveState"), machine.show("ExecMainStatus"), machine.show("NRestarts")) == ("failed", "78", "0")
+    assert (
+        machine.run(
+            "systemctl start proconsul.socket; systemctl start proconsul.service", check=False
+        ).returncode
+        != 0
+    )
+    assert any(
+        "socket unit proconsul.socket" in line and held in line
+        for line in machine.log().splitlines()
+    )
+    assert (
+        machine.show("ActiveState"),
+        machine.show("ExecMainStatus"),
+        machine.show("NRestarts"),
+    ) == ("failed", "78", "0")
     # A client triggers another attempt, which must not leave it waiting.
     assert machine.run("curl -m 30 127.0.0.1:8500", check=False).returncode in (7, 52, 55, 56)
     wait_for("the unit to fail again", lambda: machine.show("ActiveState") == "failed", 60)
@@ -203,7 +270,9 @@ def test_a_socket_that_blocks_a_configured_address_stops_the_agent(machine, conf
 def test_the_documented_socket_override_serves_all_addresses(machine):
     machine.configure('client_addr = "0.0.0.0"\n')
     machine.override("proconsul.socket", BLOCKS["socket-override"])
-    machine.run("systemctl start proconsul.socket; proconsul members -http-addr 127.0.0.5:8500; dig -p 8600 @127.0.0.5 consul.service.consul")
+    machine.run(
+        "systemctl start proconsul.socket; proconsul members -http-addr 127.0.0.5:8500; dig -p 8600 @127.0.0.5 consul.service.consul"
+    )
     assert "socket unit" not in machine.log()
 
 
@@ -236,16 +305,35 @@ def passing_checks(machine):
         checks = json.loads(machine.run("curl -sf 127.0.0.1:8500/v1/agent/checks").stdout)
         return checks if all("done" in check["Output"] for check in checks.values()) else None
 
-    return {name for name, check in wait_for("all checks to run", results, 60).items() if check["Status"] == "passing"}
+    return {
+        name
+        for name, check in wait_for("all checks to run", results, 60).items()
+        if check["Status"] == "passing"
+    }
 
 
 def test_script_checks_work_as_installed_or_with_the_documented_override(machine):
-    machine.run("""touch /tmp/.s.PGSQL.6432 /home/readable; install -d -o consul /srv/checks; mknod /dev/disk0 c 1 3
-                   install -m 4755 /usr/bin/setpriv /usr/local/bin/as-root""")
+    machine.run(
+        """touch /tmp/.s.PGSQL.6432 /home/readable; install -d -o consul /srv/checks; mknod /dev/disk0 c 1 3
+                   install -m 4755 /usr/bin/setpriv /usr/local/bin/as-root"""
+    )
 
     def define(checks):
-        machine.path("/etc/proconsul.d/checks.json").write_text(json.dumps({"enable_local_script_checks": True, "checks": [
-            {"name": name, "args": ["sh", "-c", "echo done; " + script], "interval": "1s"} for name, script in checks.items()]}))
+        machine.path("/etc/proconsul.d/checks.json").write_text(
+            json.dumps(
+                {
+                    "enable_local_script_checks": True,
+                    "checks": [
+                        {
+                            "name": name,
+                            "args": ["sh", "-c", "echo done; " + script],
+                            "interval": "1s",
+                        }
+                        for name, script in checks.items()
+                    ],
+                }
+            )
+        )
 
     define({**ORDINARY_CHECKS, **RESTRICTED_CHECKS})
     assert passing_checks(machine) == set(ORDINARY_CHECKS)

@@ -25,7 +25,9 @@ def recorded(name):
     """Returns {path: Consul's response}, recorded before the archive was saved or, failing that,
     after it was restored."""
     data = vector("snapshot-vectors/" + name)
-    return {response["path"]: response for response in data.get("before_save") or data["after_restore"]}
+    return {
+        response["path"]: response for response in data.get("before_save") or data["after_restore"]
+    }
 
 
 def saved(name):
@@ -33,8 +35,20 @@ def saved(name):
 
 
 def settings_for(name):
-    secrets = [record["value"]["SecretID"] for record in vector("snapshot-vectors/" + name)["content"]["records"] if "'management'" in str(record)] if name == "acl" else []
-    return {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": secrets[0]}}} if secrets else {}
+    secrets = (
+        [
+            record["value"]["SecretID"]
+            for record in vector("snapshot-vectors/" + name)["content"]["records"]
+            if "'management'" in str(record)
+        ]
+        if name == "acl"
+        else []
+    )
+    return (
+        {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": secrets[0]}}}
+        if secrets
+        else {}
+    )
 
 
 def restore(server, data, query=""):
@@ -46,20 +60,38 @@ def restore(server, data, query=""):
 
 def essence(value, without):
     if isinstance(value, dict):
-        return {name: inner[:19] if name.endswith("Time") else essence(inner, without) for name, inner in value.items() if name not in without}
+        return {
+            name: inner[:19] if name.endswith("Time") else essence(inner, without)
+            for name, inner in value.items()
+            if name not in without
+        }
     # Ignore the server's own node, which it registers again, the policy that is built in since
     # Consul 1.16, and also legacy (pre-1.4) and expiring tokens.
     if isinstance(value, list):
-        return sorted((essence(one, without) for one in value if not re.search("server-1|builtin/global-read-only|'Legacy': True|ExpirationTime", str(one))), key=lambda one: json.dumps(one, sort_keys=True))
+        return sorted(
+            (
+                essence(one, without)
+                for one in value
+                if not re.search(
+                    "server-1|builtin/global-read-only|'Legacy': True|ExpirationTime", str(one)
+                )
+            ),
+            key=lambda one: json.dumps(one, sort_keys=True),
+        )
     return value
 
 
 def assert_responses(server, name, paths):
     for path, response in recorded(name).items():
         if re.match("/v1/(%s)" % paths, path) and response["status"] in (200, 404):
-            without = {"Hash", "consul", "Proxy", "ServiceProxy"} | ({"CreateIndex", "ModifyIndex"} if "autopilot" in path else set())
-            without |= {"SecretID"} if path == "/v1/acl/tokens" else set()  # Consul lists secrets since 1.10.
-            assert essence(server.get_json(path), without) == essence(response["body"] if response["status"] == 200 else None, without), path
+            without = {"Hash", "consul", "Proxy", "ServiceProxy"} | (
+                {"CreateIndex", "ModifyIndex"} if "autopilot" in path else set()
+            )
+            # Consul lists secrets since 1.10.
+            without |= {"SecretID"} if path == "/v1/acl/tokens" else set()
+            assert essence(server.get_json(path), without) == essence(
+                response["body"] if response["status"] == 200 else None, without
+            ), path
 
 
 @pytest.mark.parametrize("name", ARCHIVES)
@@ -72,21 +104,45 @@ def test_recorded_consul_archives_are_imported_and_exported(name, reader):
             cluster.token = settings and settings["acl"]["tokens"]["master"]
             cluster.wait_members()
             report = restore(server, data)
-            assert_responses(server, name, "kv|session|query$|acl/(tok|pol|rol)|operator/auto" + ("|catalog/(nod|ser)|health/(sta|ser|nod|che)|coord" if iteration == 0 else "|catalog/services"))
+            assert_responses(
+                server,
+                name,
+                "kv|session|query$|acl/(tok|pol|rol)|operator/auto"
+                + (
+                    "|catalog/(nod|ser)|health/(sta|ser|nod|che)|coord"
+                    if iteration == 0
+                    else "|catalog/services"
+                ),
+            )
             if settings:
-                assert server.request("PUT", "/v1/acl/bootstrap")[0] == server.request("GET", "/v1/kv/secret", token="")[0] == 403
+                assert (
+                    server.request("PUT", "/v1/acl/bootstrap")[0]
+                    == server.request("GET", "/v1/kv/secret", token="")[0]
+                    == 403
+                )
             if iteration == 0:
                 assert LEFT_OUT[name] in report if name in LEFT_OUT else "Left out" not in report
-                assert report in server.cli("snapshot", "inspect", WIRE / "snapshot-vectors" / (name + ".snap")).stdout
+                assert (
+                    report
+                    in server.cli(
+                        "snapshot", "inspect", WIRE / "snapshot-vectors" / (name + ".snap")
+                    ).stdout
+                )
                 assert server.cli("snapshot", "save", "-format=consul", "back").returncode == 0
                 data = pathlib.Path(cluster.dir, "back").read_bytes()
-                subprocess.run([sys.executable, WIRE / "snapshot-tool", "decode", cluster.dir + "/back"], stdout=subprocess.DEVNULL, check=True)
+                subprocess.run(
+                    [sys.executable, WIRE / "snapshot-tool", "decode", cluster.dir + "/back"],
+                    stdout=subprocess.DEVNULL,
+                    check=True,
+                )
 
 
 def test_indexes_continue_above_consuls_on_every_server_and_after_a_crash():
     with Cluster(3) as cluster:
         one = cluster.servers[0]
-        restore(one, archive([(2, {"Key": "a", "CreateIndex": 5, "ModifyIndex": 11000000})], 12000000))
+        restore(
+            one, archive([(2, {"Key": "a", "CreateIndex": 5, "ModifyIndex": 11000000})], 12000000)
+        )
         for server in cluster.servers:
             server.kill()
         cluster.start()
@@ -100,33 +156,110 @@ def test_an_overlong_key_or_name_is_left_out_and_named():
     far = {**node, "Node": long}
     with Cluster(1) as cluster:
         server = cluster.servers[0]
-        report = restore(server, archive([
-            (0, far), (0, {**far, "Service": {"ID": "s", "Service": "s"}}), (0, {**far, "Check": {"CheckID": "c"}}), (0, node),
-            (0, {**node, "Service": {"ID": long, "Service": "s"}}), (0, {**node, "Service": {"ID": "named", "Service": long}}),
-            (0, {**node, "Service": {"ID": "pg", "Service": "pg"}}), (0, {**node, "Check": {"CheckID": long}}),
-            (0, {**node, "Check": {"CheckID": "c", "ServiceID": "named"}}), (6, [{"Node": long}]), (2, {"Key": "x" * 65537}), (2, {"Key": "a"})]))
+        report = restore(
+            server,
+            archive(
+                [
+                    (0, far),
+                    (0, {**far, "Service": {"ID": "s", "Service": "s"}}),
+                    (0, {**far, "Check": {"CheckID": "c"}}),
+                    (0, node),
+                    (0, {**node, "Service": {"ID": long, "Service": "s"}}),
+                    (0, {**node, "Service": {"ID": "named", "Service": long}}),
+                    (0, {**node, "Service": {"ID": "pg", "Service": "pg"}}),
+                    (0, {**node, "Check": {"CheckID": long}}),
+                    (0, {**node, "Check": {"CheckID": "c", "ServiceID": "named"}}),
+                    (6, [{"Node": long}]),
+                    (2, {"Key": "x" * 65537}),
+                    (2, {"Key": "a"}),
+                ]
+            ),
+        )
         cut = '"%s"... (%%d bytes)' % long[:100]
         assert re.findall("Left out: the invalid (.*)", report) == [
-            "node %s, with its services and checks" % (cut % 1025), 'service %s on node "db", with its checks' % (cut % 1025),
-            'service "named" on node "db", with its checks', 'check %s on node "db"' % (cut % 1025), "key " + cut % 65537]
-        assert list(server.get_json("/v1/catalog/node/db")["Services"]) == ["pg"] and server.get_json("/v1/kv/?keys") == ["a"]
+            "node %s, with its services and checks" % (cut % 1025),
+            'service %s on node "db", with its checks' % (cut % 1025),
+            'service "named" on node "db", with its checks',
+            'check %s on node "db"' % (cut % 1025),
+            "key " + cut % 65537,
+        ]
+        assert list(server.get_json("/v1/catalog/node/db")["Services"]) == [
+            "pg"
+        ] and server.get_json("/v1/kv/?keys") == ["a"]
         # A session may hold a lock, so it is not left out.
         with pytest.raises(ValueError, match="patroni.*too long"):
-            restore(server, archive([(0, far), (3, {"ID": "aaaaaaaa-0000-0000-0000-000000000001", "Name": "patroni", "Node": long})]))
+            restore(
+                server,
+                archive(
+                    [
+                        (0, far),
+                        (
+                            3,
+                            {
+                                "ID": "aaaaaaaa-0000-0000-0000-000000000001",
+                                "Name": "patroni",
+                                "Node": long,
+                            },
+                        ),
+                    ]
+                ),
+            )
 
 
 def test_later_records_are_counted_and_dangerous_ones_refused():
     node = {"Node": "db", "Address": "10.0.0.1", "Locality": {"Region": "r"}}
     with Cluster(1) as cluster:
         server = cluster.servers[0]
-        report = restore(server, archive([(32, {}), (42, {"$hex": "00ff"}), (99, {}), (0, node), (0, {**node, "Address": "other", "PeerName": "far"}),
-                                          (0, {**node, "Service": {"ID": "pg", "Service": "pg", "Ports": [{"Name": "sql", "Port": 5432, "Default": True}]}}),
-                                          (0, {**node, "Check": {"CheckID": "c", "Interval": "5s", "Definition": {"H2PING": "a"}}})]))
-        assert re.findall("Left out: (.*)", report) == ["1 registrations of peered clusters", "1 resources", "1 records of type 99"]
-        for data, why in ((archive([(2, {"Key": "a", "Namespace": "team"})]), "Enterprise"), (saved("acl"), "-without-acls"), (saved("keys")[:-99], "EOF")):
+        report = restore(
+            server,
+            archive(
+                [
+                    (32, {}),
+                    (42, {"$hex": "00ff"}),
+                    (99, {}),
+                    (0, node),
+                    (0, {**node, "Address": "other", "PeerName": "far"}),
+                    (
+                        0,
+                        {
+                            **node,
+                            "Service": {
+                                "ID": "pg",
+                                "Service": "pg",
+                                "Ports": [{"Name": "sql", "Port": 5432, "Default": True}],
+                            },
+                        },
+                    ),
+                    (
+                        0,
+                        {
+                            **node,
+                            "Check": {
+                                "CheckID": "c",
+                                "Interval": "5s",
+                                "Definition": {"H2PING": "a"},
+                            },
+                        },
+                    ),
+                ]
+            ),
+        )
+        assert re.findall("Left out: (.*)", report) == [
+            "1 registrations of peered clusters",
+            "1 resources",
+            "1 records of type 99",
+        ]
+        for data, why in (
+            (archive([(2, {"Key": "a", "Namespace": "team"})]), "Enterprise"),
+            (saved("acl"), "-without-acls"),
+            (saved("keys")[:-99], "EOF"),
+        ):
             with pytest.raises(ValueError, match=why):
                 restore(server, data)
-        assert [(one["Address"], one["ServicePort"]) for one in server.get_json("/v1/catalog/service/pg")] == [("10.0.0.1", 5432)]
+        assert [
+            (one["Address"], one["ServicePort"])
+            for one in server.get_json("/v1/catalog/service/pg")
+        ] == [("10.0.0.1", 5432)]
         restore(server, saved("acl"), "?without-acls")
         server.kill()
         pathlib.Path(server.data_dir, "raft", "raft.db").touch()
@@ -135,9 +268,32 @@ def test_later_records_are_counted_and_dangerous_ones_refused():
 
 
 def test_an_agent_takes_over_the_data_directory_of_a_consul_agent():
-    files = {"services/1": {"Token": "", "Service": {"ID": "pg/1", "Service": "pg", "Tags": ["master"], "Meta": None, "CreateIndex": 0}, "Source": "remote"},
-             "checks/2": {"Check": {"Node": "n", "CheckID": "c", "Name": "c", "ServiceID": "pg/1", "Type": "ttl"}, "ChkType": {"CheckID": "", "HTTP": "", "TTL": 10**12}},
-             "checks/3": {"Check": {"CheckID": "_node_maintenance", "Name": "m", "Notes": "why", "Type": "maintenance"}, "ChkType": None}}
+    files = {
+        "services/1": {
+            "Token": "",
+            "Service": {
+                "ID": "pg/1",
+                "Service": "pg",
+                "Tags": ["master"],
+                "Meta": None,
+                "CreateIndex": 0,
+            },
+            "Source": "remote",
+        },
+        "checks/2": {
+            "Check": {"Node": "n", "CheckID": "c", "Name": "c", "ServiceID": "pg/1", "Type": "ttl"},
+            "ChkType": {"CheckID": "", "HTTP": "", "TTL": 10**12},
+        },
+        "checks/3": {
+            "Check": {
+                "CheckID": "_node_maintenance",
+                "Name": "m",
+                "Notes": "why",
+                "Type": "maintenance",
+            },
+            "ChkType": None,
+        },
+    }
     with Cluster(1) as cluster:
         server = cluster.servers[0]
         server.stop()
@@ -145,16 +301,39 @@ def test_an_agent_takes_over_the_data_directory_of_a_consul_agent():
             pathlib.Path(server.data_dir, name).write_text(json.dumps(content))
         cluster.start()
         assert server.get_json("/v1/agent/services")["pg/1"]["Service"] == "pg"
-        assert {(one["Type"], one["ServiceID"], one["Notes"]) for one in server.get_json("/v1/agent/checks").values()} == {("ttl", "pg/1", ""), ("maintenance", "", "why")}
+        assert {
+            (one["Type"], one["ServiceID"], one["Notes"])
+            for one in server.get_json("/v1/agent/checks").values()
+        } == {("ttl", "pg/1", ""), ("maintenance", "", "why")}
         assert server.request("PUT", "/v1/agent/service/deregister/pg/1")[0] == 200
-        wait_for("the service file to be removed", lambda: not os.listdir(server.data_dir + "/services"), 60)
+        wait_for(
+            "the service file to be removed",
+            lambda: not os.listdir(server.data_dir + "/services"),
+            60,
+        )
 
 
 def step(name, on, more=""):
     """Runs the named code block of the migration guide against the server `on`."""
-    script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, blocks("how-to/migration.md")[name]).replace("10.0.0.", on.cluster.network)
-    done = subprocess.run(["sh", "-ec", script.strip() + more], cwd=on.cluster.dir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180, check=False,
-                          env={**os.environ, "CONSUL_HTTP_ADDR": "%s:%d" % (on.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": on.cluster.token or ""})
+    script = re.sub(
+        r"(?m)^(pro)?consul",
+        lambda word: BINARY if word[1] else CONSUL,
+        blocks("how-to/migration.md")[name],
+    ).replace("10.0.0.", on.cluster.network)
+    done = subprocess.run(
+        ["sh", "-ec", script.strip() + more],
+        cwd=on.cluster.dir,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=180,
+        check=False,
+        env={
+            **os.environ,
+            "CONSUL_HTTP_ADDR": "%s:%d" % (on.address, HTTP_PORT),
+            "CONSUL_HTTP_TOKEN": on.cluster.token or "",
+        },
+    )
     print("$ " + name, done.stdout, sep="\n")
     return done
 
@@ -164,10 +343,20 @@ class NewServer(Server):
         super().__init__(cluster, 10 + number)
 
     def config(self):
-        return {**super().config(), "retry_join": [self.cluster.network + str(number) for number in (11, 12, 13)]}
+        return {
+            **super().config(),
+            "retry_join": [self.cluster.network + str(number) for number in (11, 12, 13)],
+        }
 
     def command(self, path):
-        return [BINARY, "agent", "-config-file", path, "-hcl", blocks("how-to/migration.md")["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8")]
+        return [
+            BINARY,
+            "agent",
+            "-config-file",
+            path,
+            "-hcl",
+            blocks("how-to/migration.md")["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8"),
+        ]
 
 
 class Writer(threading.Thread):
@@ -184,7 +373,9 @@ class Writer(threading.Thread):
             began = time.monotonic()
             try:
                 entry = self.agent.get_json("/v1/kv/count")[0]
-                if entry["Flags"] < self.count or not self.agent.put("count", "", "?flags=%d&cas=%d" % (self.count + 1, entry["ModifyIndex"])):
+                if entry["Flags"] < self.count or not self.agent.put(
+                    "count", "", "?flags=%d&cas=%d" % (self.count + 1, entry["ModifyIndex"])
+                ):
                     self.failures.append("lost")
                 self.count += 1
             except (ValueError, TypeError, OSError) as error:
@@ -203,7 +394,12 @@ def take_over(cluster, group, holder):
     inserter.start()
 
     def locks():
-        return [(one["Key"], one["Session"], one["LockIndex"]) for one in agents[4].get_json("/v1/kv/?recurse") if "Session" in one]
+        return [
+            (one["Key"], one["Session"], one["LockIndex"])
+            for one in agents[4].get_json("/v1/kv/?recurse")
+            if "Session" in one
+        ]
+
     held = locks()
     inserter.wait_progress(60)
     inserter.errors = 0
@@ -225,11 +421,30 @@ def take_over(cluster, group, holder):
         server.process.wait(60)
         server.process = None
         server.start()
-        wait_for("the server to become a voter", lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1, 60)
+        wait_for(
+            "the server to become a voter",
+            lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1,
+            60,
+        )
     writer.over = True
-    print("%d writes, the longest %.2f s; %d inserts, %d failed" % (writer.count, writer.longest, len(inserter.acknowledged), inserter.errors))
-    assert (writer.failures, inserter.errors, locks(), group.primaries(), holder.poll()) == ([], 0, held, [primary], None)
-    print(collections.Counter(re.sub(r"(from|method)=\S+|\?\S+|server=\S+(?=.*No cluster)", "", line) for agent in agents for line in re.findall(r"\[(?:WARN|ERROR)\].*", agent.log())))
+    print(
+        "%d writes, the longest %.2f s; %d inserts, %d failed"
+        % (writer.count, writer.longest, len(inserter.acknowledged), inserter.errors)
+    )
+    assert (writer.failures, inserter.errors, locks(), group.primaries(), holder.poll()) == (
+        [],
+        0,
+        held,
+        [primary],
+        None,
+    )
+    print(
+        collections.Counter(
+            re.sub(r"(from|method)=\S+|\?\S+|server=\S+(?=.*No cluster)", "", line)
+            for agent in agents
+            for line in re.findall(r"\[(?:WARN|ERROR)\].*", agent.log())
+        )
+    )
 
     primary.kill()
     primary.server.kill()
@@ -243,7 +458,9 @@ def take_over(cluster, group, holder):
             agent.kill()
             agent.start()
             agent.store("any", agent.name)
-        assert locks() == held and wait_for("its service", lambda: heir.server.get_json("/v1/agent/services"), 10)
+        assert locks() == held and wait_for(
+            "its service", lambda: heir.server.get_json("/v1/agent/services"), 10
+        )
         group.wait_dns(heir, 60)
     cluster.servers[:] = old
     for server in old:
@@ -264,13 +481,35 @@ def take_over(cluster, group, holder):
 @needs_consul
 def test_real_servers_are_replaced_under_real_agents_and_patroni():
     token = "aaaaaaaa-0000-0000-0000-000000000001"
-    with Cluster(3, {"encrypt": KEY, "acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": token, "default": token}}}, CONSUL) as cluster:
+    with Cluster(
+        3,
+        {
+            "encrypt": KEY,
+            "acl": {
+                "enabled": True,
+                "default_policy": "deny",
+                "tokens": {"master": token, "default": token},
+            },
+        },
+        CONSUL,
+    ) as cluster:
         cluster.token = token
         agents = [cluster.start_agent() for _ in range(5)]
         for agent in agents:
             wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 60)
         group = Group(cluster, agents[:3], agents[3:])
-        holder = subprocess.Popen([CONSUL, "lock", "-http-addr", agents[3].address + ":8500", "-shell=false", "job", "sleep", "900"])
+        holder = subprocess.Popen(
+            [
+                CONSUL,
+                "lock",
+                "-http-addr",
+                agents[3].address + ":8500",
+                "-shell=false",
+                "job",
+                "sleep",
+                "900",
+            ]
+        )
         try:
             group.start()
             take_over(cluster, group, holder)

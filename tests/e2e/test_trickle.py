@@ -31,11 +31,23 @@ def fill(server):
     for number in range(0, 4096, 31):
         operations = []
         for node in range(number, number + 31):
-            operations.append({"Node": {"Verb": "set", "Node": {
-                "Node": "n%d" % node, "Address": "10.0.0.1"}}})
-            operations.append({"Check": {"Verb": "set", "Check": {
-                "Node": "n%d" % node, "CheckID": "c", "Name": "c", "Status": "passing",
-                "Output": output}}})
+            operations.append(
+                {"Node": {"Verb": "set", "Node": {"Node": "n%d" % node, "Address": "10.0.0.1"}}}
+            )
+            operations.append(
+                {
+                    "Check": {
+                        "Verb": "set",
+                        "Check": {
+                            "Node": "n%d" % node,
+                            "CheckID": "c",
+                            "Name": "c",
+                            "Status": "passing",
+                            "Output": output,
+                        },
+                    }
+                }
+            )
         status, _, text = server.request("PUT", "/v1/txn", json.dumps(operations))
         assert status == 200, text
 
@@ -64,11 +76,15 @@ def test_a_very_slow_reader_is_closed_and_its_memory_is_freed():
         idle = sockets(server)
         fill(server)
         before = server.memory_mib()
-        idle = min(idle, sockets(server))  # Either count may include a request that is still closing.
+        # Either count may include a request that is still closing.
+        idle = min(idle, sockets(server))
         clients = [Trickler(server, "/v1/snapshot") for _ in range(SAVES_MAX)]
         # Once these archives occupy all slots, another request must be told to retry.
-        wait_for("the archives", lambda: all(
-            client.socket.recv(1, socket.MSG_PEEK) for client in clients), 60)
+        wait_for(
+            "the archives",
+            lambda: all(client.socket.recv(1, socket.MSG_PEEK) for client in clients),
+            60,
+        )
         clients.append(Trickler(server, "/v1/kv/large/?recurse"))
         clients.append(Trickler(server, "/v1/health/state/any"))
         status, headers, text = server.request("GET", "/v1/snapshot")
@@ -83,7 +99,9 @@ def test_a_very_slow_reader_is_closed_and_its_memory_is_freed():
             return sockets(server) <= idle
 
         wait_for("the connections to be closed", closed, 150)
-        wait_for("the memory to be released", lambda: server.memory_mib() <= before + MEMORY_MIB_MAX, 60)
+        wait_for(
+            "the memory to be released", lambda: server.memory_mib() <= before + MEMORY_MIB_MAX, 60
+        )
         assert server.request("GET", "/v1/snapshot", timeout=60)[0] == 200
         assert base64.b64decode(server.get_json("/v1/kv/small")[0]["Value"]) == b"1"
         for client in clients:

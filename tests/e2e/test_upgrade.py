@@ -18,7 +18,11 @@ OLD_LEVEL, NEW_LEVEL = 4, 5
 CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
 # Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
 AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
-SHORT_LOG = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms", "raft_trailing_logs": 5}
+SHORT_LOG = {
+    "raft_snapshot_threshold": 20,
+    "raft_snapshot_interval": "100ms",
+    "raft_trailing_logs": 5,
+}
 
 
 @pytest.fixture(name="former", scope="module")
@@ -26,15 +30,26 @@ def build_last_release():
     directory = pathlib.Path(ROOT, "build", LAST_RELEASE[:12])
     binary = directory / "b" / "proconsul"
     if not binary.exists():
-        sources = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True)
+        sources = subprocess.run(
+            ["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True
+        )
         directory.mkdir(exist_ok=True)
-        subprocess.run("tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None && nice ninja -j1 -C b", shell=True,
-                       cwd=directory, env={**os.environ, "CFLAGS": "-w"}, input=sources.stdout, stdout=subprocess.DEVNULL, timeout=900, check=True)
+        subprocess.run(
+            "tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None && nice ninja -j1 -C b",
+            shell=True,
+            cwd=directory,
+            env={**os.environ, "CFLAGS": "-w"},
+            input=sources.stdout,
+            stdout=subprocess.DEVNULL,
+            timeout=900,
+            check=True,
+        )
     return str(binary)
 
 
 def restart(server, binary, **settings):
-    """Restarts an agent with another program, and waits until it can write. `settings` apply only to this start."""
+    """Restarts an agent with another program, and waits until it can write. `settings` apply only
+    to this start."""
     cluster = server.cluster
     if server.alive():
         server.stop()
@@ -49,7 +64,11 @@ def recent_log(server):
 
 
 def level(server):
-    return next(gauge["Value"] for gauge in server.get_json("/v1/agent/metrics")["Gauges"] if gauge["Name"].endswith("server.feature_level"))
+    return next(
+        gauge["Value"]
+        for gauge in server.get_json("/v1/agent/metrics")["Gauges"]
+        if gauge["Name"].endswith("server.feature_level")
+    )
 
 
 def data_format(server):
@@ -57,36 +76,64 @@ def data_format(server):
 
 
 def move_leadership_from(cluster, server):
-    wait_for("another leader", lambda: cluster.wait_leader() is not server or server.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
+    wait_for(
+        "another leader",
+        lambda: cluster.wait_leader() is not server
+        or server.request("POST", "/v1/operator/raft/transfer-leader") is None,
+        60,
+    )
 
 
 def wait_held(cluster, reason):
     """Waits until the leader's latest reason for keeping the old level starts with `reason`."""
     prefix = "the cluster stays at feature level %d: " % OLD_LEVEL
-    wait_for(reason, lambda: recent_log(cluster.wait_leader()).rpartition(prefix)[2].startswith(reason), 90)
+    wait_for(
+        reason,
+        lambda: recent_log(cluster.wait_leader()).rpartition(prefix)[2].startswith(reason),
+        90,
+    )
     assert {data_format(server) for server in cluster.servers} == {OLD_LEVEL}
 
 
 def wait_raised(servers):
-    wait_for("the new level", lambda: all(data_format(server) == level(server) == NEW_LEVEL for server in servers), 60)
+    wait_for(
+        "the new level",
+        lambda: all(data_format(server) == level(server) == NEW_LEVEL for server in servers),
+        60,
+    )
 
 
 def voters(server):
-    return {each["Node"] for each in server.get_json("/v1/operator/raft/configuration")["Servers"] if each["Voter"]}
+    return {
+        each["Node"]
+        for each in server.get_json("/v1/operator/raft/configuration")["Servers"]
+        if each["Voter"]
+    }
 
 
 def accepts_gated_writes(server):
     """Tries the writes that the last release refused until it knew the versions of all servers."""
     node = {"Node": "n", "Address": "192.0.2.1"}
-    writes = (("PUT", "txn", [{"KV": {"Verb": "set", "Key": "large"}}] * 65),
-              ("POST", "query", {"Name": "q" + uuid.uuid4().hex, "Service": {"Service": "pg"}}),
-              ("PUT", "catalog/register", {**node, "Locality": {"Zone": "a"}}),
-              ("PUT", "catalog/register", {**node, "Check": {"Name": "c", "Type": "session", "Definition": {"SessionName": "s"}}}))
-    return all(server.request(method, "/v1/" + path, json.dumps(body))[0] == 200 for method, path, body in writes)
+    writes = (
+        ("PUT", "txn", [{"KV": {"Verb": "set", "Key": "large"}}] * 65),
+        ("POST", "query", {"Name": "q" + uuid.uuid4().hex, "Service": {"Service": "pg"}}),
+        ("PUT", "catalog/register", {**node, "Locality": {"Zone": "a"}}),
+        (
+            "PUT",
+            "catalog/register",
+            {**node, "Check": {"Name": "c", "Type": "session", "Definition": {"SessionName": "s"}}},
+        ),
+    )
+    return all(
+        server.request(method, "/v1/" + path, json.dumps(body))[0] == 200
+        for method, path, body in writes
+    )
 
 
 def lock(server, key="leader"):
-    session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
+    session = json.loads(
+        server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2]
+    )["ID"]
     assert server.put(key, "me", "?acquire=" + session)
     return session
 
@@ -100,8 +147,14 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(forme
         def switch(server, binary, **settings):
             restart(server, binary, **settings)
             for each in cluster.servers:
-                wait_for("the lock", lambda: each.get_json("/v1/kv/leader")[0]["Session"] == session, 60)
-                wait_for("a renewal", lambda: each.request("PUT", "/v1/session/renew/" + session)[0] == 200, 60)
+                wait_for(
+                    "the lock", lambda: each.get_json("/v1/kv/leader")[0]["Session"] == session, 60
+                )
+                wait_for(
+                    "a renewal",
+                    lambda: each.request("PUT", "/v1/session/renew/" + session)[0] == 200,
+                    60,
+                )
                 wait_for("all kinds of write", lambda: accepts_gated_writes(each), 60)
 
         switch(one, BINARY, feature_level_max=OLD_LEVEL)
@@ -126,7 +179,11 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(forme
         one.start()
         assert one.process.wait(60) == 1 and "written by a later version" in recent_log(one)
     with Cluster(1, binary=former) as cluster:
-        wait_for("a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
+        wait_for(
+            "a restore",
+            lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200,
+            60,
+        )
         assert cluster.servers[0].get_json("/v1/kv/leader")[0]["Session"] == session
 
 
@@ -162,7 +219,8 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former, r
 
 
 def test_all_servers_that_the_last_release_has_removed_count(former):
-    """Regression test: only the latest removal was found in the log, so the first server was locked out."""
+    """Regression test: only the latest removal was found in the log, so the first server was locked
+    out."""
     with Cluster(5, AUTOPILOT, binary=former) as cluster:
         cluster.wait_members()
         *others, first, second = cluster.servers
@@ -177,7 +235,9 @@ def test_all_servers_that_the_last_release_has_removed_count(former):
         wait_for("its vote", lambda: first.name in voters(others[0]), 90)
 
 
-@pytest.mark.parametrize("command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"])
+@pytest.mark.parametrize(
+    "command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"]
+)
 def test_an_old_server_that_an_operator_has_removed_does_not_count(former, command):
     with Cluster(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former) as cluster:
         cluster.wait_members()
@@ -185,20 +245,30 @@ def test_an_old_server_that_an_operator_has_removed_does_not_count(former, comma
         for server in others:
             restart(server, BINARY)
         last.kill()
-        wait_held(cluster, "server server-3 " + ("was removed recently" if command.endswith("autopilot") else "has not reported"))
+        wait_held(
+            cluster,
+            "server server-3 "
+            + ("was removed recently" if command.endswith("autopilot") else "has not reported"),
+        )
         follower = next(server for server in others if server is not cluster.wait_leader())
         if command.startswith("force-leave"):
             wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
             result = follower.cli(*command.split(), last.name)
         else:
-            result = follower.cli("operator", "raft", "remove-peer", "-address=%s:%d" % (last.address, SERVER_PORT))
+            result = follower.cli(
+                "operator", "raft", "remove-peer", "-address=%s:%d" % (last.address, SERVER_PORT)
+            )
         assert result.returncode == 0, result.stderr
         wait_raised(others)
 
         # The server cannot return without an upgrade, and its own log says so.
         cluster.binary = former
         last.start()
-        wait_for("the refusal", lambda: "server server-3 is too old for the cluster" in recent_log(last), 60)
+        wait_for(
+            "the refusal",
+            lambda: "server server-3 is too old for the cluster" in recent_log(last),
+            60,
+        )
         restart(last, BINARY)
         wait_raised(cluster.servers)
 
@@ -208,15 +278,35 @@ def test_a_client_agent_can_be_upgraded_before_or_after_the_servers(former):
         server, early, late = cluster.servers[0], cluster.start_agent(), cluster.start_agent()
         for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
             service = {"ID": "pg/" + name, "Service": "pg", "Port": 5432, "Tags": ["master"]}
-            node = {"Node": name, "Address": address, "Locality": {"Zone": name}, "Service": service}
+            node = {
+                "Node": name,
+                "Address": address,
+                "Locality": {"Zone": name},
+                "Service": service,
+            }
             assert server.request("PUT", "/v1/catalog/register", json.dumps(node))[0] == 200
-            session = json.loads(server.request("PUT", "/v1/session/create", json.dumps({"Name": "pg-" + name, "Node": name, "Checks": []}))[2])["ID"]
-            assert server.put("service/pg/members/" + name, '{"conn_url": "postgres://%s:5432/postgres"}' % address, "?acquire=" + session)
+            session = json.loads(
+                server.request(
+                    "PUT",
+                    "/v1/session/create",
+                    json.dumps({"Name": "pg-" + name, "Node": name, "Checks": []}),
+                )[2]
+            )["ID"]
+            assert server.put(
+                "service/pg/members/" + name,
+                '{"conn_url": "postgres://%s:5432/postgres"}' % address,
+                "?acquire=" + session,
+            )
         assert server.put("service/pg/leader", "b", "?acquire=" + session)
 
         def named(agent, name):
             try:
-                response = dns.query.udp(dns.message.make_query(name + ".service.consul", "A"), agent.address, 2, DNS_PORT)
+                response = dns.query.udp(
+                    dns.message.make_query(name + ".service.consul", "A"),
+                    agent.address,
+                    2,
+                    DNS_PORT,
+                )
             except dns.exception.Timeout:
                 return None
             return sorted(item.address for records in response.answer for item in records)
@@ -225,7 +315,14 @@ def test_a_client_agent_can_be_upgraded_before_or_after_the_servers(former):
             """Each agent registers a new service, which the other one must resolve."""
             for agent, other in ((early, late), (late, early)):
                 name = "%s-%s" % (step, agent.name)
-                wait_for("the agent", lambda: agent.request("PUT", "/v1/agent/service/register", json.dumps({"Name": name}))[0] == 200, 60)
+                wait_for(
+                    "the agent",
+                    lambda: agent.request(
+                        "PUT", "/v1/agent/service/register", json.dumps({"Name": name})
+                    )[0]
+                    == 200,
+                    60,
+                )
                 wait_for("the new service", lambda: named(other, name) == [agent.address], 60)
                 wait_for("the holder alone", lambda: named(agent, "master.pg") == ["10.0.0.2"], 60)
 
@@ -236,11 +333,21 @@ def test_a_client_agent_can_be_upgraded_before_or_after_the_servers(former):
         restart(late, former)  # The mirror must now be read from the upgraded server.
         check_agents("after")
 
-        # The upgraded agent keeps what the old one saved, so the session that depends on its check survives.
-        assert late.request("PUT", "/v1/agent/service/register", '{"Name": "web", "Check": {"TTL": "10m"}}')[0] == 200
+        # The upgraded agent keeps what the old one saved, so the session that depends on its check
+        # survives.
+        assert (
+            late.request(
+                "PUT", "/v1/agent/service/register", '{"Name": "web", "Check": {"TTL": "10m"}}'
+            )[0]
+            == 200
+        )
         assert late.request("PUT", "/v1/agent/check/pass/service:web")[0] == 200
-        wait_for("the passing service", lambda: server.get_json("/v1/health/service/web?passing"), 60)
-        session = json.loads(late.request("PUT", "/v1/session/create", '{"Checks": ["service:web"]}')[2])["ID"]
+        wait_for(
+            "the passing service", lambda: server.get_json("/v1/health/service/web?passing"), 60
+        )
+        session = json.loads(
+            late.request("PUT", "/v1/session/create", '{"Checks": ["service:web"]}')[2]
+        )["ID"]
         restart(late, BINARY)
         assert late.get_json("/v1/agent/checks")["service:web"]["Status"] == "passing"
         check_agents("last")
@@ -248,7 +355,8 @@ def test_a_client_agent_can_be_upgraded_before_or_after_the_servers(former):
 
 
 def test_each_version_installs_the_snapshots_of_the_other(former):
-    """A server that is down during its upgrade, or during that of the others, may need a snapshot to catch up."""
+    """A server that is down during its upgrade, or during that of the others, may need a snapshot
+    to catch up."""
     with Cluster(3, {**CALM, **SHORT_LOG}, binary=former) as cluster:
         cluster.wait_members()
         first, second, last = cluster.servers
@@ -281,11 +389,28 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
         server = cluster.servers[0]
         for name in "ab":
             meta = {"patroni-leader-key": "service/pg/leader", "patroni-member": name}
-            service = {"Node": name, "Address": "10.0.0.1", "Service": {"Service": "pg", "Meta": meta}}
-            wait_for("a registration", lambda: server.request("PUT", "/v1/catalog/register", json.dumps(service))[0] == 200, 60)
-        session = json.loads(server.request("PUT", "/v1/session/create", '{"Name": "pg-b", "Node": "b", "Checks": []}')[2])["ID"]
+            service = {
+                "Node": name,
+                "Address": "10.0.0.1",
+                "Service": {"Service": "pg", "Meta": meta},
+            }
+            wait_for(
+                "a registration",
+                lambda: server.request("PUT", "/v1/catalog/register", json.dumps(service))[0]
+                == 200,
+                60,
+            )
+        session = json.loads(
+            server.request(
+                "PUT", "/v1/session/create", '{"Name": "pg-b", "Node": "b", "Checks": []}'
+            )[2]
+        )["ID"]
         assert server.put("service/pg/leader", "b", "?acquire=" + session)
-        wait_for("an omitted instance", lambda: b"primary-omitted" in server.request("GET", "/v1/operator/journal")[2], 60)
+        wait_for(
+            "an omitted instance",
+            lambda: b"primary-omitted" in server.request("GET", "/v1/operator/journal")[2],
+            60,
+        )
         assert accepts_gated_writes(server)
         backup = server.request("GET", "/v1/snapshot")[2]
     with Cluster(3, {**CALM, "primary_follows_lock": False}, binary=former) as cluster:
@@ -295,9 +420,15 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
             restart(server, BINARY)
         move_leadership_from(cluster, last)
         wait_held(cluster, "server server-3 runs an older version")
-        wait_for("a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
+        wait_for(
+            "a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", backup)[0] == 200, 60
+        )
         for server in cluster.servers:
-            wait_for("the restored lock", lambda: server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200, 60)
+            wait_for(
+                "the restored lock",
+                lambda: server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200,
+                60,
+            )
         cluster.wait_equal()
 
 
@@ -311,8 +442,14 @@ def test_a_backup_of_version_0_3_can_be_restored():
         assert server.get_json("/v1/health/service/pg")[0]["Service"]["Tags"] == ["master"]
 
 
-@pytest.mark.parametrize("content, message", [("99\n", "written by a later version"), ("3\n", "upgrade all servers to 0.4.0 first"),
-                                              (None, "upgrade all servers to 0.4.0 first")])
+@pytest.mark.parametrize(
+    "content, message",
+    [
+        ("99\n", "written by a later version"),
+        ("3\n", "upgrade all servers to 0.4.0 first"),
+        (None, "upgrade all servers to 0.4.0 first"),
+    ],
+)
 def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(content, message):
     with Cluster(1) as cluster:
         server = cluster.servers[0]
@@ -322,7 +459,13 @@ def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(co
         (directory / "format").unlink()
         if content is not None:
             (directory / "format").write_text(content)
-        before = {path: path.stat().st_mtime_ns for path in [*directory.glob("*/*"), *directory.glob("format")]}
+        before = {
+            path: path.stat().st_mtime_ns
+            for path in [*directory.glob("*/*"), *directory.glob("format")]
+        }
         server.start()
         assert server.process.wait(60) == 1 and message in server.log()
-        assert before == {path: path.stat().st_mtime_ns for path in [*directory.glob("*/*"), *directory.glob("format")]}
+        assert before == {
+            path: path.stat().st_mtime_ns
+            for path in [*directory.glob("*/*"), *directory.glob("format")]
+        }

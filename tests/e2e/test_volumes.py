@@ -15,16 +15,22 @@ def cluster_on(*sizes):
     """Yields a cluster that is not started yet, and its volumes, which have `sizes` in MiB."""
     cluster = Cluster(size=len(sizes), extra=STEADY)
     with contextlib.ExitStack() as stack:
-        disks = [stack.enter_context(SmallDisk(server, ".", mib)) for server, mib in zip(cluster.servers, sizes)]
-        stack.callback(cluster.close, True)  # Always print the logs; pytest shows them only if the test failed.
+        disks = [
+            stack.enter_context(SmallDisk(server, ".", mib))
+            for server, mib in zip(cluster.servers, sizes)
+        ]
+        # Always print the logs; pytest shows them only if the test failed.
+        stack.callback(cluster.close, True)
         yield cluster, disks
 
 
 def overwrite(server, mib, clients=4):
     """Writes `mib` MiB to two keys. Every write must succeed."""
+
     def write(number):
         status, _, body = server.request("PUT", "/v1/kv/key/%d" % (number % 2), VALUE, timeout=60)
         assert status == 200, body
+
     with concurrent.futures.ThreadPoolExecutor(clients) as pool:
         list(pool.map(write, range(2 * mib)))
 
@@ -34,7 +40,11 @@ def snapshots_of(server):
 
 
 def segment_sizes(server):
-    return {entry.stat().st_size for entry in os.scandir(os.path.join(server.data_dir, "raft")) if entry.name.endswith(".wal")}
+    return {
+        entry.stat().st_size
+        for entry in os.scandir(os.path.join(server.data_dir, "raft"))
+        if entry.name.endswith(".wal")
+    }
 
 
 def test_a_server_on_64_mib_keeps_accepting_writes():
@@ -61,8 +71,16 @@ def test_servers_with_different_volumes_stay_in_step():
     with cluster_on(64, 128, 2048) as (cluster, _):
         cluster.start()
         small, medium, large = cluster.servers
-        wait_for("the large server to lead", lambda: cluster.wait_leader() is large or not cluster.wait_leader().request(
-            "PUT", "/v1/operator/raft/transfer-leader?id=" + large.get_json("/v1/agent/self")["Config"]["NodeID"]), 60)
+        wait_for(
+            "the large server to lead",
+            lambda: cluster.wait_leader() is large
+            or not cluster.wait_leader().request(
+                "PUT",
+                "/v1/operator/raft/transfer-leader?id="
+                + large.get_json("/v1/agent/self")["Config"]["NodeID"],
+            ),
+            60,
+        )
         small.stop()
         overwrite(large, 80)
         small.start()  # It lacks more entries than its volume can hold.
@@ -79,7 +97,11 @@ def test_a_volume_that_another_program_fills_causes_no_snapshot_storm():
         overwrite(server, 30, clients=1)
         disk.fill(left_kib=512)
         # The server gives up the entries that it kept for followers, and continues in that space.
-        wait_for("a trimmed log", lambda: os.statvfs(disk.path).f_bavail * os.statvfs(disk.path).f_frsize > 5 << 20, 60)
+        wait_for(
+            "a trimmed log",
+            lambda: os.statvfs(disk.path).f_bavail * os.statvfs(disk.path).f_frsize > 5 << 20,
+            60,
+        )
         before = snapshots_of(server)
         for number in range(300):
             server.store("small", str(number))

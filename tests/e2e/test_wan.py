@@ -1,5 +1,5 @@
-"""Tests the WAN gossip pool: joining, the list of datacenters, outages, keys, metrics and the web UI.
-tests/conformance/test_datacenters.py covers what Consul does in the same way."""
+"""Tests the WAN gossip pool: joining, the list of datacenters, outages, keys, metrics and the web
+UI. tests/conformance/test_datacenters.py covers what Consul does in the same way."""
 import base64
 import json
 import os
@@ -25,17 +25,28 @@ def keyring(server, method, key):
 
 
 def rings(server):
-    return {"WAN" if ring["WAN"] else ring["Datacenter"]: sorted(ring["Keys"]) for ring in server.get_json("/v1/operator/keyring")}
+    return {
+        "WAN" if ring["WAN"] else ring["Datacenter"]: sorted(ring["Keys"])
+        for ring in server.get_json("/v1/operator/keyring")
+    }
 
 
 def gauges(server, name):
     """Returns {datacenter: value} of one gauge."""
-    return {gauge["Labels"]["datacenter"]: gauge["Value"] for gauge in server.get_json("/v1/agent/metrics")["Gauges"]
-            if gauge["Name"].endswith("wan.datacenter." + name)}
+    return {
+        gauge["Labels"]["datacenter"]: gauge["Value"]
+        for gauge in server.get_json("/v1/agent/metrics")["Gauges"]
+        if gauge["Name"].endswith("wan.datacenter." + name)
+    }
 
 
 def test_a_single_datacenter_only_listens_and_can_still_be_joined():
-    with Federation({"dc1": 2, "dc2": 1}, extra={"encrypt": KEYS[0]}, each={"dc2": {"encrypt": KEYS[1]}}, join=False) as sites:
+    with Federation(
+        {"dc1": 2, "dc2": 1},
+        extra={"encrypt": KEYS[0]},
+        each={"dc2": {"encrypt": KEYS[1]}},
+        join=False,
+    ) as sites:
         one, two = sites["dc1"].servers
         far = sites["dc2"].servers[0]
         # The WAN port follows a key rotation although it takes no part in it.
@@ -45,7 +56,9 @@ def test_a_single_datacenter_only_listens_and_can_still_be_joined():
         assert one.wan_members() == {"server-1.dc1": ALIVE, "server-2.dc1": ALIVE}
         for server in (one, two):
             assert "serf.wan" not in server.log()
-            assert not [name for name in os.listdir(server.data_dir + "/serf") if name.startswith("remote")]
+            assert not [
+                name for name in os.listdir(server.data_dir + "/serf") if name.startswith("remote")
+            ]
 
         # The LAN port is not a way into the WAN pool.
         assert far.request("PUT", "/v1/agent/join/%s:%d?wan=1" % (one.address, SERF_PORT))[0] == 500
@@ -67,7 +80,9 @@ def test_a_server_starts_although_its_wan_port_is_taken():
 
 
 def test_a_refused_or_failing_join_does_not_stop_the_server():
-    sites = Federation(each={"dc1": {"serf_wan_allowed_cidrs": ["192.0.2.0/24"]}, "dc2": {"retry_max_wan": 1}})
+    sites = Federation(
+        each={"dc1": {"serf_wan_allowed_cidrs": ["192.0.2.0/24"]}, "dc2": {"retry_max_wan": 1}}
+    )
     sites.joins = False
     with sites:
         near, far = sites.servers()
@@ -77,21 +92,39 @@ def test_a_refused_or_failing_join_does_not_stop_the_server():
         far.store("still", "running")
 
 
-@pytest.mark.parametrize("keys, host", [(["retry_join_wan"], "localhost"), (["retry_join_wan", "retry_join"], "127.0.0.1")])
+@pytest.mark.parametrize(
+    "keys, host",
+    [(["retry_join_wan"], "localhost"), (["retry_join_wan", "retry_join"], "127.0.0.1")],
+)
 def test_a_name_server_behind_a_failed_link_does_not_delay_health_checks(tmp_path, keys, host):
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.53\noptions timeout:30 attempts:5\n")
-    sites = Federation({"dc1": 1}, dict.fromkeys(keys, ["server-%d.far.example" % number for number in range(3)]))
+    sites = Federation(
+        {"dc1": 1}, dict.fromkeys(keys, ["server-%d.far.example" % number for number in range(3)])
+    )
     server = sites["dc1"].servers[0]
     plain = server.command
-    server.command = lambda path: ["unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/resolv.conf; exec "$@"', tmp_path / "resolv.conf"] + plain(path)
-    with socket.socket(type=socket.SOCK_DGRAM) as silent, socket.create_server(("127.0.0.1", HTTP_PORT)):
+    server.command = lambda path: [
+        "unshare",
+        "--mount",
+        "sh",
+        "-ec",
+        'mount --bind "$0" /etc/resolv.conf; exec "$@"',
+        tmp_path / "resolv.conf",
+    ] + plain(path)
+    with socket.socket(type=socket.SOCK_DGRAM) as silent, socket.create_server(
+        ("127.0.0.1", HTTP_PORT)
+    ):
         silent.bind(("127.0.0.53", 53))
         silent.settimeout(30)
         with sites:
             assert b"example" in silent.recv(512)
             check = {"Name": "near", "TCP": "%s:%d" % (host, HTTP_PORT), "Interval": "1s"}
             assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200
-            wait_for("the check", lambda: server.get_json("/v1/agent/checks")["near"]["Status"] == "passing", 20)
+            wait_for(
+                "the check",
+                lambda: server.get_json("/v1/agent/checks")["near"]["Status"] == "passing",
+                20,
+            )
 
 
 def test_an_outage_does_not_use_up_the_request_rate_and_is_remembered_after_a_leave():
@@ -110,10 +143,15 @@ def test_an_outage_does_not_use_up_the_request_rate_and_is_remembered_after_a_le
 
 def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_removed():
     impatient = {**QUICK_GOSSIP, "probe_interval": "400ms", "probe_timeout": "300ms"}
-    with Federation({"dc1": 1, "dc2": 2, "dc3": 1}, extra={"encrypt": KEYS[0]}, each={"dc1": {"gossip_wan": impatient}}) as sites:
+    with Federation(
+        {"dc1": 1, "dc2": 2, "dc3": 1},
+        extra={"encrypt": KEYS[0]},
+        each={"dc1": {"gossip_wan": impatient}},
+    ) as sites:
         near = sites["dc1"].servers[0]
         for name in ("dc2", "dc3"):
-            sites[name].join_wan = []  # Only what the servers remember can bring them together again.
+            # Only what the servers remember can bring them together again.
+            sites[name].join_wan = []
         assert keyring(near, "POST", KEYS[1])[0] == 200
 
         sites.cut("dc1")
@@ -121,7 +159,9 @@ def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_remov
         for method, key in (("PUT", KEYS[1]), ("DELETE", KEYS[1])):
             status, body = keyring(near, method, key)
             assert status == 500 and b"no key was changed" in body
-        assert near.get_json("/v1/operator/keyring?local-only=true")[0]["PrimaryKeys"] == {KEYS[0]: 1}
+        assert near.get_json("/v1/operator/keyring?local-only=true")[0]["PrimaryKeys"] == {
+            KEYS[0]: 1
+        }
 
         for server in sites.servers():
             server.stop()
@@ -133,7 +173,11 @@ def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_remov
 
         sites.heal()
         sites.wait_federated(30)
-        wait_for("the keys of all pools", lambda: rings(near) == dict.fromkeys(("WAN", "dc1", "dc2", "dc3"), KEYS[:2]), 30)
+        wait_for(
+            "the keys of all pools",
+            lambda: rings(near) == dict.fromkeys(("WAN", "dc1", "dc2", "dc3"), KEYS[:2]),
+            30,
+        )
 
         # A lost datacenter is removed by the names of its servers, with or without -wan.
         for server in sites["dc2"].servers:
@@ -144,7 +188,11 @@ def test_an_outage_is_remembered_until_the_link_returns_or_the_servers_are_remov
         assert "dc2" in datacenters(near)
         assert near.cli("force-leave", "server-2.dc2").returncode == 0
         third = sites["dc3"].servers[0]
-        wait_for("dc2 to be unknown", lambda: (datacenters(near), datacenters(third)) == (["dc1", "dc3"], ["dc3", "dc1"]), 30)
+        wait_for(
+            "dc2 to be unknown",
+            lambda: (datacenters(near), datacenters(third)) == (["dc1", "dc3"], ["dc3", "dc1"]),
+            30,
+        )
         assert near.wan_members()["server-1.dc2"] == LEFT
         near.stop()
         sites.cut()
@@ -160,7 +208,8 @@ def three_datacenters():
 
 def test_a_keyring_call_that_consul_forwarded_stays_in_the_lan_pool(sites):
     call = Caller(sites["dc1"].servers[0])
-    with pytest.raises(Refused, match="WAN error(?s:.*)dc2"):  # This federation has no keys, so every pool fails.
+    # This federation has no keys, so every pool fails.
+    with pytest.raises(Refused, match="WAN error(?s:.*)dc2"):
         call("Internal.KeyringOperation", Operation="list", Datacenter="", Forwarded=False)
     with pytest.raises(Refused, match="dc1") as refused:
         call("Internal.KeyringOperation", Operation="list", Datacenter="", Forwarded=True)
@@ -187,7 +236,12 @@ def test_the_web_ui_shows_the_selected_datacenter(sites):
 def test_distances_order_the_datacenters_and_metrics_follow_the_link(sites):
     near = sites["dc1"].servers[0]
     sites.delay(0.2, "dc1", "dc2")
-    wait_for("dc3 to be nearer", lambda: datacenters(near) == ["dc1", "dc3", "dc2"] and gauges(near, "rtt").get("dc2", 0) >= 200, 60)
+    wait_for(
+        "dc3 to be nearer",
+        lambda: datacenters(near) == ["dc1", "dc3", "dc2"]
+        and gauges(near, "rtt").get("dc2", 0) >= 200,
+        60,
+    )
     assert gauges(near, "reachable") == gauges(near, "servers") == {"dc2": 1, "dc3": 1}
     sites.cut("dc2")
     wait_for("the gauge", lambda: gauges(near, "reachable") == {"dc2": 0, "dc3": 1}, 60)

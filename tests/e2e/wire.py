@@ -25,7 +25,13 @@ def vector(name):
 
 def archive(records, index=1000):
     """Builds a snapshot archive in Consul's format from (type, value) pairs."""
-    return snapshots.write_archive({"Index": index}, {"header": {"LastIndex": index}, "records": [{"type": kind, "value": value} for kind, value in records]})
+    return snapshots.write_archive(
+        {"Index": index},
+        {
+            "header": {"LastIndex": index},
+            "records": [{"type": kind, "value": value} for kind, value in records],
+        },
+    )
 
 
 class Refused(ValueError):

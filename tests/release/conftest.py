@@ -1,4 +1,5 @@
-"""The tests that are too long for the ordinary run. They can import the modules and fixtures of tests/e2e."""
+"""The tests that are too long for the ordinary run. They can import the modules and fixtures of
+tests/e2e."""
 import os
 import pathlib
 import sys

@@ -1,6 +1,7 @@
 """A Consul site as its users run it, and the steps of docs/how-to/migration.md.
 
-The site has Consul's and Patroni's default timing, gossip encryption, TLS, and ACLs that deny by default."""
+The site has Consul's and Patroni's default timing, gossip encryption, TLS, and ACLs that deny by
+default."""
 import base64
 import concurrent.futures
 import contextlib
@@ -23,19 +24,33 @@ from test_gossip import CONSUL, KEY
 
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
 HOST = "aaaaaaaa-0000-0000-0000-000000000002"  # the token of the agents and of Patroni
-HOST_RULES = " ".join('%s_prefix "" { policy = "write" }' % kind for kind in ("node", "service", "session", "key"))
+HOST_RULES = " ".join(
+    '%s_prefix "" { policy = "write" }' % kind for kind in ("node", "service", "session", "key")
+)
 GUIDE = blocks("how-to/migration.md")
 
 
 class ConsulServer(Server):
     def config(self):
-        config = {name: value for name, value in super().config().items() if name not in ("performance", "autopilot", "ports")}
-        return {**config, **self.cluster.certificate("server"), "retry_join": [one.address for one in self.cluster.old]}
+        config = {
+            name: value
+            for name, value in super().config().items()
+            if name not in ("performance", "autopilot", "ports")
+        }
+        return {
+            **config,
+            **self.cluster.certificate("server"),
+            "retry_join": [one.address for one in self.cluster.old],
+        }
 
 
 class ConsulAgent(Agent):
     def config(self):
-        return {**super().config(), **self.cluster.certificate("client"), "acl": {**self.cluster.extra["acl"], "tokens": {"agent": HOST, "default": HOST}}}
+        return {
+            **super().config(),
+            **self.cluster.certificate("client"),
+            "acl": {**self.cluster.extra["acl"], "tokens": {"agent": HOST, "default": HOST}},
+        }
 
 
 class NewServer(ConsulServer):
@@ -49,19 +64,34 @@ class NewServer(ConsulServer):
         config = super().config()
         acl = {**config["acl"], "tokens": {**config["acl"]["tokens"], "initial_management": MASTER}}
         acl["tokens"].pop("master", None)
-        return {**config, "acl": acl, "encrypt": self.key, "retry_join": [one.gossip_address() for one in self.cluster.new]}
+        return {
+            **config,
+            "acl": acl,
+            "encrypt": self.key,
+            "retry_join": [one.gossip_address() for one in self.cluster.new],
+        }
 
     def gossip_address(self):
         return self.address
 
     def command(self, path):
-        return [BINARY, "agent", "-config-file", path, *(word for block in self.blocks for word in ("-hcl", block))]
+        return [
+            BINARY,
+            "agent",
+            "-config-file",
+            path,
+            *(word for block in self.blocks for word in ("-hcl", block)),
+        ]
 
 
 class Patroni(Node):
     def config(self):
         config = super().config()
-        config["consul"] = {"host": config["consul"]["host"], "register_service": True, "token": HOST}
+        config["consul"] = {
+            "host": config["consul"]["host"],
+            "register_service": True,
+            "token": HOST,
+        }
         for name in ("ttl", "loop_wait", "retry_timeout", "synchronous_mode"):
             del config["bootstrap"]["dcs"][name]
         config["bootstrap"]["initdb"].append("no-sync")
@@ -70,10 +100,13 @@ class Patroni(Node):
 
 @contextlib.contextmanager
 def repeating(action, pause_s):
-    """Calls `action` repeatedly in a thread until the block ends. An exception in `action` is raised at that point."""
+    """Calls `action` repeatedly in a thread until the block ends. An exception in `action` is
+    raised at that point."""
+
     def repeat():
         while not done.wait(pause_s):
             action()
+
     done = threading.Event()
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         thread = pool.submit(repeat)
@@ -85,25 +118,39 @@ def repeating(action, pause_s):
 
 
 class Writer:
-    """Increments a counter with check-and-set. `longest` is the longest time between two acknowledged writes."""
+    """Increments a counter with check-and-set. `longest` is the longest time between two
+    acknowledged writes."""
 
     def __init__(self, agent):
         agent.store("count", "")
-        self.agent, self.longest, self.count, self.errors, self.last = agent, 0, 0, [], time.monotonic()
+        self.agent, self.longest, self.count, self.errors, self.last = (
+            agent,
+            0,
+            0,
+            [],
+            time.monotonic(),
+        )
 
     def write(self):
         try:
             entry = self.agent.get_json("/v1/kv/count")
-            assert entry and entry[0]["Flags"] >= self.count, "the site was disturbed: write %d is lost: %r" % (self.count, entry)
+            assert (
+                entry and entry[0]["Flags"] >= self.count
+            ), "the site was disturbed: write %d is lost: %r" % (self.count, entry)
             count = entry[0]["Flags"] + 1
             if self.agent.put("count", "", "?flags=%d&cas=%d" % (count, entry[0]["ModifyIndex"])):
-                self.count, self.longest, self.last = count, max(self.longest, time.monotonic() - self.last), time.monotonic()
+                self.count, self.longest, self.last = (
+                    count,
+                    max(self.longest, time.monotonic() - self.last),
+                    time.monotonic(),
+                )
         except (ValueError, OSError) as error:
             self.errors.append(str(error))
 
     @contextlib.contextmanager
     def running(self):
-        """Writes throughout the block, and until a write that began after it has been acknowledged."""
+        """Writes throughout the block, and until a write that began after it has been
+        acknowledged."""
         with repeating(self.write, 0.05):
             yield
             count = self.count
@@ -111,13 +158,16 @@ class Writer:
 
 
 def tunnel(listener, target, delay_s):
-    """Passes the connections to `listener` on to `target()`, and delays everything that they send. Returns when `listener` is shut down."""
+    """Passes the connections to `listener` on to `target()`, and delays everything that they send.
+    Returns when `listener` is shut down."""
+
     def carry(source, sink, delay):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
                 time.sleep(delay)
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
+
     with listener, contextlib.suppress(OSError):
         while True:
             near = listener.accept()[0]
@@ -128,32 +178,76 @@ def tunnel(listener, target, delay_s):
 
 
 class Site(Cluster):
-    """`old` are the Consul servers, `new` the Proconsul servers, and `transcript` has the commands that were run."""
+    """`old` are the Consul servers, `new` the Proconsul servers, and `transcript` has the commands
+    that were run."""
 
     def __init__(self, size=3, datacenter="dc1", primary=None):
-        tokens = {"agent": HOST, "default": HOST, **({"replication": MASTER} if primary else {"master": MASTER})}
-        super().__init__(size, {"datacenter": datacenter, "primary_datacenter": "dc1", "encrypt": KEY, "verify_incoming_rpc": True, "verify_outgoing": True,
-                                "verify_server_hostname": True,
-                                "acl": {"enabled": True, "default_policy": "deny", "enable_token_replication": bool(primary), "tokens": tokens}},
-                         CONSUL, server_class=ConsulServer)
-        self.token, self.old, self.new, self.group, self.transcript, self.primary = MASTER, list(self.servers), [], None, "", primary
-        self.source = self.listener = None  # Consul's leader, and the socket of a tunnel to its HTTP port
+        tokens = {
+            "agent": HOST,
+            "default": HOST,
+            **({"replication": MASTER} if primary else {"master": MASTER}),
+        }
+        super().__init__(
+            size,
+            {
+                "datacenter": datacenter,
+                "primary_datacenter": "dc1",
+                "encrypt": KEY,
+                "verify_incoming_rpc": True,
+                "verify_outgoing": True,
+                "verify_server_hostname": True,
+                "acl": {
+                    "enabled": True,
+                    "default_policy": "deny",
+                    "enable_token_replication": bool(primary),
+                    "tokens": tokens,
+                },
+            },
+            CONSUL,
+            server_class=ConsulServer,
+        )
+        self.token, self.old, self.new, self.group, self.transcript, self.primary = (
+            MASTER,
+            list(self.servers),
+            [],
+            None,
+            "",
+            primary,
+        )
+        # Consul's leader, and the socket of a tunnel to its HTTP port
+        self.source = self.listener = None
         self.key = KEY  # the gossip key that is in use
         self.pki = primary.pki if primary else self.dir
         if primary:
             self.extra["retry_join_wan"] = [primary.old[0].address]
-        for words in ["ca create"] * (not primary) + ["cert create -%s -dc %s" % (kind, datacenter) for kind in ("server", "client")]:
-            subprocess.run([CONSUL, "tls", *words.split()], cwd=self.pki, capture_output=True, check=True)
+        for words in ["ca create"] * (not primary) + [
+            "cert create -%s -dc %s" % (kind, datacenter) for kind in ("server", "client")
+        ]:
+            subprocess.run(
+                [CONSUL, "tls", *words.split()], cwd=self.pki, capture_output=True, check=True
+            )
 
     def certificate(self, kind):
         stem = "%s/%s-%s-consul-0" % (self.pki, self.extra["datacenter"], kind)
-        return {"ca_file": self.pki + "/consul-agent-ca.pem", "cert_file": stem + ".pem", "key_file": stem + "-key.pem"}
+        return {
+            "ca_file": self.pki + "/consul-agent-ca.pem",
+            "cert_file": stem + ".pem",
+            "key_file": stem + "-key.pem",
+        }
 
     def start(self):
         super().start()
         if not self.primary:
-            for path, body in (("policy", {"Name": "host", "Rules": HOST_RULES}), ("token", {"SecretID": HOST, "Policies": [{"Name": "host"}]})):
-                wait_for("the " + path, lambda: self.old[0].request("PUT", "/v1/acl/" + path, json.dumps(body))[0] == 200, 120)
+            for path, body in (
+                ("policy", {"Name": "host", "Rules": HOST_RULES}),
+                ("token", {"SecretID": HOST, "Policies": [{"Name": "host"}]}),
+            ):
+                wait_for(
+                    "the " + path,
+                    lambda: self.old[0].request("PUT", "/v1/acl/" + path, json.dumps(body))[0]
+                    == 200,
+                    120,
+                )
         self.wait_members(120)
 
     def close(self, failed=False):
@@ -187,33 +281,60 @@ class Site(Cluster):
 
     def wait_patroni(self, agent):
         def passing():
-            return len(agent.get_json("/v1/health/service/%s?passing" % SCOPE)) == len(self.group.nodes) and self.locks(agent).get("leader")
+            return len(agent.get_json("/v1/health/service/%s?passing" % SCOPE)) == len(
+                self.group.nodes
+            ) and self.locks(agent).get("leader")
+
         wait_for("all Patroni members", passing, 300)
 
     def locks(self, agent):
-        return {one["Key"].rpartition("/")[2]: (one["Session"], one["LockIndex"]) for one in agent.get_json("/v1/kv/service/?recurse") or [] if "Session" in one}
+        return {
+            one["Key"].rpartition("/")[2]: (one["Session"], one["LockIndex"])
+            for one in agent.get_json("/v1/kv/service/?recurse") or []
+            if "Session" in one
+        }
 
     def lookup(self, datacenter=None):
-        """Returns the addresses of the primary according to the last agent, "SERVFAIL", or None if that agent does not respond."""
-        query = dns.message.make_query("master.%s.service.%s.consul" % (SCOPE, datacenter or self.extra["datacenter"]), "A")
+        """Returns the addresses of the primary according to the last agent, "SERVFAIL", or None if
+        that agent does not respond."""
+        query = dns.message.make_query(
+            "master.%s.service.%s.consul" % (SCOPE, datacenter or self.extra["datacenter"]), "A"
+        )
         with contextlib.suppress(dns.exception.Timeout):
             response = dns.query.udp(query, self.agents[-1].address, 2, DNS_PORT)
-            return "SERVFAIL" if response.rcode() == dns.rcode.SERVFAIL else [item.address for records in response.answer for item in records]
+            return (
+                "SERVFAIL"
+                if response.rcode() == dns.rcode.SERVFAIL
+                else [item.address for records in response.answer for item in records]
+            )
         return None
 
     def rotate_key(self):
         old, self.key = self.key, base64.b64encode(os.urandom(32)).decode()
         for option in ("-install=" + self.key, "-use=" + self.key, "-remove=" + old):
-            wait_for(option, lambda: self.shell("consul keyring " + option, (self.new or self.old)[0]).returncode == 0, 60)
+            wait_for(
+                option,
+                lambda: self.shell("consul keyring " + option, (self.new or self.old)[0]).returncode
+                == 0,
+                60,
+            )
 
     def register_services(self, count):
         for number in range(count):
-            body = {"Node": "external", "Address": "192.0.2.1", "Service": {"Service": "s%d" % number}}
+            body = {
+                "Node": "external",
+                "Address": "192.0.2.1",
+                "Service": {"Service": "s%d" % number},
+            }
             assert self.old[0].request("PUT", "/v1/catalog/register", json.dumps(body))[0] == 200
 
     def open_tunnel(self, delay_s):
         self.listener = socket.create_server((self.network + "200", HTTP_PORT))
-        threading.Thread(target=tunnel, args=(self.listener, lambda: (self.source.address, HTTP_PORT), delay_s), daemon=True).start()
+        threading.Thread(
+            target=tunnel,
+            args=(self.listener, lambda: (self.source.address, HTTP_PORT), delay_s),
+            daemon=True,
+        ).start()
 
     # --- the guide ---
 
@@ -221,11 +342,26 @@ class Site(Cluster):
         script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, script)
         if self.listener:
             script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())
-        script = script.replace("127.0.0.1", host.address).replace("patronictl", "patronictl -c pg1.yml").replace("/opt/consul", host.data_dir)
+        script = (
+            script.replace("127.0.0.1", host.address)
+            .replace("patronictl", "patronictl -c pg1.yml")
+            .replace("/opt/consul", host.data_dir)
+        )
         script = re.sub(r"\b10\.0\.0\.1\b", lambda _: self.source.address, script)
         self.transcript += "%s$ %s\n" % (host.name, script.strip())
-        return subprocess.Popen(["sh", "-ec", script], cwd=self.dir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True,
-                                env={**os.environ, "CONSUL_HTTP_ADDR": "%s:%d" % (host.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": MASTER})
+        return subprocess.Popen(
+            ["sh", "-ec", script],
+            cwd=self.dir,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+            env={
+                **os.environ,
+                "CONSUL_HTTP_ADDR": "%s:%d" % (host.address, HTTP_PORT),
+                "CONSUL_HTTP_TOKEN": MASTER,
+            },
+        )
 
     def shell(self, script, host):
         process = self.spawn(script, host)
@@ -240,10 +376,11 @@ class Site(Cluster):
         return done.output
 
     def find_leader_and_key(self):
-        """Follows "Before you begin". Sets `source` to Consul's leader, and returns the gossip key."""
+        """Follows "Before you begin". Sets `source` to Consul's leader, and returns the gossip
+        key."""
         name = re.search(r"(?m)^(\S+) .* leader ", self.run("leader", self.old[0]))[1]
         self.source = next(one for one in self.old if one.name == name)
-        key, = set(re.findall(r"(\S+=) \[", self.run("key", self.old[0])))
+        (key,) = set(re.findall(r"(\S+=) \[", self.run("key", self.old[0])))
         return key
 
     def start_new_servers(self, *more):
@@ -253,7 +390,12 @@ class Site(Cluster):
         for server in self.new:
             server.blocks += more
             server.start()
-        wait_for("a leader", lambda: " leader " in self.shell("proconsul operator raft list-peers", self.new[0]).output, 120)
+        wait_for(
+            "a leader",
+            lambda: " leader "
+            in self.shell("proconsul operator raft list-peers", self.new[0]).output,
+            120,
+        )
         self.run("join", self.new[0])
 
     def remove_followers(self, rehearsal="rehearse", host=None):
@@ -269,7 +411,13 @@ class Site(Cluster):
 def wait_cycles(sites, count):
     nodes = [node for site in sites for node in site.group.nodes]
     before = [node.log().count("INFO: no action") for node in nodes]
-    wait_for("Patroni's cycles", lambda: all(node.log().count("INFO: no action") >= one + count for node, one in zip(nodes, before)), 120)
+    wait_for(
+        "Patroni's cycles",
+        lambda: all(
+            node.log().count("INFO: no action") >= one + count for node, one in zip(nodes, before)
+        ),
+        120,
+    )
 
 
 @contextlib.contextmanager
@@ -277,9 +425,17 @@ def same_primary(*sites):
     """Fails if the primary of a site moves, is demoted or is restarted in the block.
 
     Afterwards, each Patroni must be active, and the primary must have the lock and its name."""
+
     def state():
-        return [([node.name for node in site.group.primaries(30)], [node.postmaster() for node in site.group.nodes],
-                 re.findall("(?i).*demot.*", site.group.nodes[0].log())) for site in sites]
+        return [
+            (
+                [node.name for node in site.group.primaries(30)],
+                [node.postmaster() for node in site.group.nodes],
+                re.findall("(?i).*demot.*", site.group.nodes[0].log()),
+            )
+            for site in sites
+        ]
+
     before = state()
     try:
         yield
@@ -290,16 +446,27 @@ def same_primary(*sites):
         assert after == before, "the primary was disturbed: %r became %r" % (before, after)
     for site in sites:
         primary = site.group.nodes[0]
-        found = site.agents[0].request("GET", "/v1/kv/service/%s/leader?raw" % SCOPE)[2].decode(), site.lookup()
-        assert found == (primary.name, [primary.address]), "the primary was disturbed: its lock and its name are %r" % (found,)
+        found = (
+            site.agents[0].request("GET", "/v1/kv/service/%s/leader?raw" % SCOPE)[2].decode(),
+            site.lookup(),
+        )
+        assert found == (
+            primary.name,
+            [primary.address],
+        ), "the primary was disturbed: its lock and its name are %r" % (found,)
 
 
 def same_name(*sites, tolerated=(None,)):
-    """Fails if a lookup in the block has a result other than the primary's address or one of `tolerated`."""
+    """Fails if a lookup in the block has a result other than the primary's address or one of
+    `tolerated`."""
+
     def look():
         for site in sites:
             found = site.lookup()
-            assert found in ([site.group.nodes[0].address], *tolerated), "the primary was disturbed: its name resolved to %r" % found
+            assert found in ([site.group.nodes[0].address], *tolerated), (
+                "the primary was disturbed: its name resolved to %r" % found
+            )
+
     return repeating(look, 0.1)
 
 
@@ -314,8 +481,11 @@ def undisturbed(*sites):
     assert after == before, "the primary was disturbed: the locks %r became %r" % (before, after)
 
 
-def migrate_under_patroni(switch=lambda site: site.run("switch", site.new[0]), services=0, delay_ms=0):
-    """Migrates a site with a Patroni cluster, and checks that Patroni has not noticed. Returns the Writer that ran meanwhile."""
+def migrate_under_patroni(
+    switch=lambda site: site.run("switch", site.new[0]), services=0, delay_ms=0
+):
+    """Migrates a site with a Patroni cluster, and checks that Patroni has not noticed. Returns the
+    Writer that ran meanwhile."""
     with Site() as site:
         agents = site.start_agents(2)
         site.rotate_key()

@@ -1,4 +1,5 @@
-"""Locates the files that server/package/release.sh has built. tests/run.sh --release runs that script first."""
+"""Locates the files that server/package/release.sh has built. tests/run.sh --release runs that
+script first."""
 import pathlib
 import platform
 import shutil
@@ -20,12 +21,15 @@ def one_file(pattern):
 def archived(architecture, name):
     """Returns the content of a file in the .tar.gz archive of an architecture."""
     with tarfile.open(one_file("*-linux-%s.tar.gz" % architecture)) as archive:
-        return archive.extractfile(next(member for member in archive if member.name.endswith("/" + name))).read()
+        return archive.extractfile(
+            next(member for member in archive if member.name.endswith("/" + name))
+        ).read()
 
 
 def install_program(architecture, root):
-    """Puts the program into the directory `root`, and returns the command that runs it after chroot. The program of
-    another architecture also gets an emulator, which is linked statically too."""
+    """Puts the program into the directory `root`, and returns the command that runs it after
+    chroot. The program of another architecture also gets an emulator, which is linked statically
+    too."""
     program = root / "proconsul"
     program.write_bytes(archived(architecture, "proconsul"))
     program.chmod(0o755)

@@ -1,4 +1,5 @@
-"""Follows the guides that secure, upgrade and repair a site that is configured by hand, with real Patroni. See tests/e2e/live_site.py."""
+"""Follows the guides that secure, upgrade and repair a site that is configured by hand, with real
+Patroni. See tests/e2e/live_site.py."""
 import json
 import re
 import shutil
@@ -37,16 +38,24 @@ def deploy_by_hand():
 
 
 def test_encrypt_gossip(manual):
-    settings = json.loads(guide("security", "encrypt.json", KEY=manual.app.run("proconsul keygen").strip()))
+    settings = json.loads(
+        guide("security", "encrypt.json", KEY=manual.app.run("proconsul keygen").strip())
+    )
     with manual.undisturbed():
         for removed in (None, "encrypt_verify_outgoing", "encrypt_verify_incoming"):
             settings.pop(removed, None)
             manual.restart_all(prepare=lambda host: host.configure("encrypt.json", settings))
-            wait_for("all members", lambda: manual.app.run("proconsul members").count("alive") == 6, 60)
+            wait_for(
+                "all members", lambda: manual.app.run("proconsul members").count("alive") == 6, 60
+            )
         assert "[6/6]" in manual.app.run("proconsul keyring -list")
 
 
-TLS = {"ca_file": "/etc/proconsul.d/trusted.pem", "cert_file": "/etc/proconsul.d/own.pem", "key_file": "/etc/proconsul.d/own-key.pem"}
+TLS = {
+    "ca_file": "/etc/proconsul.d/trusted.pem",
+    "cert_file": "/etc/proconsul.d/own.pem",
+    "key_file": "/etc/proconsul.d/own-key.pem",
+}
 
 
 def create_ca(site, name):
@@ -57,7 +66,11 @@ def create_ca(site, name):
 def install_certificate(host, ca):
     """All hosts of one kind share a certificate here."""
     kind = "dc1-%s-consul-0" % ("server" if host.name.startswith("server") else "client")
-    for source, target in (("consul-agent-ca", "consul-agent-ca"), (kind, "own"), (kind + "-key", "own-key")):
+    for source, target in (
+        ("consul-agent-ca", "consul-agent-ca"),
+        (kind, "own"),
+        (kind + "-key", "own-key"),
+    ):
         shutil.copy(ca / (source + ".pem"), host.directory / (target + ".pem"))
     host.run(guide("security", "install-certificate", **{"dc1-server-consul-0": "own"}))
 
@@ -70,7 +83,11 @@ def test_enable_tls_and_replace_the_ca(manual):
             install_certificate(host, old)
             host.configure("trusted.pem", old_pem)
         settings = {}
-        for more in (TLS, {"verify_outgoing": True, "verify_server_hostname": True}, {"verify_incoming": True}):
+        for more in (
+            TLS,
+            {"verify_outgoing": True, "verify_server_hostname": True},
+            {"verify_incoming": True},
+        ):
             settings.update(more)
             manual.reload_all("tls.json", settings)
         manual.app.run("proconsul kv put tls-test ok")
@@ -87,24 +104,45 @@ def test_enable_acls_and_rotate_a_token(manual):
     with site.undisturbed():
         site.restart_all(prepare=lambda host: host.configure("acl.json", settings))
         site.management = secret_in(site.app.run(guide("security", "bootstrap")))
-        services, dns, patroni = secret_in(site.app.run(guide("security", "service-token"), site.management)), site.policy_token("dns"), site.policy_token("patroni")
+        services, dns, patroni = (
+            secret_in(site.app.run(guide("security", "service-token"), site.management)),
+            site.policy_token("dns"),
+            site.policy_token("patroni"),
+        )
         site.operator = site.policy_token("operator")
         for host in site.running:
-            host.run(guide("security", "set-node-token"), stdin=secret_in(host.run(guide("security", "node-token", db1=host.name), site.management)))
+            host.run(
+                guide("security", "set-node-token"),
+                stdin=secret_in(
+                    host.run(guide("security", "node-token", db1=host.name), site.management)
+                ),
+            )
             host.run("proconsul acl set-agent-token dns -", stdin=dns)
         for host in site.of("db"):
             host.run(guide("security", "set-service-token"), stdin=services)
         site.give_patroni(patroni)
         settings["acl"]["default_policy"] = "deny"
         site.restart_all(prepare=lambda host: host.configure("acl.json", settings))
-        assert "Permission denied" in site.app.attempt("proconsul kv put acl-test ok", token="").stderr
+        assert (
+            "Permission denied" in site.app.attempt("proconsul kv put acl-test ok", token="").stderr
+        )
     with site.undisturbed():
-        old = re.search(r"AccessorID: +(\S+)", site.app.run("proconsul acl token read -self", patroni))[1]
-        site.give_patroni(secret_in(site.app.run("proconsul acl token clone -id " + old, site.management)))
+        old = re.search(
+            r"AccessorID: +(\S+)", site.app.run("proconsul acl token read -self", patroni)
+        )[1]
+        site.give_patroni(
+            secret_in(site.app.run("proconsul acl token clone -id " + old, site.management))
+        )
         site.app.run("proconsul acl token delete -id " + old, site.management)
         server = site.of("server")[0]
-        index = re.search(r"reset index: (\d+)", server.attempt("proconsul acl bootstrap").stderr)[1]
-        site.management = secret_in(server.run("echo %s >/var/lib/proconsul/acl-bootstrap-reset; proconsul acl bootstrap" % index))
+        index = re.search(r"reset index: (\d+)", server.attempt("proconsul acl bootstrap").stderr)[
+            1
+        ]
+        site.management = secret_in(
+            server.run(
+                "echo %s >/var/lib/proconsul/acl-bootstrap-reset; proconsul acl bootstrap" % index
+            )
+        )
 
 
 def test_downgrade_and_upgrade(manual, former):
@@ -115,10 +153,14 @@ def test_downgrade_and_upgrade(manual, former):
             (host.config_dir / "trial.hcl").unlink(missing_ok=True)
             if trial and host.name.startswith("server"):
                 host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
+
         manual.restart_all(guide("upgrade", "install"), prepare)
 
     def level():
-        return re.search(r'"Value": (\d+)', manual.leader().attempt(guide("upgrade", "level")).stdout + '"Value": 0')[1]
+        return re.search(
+            r'"Value": (\d+)',
+            manual.leader().attempt(guide("upgrade", "level")).stdout + '"Value": 0',
+        )[1]
 
     with manual.undisturbed():
         install(former, False)
@@ -132,7 +174,10 @@ def test_downgrade_and_upgrade(manual, former):
 def test_enable_renewal_and_backups(manual):
     def prepare(host):
         settings = json.loads((host.config_dir / "tls.json").read_text())
-        host.configure("tls.json", {key: value for key, value in settings.items() if key not in ("cert_file", "key_file")})
+        host.configure(
+            "tls.json",
+            {key: value for key, value in settings.items() if key not in ("cert_file", "key_file")},
+        )
         if host.name.startswith("server"):
             shutil.copy(manual.app.directory / "new" / "consul-agent-ca-key.pem", host.directory)
             host.run(guide("certificates", "install-key"))
@@ -154,7 +199,10 @@ def replace_by_hand(site, server):
 
 
 def give_tokens(site, server, where):
-    agent, dns = re.findall(r"SecretID: +(\S+)", where.run(guide("servers", "new-tokens", **{"server-3": server.name}), site.management))
+    agent, dns = re.findall(
+        r"SecretID: +(\S+)",
+        where.run(guide("servers", "new-tokens", **{"server-3": server.name}), site.management),
+    )
     return guide("servers", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns)
 
 
@@ -180,5 +228,11 @@ def test_rebuild_with_a_temporary_token(manual):
         return manual.management
 
     for server in manual.of("server"):
-        shutil.copytree(server.config_dir, manual.dir + "/" + server.name + ".saved", dirs_exist_ok=True)
-    manual.rebuild(lambda server: replace_by_hand(manual, server), lambda server: secret_in(server.run(guide("recovery", "bootstrap"), "")), then)
+        shutil.copytree(
+            server.config_dir, manual.dir + "/" + server.name + ".saved", dirs_exist_ok=True
+        )
+    manual.rebuild(
+        lambda server: replace_by_hand(manual, server),
+        lambda server: secret_in(server.run(guide("recovery", "bootstrap"), "")),
+        then,
+    )

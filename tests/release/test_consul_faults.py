@@ -1,4 +1,5 @@
-"""Tests that trouble in a datacenter that runs the real Consul does not reach a Proconsul datacenter."""
+"""Tests that trouble in a datacenter that runs the real Consul does not reach a Proconsul
+datacenter."""
 import re
 import subprocess
 
@@ -17,25 +18,41 @@ PATRONI = 'key_prefix "service/" { policy = "write" }'
 
 
 def promote(server, address):
-    send(server, "PUT", "catalog/register", {"Node": "db", "Address": address, "Service": {"Service": "pg", "Tags": ["master"]}})
+    send(
+        server,
+        "PUT",
+        "catalog/register",
+        {"Node": "db", "Address": address, "Service": {"Service": "pg", "Tags": ["master"]}},
+    )
 
 
 @pytest.fixture
 def pair():
     tokens = {"agent": MASTER, "default": MASTER}
-    each = {"dc1": settings({"master": MASTER, **tokens}), "dc2": settings({"replication": MASTER, **tokens}, enable_token_replication=True)}
-    sites = Federation(extra={"primary_datacenter": "dc1"}, each=each, binaries={"dc1": CONSUL}, links=False)
+    each = {
+        "dc1": settings({"master": MASTER, **tokens}),
+        "dc2": settings({"replication": MASTER, **tokens}, enable_token_replication=True),
+    }
+    sites = Federation(
+        extra={"primary_datacenter": "dc1"}, each=each, binaries={"dc1": CONSUL}, links=False
+    )
     for site in sites.datacenters.values():
         site.token = MASTER
     with sites:
         consul, secondary = (sites[name].servers[0] for name in ("dc1", "dc2"))
-        wait_for("replication", lambda: secondary.get_json("/v1/acl/replication")["ReplicatedTokenIndex"], 90)
+        wait_for(
+            "replication",
+            lambda: secondary.get_json("/v1/acl/replication")["ReplicatedTokenIndex"],
+            90,
+        )
         yield consul, secondary
 
 
 def new_token(consul, secondary):
     token = grant(consul, PATRONI)
-    wait_for("the token", lambda: status(secondary, "/v1/kv/service/a", token, "PUT", "x") == 200, 30)
+    wait_for(
+        "the token", lambda: status(secondary, "/v1/kv/service/a", token, "PUT", "x") == 200, 30
+    )
     return token
 
 
@@ -43,16 +60,30 @@ def test_a_leader_that_replays_its_log_changes_no_copy(pair):
     consul, secondary = pair
     promote(consul, "192.0.2.1")
     for number in range(2500):
-        put(consul, "/v1/txn", [{"KV": {"Verb": "set", "Key": "%d/%d" % (number % 50, key), "Value": "eA=="}} for key in range(64)])
+        put(
+            consul,
+            "/v1/txn",
+            [
+                {"KV": {"Verb": "set", "Key": "%d/%d" % (number % 50, key), "Value": "eA=="}}
+                for key in range(64)
+            ],
+        )
     promote(consul, "192.0.2.2")
     token = new_token(consul, secondary)
     wait_for("the name", lambda: lookup(secondary, NAME) == ["192.0.2.2"], 30)
     seen = set()
-    with repeating(lambda: seen.update([status(secondary, "/v1/kv/service/a", token), str(lookup(secondary, NAME))]), 0.02):
+    with repeating(
+        lambda: seen.update(
+            [status(secondary, "/v1/kv/service/a", token), str(lookup(secondary, NAME))]
+        ),
+        0.02,
+    ):
         for _ in range(4):
             consul.kill()
             consul.start()
-            wait_for("Consul's return", lambda: status(consul, "/v1/kv/k", MASTER, "PUT", "x") == 200, 90)
+            wait_for(
+                "Consul's return", lambda: status(consul, "/v1/kv/k", MASTER, "PUT", "x") == 200, 90
+            )
             new_token(consul, secondary)
     assert 200 in seen and not seen & {403, "['192.0.2.1']"}
 
@@ -61,34 +92,69 @@ def test_a_restore_stops_replication_even_if_later_writes_follow(pair):
     consul, secondary = pair
     assert consul.cli("snapshot", "save", "earlier.snap").returncode == 0
     token = new_token(consul, secondary)
-    # A token works before it is replicated, because its first use fetches it. Only replication records the index that reveals a restore.
+    # A token works before it is replicated, because its first use fetches it. Only replication
+    # records the index that reveals a restore.
     index = int(consul.request("GET", "/v1/acl/tokens")[1]["X-Consul-Index"])
-    wait_for("replication", lambda: secondary.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index, 30)
+    wait_for(
+        "replication",
+        lambda: secondary.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index,
+        30,
+    )
     assert consul.cli("snapshot", "restore", "earlier.snap").returncode == 0
     wait_for("the stop", lambda: not secondary.get_json("/v1/acl/replication")["Running"], 30)
     later = grant(consul, PATRONI)
-    wait_for("a preview with the new records", lambda: "write 2 " in secondary.cli("acl", "replication", "resume", "-dry-run").stdout, 30)
+    wait_for(
+        "a preview with the new records",
+        lambda: "write 2 " in secondary.cli("acl", "replication", "resume", "-dry-run").stdout,
+        30,
+    )
     assert [status(secondary, "/v1/kv/service/a", one) for one in (token, later)] == [200, 403]
     assert secondary.cli("acl", "replication", "resume").returncode == 0
     assert [status(secondary, "/v1/kv/service/a", one) for one in (token, later)] == [403, 200]
 
 
-@pytest.mark.parametrize("program, victim, lost_bytes", [(CONSUL, "the server in use", 0), (CONSUL, "the leader", 0), (BINARY, "the server in use", 300)],
-                         ids=["consul-server", "consul-leader", "large-packets"])
+@pytest.mark.parametrize(
+    "program, victim, lost_bytes",
+    [
+        (CONSUL, "the server in use", 0),
+        (CONSUL, "the leader", 0),
+        (BINARY, "the server in use", 300),
+    ],
+    ids=["consul-server", "consul-leader", "large-packets"],
+)
 def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
-    """The victim loses all packets above `lost_bytes` to and from the other servers of its datacenter."""
+    """The victim loses all packets above `lost_bytes` to and from the other servers of its
+    datacenter."""
     with Federation({"dc1": 3, "dc2": 1}, binaries={"dc1": program}) as sites:
         far, near = sites["dc1"].servers, sites["dc2"].servers[0]
-        wait_for("three voters", lambda: far[0].cli("operator", "raft", "list-peers").stdout.count("true") == 3, 60)
+        wait_for(
+            "three voters",
+            lambda: far[0].cli("operator", "raft", "list-peers").stdout.count("true") == 3,
+            60,
+        )
         promote(far[0], "192.0.2.1")
         wait_for("the name", lambda: lookup(near, NAME) == ["192.0.2.1"], 30)
-        address = (far[0].get_json("/v1/status/leader") if victim == "the leader" else
-                   re.findall(r"agent.router: using server: .* address=(\S+)", near.log())[-1]).split(":")[0]
+        address = (
+            far[0].get_json("/v1/status/leader")
+            if victim == "the leader"
+            else re.findall(r"agent.router: using server: .* address=(\S+)", near.log())[-1]
+        ).split(":")[0]
         others = [server for server in far if server.address != address]
         peers = "{%s}" % ", ".join(server.address for server in others)
-        subprocess.run(["nft", "add table ip t; add chain ip t i { type filter hook input priority 0; meta length <= %d accept; "
-                        "ip saddr %s ip daddr %s drop; ip saddr %s ip daddr %s drop; }" % (lost_bytes, address, peers, peers, address)], check=True)
-        wait_for("the majority's leader", lambda: others[0].get_json("/v1/status/leader").split(":")[0] not in ("", address), 60)
+        subprocess.run(
+            [
+                "nft",
+                "add table ip t; add chain ip t i { type filter hook input priority 0; meta length <= %d accept; "
+                "ip saddr %s ip daddr %s drop; ip saddr %s ip daddr %s drop; }"
+                % (lost_bytes, address, peers, peers, address),
+            ],
+            check=True,
+        )
+        wait_for(
+            "the majority's leader",
+            lambda: others[0].get_json("/v1/status/leader").split(":")[0] not in ("", address),
+            60,
+        )
         promote(others[0], "192.0.2.2")
         # A blocking query that is stuck would end after a minute.
         wait_for("the new name", lambda: lookup(near, NAME) == ["192.0.2.2"], 25)

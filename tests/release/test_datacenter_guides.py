@@ -1,5 +1,6 @@
-"""Follows docs/how-to/standby-datacenter.md and docs/how-to/acl-replication.md with sites from `proconsul site create`. Each test continues
-from the state that the previous one has left. See tests/e2e/live_site.py."""
+"""Follows docs/how-to/standby-datacenter.md and docs/how-to/acl-replication.md with sites from
+`proconsul site create`. Each test continues from the state that the previous one has left. See
+tests/e2e/live_site.py."""
 import contextlib
 import pathlib
 import re
@@ -18,8 +19,8 @@ PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 
 
 class Secondary(Site):
-    """Datacenter number N has the subnet 10.0.(N-1).0/24, so the tutorial's `samenet` does not admit its hosts to another datacenter.
-    Its site directory is next to that of `first`."""
+    """Datacenter number N has the subnet 10.0.(N-1).0/24, so the tutorial's `samenet` does not
+    admit its hosts to another datacenter. Its site directory is next to that of `first`."""
 
     def __init__(self, first, number):
         super().__init__()
@@ -27,17 +28,34 @@ class Secondary(Site):
         self.directory = first.app.directory / ("site%d" % number)
         for host in self.hosts():
             host.address = "10.0.%d.%d" % (number - 1, host.number)
-            host.name = host.name.replace("db-1", "db-%d" % number)  # Patroni's names must differ between the datacenters.
+            # Patroni's names must differ between the datacenters.
+            host.name = host.name.replace("db-1", "db-%d" % number)
 
     def files(self, host):
         return self.directory / "hosts" / host.name
 
     def connect(self, other):
-        network.run("ip", "-n", self.hub, "link", "add", "uplink", "type", "veth", "peer", "name", "downlink", "netns", other.hub)
+        network.run(
+            "ip",
+            "-n",
+            self.hub,
+            "link",
+            "add",
+            "uplink",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "downlink",
+            "netns",
+            other.hub,
+        )
         for site, link in ((self, "uplink"), (other, "downlink")):
             network.run("ip", "-n", site.hub, "link", "set", link, "master", "br0", "up")
             for host in site.hosts():
-                network.run("ip", "-n", host.namespace, "route", "replace", "10.0.0.0/8", "dev", "eth0")
+                network.run(
+                    "ip", "-n", host.namespace, "route", "replace", "10.0.0.0/8", "dev", "eth0"
+                )
 
     def set_link(self, state):
         network.run("ip", "-n", self.hub, "link", "set", "uplink", state)
@@ -46,11 +64,16 @@ class Secondary(Site):
         """Follows step 1 of the guide. `create` is the script that writes the site directory."""
         first = self.first
         first.app.run(create)
-        self.operator, self.initial_management = [(self.directory / name).read_text().strip() for name in ("operator.token", "management.token")]
+        self.operator, self.initial_management = [
+            (self.directory / name).read_text().strip()
+            for name in ("operator.token", "management.token")
+        ]
         self.management = first.management
         for host in self.running:
             if host.name.startswith("server"):
-                host.configure("secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"]))
+                host.configure(
+                    "secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"])
+                )
                 host.configure("wan.hcl", guide(STANDBY, "wan.hcl"))
             self.copy_files(host)
             set_dns_token(host.directory / "files", tokens["dns"])
@@ -81,20 +104,31 @@ def provision_third(site, second):
 @pytest.fixture(name="tokens", scope="module")
 def create_global_tokens(site):
     (site.app.directory / "replication.hcl").write_text(guide(ACLS, "replication.hcl"))
-    return {"replication": secret_in(site.app.run(guide(ACLS, "replication-token"), site.management)), "dns": site.policy_token("dns")}
+    return {
+        "replication": secret_in(site.app.run(guide(ACLS, "replication-token"), site.management)),
+        "dns": site.policy_token("dns"),
+    }
 
 
 def set_dns_token(directory, token):
     path = directory / "host.hcl"
-    path.write_text(re.sub('(?m)^( *dns += ).*', r'\1"%s"' % token, path.read_text()))
+    path.write_text(re.sub("(?m)^( *dns += ).*", r'\1"%s"' % token, path.read_text()))
 
 
 def wait_replication(site, state):
-    wait_for("replication to be " + state, lambda: state in site.app.attempt(guide(ACLS, "status")).stdout, 120)
+    wait_for(
+        "replication to be " + state,
+        lambda: state in site.app.attempt(guide(ACLS, "status")).stdout,
+        120,
+    )
 
 
 def wait_policy(site, name):
-    wait_for("the policy " + name, lambda: name + ":" in site.app.run(guide(ACLS, "list"), site.management), 60)
+    wait_for(
+        "the policy " + name,
+        lambda: name + ":" in site.app.run(guide(ACLS, "list"), site.management),
+        60,
+    )
 
 
 def accessor_in(output):
@@ -120,11 +154,16 @@ def keeps_its_lock(site):
 def replicate(source, target, table):
     source.wait_primary().sql("CREATE TABLE %s AS SELECT 1" % table)
     for host in target.of("db"):
-        wait_for("%s on %s" % (table, host.name), lambda host=host: host.sql("TABLE " + table) == "1", 180)
+        wait_for(
+            "%s on %s" % (table, host.name),
+            lambda host=host: host.sql("TABLE " + table) == "1",
+            180,
+        )
 
 
 def start_standby(source, target, subnet, datacenter):
-    """Follows steps 2 and 3 of the guide. `subnet` is that of `target`, and `datacenter` is the name of `source`."""
+    """Follows steps 2 and 3 of the guide. `subnet` is that of `target`, and `datacenter` is the
+    name of `source`."""
     lines = yaml.safe_load(guide(STANDBY, "pg_hba.yml", **{"10.0.1.": subnet}))
     settings = yaml.safe_load(guide(STANDBY, "standby.yml", dc1=datacenter))
     with keeps_its_lock(source) as primary:
@@ -138,7 +177,12 @@ def start_standby(source, target, subnet, datacenter):
         for host in target.of("db"):
             host.run("cat >dnsmasq.conf; dnsmasq -C dnsmasq.conf", stdin=BLOCKS["dnsmasq.conf"])
             query = guide(STANDBY, "remote-primary", dc1=datacenter)
-            wait_for("the remote primary", lambda host=host, query=query: host.attempt(query).stdout.strip() == primary.address, 60)
+            wait_for(
+                "the remote primary",
+                lambda host=host, query=query: host.attempt(query).stdout.strip()
+                == primary.address,
+                60,
+            )
             host.edit_patroni(lambda config: config["bootstrap"]["dcs"].update(settings))
             host.run("systemctl start patroni")
         target.standby = True
@@ -150,9 +194,22 @@ def test_add_datacenters(site, second, third, tokens):
     create = guide(STANDBY, "second-site")
     with keeps_its_lock(site) as primary:
         second.join(create + guide(STANDBY, "second-site-hosts"), tokens)
-        third.join(re.sub("-server .*", "-server server-1=" + third.app.address, create).replace("site2", "site3").replace("dc2", "dc3"), tokens)
-        wait_for("the name in dc2", lambda: second.app.lookup("master.patroni.service.dc1.consul") == [primary.address], 120)
-        wait_for("seven servers", lambda: second.leader().run(guide(STANDBY, "look")).count("alive") == 7, 60)
+        third.join(
+            re.sub("-server .*", "-server server-1=" + third.app.address, create)
+            .replace("site2", "site3")
+            .replace("dc2", "dc3"),
+            tokens,
+        )
+        wait_for(
+            "the name in dc2",
+            lambda: second.app.lookup("master.patroni.service.dc1.consul") == [primary.address],
+            120,
+        )
+        wait_for(
+            "seven servers",
+            lambda: second.leader().run(guide(STANDBY, "look")).count("alive") == 7,
+            60,
+        )
         own = (second.directory / "monitoring.token").read_text().strip()
         assert accepts(second, own) and not accepts(second, site.operator)
         second.app.run("proconsul acl token delete -id " + own.split(":")[4], site.management)
@@ -168,7 +225,14 @@ def test_start_the_standby_cluster(site, second):
 def test_restart_the_second_datacenter_while_the_link_is_down(site, second):
     with keeps_its_lock(site), keeps_its_lock(second):
         second.set_link("down")
-        wait_for("the outage", lambda: second.app.attempt("proconsul catalog nodes -datacenter dc1", site.management).returncode != 0, 60)
+        wait_for(
+            "the outage",
+            lambda: second.app.attempt(
+                "proconsul catalog nodes -datacenter dc1", site.management
+            ).returncode
+            != 0,
+            60,
+        )
         second.restart_all()
         second.set_link("up")
         replicate(site, second, "after_the_outage")
@@ -177,27 +241,49 @@ def test_restart_the_second_datacenter_while_the_link_is_down(site, second):
 def test_change_the_replication_token(site, second, third, tokens):
     old = accessor_in(site.app.run("proconsul acl token read -self", tokens["replication"]))
     with keeps_its_lock(second):
-        tokens["replication"] = secret_in(site.app.run(guide(ACLS, "replication-token").splitlines()[1], site.management))
-        second.reload_all("secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"]), "server")
+        tokens["replication"] = secret_in(
+            site.app.run(guide(ACLS, "replication-token").splitlines()[1], site.management)
+        )
+        second.reload_all(
+            "secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"]), "server"
+        )
         third.app.run("proconsul acl set-agent-token replication -", stdin=tokens["replication"])
         site.app.run("proconsul acl token delete -id " + old, site.management)
-        before = {secondary: secondary.app.api("/v1/acl/replication")["ReplicatedIndex"] for secondary in (second, third)}
+        before = {
+            secondary: secondary.app.api("/v1/acl/replication")["ReplicatedIndex"]
+            for secondary in (second, third)
+        }
         site.policy_token("backup")
-        for secondary, index in before.items():  # A list of the policies would prove nothing, because it can be forwarded.
-            wait_for("a copy", lambda app=secondary.app, index=index: app.api("/v1/acl/replication")["ReplicatedIndex"] > index, 60)
+        # A list of the policies would prove nothing, because it can be forwarded.
+        for secondary, index in before.items():
+            wait_for(
+                "a copy",
+                lambda app=secondary.app, index=index: app.api("/v1/acl/replication")[
+                    "ReplicatedIndex"
+                ]
+                > index,
+                60,
+            )
 
 
 @pytest.mark.parametrize("kind", ["global", "local"])
 def test_resume_replication_after_a_restore(site, second, third, kind):
-    """The standby cluster uses a token and a policy that the snapshot lacks. It also has to follow a switchover in dc1."""
+    """The standby cluster uses a token and a policy that the snapshot lacks. It also has to follow
+    a switchover in dc1."""
     policy, created = "patroni-" + kind, {}
 
     def give_a_newer_token():
-        site.app.run("proconsul acl policy create -name %s -rules -" % policy, site.management, guide("security", "patroni.hcl"))
+        site.app.run(
+            "proconsul acl policy create -name %s -rules -" % policy,
+            site.management,
+            guide("security", "patroni.hcl"),
+        )
         where, option = (second, " -local") if kind == "local" else (site, "")
         for secondary in (second, third):
             wait_policy(secondary, policy)
-        output = where.app.run("proconsul acl token create -policy-name " + policy + option, site.management)
+        output = where.app.run(
+            "proconsul acl token create -policy-name " + policy + option, site.management
+        )
         created.update(accessor=accessor_in(output))
         second.give_patroni(secret_in(output))
 
@@ -205,8 +291,14 @@ def test_resume_replication_after_a_restore(site, second, third, kind):
         site.restore_after_a_switchover(site.management, give_a_newer_token)
         for secondary in (second, third):
             wait_replication(secondary, "stopped")
-        secret = secret_in(second.app.run(guide(ACLS, "list"), site.management).partition(created["accessor"])[2])
-        (site.app.directory / "rules.hcl").write_text(second.app.run(guide(ACLS, "read", POLICY=policy), site.management).partition("Rules:")[2])
+        secret = secret_in(
+            second.app.run(guide(ACLS, "list"), site.management).partition(created["accessor"])[2]
+        )
+        (site.app.directory / "rules.hcl").write_text(
+            second.app.run(guide(ACLS, "read", POLICY=policy), site.management).partition("Rules:")[
+                2
+            ]
+        )
         recreate = guide(ACLS, "recreate", POLICY=policy, SECRET=secret)
         site.app.run(recreate.splitlines()[0] if kind == "local" else recreate, site.management)
         if kind == "local":
@@ -215,7 +307,9 @@ def test_resume_replication_after_a_restore(site, second, third, kind):
             secondary.app.run(guide(ACLS, "dry-run") + guide(ACLS, "resume"), site.management)
         if kind == "local":
             assert policy not in second.app.run("proconsul acl token read -self", secret)
-            second.app.run(guide(ACLS, "attach", POLICY=policy, ACCESSOR=created["accessor"]), site.management)
+            second.app.run(
+                guide(ACLS, "attach", POLICY=policy, ACCESSOR=created["accessor"]), site.management
+            )
             leader.run(PATRONICTL + "resume --wait")
         for secondary in (second, third):
             wait_replication(secondary, "running")
@@ -228,7 +322,11 @@ def test_promote_the_standby_cluster(site, second):
     for host in site.running:
         host.kill()
     leader.run(guide(STANDBY, "promote"))
-    wait_for("a primary in dc2", lambda: leader.attempt(guide(STANDBY, "local-primary")).stdout.strip() == leader.address, 120)
+    wait_for(
+        "a primary in dc2",
+        lambda: leader.attempt(guide(STANDBY, "local-primary")).stdout.strip() == leader.address,
+        120,
+    )
     second.standby = False
     assert second.wait_primary(leader).sql("TABLE from_dc1") == "1"
     assert lock(second) == session
@@ -243,7 +341,9 @@ def test_the_first_datacenter_returns_as_a_standby(site, second, tokens):
         site.wait_servers()
         # Patroni asks for the name of the leader only if its lock has not yet expired.
         holder = site.app.attempt("proconsul kv get service/patroni/leader").stdout
-        site.of("db")[0].run(guide(STANDBY, "remove-state"), stdin="patroni\nYes I am aware\n" + holder)
+        site.of("db")[0].run(
+            guide(STANDBY, "remove-state"), stdin="patroni\nYes I am aware\n" + holder
+        )
         for host in site.of("db"):
             host.run(guide(STANDBY, "remove-data"))
     start_standby(second, site, "10.0.0.", "dc2")
@@ -251,21 +351,35 @@ def test_the_first_datacenter_returns_as_a_standby(site, second, tokens):
 
 def test_replace_the_lost_primary_datacenter(site, second, third, tokens):
     def prepare(server):
-        server.configure("secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"], dc1="dc2"))
+        server.configure(
+            "secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"], dc1="dc2")
+        )
 
     with keeps_its_lock(second):
         second.set_link("down")
         for host in list(site.running):
             site.lose(host)
         for server in second.of("server"):
-            wait_for("the failure of dc1", lambda host=server: not re.search(r"\.dc1 .*alive", host.run("proconsul members -wan")), 300)
+            wait_for(
+                "the failure of dc1",
+                lambda host=server: not re.search(
+                    r"\.dc1 .*alive", host.run("proconsul members -wan")
+                ),
+                300,
+            )
             server.run(guide(STANDBY, "forget"))
-        wait_for("dc1 to be unknown", lambda: second.app.run("proconsul catalog datacenters").split() == ["dc2", "dc3"], 60)
+        wait_for(
+            "dc1 to be unknown",
+            lambda: second.app.run("proconsul catalog datacenters").split() == ["dc2", "dc3"],
+            60,
+        )
         assert not accepts(second, second.initial_management)
         for datacenter in (second, third):
             datacenter.restart_all(prepare=prepare, kind="server")
         wait_replication(third, "stopped")
-        assert " remove 0 " in third.app.run(guide(ACLS, "dry-run") + guide(ACLS, "resume"), third.initial_management)
+        assert " remove 0 " in third.app.run(
+            guide(ACLS, "dry-run") + guide(ACLS, "resume"), third.initial_management
+        )
         wait_replication(third, "running")
         token = second.policy_token("prometheus")
         wait_policy(third, "prometheus")

@@ -31,18 +31,29 @@ def test_slow_stalled_and_full_disks(shim):
     cluster = shimmed(shim, 3, **STEADY)
     small = cluster.servers[2]
     with SmallDisk(small, ".", 256) as disk, cluster:
-        wait_for("another leader", lambda: cluster.wait_leader() is not small or not small.request("POST", "/v1/operator/raft/transfer-leader"), 60)
+        wait_for(
+            "another leader",
+            lambda: cluster.wait_leader() is not small
+            or not small.request("POST", "/v1/operator/raft/transfer-leader"),
+            60,
+        )
         leader = cluster.wait_leader()
         other = next(server for server in others_of(cluster, leader) if server is not small)
         finds(leader, "")
         other.disk("slow")
         for number in range(100):
             leader.store("a", str(number))
-            wait_for("the follower", lambda: other.request("GET", "/v1/kv/a?raw&stale")[2] == str(number).encode(), 60)
+            wait_for(
+                "the follower",
+                lambda: other.request("GET", "/v1/kv/a?raw&stale")[2] == str(number).encode(),
+                60,
+            )
         assert other.name in finds(leader, "disk-slow", exactly=False)["disk-slow"]["Nodes"]
         other.disk("stall")
         leader.store("a", "c")
-        assert finds(leader, "disk-stalled no-tolerance", exactly=False)["disk-stalled"]["Nodes"] == [other.name]
+        assert finds(leader, "disk-stalled no-tolerance", exactly=False)["disk-stalled"][
+            "Nodes"
+        ] == [other.name]
         other.disk(None)
         disk.fill()
 
@@ -55,10 +66,14 @@ def test_slow_stalled_and_full_disks(shim):
         def behind():
             list(pool.map(write, range(32)))
             return "server-behind" in findings(leader, query="quick")
+
         with concurrent.futures.ThreadPoolExecutor(32) as pool:
             wait_for("a lag of 100,000 entries", behind, 800)
         found = finds(leader, "disk-space server-unfit server-behind", exactly=False)
-        assert all(found[code]["Nodes"] == [small.name] for code in ("disk-space", "server-unfit", "server-behind"))
+        assert all(
+            found[code]["Nodes"] == [small.name]
+            for code in ("disk-space", "server-unfit", "server-behind")
+        )
 
 
 def test_hosts_that_hang_fail_or_are_removed():
@@ -75,8 +90,14 @@ def test_hosts_that_hang_fail_or_are_removed():
         assert finds(first, "host-silent", exactly=False)["host-silent"]["Nodes"] == [agent.name]
         finds(first, "member-failed")
         agent.resume()
-        with Cluster(1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [first.address]}):
-            wait_for("an audit of the other datacenter", lambda: "Audited 1 host " in agent.cli("doctor", "-datacenter=dc2").stdout, 120)
+        with Cluster(
+            1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [first.address]}
+        ):
+            wait_for(
+                "an audit of the other datacenter",
+                lambda: "Audited 1 host " in agent.cli("doctor", "-datacenter=dc2").stdout,
+                120,
+            )
         finds(first, "datacenter-unreachable", 120)
         cluster.servers[2].kill()
         finds(first, "servers-missing no-tolerance datacenter-unreachable", 180)
@@ -89,15 +110,24 @@ def test_an_agent_that_has_lost_the_servers_serves_old_data(tmp_path):
         server, agent = cluster.servers[0], cluster.start_agent()
         wait_ties(server)
         primary, _ = pair(server, "main")
-        wait_for("the name", lambda: resolve(agent, "primary.main.service.consul") == [primary.address], 60)
+        wait_for(
+            "the name",
+            lambda: resolve(agent, "primary.main.service.consul") == [primary.address],
+            60,
+        )
         agent.extra.update(ca_file=CertificateAuthority(tmp_path).ca, verify_outgoing=True)
         assert agent.reload()[0] == 200
         finds(server, "host-cannot-connect no-server dns-stale")
 
 
 def test_an_overdue_backup(tmp_path):
-    with Cluster(1, {"backup": {"directory": str(tmp_path / "missing" / "backups"), "interval": "1s"}}) as cluster:
-        assert "Last backup: none." in finds(cluster.servers[0], "backup-overdue", 180)["backup-overdue"]["Advice"]
+    with Cluster(
+        1, {"backup": {"directory": str(tmp_path / "missing" / "backups"), "interval": "1s"}}
+    ) as cluster:
+        assert (
+            "Last backup: none."
+            in finds(cluster.servers[0], "backup-overdue", 180)["backup-overdue"]["Advice"]
+        )
         (tmp_path / "missing").mkdir()
         finds(cluster.servers[0], "", 180)
 
@@ -106,19 +136,29 @@ def test_packet_loss():
     with lossy.Site(1) as site, lossy.cycling(site):
         assert "packet-loss" not in findings(site.servers[0])
         lossy.drop(site, 30)
-        wait_for("a warning", lambda: "packets from a peer are being lost" in site.agents[0].log(), 120)
+        wait_for(
+            "a warning", lambda: "packets from a peer are being lost" in site.agents[0].log(), 120
+        )
         lossy.drop(site, 0)
         finds(site.servers[0], "packet-loss", exactly=False)
 
 
 def test_other_versions(former, tmp_path):
     later = tmp_path / "proconsul"
-    version = re.search(rb"Proconsul v([\d.]+)", subprocess.check_output([BINARY, "version"], timeout=60))[1]
-    later.write_bytes(pathlib.Path(BINARY).read_bytes().replace(version + b"\0", re.sub(rb"\d", b"9", version) + b"\0"))
+    version = re.search(
+        rb"Proconsul v([\d.]+)", subprocess.check_output([BINARY, "version"], timeout=60)
+    )[1]
+    later.write_bytes(
+        pathlib.Path(BINARY)
+        .read_bytes()
+        .replace(version + b"\0", re.sub(rb"\d", b"9", version) + b"\0")
+    )
     later.chmod(0o755)
     with Cluster(3, STEADY) as cluster:
         agent = start_as(cluster, str(later), cluster.start_agent)
-        assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [agent.name]
+        assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [
+            agent.name
+        ]
     cluster = Cluster(3, {**STEADY, "feature_level_max": 4})
     new, old = cluster.servers[0], cluster.servers[2]
     try:
@@ -128,7 +168,10 @@ def test_other_versions(former, tmp_path):
         start_as(cluster, former, old.start)
         agent = start_as(cluster, former, cluster.start_agent)
         wait_for("the old agent", agent.leader, 60)
-        assert finds(new, "server-versions not-audited")["not-audited"]["Nodes"] == [agent.name, old.name]
+        assert finds(new, "server-versions not-audited")["not-audited"]["Nodes"] == [
+            agent.name,
+            old.name,
+        ]
         result = old.cli("doctor")
         assert result.returncode == 3 and "0.4.0" in result.stderr
     finally:
@@ -157,6 +200,10 @@ def test_a_large_site(agents=100, clusters=1000):
         start = time.monotonic()
         result = audit(server, "")
         print("The audit took %.1f s." % (time.monotonic() - start))
-        assert (result["Findings"], result["Hosts"], result["Clusters"]) == ([], agents + 1, clusters), json.dumps(result)[:2000]
+        assert (result["Findings"], result["Hosts"], result["Clusters"]) == (
+            [],
+            agents + 1,
+            clusters,
+        ), json.dumps(result)[:2000]
         server.stop()
         assert "shutdown complete" in server.log()

@@ -1,5 +1,5 @@
-"""Follows docs/how-to/early-failover.md on a site from `proconsul site create`. Each test continues from the state that the previous one
-has left. See tests/e2e/live_site.py."""
+"""Follows docs/how-to/early-failover.md on a site from `proconsul site create`. Each test continues
+from the state that the previous one has left. See tests/e2e/live_site.py."""
 import re
 
 from cluster import wait_for
@@ -11,23 +11,36 @@ PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 
 
 def wait_state(site, state):
-    wait_for("the state " + state, lambda: '"State": "%s"' % state in site.app.attempt(guide(PAGE, "state")).stdout, 60)
+    wait_for(
+        "the state " + state,
+        lambda: '"State": "%s"' % state in site.app.attempt(guide(PAGE, "state")).stdout,
+        60,
+    )
 
 
 def wait_standbys(primary, count):
-    wait_for("%d synchronous standbys" % count, lambda: primary.attempt(PATRONICTL + "list").stdout.count("Sync Standby") == count, 60)
+    wait_for(
+        "%d synchronous standbys" % count,
+        lambda: primary.attempt(PATRONICTL + "list").stdout.count("Sync Standby") == count,
+        60,
+    )
 
 
 def test_enable_it(site):
     with site.undisturbed() as primary:
         primary.sql("CREATE ROLE hasty; ALTER ROLE hasty SET synchronous_commit = local")
-        script = "export PGHOST=127.0.0.1 PGPASSWORD=PASSWORD\nrunuser -u postgres -- " + guide(PAGE, "local-commits")
+        script = "export PGHOST=127.0.0.1 PGPASSWORD=PASSWORD\nrunuser -u postgres -- " + guide(
+            PAGE, "local-commits"
+        )
         assert "hasty" in primary.run(script)
         wait_state(site, "off")
         primary.run(guide(PAGE, "turn-on"))
         wait_standbys(primary, 1)
         wait_state(site, "armed")
-        assert "early-failover-armed" in site.app.attempt("proconsul doctor -format=json -settle=0s").stdout
+        assert (
+            "early-failover-armed"
+            in site.app.attempt("proconsul doctor -format=json -settle=0s").stdout
+        )
 
 
 def test_an_upgrade_does_not_trigger_it(site):
@@ -44,7 +57,9 @@ def test_switch_over_to_each_member(site):
         primary.run(guide(PAGE, "node-count"))
     for member in [host for host in site.of("db") if host is not primary]:
         wait_standbys(member, 2)
-        assert "Successfully switched over" in member.run(guide(PAGE, "switchover", NAME=member.name))
+        assert "Successfully switched over" in member.run(
+            guide(PAGE, "switchover", NAME=member.name)
+        )
         site.wait_primary(member)
         wait_state(site, "armed")
     with site.undisturbed() as primary:
@@ -58,10 +73,16 @@ def test_power_off_the_primary(site):
     old.sql("CREATE TABLE committed AS SELECT 1")
     site.cut(old)  # A host without power does not reset its connections.
     site.lose(old)
-    new = wait_for("a new primary", lambda: next((host for host in site.of("db") if site.app.lookup() == [host.address]), None), 120)
+    new = wait_for(
+        "a new primary",
+        lambda: next((host for host in site.of("db") if site.app.lookup() == [host.address]), None),
+        120,
+    )
     assert site.wait_primary(new).sql("TABLE committed") == "1"
     explanation = " ".join(site.app.run("proconsul explain service/patroni/leader").split())
-    assert re.search(r"turned on early failover\. - The probes from [^.]*" + new.name, explanation), explanation
+    assert re.search(
+        r"turned on early failover\. - The probes from [^.]*" + new.name, explanation
+    ), explanation
 
 
 def test_pause_forbid_and_disable_it(site):
@@ -71,7 +92,10 @@ def test_pause_forbid_and_disable_it(site):
         wait_state(site, "paused")
         primary.run(PATRONICTL + "resume --wait")
         wait_state(site, "armed")
-        site.restart_all(prepare=lambda host: host.configure("forbid.hcl", guide(PAGE, "forbid.hcl")), kind="server")
+        site.restart_all(
+            prepare=lambda host: host.configure("forbid.hcl", guide(PAGE, "forbid.hcl")),
+            kind="server",
+        )
         wait_state(site, "forbidden")
         primary.run(guide(PAGE, "turn-off"))
         wait_state(site, "off")

@@ -1,4 +1,5 @@
-"""Follows the migration guides with real Consul and real Patroni. tests/bench/migration repeats the first test."""
+"""Follows the migration guides with real Consul and real Patroni. tests/bench/migration repeats the
+first test."""
 import json
 import os
 import re
@@ -8,28 +9,42 @@ import time
 import pytest
 
 from cluster import BINARY, blocks, wait_for
-from consul_site import GUIDE, NewServer, Site, Writer, migrate_under_patroni, same_name, same_primary, undisturbed
+from consul_site import (
+    GUIDE,
+    NewServer,
+    Site,
+    Writer,
+    migrate_under_patroni,
+    same_name,
+    same_primary,
+    undisturbed,
+)
 from patroni_nodes import SCOPE
 from test_gossip import CONSUL, needs_consul
 
 pytestmark = needs_consul
 DATACENTERS = blocks("how-to/migrate-datacenters.md")
-IN_STANDBY = None, "SERVFAIL"  # A lookup may fail while the data is copied back, but its result must not be wrong or empty.
+# A lookup may fail while the data is copied back, but its result must not be wrong or empty.
+IN_STANDBY = None, "SERVFAIL"
 
 
 def test_patroni_does_not_notice_a_migration():
     writer = migrate_under_patroni()
     print("longest pause: %.1f s" % writer.longest)
-    # The pause depends on the machine's load. Agents retry for seven seconds, so a shorter pause must not fail a request.
+    # The pause depends on the machine's load. Agents retry for seven seconds, so a shorter pause
+    # must not fail a request.
     assert not writer.errors or writer.longest > 7, writer.errors
 
 
 def test_the_servers_complete_the_switch_if_the_command_is_killed():
     def interrupted_switch(site):
         command = site.spawn(GUIDE["switch"], site.new[0])
-        wait_for("Consul to begin to leave", lambda: "server starting leave" in site.source.log(), 120)
+        wait_for(
+            "Consul to begin to leave", lambda: "server starting leave" in site.source.log(), 120
+        )
         os.killpg(command.pid, signal.SIGKILL)
         assert "stopped accepting" not in command.communicate()[0]
+
     print("longest pause: %.1f s" % migrate_under_patroni(interrupted_switch).longest)
 
 
@@ -55,7 +70,14 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         site.new = [ServerBeside(one, key) for one in hosts]
         for server in site.new:
             server.start()
-        wait_for("a leader", lambda: " leader " in site.shell("proconsul operator raft list-peers -http-addr 127.0.0.1:8510", site.source).output, 120)
+        wait_for(
+            "a leader",
+            lambda: " leader "
+            in site.shell(
+                "proconsul operator raft list-peers -http-addr 127.0.0.1:8510", site.source
+            ).output,
+            120,
+        )
         site.run("beside-join", site.source)
         output = site.run("beside-rehearse", site.source)
         assert "patronictl pause" in output and "consul leave" not in output
@@ -66,14 +88,30 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         site.source.process.wait(60)
         for server in site.new:
             server.stop()
-            server.blocks = ["".join(line for line in GUIDE["beside.hcl"].splitlines(True) if "http" not in line and "dns" not in line)]
+            server.blocks = [
+                "".join(
+                    line
+                    for line in GUIDE["beside.hcl"].splitlines(True)
+                    if "http" not in line and "dns" not in line
+                )
+            ]
             server.start()
-            wait_for("the server", lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1, 120)
-        wait_for("the name", lambda: site.group.resolve(server=site.new[1]) == [primary.address], 120)
+            wait_for(
+                "the server",
+                lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1,
+                120,
+            )
+        wait_for(
+            "the name", lambda: site.group.resolve(server=site.new[1]) == [primary.address], 120
+        )
         print("without names for at most %.0f s" % (time.monotonic() - began))
         site.wait_patroni(site.new[0])
         site.run("resume", site.source)
-        assert (site.group.primaries(30), primary.postmaster(), "demot" in primary.log().lower()) == ([primary], postmaster, False), "the primary was disturbed"
+        assert (
+            site.group.primaries(30),
+            primary.postmaster(),
+            "demot" in primary.log().lower(),
+        ) == ([primary], postmaster, False), "the primary was disturbed"
         connection.cursor().execute("CREATE TABLE still_the_primary ()")
 
 
@@ -94,12 +132,16 @@ def replace_agent(agent, binary):
     agent.cluster.binary = binary
     agent.start()
     agent.cluster.binary = CONSUL
-    wait_for("the agent", lambda: agent.get_json("/v1/agent/self") and agent.get_json("/v1/kv/written"), 120)
+    wait_for(
+        "the agent",
+        lambda: agent.get_json("/v1/agent/self") and agent.get_json("/v1/kv/written"),
+        120,
+    )
 
 
 def start_empty_consul(site):
     """Follows step 3 of "Go back to Consul"."""
-    site.extra["encrypt"], = set(re.findall(r"(\S+=) \[", site.run("back-key", site.new[0])))
+    (site.extra["encrypt"],) = set(re.findall(r"(\S+=) \[", site.run("back-key", site.new[0])))
     site.extra.pop("retry_join_wan", None)
     for server in site.old:
         server.kill()
@@ -113,13 +155,18 @@ def finish_going_back(site):
     for server in site.new:
         site.run("back-leave", server)
         server.process.wait(60)
-    wait_for("the key", lambda: site.agents[0].request("GET", "/v1/kv/written?raw")[2] == b"in Proconsul", 120)
+    wait_for(
+        "the key",
+        lambda: site.agents[0].request("GET", "/v1/kv/written?raw")[2] == b"in Proconsul",
+        120,
+    )
     site.wait_patroni(site.agents[0])
     site.run("back-resume", site.agents[0])
 
 
 def test_patroni_keeps_its_primary_when_the_site_goes_back_to_consul():
-    """The primary's host also changes its client agent in both directions. The replica's host keeps Consul's agent."""
+    """The primary's host also changes its client agent in both directions. The replica's host keeps
+    Consul's agent."""
     with Site() as site:
         agents = site.start_agents(2)
         site.rotate_key()
@@ -149,29 +196,45 @@ def migrate_datacenter(site, other):
     site.extra.pop("retry_join_wan", None)
     settings = DATACENTERS["federation.hcl"].replace("10.1.0.1", other.servers[0].address)
     site.start_new_servers(re.sub(r"10\.\d\.0\.0/24", "127.0.0.0/8", settings))
-    wait_for("the other datacenter", lambda: other.extra["datacenter"] in site.run("reach", site.new[0], DATACENTERS), 60)
+    wait_for(
+        "the other datacenter",
+        lambda: other.extra["datacenter"] in site.run("reach", site.new[0], DATACENTERS),
+        60,
+    )
     switch(site)
-    check = DATACENTERS["check"].replace("pg.service.dc2", "%s.service.%s" % (SCOPE, site.extra["datacenter"]))
+    check = DATACENTERS["check"].replace(
+        "pg.service.dc2", "%s.service.%s" % (SCOPE, site.extra["datacenter"])
+    )
 
     def checked():
         output = other.shell(check, other.servers[0]).output
         alive = re.findall(r"(?m)^(\S+)\.%s .* alive " % site.extra["datacenter"], output)
-        return alive == [site.new[0].name] and re.search(r"\sA\s+%s\n" % site.group.nodes[0].address, output)
+        return alive == [site.new[0].name] and re.search(
+            r"\sA\s+%s\n" % site.group.nodes[0].address, output
+        )
+
     wait_for("the result of step 3", checked, 60)
 
 
 def resume_replication(primary, secondary):
     """Follows step 4, and checks that a new token reaches the secondary datacenter."""
     server = secondary.new[0]
-    wait_for("replication to stop", lambda: not server.get_json("/v1/acl/replication")["Running"], 120)
+    wait_for(
+        "replication to stop", lambda: not server.get_json("/v1/acl/replication")["Running"], 120
+    )
     secondary.run("resume", server, DATACENTERS)
     index = json.loads(primary.agents[0].request("PUT", "/v1/acl/token", "{}")[2])["CreateIndex"]
-    wait_for("the new token", lambda: server.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index, 120)
+    wait_for(
+        "the new token",
+        lambda: server.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index,
+        120,
+    )
 
 
 @pytest.mark.parametrize("both", (False, True))
 def test_a_federation_with_acls_migrates_and_goes_back(both):
-    """Each datacenter has a Patroni primary. The secondary datacenter always migrates. The primary one does so if `both` is set."""
+    """Each datacenter has a Patroni primary. The secondary datacenter always migrates. The primary
+    one does so if `both` is set."""
     with Site(1) as first, Site(1, "dc2", first) as second:
         for site in first, second:
             site.start_patroni(site.start_agents(1))
@@ -196,4 +259,8 @@ def test_a_federation_with_acls_migrates_and_goes_back(both):
             second.run("back", second.new[0], DATACENTERS)
             finish_going_back(second)
         for site, other in (first, second), (second, first):
-            wait_for("the remote name", lambda: other.lookup(site.extra["datacenter"]) == [site.group.nodes[0].address], 120)
+            wait_for(
+                "the remote name",
+                lambda: other.lookup(site.extra["datacenter"]) == [site.group.nodes[0].address],
+                120,
+            )

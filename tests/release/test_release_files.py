@@ -42,29 +42,69 @@ test ! -e /usr/bin/proconsul -a -d /var/lib/proconsul/raft -a -s /etc/proconsul.
 
 
 def test_every_file_has_a_correct_checksum():
-    checked = subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=DIST, text=True, timeout=60)
+    checked = subprocess.check_output(
+        ["sha256sum", "--check", "SHA256SUMS"], cwd=DIST, text=True, timeout=60
+    )
     assert {*re.findall(r"(\S+): OK", checked), "SHA256SUMS"} == set(os.listdir(DIST))
 
 
 @pytest.mark.parametrize("architecture, machine", [("amd64", "X86-64"), ("arm64", "AArch64")])
-def test_all_formats_have_the_same_hardened_static_program_and_its_licenses(architecture, machine, tmp_path):
+def test_all_formats_have_the_same_hardened_static_program_and_its_licenses(
+    architecture, machine, tmp_path
+):
     deb = one_file("proconsul_*_%s.deb" % architecture)
-    assert output("dpkg-deb", "--field", deb, "Architecture", "Depends") == "Architecture: %s\nDepends: adduser\n" % architecture
+    assert (
+        output("dpkg-deb", "--field", deb, "Architecture", "Depends")
+        == "Architecture: %s\nDepends: adduser\n" % architecture
+    )
     output("dpkg-deb", "--extract", deb, tmp_path / "deb")
     with one_file("proconsul-[0-9]*.%s.rpm" % CPUS[architecture]).open("rb") as rpm:
-        content = subprocess.check_output(["chroot", BUILD_ROOT, "rpm2archive", "-"], stdin=rpm, timeout=60)
-    subprocess.run(["tar", "-xz", "--one-top-level=rpm"], input=content, cwd=tmp_path, timeout=60, check=True)
-    for path in ("bin/proconsul", "share/doc/proconsul/copyright", "lib/systemd/system/proconsul.service"):
+        content = subprocess.check_output(
+            ["chroot", BUILD_ROOT, "rpm2archive", "-"], stdin=rpm, timeout=60
+        )
+    subprocess.run(
+        ["tar", "-xz", "--one-top-level=rpm"], input=content, cwd=tmp_path, timeout=60, check=True
+    )
+    for path in (
+        "bin/proconsul",
+        "share/doc/proconsul/copyright",
+        "lib/systemd/system/proconsul.service",
+    ):
         for kind in ("deb", "rpm"):
-            assert (tmp_path / kind / "usr" / path).read_bytes() == archived(architecture, os.path.basename(path))
+            assert (tmp_path / kind / "usr" / path).read_bytes() == archived(
+                architecture, os.path.basename(path)
+            )
 
-    text = output("readelf", "--wide", "--file-header", "--segments", "--dynamic", tmp_path / "deb/usr/bin/proconsul")
-    assert all(re.search(pattern, text) for pattern in (machine, "FLAGS_1.*PIE", "GNU_RELRO", "GNU_STACK.* RW "))
+    text = output(
+        "readelf",
+        "--wide",
+        "--file-header",
+        "--segments",
+        "--dynamic",
+        tmp_path / "deb/usr/bin/proconsul",
+    )
+    assert all(
+        re.search(pattern, text)
+        for pattern in (machine, "FLAGS_1.*PIE", "GNU_RELRO", "GNU_STACK.* RW ")
+    )
     assert "INTERP" not in text and "NEEDED" not in text
     notices = archived(architecture, "copyright").decode()
     assert set(re.findall(r"(?m)^===== \S+, from (\S+)", notices)) >= {
-        "c-ares", "glibc", "jansson", "libuv1", "lmdb", "msgpack-c", "nghttp2", "node-undici", "openssl", "zlib"}
-    assert "GNU LESSER GENERAL PUBLIC LICENSE" in notices and "TERMS AND CONDITIONS FOR USE, REPRODUCTION" in notices
+        "c-ares",
+        "glibc",
+        "jansson",
+        "libuv1",
+        "lmdb",
+        "msgpack-c",
+        "nghttp2",
+        "node-undici",
+        "openssl",
+        "zlib",
+    }
+    assert (
+        "GNU LESSER GENERAL PUBLIC LICENSE" in notices
+        and "TERMS AND CONDITIONS FOR USE, REPRODUCTION" in notices
+    )
 
 
 def test_the_debian_package_is_installed_used_upgraded_removed_and_purged(tmp_path):
@@ -72,19 +112,37 @@ def test_the_debian_package_is_installed_used_upgraded_removed_and_purged(tmp_pa
 
 
 def test_the_rpm_provides_consul_and_is_installed_used_upgraded_and_removed(tmp_path):
-    check_life_cycle(list(DIST.glob("*.%s.rpm" % CPUS[NATIVE])), tmp_path, "apt-get install -y --no-install-recommends rpm", RPM_LIFE)
+    check_life_cycle(
+        list(DIST.glob("*.%s.rpm" % CPUS[NATIVE])),
+        tmp_path,
+        "apt-get install -y --no-install-recommends rpm",
+        RPM_LIFE,
+    )
 
 
 def test_the_published_sources_build_the_same_files_again(tmp_path):
-    """The second build has another directory, other file times, a new Debian system and no compiler cache."""
+    """The second build has another directory, other file times, a new Debian system and no compiler
+    cache."""
     try:
         with tarfile.open(one_file("*-sources.tar")) as sources:
             assert any(re.search(r"/glibc_.*orig", name) for name in sources.getnames())
-            (member,) = (member for member in sources if re.search(r"/proconsul-.*\.tar\.gz$", member.name))
-            subprocess.run(["tar", "-xz", "--touch", "--strip-components=1"], input=sources.extractfile(member).read(), cwd=tmp_path,
-                           timeout=60, check=True)
-        subprocess.run(["sh", "server/package/release.sh", "files"], cwd=tmp_path, env={**os.environ, "CMAKE_C_COMPILER_LAUNCHER": ""},
-                       timeout=3600, check=True)
+            (member,) = (
+                member for member in sources if re.search(r"/proconsul-.*\.tar\.gz$", member.name)
+            )
+            subprocess.run(
+                ["tar", "-xz", "--touch", "--strip-components=1"],
+                input=sources.extractfile(member).read(),
+                cwd=tmp_path,
+                timeout=60,
+                check=True,
+            )
+        subprocess.run(
+            ["sh", "server/package/release.sh", "files"],
+            cwd=tmp_path,
+            env={**os.environ, "CMAKE_C_COMPILER_LAUNCHER": ""},
+            timeout=3600,
+            check=True,
+        )
         # BUILDINFO differs if Debian has updated a package between the two builds.
         for name in ("BUILDINFO", "SHA256SUMS"):
             assert (tmp_path / "files" / name).read_text() == (DIST / name).read_text()

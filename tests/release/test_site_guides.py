@@ -1,4 +1,5 @@
-"""Follows the longer procedures of the guides on a site from `proconsul site create`. See tests/e2e/test_live_guides.py."""
+"""Follows the longer procedures of the guides on a site from `proconsul site create`. See
+tests/e2e/test_live_guides.py."""
 import json
 import re
 from unittest import mock
@@ -27,7 +28,9 @@ def test_the_guard_notices_a_silent_agent_and_its_own_failure(site, monkeypatch)
         server.run("systemctl stop proconsul")
         wait_for("the limit", lambda: site.wrong_responses, 60)
         server.run("systemctl start proconsul")
-    with pytest.raises(RuntimeError), site.undisturbed(), mock.patch.object(server, "lookup", side_effect=RuntimeError) as lookup:
+    with pytest.raises(RuntimeError), site.undisturbed(), mock.patch.object(
+        server, "lookup", side_effect=RuntimeError
+    ) as lookup:
         wait_for("a lookup", lambda: lookup.called, 60)
 
 
@@ -49,8 +52,16 @@ def test_remove_a_dead_server_and_add_it_again(site, line):
     with site.undisturbed():
         dead = site.leader()
         site.lose(dead)
-        wait_for("its failure", lambda: re.search(dead.name + " .* failed", site.app.run("proconsul members")), 60)
-        site.app.run(guide("servers", "remove-dead", **{"NAME": dead.name, "10.0.0.3": dead.address}).splitlines()[line])
+        wait_for(
+            "its failure",
+            lambda: re.search(dead.name + " .* failed", site.app.run("proconsul members")),
+            60,
+        )
+        site.app.run(
+            guide(
+                "servers", "remove-dead", **{"NAME": dead.name, "10.0.0.3": dead.address}
+            ).splitlines()[line]
+        )
         site.wait_servers()
         site.install(dead)
         site.wait_servers()
@@ -59,14 +70,19 @@ def test_remove_a_dead_server_and_add_it_again(site, line):
 
 def test_recover_a_server_that_lost_its_data(site):
     with site.undisturbed():
-        site.leader().run("systemctl stop proconsul.service; mv /var/lib/proconsul /var/lib/damaged; systemctl start proconsul.service")
+        site.leader().run(
+            "systemctl stop proconsul.service; mv /var/lib/proconsul /var/lib/damaged; systemctl start proconsul.service"
+        )
         site.wait_servers()
 
 
 def test_replace_the_ca_of_a_site(site):
     with site.undisturbed():
         site.app.run(guide("certificates", "new-ca"))
-        old, new, key = [(site.app.directory / name).read_text() for name in ("site/ca.pem", "consul-agent-ca.pem", "consul-agent-ca-key.pem")]
+        old, new, key = [
+            (site.app.directory / name).read_text()
+            for name in ("site/ca.pem", "consul-agent-ca.pem", "consul-agent-ca-key.pem")
+        ]
         site.reload_all("ca.pem", old + new)
         site.reload_all("ca-key.pem", key, "server")
         site.reload_all("ca.pem", new)
@@ -78,9 +94,18 @@ def test_recover_from_a_lost_majority(site):
     survivor, *lost = sorted(site.of("server"), key=lambda host: host is site.leader())
     primary = site.lose_servers(lost)
     survivor.run(guide("recovery", "stop"))
-    entry = {**json.loads(guide("recovery", "peers.json"))[0], "id": survivor.run(guide("recovery", "node-id")).strip(), "address": survivor.address + ":8300"}
-    survivor.run("cat >/var/lib/proconsul/raft/peers.json\n" + guide("recovery", "start"), stdin=json.dumps([entry]))
-    wait_for("a leader", lambda: "leader" in survivor.attempt(guide("recovery", "list-peers")).stdout, 60)
+    entry = {
+        **json.loads(guide("recovery", "peers.json"))[0],
+        "id": survivor.run(guide("recovery", "node-id")).strip(),
+        "address": survivor.address + ":8300",
+    }
+    survivor.run(
+        "cat >/var/lib/proconsul/raft/peers.json\n" + guide("recovery", "start"),
+        stdin=json.dumps([entry]),
+    )
+    wait_for(
+        "a leader", lambda: "leader" in survivor.attempt(guide("recovery", "list-peers")).stdout, 60
+    )
     site.wait_primary(primary)
     with site.undisturbed():
         for server in lost:

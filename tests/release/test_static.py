@@ -1,4 +1,5 @@
-"""Tests the statically linked programs. Each server runs in a root directory that has no libraries, /dev, /proc or /tmp."""
+"""Tests the statically linked programs. Each server runs in a root directory that has no libraries,
+/dev, /proc or /tmp."""
 import base64
 import json
 import pathlib
@@ -32,17 +33,32 @@ class ConfinedServer(Server):
 
     def command(self, path):
         shutil.copy(path, self.root / "config.json")
-        return ["env", "-i", shutil.which("chroot"), self.root, *install_program(self.architecture, self.root), "agent", "-config-file", "/config.json"]
+        return [
+            "env",
+            "-i",
+            shutil.which("chroot"),
+            self.root,
+            *install_program(self.architecture, self.root),
+            "agent",
+            "-config-file",
+            "/config.json",
+        ]
 
 
 def wait_passing(server, check):
-    assert server.request("PUT", "/v1/agent/check/register", json.dumps({"Interval": "1s", **check}))[0] == 200
+    assert (
+        server.request("PUT", "/v1/agent/check/register", json.dumps({"Interval": "1s", **check}))[
+            0
+        ]
+        == 200
+    )
 
     def passing():
         state = server.get_json("/v1/agent/checks")[check["Name"]]
         if state["Status"] != "passing":
             raise ValueError(state["Output"])
         return True
+
     wait_for("the check to pass", passing, 60)
 
 
@@ -51,19 +67,32 @@ def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture
     cluster = Cluster(server_class=ConfinedServer)
     cluster.extra = {"retry_join": [server.name for server in cluster.servers]}
     if architecture != NATIVE:
-        cluster.extra["performance"] = {}  # Emulated servers are too slow for the shortest Raft timeouts.
-    with name_server(cluster, {server.name + ".site.example": server.address for server in cluster.servers}):
+        # Emulated servers are too slow for the shortest Raft timeouts.
+        cluster.extra["performance"] = {}
+    with name_server(
+        cluster, {server.name + ".site.example": server.address for server in cluster.servers}
+    ):
         for server in cluster.servers:
             server.architecture = architecture
-            server.write("etc/resolv.conf", pathlib.Path(cluster.dir, "resolv.conf").read_text(encoding="utf-8"))
+            server.write(
+                "etc/resolv.conf",
+                pathlib.Path(cluster.dir, "resolv.conf").read_text(encoding="utf-8"),
+            )
         with cluster:
             cluster.wait_members()
             leader = cluster.wait_leader()
             wait_passing(leader, {"Name": "tcp", "TCP": "%s:%d" % (leader.name, HTTP_PORT)})
-            wait_passing(leader, {"Name": "http", "HTTP": "http://%s:%d/v1/status/leader" % (leader.name, HTTP_PORT)})
+            wait_passing(
+                leader,
+                {
+                    "Name": "http",
+                    "HTTP": "http://%s:%d/v1/status/leader" % (leader.name, HTTP_PORT),
+                },
+            )
             hosts = [server for server in cluster.servers if server is not leader][:3]
             group = Group(cluster, hosts)
-            group.dns_address = cluster.network + "54"  # The name server above has the usual address.
+            # The name server above has the usual address.
+            group.dns_address = cluster.network + "54"
             failed = True
             try:
                 group.start()
@@ -87,10 +116,17 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         cluster.wait_members()
         for number in range(100):
             # Bytes above 127 sort differently if char is signed, as it is on amd64 only.
-            server.store("k/" + urllib.parse.quote("zé"[number % 2] + str(number)), bytes(range(256)) * number)
+            server.store(
+                "k/" + urllib.parse.quote("zé"[number % 2] + str(number)),
+                bytes(range(256)) * number,
+            )
         session = json.loads(server.request("PUT", "/v1/session/create")[2])["ID"]
         assert server.put("leader", "pg1", "?acquire=" + session)
-        service = {"Node": "pg1", "Address": "192.0.2.1", "Service": {"Service": "db", "Port": 5432, "Tags": ["primary"]}}
+        service = {
+            "Node": "pg1",
+            "Address": "192.0.2.1",
+            "Service": {"Service": "db", "Port": 5432, "Tags": ["primary"]},
+        }
         assert server.request("PUT", "/v1/catalog/register", json.dumps(service))[0] == 200
         written = state()
         assert len(written[0]) == 101 and base64.b64decode(written[0][-1]["Value"]) == b"pg1"
@@ -108,22 +144,43 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         assert server.request("DELETE", "/v1/kv/?recurse")[0] == 200
         assert server.request("PUT", "/v1/snapshot", backup)[0] == 200
         # A restore raises the indexes.
-        assert [{**entry, "ModifyIndex": 0} for entry in state()[0]] == [{**entry, "ModifyIndex": 0} for entry in written[0]]
+        assert [{**entry, "ModifyIndex": 0} for entry in state()[0]] == [
+            {**entry, "ModifyIndex": 0} for entry in written[0]
+        ]
 
 
 def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):
     files = CertificateAuthority(tmp_path).files("server")
     cluster = Cluster(1, server_class=ConfinedServer)
     server = cluster.servers[0]
-    cluster.extra = {"cert_file": "/cert.pem", "key_file": "/key.pem", "ports": {**server.config()["ports"], "https": 8501},
-                     "addresses": {"http": server.address + " unix:///http.sock"}, "unix_sockets": {"group": "postgres"}}
-    for path, key in (("cert.pem", "cert_file"), ("key.pem", "key_file"), ("etc/pki/tls/certs/ca-bundle.crt", "ca_file")):
+    cluster.extra = {
+        "cert_file": "/cert.pem",
+        "key_file": "/key.pem",
+        "ports": {**server.config()["ports"], "https": 8501},
+        "addresses": {"http": server.address + " unix:///http.sock"},
+        "unix_sockets": {"group": "postgres"},
+    }
+    for path, key in (
+        ("cert.pem", "cert_file"),
+        ("key.pem", "key_file"),
+        ("etc/pki/tls/certs/ca-bundle.crt", "ca_file"),
+    ):
         server.write(path, pathlib.Path(files[key]).read_text(encoding="utf-8"))
     # An attempt to load either of these missing modules makes the start fail.
     server.write("etc/nsswitch.conf", "group: sss [UNAVAIL=return] files\n")
-    server.write("usr/lib/ssl/openssl.cnf", "config_diagnostics = 1\nopenssl_conf = init\n[init]\nproviders = providers\n"
-                                            "[providers]\nfips = fips\n[fips]\nactivate = 1\n")
+    server.write(
+        "usr/lib/ssl/openssl.cnf",
+        "config_diagnostics = 1\nopenssl_conf = init\n[init]\nproviders = providers\n"
+        "[providers]\nfips = fips\n[fips]\nactivate = 1\n",
+    )
     server.write("etc/group", "postgres:x:26:\n")
     with cluster:
         assert (server.root / "http.sock").stat().st_gid == 26
-        wait_passing(server, {"Name": "https", "HTTP": "https://%s:8501/v1/status/leader" % server.address, "TLSServerName": "localhost"})
+        wait_passing(
+            server,
+            {
+                "Name": "https",
+                "HTTP": "https://%s:8501/v1/status/leader" % server.address,
+                "TLSServerName": "localhost",
+            },
+        )

@@ -2,7 +2,13 @@
 from cluster import blocks, wait_for
 from storage import frozen, mounted
 from test_backup import backups, change, scheduled, status, wait_backups
-from test_renewal import Lock, Site, build_clock_shim, create_ca, run_for_three_years  # noqa: F401, a fixture
+from test_renewal import (
+    Lock,
+    Site,
+    build_clock_shim,
+    create_ca,
+    run_for_three_years,
+)  # noqa: F401, a fixture
 from test_systemd import boot, install  # noqa: F401, fixtures
 
 
@@ -11,8 +17,13 @@ def test_a_site_runs_for_three_years_in_small_steps(clock_shim, tmp_path):
         run_for_three_years(site, 19, 6)
 
 
-def test_the_ca_is_replaced_in_a_running_site_and_in_one_that_was_off_past_the_expiry(clock_shim, tmp_path):
-    old, new, last = (create_ca(tmp_path / name, "-days", days) for name, days in (("old", "20"), ("new", "1000"), ("last", "2000")))
+def test_the_ca_is_replaced_in_a_running_site_and_in_one_that_was_off_past_the_expiry(
+    clock_shim, tmp_path
+):
+    old, new, last = (
+        create_ca(tmp_path / name, "-days", days)
+        for name, days in (("old", "20"), ("new", "1000"), ("last", "2000"))
+    )
     both = tmp_path / "both.pem"
     both.write_text(old[0].read_text() + new[0].read_text())
     with Site(clock_shim, 2, old) as site:
@@ -49,11 +60,18 @@ def test_a_server_without_a_leader_keeps_its_backups_and_reports_their_age(tmp_p
         one, two = cluster.servers
         wait_backups(one, 3)
         two.kill()
-        wait_for("the report", lambda: "no leader" in status(one)["Error"] and status(one)["Overdue"], 60)
-        gauges = {gauge["Name"].rpartition("backup.")[2]: gauge["Value"] for gauge in one.get_json("/v1/agent/metrics")["Gauges"]}
+        wait_for(
+            "the report", lambda: "no leader" in status(one)["Error"] and status(one)["Overdue"], 60
+        )
+        gauges = {
+            gauge["Name"].rpartition("backup.")[2]: gauge["Value"]
+            for gauge in one.get_json("/v1/agent/metrics")["Gauges"]
+        }
         assert gauges["age"] > 10 and gauges["interval"] == 1 and len(backups(tmp_path, one)) == 2
         two.start()
-        wait_for("a new backup", lambda: not status(one)["Overdue"] and not status(one)["Error"], 60)
+        wait_for(
+            "a new backup", lambda: not status(one)["Overdue"] and not status(one)["Error"], 60
+        )
 
 
 def test_a_reload_moves_the_backups_away_from_a_frozen_disk(tmp_path):
@@ -79,9 +97,14 @@ def test_an_agent_works_while_the_clock_of_one_server_is_wrong(clock_shim, tmp_p
 
 
 def test_the_documented_settings_work_in_the_sandbox_of_systemd(machine):
-    machine.run("cd /etc/proconsul.d; proconsul tls ca create; chown consul consul-agent-ca-key.pem; chmod a+r consul-agent-ca.pem")
-    machine.configure('ca_file = "/etc/proconsul.d/consul-agent-ca.pem"\nverify_server_hostname = true\n' +
-                      blocks("how-to/certificates.md")["renewal.hcl"] + blocks("how-to/backup.md")["scheduled-backups.hcl"])
+    machine.run(
+        "cd /etc/proconsul.d; proconsul tls ca create; chown consul consul-agent-ca-key.pem; chmod a+r consul-agent-ca.pem"
+    )
+    machine.configure(
+        'ca_file = "/etc/proconsul.d/consul-agent-ca.pem"\nverify_server_hostname = true\n'
+        + blocks("how-to/certificates.md")["renewal.hcl"]
+        + blocks("how-to/backup.md")["scheduled-backups.hcl"]
+    )
     machine.run("systemctl start proconsul")
     wait_for("a backup", lambda: "saved and verified a backup" in machine.log(), 60)
     assert "issued a new certificate for this server" in machine.log()

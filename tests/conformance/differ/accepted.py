@@ -36,6 +36,7 @@ def last(found):
 
 # --- parts of the API that Proconsul omits or simplifies ---
 
+
 def coordinates_are_reported_not_measured(step, found, ours, theirs):
     return step["path"] in ("/v1/coordinate/datacenters", "/v1/coordinate/nodes")
 
@@ -45,7 +46,11 @@ def events_stay_where_they_are_fired(step, found, ours, theirs):
 
 
 def own_description(step, found, ours, theirs):
-    return step["path"] in ("/v1/agent/members", "/v1/operator/raft/configuration", "/v1/agent/self")
+    return step["path"] in (
+        "/v1/agent/members",
+        "/v1/operator/raft/configuration",
+        "/v1/agent/self",
+    )
 
 
 def own_words_of_join(step, found, ours, theirs):
@@ -66,6 +71,7 @@ def content_hash(step, found, ours, theirs):
 
 # --- Proconsul is more lenient than Consul 1.8, as later Consul releases are ---
 
+
 def default_namespace(step, found, ours, theirs):
     return bool(param(step, "ns")) and theirs["status"] == 400
 
@@ -79,6 +85,7 @@ def members_of_later_releases(step, found, ours, theirs):
 
 
 # --- Proconsul is stricter than Consul ---
+
 
 def the_last_of_several_members_counts(step, found, ours, theirs):
     return step.get("body") is not None and repeats_a_member(step["body"])
@@ -97,18 +104,24 @@ def names_without_nul(step, found, ours, theirs):
 
 
 def durations_of_checks_in_transactions(step, found, ours, theirs):
-    return step["path"] == "/v1/txn" and "Failed to parse body" in str(theirs["body"]) and \
-        "definition" in sent(step)
+    return (
+        step["path"] == "/v1/txn"
+        and "Failed to parse body" in str(theirs["body"])
+        and "definition" in sent(step)
+    )
 
 
 def ports_and_tags_in_bounds(step, found, ours, theirs):
-    return ours["status"] == 400 and ("Invalid service port" in str(ours["body"]) or
-                                      re.search(r"\"port\": -?\d{5}", sent(step)) is not None or
-                                      "autopilot" in step["path"] and theirs["status"] == 200)
+    return ours["status"] == 400 and (
+        "Invalid service port" in str(ours["body"])
+        or re.search(r"\"port\": -?\d{5}", sent(step)) is not None
+        or "autopilot" in step["path"]
+        and theirs["status"] == 200
+    )
 
 
 def values_as_lists_of_numbers(step, found, ours, theirs):
-    return step["path"] == "/v1/txn" and "\"value\": [" in sent(step)
+    return step["path"] == "/v1/txn" and '"value": [' in sent(step)
 
 
 def members_without_effect_of_any_type(step, found, ours, theirs):
@@ -120,8 +133,12 @@ def bytes_that_are_no_unicode_in_errors(step, found, ours, theirs):
 
 
 def filters_are_checked_even_when_nothing_is_there(step, found, ours, theirs):
-    return bool(param(step, "filter")) and ours["status"] == 500 and theirs["status"] == 200 and \
-        theirs["body"] in ([], {}, None)
+    return (
+        bool(param(step, "filter"))
+        and ours["status"] == 500
+        and theirs["status"] == 200
+        and theirs["body"] in ([], {}, None)
+    )
 
 
 def own_words_for_bad_filters(step, found, ours, theirs):
@@ -130,8 +147,12 @@ def own_words_for_bad_filters(step, found, ours, theirs):
 
 # --- bugs in Consul 1.8 that Proconsul does not reproduce ---
 
+
 def two_responses_in_one(step, found, ours, theirs):
-    return step["path"].startswith("/v1/catalog/datacenters") and ours["status"] == theirs["status"] == 400
+    return (
+        step["path"].startswith("/v1/catalog/datacenters")
+        and ours["status"] == theirs["status"] == 400
+    )
 
 
 def lost_error_of_a_check(step, found, ours, theirs):
@@ -139,9 +160,11 @@ def lost_error_of_a_check(step, found, ours, theirs):
 
 
 def kinds_of_checks_are_looked_at_first(step, found, ours, theirs):
-    return step["path"] == "/v1/agent/check/register" and \
-        ("not part of Proconsul" in str(ours["body"]) or
-         ours["status"] == theirs["status"] and "Scripts are disabled" in str(ours["body"]))
+    return step["path"] == "/v1/agent/check/register" and (
+        "not part of Proconsul" in str(ours["body"])
+        or ours["status"] == theirs["status"]
+        and "Scripts are disabled" in str(ours["body"])
+    )
 
 
 def aliases_are_evaluated_at_once_and_not_periodically(step, found, ours, theirs):
@@ -154,26 +177,38 @@ def no_keyring(step, found, ours, theirs):
 
 
 def outputs_that_the_catalog_hears_of_late(step, found, ours, theirs):
-    return step["path"].startswith("/v1/health/") and last(found) == "Output" and \
-        str(found[1]).startswith("TTL expired") and found[2] == ""
+    return (
+        step["path"].startswith("/v1/health/")
+        and last(found) == "Output"
+        and str(found[1]).startswith("TTL expired")
+        and found[2] == ""
+    )
 
 
 def maintenance_outlives_a_registration(step, found, ours, theirs):
     """Accepts any difference in a read if only Proconsul still shows the service's maintenance
     check."""
-    return "_service_maintenance:" in str(ours["body"]) and "_service_maintenance:" not in str(theirs["body"]) and \
-        step["method"] == "GET"
+    return (
+        "_service_maintenance:" in str(ours["body"])
+        and "_service_maintenance:" not in str(theirs["body"])
+        and step["method"] == "GET"
+    )
 
 
 def order_of_passing_instances(step, found, ours, theirs):
     bodies = [one["body"] for one in (ours, theirs)]
-    return "passing" in step["path"] + str(step.get("params")) and all(isinstance(one, list) for one in bodies) and \
-        sorted(map(str, bodies[0])) == sorted(map(str, bodies[1]))
+    return (
+        "passing" in step["path"] + str(step.get("params"))
+        and all(isinstance(one, list) for one in bodies)
+        and sorted(map(str, bodies[0])) == sorted(map(str, bodies[1]))
+    )
 
 
 def checks_follow_their_service(step, found, ours, theirs):
-    return step["path"].startswith(("/v1/agent/checks", "/v1/agent/health")) and \
-        last(found) in ("ServiceTags", "ServiceName")
+    return step["path"].startswith(("/v1/agent/checks", "/v1/agent/health")) and last(found) in (
+        "ServiceTags",
+        "ServiceName",
+    )
 
 
 def order_of_an_instance_s_checks(step, found, ours, theirs):
@@ -181,34 +216,67 @@ def order_of_an_instance_s_checks(step, found, ours, theirs):
 
 
 def ids_are_checked_before_the_lock_delay(step, found, ours, theirs):
-    return bool(param(step, "acquire")) and theirs["body"] is False and "failed session lookup" in str(ours["body"])
+    return (
+        bool(param(step, "acquire"))
+        and theirs["body"] is False
+        and "failed session lookup" in str(ours["body"])
+    )
 
 
 def listings_keep_the_index_of_a_deletion_by_a_shorter_prefix(step, found, ours, theirs):
     """In this case Consul returns the index of the whole table, as if the keys had never
     existed."""
     ranks = [re.fullmatch(r"<index (\d+)>", str(one)) for one in found[1:]]
-    return step["path"].startswith("/v1/kv/") and found[0] == ".headers.X-Consul-Index" and \
-        re.search("recurse|keys", step["path"] + str(step.get("params"))) is not None and \
-        ours["status"] == theirs["status"] == 404 and all(ranks) and int(ranks[0][1]) < int(ranks[1][1])
+    return (
+        step["path"].startswith("/v1/kv/")
+        and found[0] == ".headers.X-Consul-Index"
+        and re.search("recurse|keys", step["path"] + str(step.get("params"))) is not None
+        and ours["status"] == theirs["status"] == 404
+        and all(ranks)
+        and int(ranks[0][1]) < int(ranks[1][1])
+    )
 
 
 def no_gzip_of_no_bytes(step, found, ours, theirs):
     return found[0] == ".headers.Content-Encoding" and theirs["body"] == ""
 
 
-RULES = [no_gzip_of_no_bytes, coordinates_are_reported_not_measured,
-         ids_are_checked_before_the_lock_delay, events_stay_where_they_are_fired, own_description,
-         own_words_of_join, own_coordinate_is_not_measured, content_hash, default_namespace, filtered_names,
-         filters_are_checked_even_when_nothing_is_there, own_words_for_bad_filters, lost_error_of_a_check,
-         kinds_of_checks_are_looked_at_first, no_keyring, members_of_later_releases,
-         the_last_of_several_members_counts, numbers_beyond_64_bits, durations_beyond_64_bits,
-         names_without_nul, durations_of_checks_in_transactions, no_response_from_the_agent_cache,
-         ports_and_tags_in_bounds, values_as_lists_of_numbers, members_without_effect_of_any_type,
-         aliases_are_evaluated_at_once_and_not_periodically, bytes_that_are_no_unicode_in_errors,
-         two_responses_in_one, checks_follow_their_service, order_of_an_instance_s_checks,
-         order_of_passing_instances, maintenance_outlives_a_registration, outputs_that_the_catalog_hears_of_late,
-         listings_keep_the_index_of_a_deletion_by_a_shorter_prefix]
+RULES = [
+    no_gzip_of_no_bytes,
+    coordinates_are_reported_not_measured,
+    ids_are_checked_before_the_lock_delay,
+    events_stay_where_they_are_fired,
+    own_description,
+    own_words_of_join,
+    own_coordinate_is_not_measured,
+    content_hash,
+    default_namespace,
+    filtered_names,
+    filters_are_checked_even_when_nothing_is_there,
+    own_words_for_bad_filters,
+    lost_error_of_a_check,
+    kinds_of_checks_are_looked_at_first,
+    no_keyring,
+    members_of_later_releases,
+    the_last_of_several_members_counts,
+    numbers_beyond_64_bits,
+    durations_beyond_64_bits,
+    names_without_nul,
+    durations_of_checks_in_transactions,
+    no_response_from_the_agent_cache,
+    ports_and_tags_in_bounds,
+    values_as_lists_of_numbers,
+    members_without_effect_of_any_type,
+    aliases_are_evaluated_at_once_and_not_periodically,
+    bytes_that_are_no_unicode_in_errors,
+    two_responses_in_one,
+    checks_follow_their_service,
+    order_of_an_instance_s_checks,
+    order_of_passing_instances,
+    maintenance_outlives_a_registration,
+    outputs_that_the_catalog_hears_of_late,
+    listings_keep_the_index_of_a_deletion_by_a_shorter_prefix,
+]
 
 
 def explains(step, found, ours, theirs):

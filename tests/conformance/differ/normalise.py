@@ -4,21 +4,34 @@ import json
 import re
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-HEADERS = ("Content-Type", "Allow", "Location", "X-Consul-Knownleader",
-           "X-Consul-Effective-Consistency", "X-Content-Type-Options", "Vary", "X-Cache",
-           "Content-Encoding",
-           "X-Consul-Lastcontact", "X-Consul-Reason", "Content-Security-Policy")
+HEADERS = (
+    "Content-Type",
+    "Allow",
+    "Location",
+    "X-Consul-Knownleader",
+    "X-Consul-Effective-Consistency",
+    "X-Content-Type-Options",
+    "Vary",
+    "X-Cache",
+    "Content-Encoding",
+    "X-Consul-Lastcontact",
+    "X-Consul-Reason",
+    "Content-Security-Policy",
+)
 OWN_NODE = "node1"
 INDEX_FIELDS = ("CreateIndex", "ModifyIndex")
 
 # For parse errors, compare only the prefix that says what failed. The parsers' own messages differ.
 PARSER_TEXTS = [
     re.compile(r"^(Session TTL '.*' invalid: )time: .*", re.S),
-    re.compile(r"^((?:Request decode failed|Failed to parse body|Failed to decode|"
-               r"Failed to create boolean expression evaluator|Invalid wait time|"
-               r"Failed to parse|failed to decompress snapshot|failed to read snapshot file|"
-               r"Error decoding|Bad request: Failed to decode|"
-               r"Bad request: Error parsing autopilot config)[^:]*: ?).*", re.S),
+    re.compile(
+        r"^((?:Request decode failed|Failed to parse body|Failed to decode|"
+        r"Failed to create boolean expression evaluator|Invalid wait time|"
+        r"Failed to parse|failed to decompress snapshot|failed to read snapshot file|"
+        r"Error decoding|Bad request: Failed to decode|"
+        r"Bad request: Error parsing autopilot config)[^:]*: ?).*",
+        re.S,
+    ),
 ]
 
 
@@ -56,9 +69,14 @@ def in_order(value):
 
 
 def walk(value, names, field=None):
-    if isinstance(value, dict) and value and all(
+    if (
+        isinstance(value, dict)
+        and value
+        and all(
             isinstance(one, list) and all(isinstance(tag, str) for tag in one)
-            for one in value.values()):  # /v1/catalog/services returns tags in no defined order
+            for one in value.values()
+        )
+    ):  # /v1/catalog/services returns tags in no defined order
         return {names.text(key): sorted(names.text(tag) for tag in value[key]) for key in value}
     if isinstance(value, dict) and value.get("Node") == OWN_NODE:
         # Drop the indexes of the server's own node. Each product registers and updates that node in
@@ -104,10 +122,16 @@ def response(status, headers, raw, names, index_counts=False):
         found["X-Cache"] = "<hit or miss>"
     index = headers.get("X-Consul-Index")
     if index is not None:
-        found["X-Consul-Index"] = Index(index) if index_counts and status in (200, 404) else "<index>"
+        found["X-Consul-Index"] = (
+            Index(index) if index_counts and status in (200, 404) else "<index>"
+        )
     redirect = status in (301, 307)  # the body repeats Location
-    return {"status": status, "headers": found, "indented": raw[-1:] == b"\n",
-            "body": None if redirect else body(raw, headers.get("Content-Type"), names)}
+    return {
+        "status": status,
+        "headers": found,
+        "indented": raw[-1:] == b"\n",
+        "body": None if redirect else body(raw, headers.get("Content-Type"), names),
+    }
 
 
 def collect(value, into):
@@ -153,8 +177,11 @@ def difference(left, right, path=""):
     if isinstance(left, dict) and isinstance(right, dict):
         for key in sorted(set(left) | set(right)):
             if key not in left or key not in right:
-                return ("%s.%s" % (path, key), left.get(key, "<missing>"),
-                        right.get(key, "<missing>"))
+                return (
+                    "%s.%s" % (path, key),
+                    left.get(key, "<missing>"),
+                    right.get(key, "<missing>"),
+                )
             found = difference(left[key], right[key], "%s.%s" % (path, key))
             if found:
                 return found

@@ -26,7 +26,9 @@ def is_consul(path):
     """Returns whether the binary is HashiCorp Consul. Proconsul can be installed under the same
     name."""
     try:
-        output = subprocess.run([path, "version"], stdout=subprocess.PIPE, timeout=20, check=True).stdout
+        output = subprocess.run(
+            [path, "version"], stdout=subprocess.PIPE, timeout=20, check=True
+        ).stdout
     except (OSError, subprocess.SubprocessError):
         return False
     return output.startswith(b"Consul v") and b"Proconsul" not in output
@@ -43,10 +45,23 @@ class Ended(Exception):
 class Server(launcher.Agent):
     def __init__(self, binary, settings, dns):
         self.address = launcher.free_address()
-        super().__init__(binary, {"server": True, "bootstrap": True, "node_name": "node1",
-                                  "bind_addr": self.address, "client_addr": self.address,
-                                  "ports": {"http": 8500, "dns": DNS_PORT if dns else -1, "server": 8300,
-                                            "serf_lan": 8301, "serf_wan": -1}})
+        super().__init__(
+            binary,
+            {
+                "server": True,
+                "bootstrap": True,
+                "node_name": "node1",
+                "bind_addr": self.address,
+                "client_addr": self.address,
+                "ports": {
+                    "http": 8500,
+                    "dns": DNS_PORT if dns else -1,
+                    "server": 8300,
+                    "serf_lan": 8301,
+                    "serf_wan": -1,
+                },
+            },
+        )
         self.base_config = self.config
         self.configure(settings)
 
@@ -67,8 +82,13 @@ class Server(launcher.Agent):
 
     def send(self, method, target, data, headers=()):
         try:
-            status, received, raw = self.request(method, target, data, {name: value.encode() for name, value in headers},
-                                                 RESPONSE_SECONDS)
+            status, received, raw = self.request(
+                method,
+                target,
+                data,
+                {name: value.encode() for name, value in headers},
+                RESPONSE_SECONDS,
+            )
             if raw and received["Content-Encoding"] == "gzip":
                 raw = gzip.decompress(raw)
             return status, received, raw
@@ -94,8 +114,10 @@ class Server(launcher.Agent):
             return re.sub(r"\{([si]\d+)\}", lambda found: captured.get(found.group(1), "0"), text)
 
         def request_of(step):
-            query = "&".join(name if value is None else "%s=%s" % (name, quoted(filled(value)))
-                             for name, value in step.get("params", []))
+            query = "&".join(
+                name if value is None else "%s=%s" % (name, quoted(filled(value)))
+                for name, value in step.get("params", [])
+            )
             path = filled(step["path"]).replace(" ", "%20")
             target = path + (("&" if "?" in path else "?") + query if query else "")
             data = sequences.dumps(step)
@@ -103,8 +125,13 @@ class Server(launcher.Agent):
             return step["method"], target, data, step.get("headers", ())
 
         def response_of(step, status, headers, raw):
-            return normalise.response(status, headers, raw, names, step["path"].startswith("/v1/kv") or
-                                      step.get("indexes", False))
+            return normalise.response(
+                status,
+                headers,
+                raw,
+                names,
+                step["path"].startswith("/v1/kv") or step.get("indexes", False),
+            )
 
         def remember(name, where, value):
             captured[name] = value
@@ -118,12 +145,18 @@ class Server(launcher.Agent):
                 time.sleep(step["sleep"])
                 responses.append(normalise.response(200, {}, b"", names))
             elif "start" in step:
-                waiting[step["start"]] = (before.get(step["path"]), pool.submit(self.send, *request_of(step)))
+                waiting[step["start"]] = (
+                    before.get(step["path"]),
+                    pool.submit(self.send, *request_of(step)),
+                )
                 responses.append(normalise.response(200, {}, b"", names))
             elif "join" in step:
                 found = woken(*waiting.pop(step["join"], (None, None)), written + JOIN_SECONDS)
-                responses.append(response_of(step, *found) if found else
-                                 normalise.response(200, {}, b"nothing new", names))
+                responses.append(
+                    response_of(step, *found)
+                    if found
+                    else normalise.response(200, {}, b"nothing new", names)
+                )
             else:
                 status, headers, raw = self.send(*request_of(step))
                 for name, where in step.get("capture", {}).items():

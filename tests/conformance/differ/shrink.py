@@ -10,7 +10,7 @@ def fewer(steps, fails):
     while len(steps) > 1:
         size = max(1, len(steps) // chunks)
         for first in range(0, len(steps), size):
-            rest = steps[:first] + steps[first + size:]
+            rest = steps[:first] + steps[first + size :]
             if rest and fails(rest):
                 steps, chunks = rest, max(chunks - 1, 2)
                 break
@@ -30,9 +30,9 @@ def without(value):
                 yield dict(value, **{key: smaller})
     elif isinstance(value, list):
         for number, one in enumerate(value):
-            yield value[:number] + value[number + 1:]
+            yield value[:number] + value[number + 1 :]
             for smaller in without(one):
-                yield value[:number] + [smaller] + value[number + 1:]
+                yield value[:number] + [smaller] + value[number + 1 :]
 
 
 def simpler(step):
@@ -64,8 +64,8 @@ def shrink(steps, fails, tries=150):
         again = False
         for number, step in enumerate(steps):
             for candidate in simpler(step):
-                if bounded(steps[:number] + [candidate] + steps[number + 1:]):
-                    steps = steps[:number] + [candidate] + steps[number + 1:]
+                if bounded(steps[:number] + [candidate] + steps[number + 1 :]):
+                    steps = steps[:number] + [candidate] + steps[number + 1 :]
                     again = True
                     break
             if again:

@@ -44,12 +44,15 @@ class Normalising(unittest.TestCase):
 
     def test_indexes_are_equal_by_rank(self):
         ours = responses('{"CreateIndex": 5, "ModifyIndex": 9}', '{"ModifyIndex": 9}')
-        self.assertIsNone(differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 51}',
-                                                 '{"ModifyIndex": 51}')))
-        self.assertIsNotNone(differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 50}',
-                                                    '{"ModifyIndex": 50}')))
-        self.assertIsNotNone(differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 51}',
-                                                    '{"ModifyIndex": 52}')))
+        self.assertIsNone(
+            differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 51}', '{"ModifyIndex": 51}'))
+        )
+        self.assertIsNotNone(
+            differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 50}', '{"ModifyIndex": 50}'))
+        )
+        self.assertIsNotNone(
+            differ(ours, responses('{"CreateIndex": 50, "ModifyIndex": 51}', '{"ModifyIndex": 52}'))
+        )
 
     def test_the_index_header_of_a_key_is_ranked_with_the_indexes_in_bodies(self):
         one = responses('{"ModifyIndex": 7}', headers=dict(JSON, **{"X-Consul-Index": "7"}))
@@ -57,8 +60,15 @@ class Normalising(unittest.TestCase):
         self.assertIsNotNone(differ(one, other))
 
     def test_null_empty_missing_and_types_are_distinguished(self):
-        for one, other in (("null", "[]"), ("[]", "{}"), ('{"a": null}', "{}"), ("1", "true"),
-                           ('"1"', "1"), ('["a"]', '["a", "b"]'), ('["a", "b"]', '["b", "a"]')):
+        for one, other in (
+            ("null", "[]"),
+            ("[]", "{}"),
+            ('{"a": null}', "{}"),
+            ("1", "true"),
+            ('"1"', "1"),
+            ('["a"]', '["a", "b"]'),
+            ('["a", "b"]', '["b", "a"]'),
+        ):
             self.assertIsNotNone(differ(responses(one), responses(other)), (one, other))
 
     def test_the_order_of_members_is_ignored(self):
@@ -68,9 +78,11 @@ class Normalising(unittest.TestCase):
         names = normalise.Names()
         text = {"Content-Type": "text/plain"}
         base = normalise.response(500, text, b"No path", names)
-        for other in (normalise.response(400, text, b"No path", names),
-                      normalise.response(500, {}, b"No path", names),
-                      normalise.response(500, text, b"no path", names)):
+        for other in (
+            normalise.response(400, text, b"No path", names),
+            normalise.response(500, {}, b"No path", names),
+            normalise.response(500, text, b"no path", names),
+        ):
             self.assertIsNotNone(differ([base], [other]))
 
     def test_the_wording_of_parser_errors_is_ignored(self):
@@ -81,7 +93,9 @@ class Normalising(unittest.TestCase):
         self.assertIsNotNone(differ([one], [other]))
 
     def test_own_addresses_are_normalised(self):
-        self.assertIsNone(differ(responses('"10.0.0.1:1"'), responses('"10.0.0.2:1"', address="10.0.0.2")))
+        self.assertIsNone(
+            differ(responses('"10.0.0.1:1"'), responses('"10.0.0.2:1"', address="10.0.0.2"))
+        )
 
     def test_sessions_are_compared_by_age_not_by_id(self):
         session = '{"ID": "%s", "Name": "%s", "LockDelay": 1, "CreateIndex": %d}'
@@ -92,14 +106,24 @@ class Normalising(unittest.TestCase):
 
 class Shrinking(unittest.TestCase):
     def test_shrinking_keeps_only_the_necessary_steps(self):
-        steps = [{"path": "/%d" % number, "params": [("x", "1"), ("y", "2")],
-                  "json": {"a": [1, 2], "b": 3}} for number in range(20)]
+        steps = [
+            {
+                "path": "/%d" % number,
+                "params": [("x", "1"), ("y", "2")],
+                "json": {"a": [1, 2], "b": 3},
+            }
+            for number in range(20)
+        ]
 
         def fails(candidate):
             paths = {step["path"] for step in candidate}
             last = [step for step in candidate if step["path"] == "/13"]
-            return "/4" in paths and bool(last) and ("y", "2") in last[0]["params"] and \
-                2 in (last[0]["json"] or {}).get("a", [])
+            return (
+                "/4" in paths
+                and bool(last)
+                and ("y", "2") in last[0]["params"]
+                and 2 in (last[0]["json"] or {}).get("a", [])
+            )
 
         self.assertTrue(fails(steps))
         left = shrink.shrink(steps, fails, tries=1000)
@@ -133,8 +157,9 @@ class Sequences(unittest.TestCase):
                     if "sleep" in step:
                         continue
                     self.assertTrue(step["path"].startswith("/"), step)
-                    self.assertIn(step["method"], ("GET", "PUT", "POST", "DELETE", "HEAD",
-                                                   "OPTIONS", "PATCH"))
+                    self.assertIn(
+                        step["method"], ("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH")
+                    )
                     self.assertRegex(step["path"], r"^[ -~]+$")
                     sequences.dumps(step)
 
@@ -153,10 +178,18 @@ class Sequences(unittest.TestCase):
     def test_an_accepted_difference_can_be_limited_to_certain_values(self):
         ours, theirs = [{"status": 200, "headers": {}, "body": None}] * 2
         for path, one, other, accept in (
-                ("/v1/health/node/n", "TTL expired", "", True), ("/v1/health/node/n", "", "TTL expired", False),
-                ("/v1/agent/checks", "TTL expired", "", False), ("/v1/health/node/n", "0s", "-2562047h47m", True)):
+            ("/v1/health/node/n", "TTL expired", "", True),
+            ("/v1/health/node/n", "", "TTL expired", False),
+            ("/v1/agent/checks", "TTL expired", "", False),
+            ("/v1/health/node/n", "0s", "-2562047h47m", True),
+        ):
             found = (".body[0].Output", one, other)
-            self.assertEqual(accepted.explains({"method": "GET", "path": path, "params": []}, found, ours, theirs), accept)
+            self.assertEqual(
+                accepted.explains(
+                    {"method": "GET", "path": path, "params": []}, found, ours, theirs
+                ),
+                accept,
+            )
 
 
 if __name__ == "__main__":

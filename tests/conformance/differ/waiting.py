@@ -17,16 +17,40 @@ WAIT = "3s"  # longer than any join step waits
 class Maker(sequences.Maker):
     def read(self):
         service, node = self.pick(SERVICES + ["${p}gone"]), self.pick(NODES + ["${p}gone"])
-        kv = ["/v1/kv/${p}a", "/v1/kv/${p}b", "/v1/kv/${p}a/b", "/v1/kv/${p}?recurse", "/v1/kv/${p}a/?recurse",
-              "/v1/kv/${p}?keys", "/v1/kv/${p}?keys&separator=/", "/v1/kv/${p}gone/?keys", "/v1/kv/${p}a?raw"]
-        catalog = ["/v1/catalog/service/" + service, "/v1/catalog/node/" + node,
-                   "/v1/catalog/node-services/" + node, "/v1/catalog/connect/" + service,
-                   "/v1/catalog/service/" + service + "?tag=a", "/v1/catalog/nodes?node-meta=p:${p}"]
-        health = ["/v1/health/service/" + service, "/v1/health/service/" + service + "?passing",
-                  "/v1/health/service/" + service + "?tag=a", "/v1/health/node/" + node,
-                  "/v1/health/checks/" + service, "/v1/health/connect/" + service, "/v1/health/ingress/" + service,
-                  "/v1/health/state/" + self.pick(STATUSES + ["any"]) + "?node-meta=p:${p}"]
-        session = ["/v1/session/list", "/v1/session/node/" + node, "/v1/session/info/" + self.session()]
+        kv = [
+            "/v1/kv/${p}a",
+            "/v1/kv/${p}b",
+            "/v1/kv/${p}a/b",
+            "/v1/kv/${p}?recurse",
+            "/v1/kv/${p}a/?recurse",
+            "/v1/kv/${p}?keys",
+            "/v1/kv/${p}?keys&separator=/",
+            "/v1/kv/${p}gone/?keys",
+            "/v1/kv/${p}a?raw",
+        ]
+        catalog = [
+            "/v1/catalog/service/" + service,
+            "/v1/catalog/node/" + node,
+            "/v1/catalog/node-services/" + node,
+            "/v1/catalog/connect/" + service,
+            "/v1/catalog/service/" + service + "?tag=a",
+            "/v1/catalog/nodes?node-meta=p:${p}",
+        ]
+        health = [
+            "/v1/health/service/" + service,
+            "/v1/health/service/" + service + "?passing",
+            "/v1/health/service/" + service + "?tag=a",
+            "/v1/health/node/" + node,
+            "/v1/health/checks/" + service,
+            "/v1/health/connect/" + service,
+            "/v1/health/ingress/" + service,
+            "/v1/health/state/" + self.pick(STATUSES + ["any"]) + "?node-meta=p:${p}",
+        ]
+        session = [
+            "/v1/session/list",
+            "/v1/session/node/" + node,
+            "/v1/session/info/" + self.session(),
+        ]
         path = self.pick(self.pick([kv, catalog, catalog, health, health, session]))
         if path == "/v1/session/info/":
             path += "x"
@@ -39,44 +63,90 @@ class Maker(sequences.Maker):
         """Returns a service instance. An id always has the same service name, because the products
         handle renames differently (docs/reference/compatibility.md)."""
         service = self.pick(SERVICES)
-        return {"ID": service + self.pick(["", "-2"]), "Service": service,
-                "Port": self.pick([80, 81]), "Tags": self.pick([["a"], [], ["b", "a"]])}
+        return {
+            "ID": service + self.pick(["", "-2"]),
+            "Service": service,
+            "Port": self.pick([80, 81]),
+            "Tags": self.pick([["a"], [], ["b", "a"]]),
+        }
 
     def check(self):
         """Returns a check with a unique output. The sequences never register an identical check
         twice or move a check to another service, because the products differ there
         (docs/reference/compatibility.md)."""
-        return {"CheckID": self.pick(["${p}c", "${p}d"]), "Name": "c", "Status": self.pick(STATUSES),
-                "Output": self.name("o")}
+        return {
+            "CheckID": self.pick(["${p}c", "${p}d"]),
+            "Name": "c",
+            "Status": self.pick(STATUSES),
+            "Output": self.name("o"),
+        }
 
     def write(self):
         kind = self.random.randrange(13)
         node = self.pick(NODES)
         if kind <= 1:
-            params = self.pick([[], [], [("acquire", self.session())], [("release", self.session())],
-                                [("cas", "0")], [("flags", "1")]])
-            return {"method": "PUT", "path": self.key(), "params": params, "body": self.pick(["1", "2"])}
+            params = self.pick(
+                [
+                    [],
+                    [],
+                    [("acquire", self.session())],
+                    [("release", self.session())],
+                    [("cas", "0")],
+                    [("flags", "1")],
+                ]
+            )
+            return {
+                "method": "PUT",
+                "path": self.key(),
+                "params": params,
+                "body": self.pick(["1", "2"]),
+            }
         if kind == 2:
             params = self.pick([[], [], [("recurse", None)], [("cas", "1")]])
             return {"method": "DELETE", "path": self.key(), "params": params}
         if kind == 3:
             name = self.name("s")
             self.sessions.append(name)
-            return {"method": "PUT", "path": "/v1/session/create", "capture": {name: "json:ID"}, "json": {
-                "Node": node, "NodeChecks": self.pick([[], [], ["${p}c"]]), "LockDelay": "1ms",
-                "Behavior": self.pick(["release", "delete"])}}
+            return {
+                "method": "PUT",
+                "path": "/v1/session/create",
+                "capture": {name: "json:ID"},
+                "json": {
+                    "Node": node,
+                    "NodeChecks": self.pick([[], [], ["${p}c"]]),
+                    "LockDelay": "1ms",
+                    "Behavior": self.pick(["release", "delete"]),
+                },
+            }
         if kind == 4:
-            return {"method": "PUT", "path": "/v1/session/%s/%s" % (
-                self.pick(["destroy", "destroy", "renew"]), self.session() or "x")}
+            return {
+                "method": "PUT",
+                "path": "/v1/session/%s/%s"
+                % (self.pick(["destroy", "destroy", "renew"]), self.session() or "x"),
+            }
         if kind == 5:
-            return {"method": "PUT", "path": "/v1/catalog/deregister", "json": self.pick([
-                {"Node": node}, {"Node": node, "ServiceID": self.pick(SERVICES) + self.pick(["", "-2"])},
-                {"Node": node, "CheckID": self.pick(["${p}c", "${p}c${p}web"])}])}
+            return {
+                "method": "PUT",
+                "path": "/v1/catalog/deregister",
+                "json": self.pick(
+                    [
+                        {"Node": node},
+                        {"Node": node, "ServiceID": self.pick(SERVICES) + self.pick(["", "-2"])},
+                        {"Node": node, "CheckID": self.pick(["${p}c", "${p}c${p}web"])},
+                    ]
+                ),
+            }
         if kind == 6:
-            return {"method": "PUT", "path": "/v1/txn", "json": [self.operation(node) for _ in range(
-                self.pick([1, 1, 2, 3]))]}
-        document = {"Node": node, "Address": self.pick(["10.0.0.1", "10.0.0.1", "10.0.0.2"]),
-                    "NodeMeta": {"p": "${p}"}}
+            return {
+                "method": "PUT",
+                "path": "/v1/txn",
+                "json": [self.operation(node) for _ in range(self.pick([1, 1, 2, 3]))],
+            }
+        document = {
+            "Node": node,
+            "Address": self.pick(["10.0.0.1", "10.0.0.1", "10.0.0.2"]),
+            "NodeMeta": {"p": "${p}"},
+        }
         if self.chance(0.7):
             document["Service"] = self.instance()
         if self.chance(0.6):
@@ -89,26 +159,47 @@ class Maker(sequences.Maker):
         return {"method": "PUT", "path": "/v1/catalog/register", "json": document}
 
     def operation(self, node):
-        key = self.key()[len("/v1/kv/"):]
-        return self.pick([
-            {"KV": {"Verb": "set", "Key": key, "Value": self.pick(["MQ==", "Mg=="])}},
-            {"KV": {"Verb": "delete", "Key": key}}, {"KV": {"Verb": "delete-tree", "Key": key}},
-            {"KV": {"Verb": "lock", "Key": key, "Value": "MQ==", "Session": self.session()}},
-            {"KV": {"Verb": "unlock", "Key": key, "Value": "MQ==", "Session": self.session()}},
-            {"KV": {"Verb": "get", "Key": key}}, {"KV": {"Verb": "check-not-exists", "Key": key}},
-            {"Node": {"Verb": "set", "Node": {"Node": node, "Address": "10.0.0.3", "Meta": {"p": "${p}"}}}},
-            {"Node": {"Verb": "delete", "Node": {"Node": node}}},
-            {"Service": {"Verb": "set", "Node": node, "Service": self.instance()}},
-            {"Service": {"Verb": "delete", "Node": node, "Service": {"ID": self.pick(SERVICES)}}},
-            {"Check": {"Verb": "set", "Check": dict(self.check(), Node=node)}},
-            {"Check": {"Verb": "delete", "Check": {"Node": node, "CheckID": "${p}c"}}}])
+        key = self.key()[len("/v1/kv/") :]
+        return self.pick(
+            [
+                {"KV": {"Verb": "set", "Key": key, "Value": self.pick(["MQ==", "Mg=="])}},
+                {"KV": {"Verb": "delete", "Key": key}},
+                {"KV": {"Verb": "delete-tree", "Key": key}},
+                {"KV": {"Verb": "lock", "Key": key, "Value": "MQ==", "Session": self.session()}},
+                {"KV": {"Verb": "unlock", "Key": key, "Value": "MQ==", "Session": self.session()}},
+                {"KV": {"Verb": "get", "Key": key}},
+                {"KV": {"Verb": "check-not-exists", "Key": key}},
+                {
+                    "Node": {
+                        "Verb": "set",
+                        "Node": {"Node": node, "Address": "10.0.0.3", "Meta": {"p": "${p}"}},
+                    }
+                },
+                {"Node": {"Verb": "delete", "Node": {"Node": node}}},
+                {"Service": {"Verb": "set", "Node": node, "Service": self.instance()}},
+                {
+                    "Service": {
+                        "Verb": "delete",
+                        "Node": node,
+                        "Service": {"ID": self.pick(SERVICES)},
+                    }
+                },
+                {"Check": {"Verb": "set", "Check": dict(self.check(), Node=node)}},
+                {"Check": {"Verb": "delete", "Check": {"Node": node, "CheckID": "${p}c"}}},
+            ]
+        )
 
 
 # Start by deleting a service. Until the first deletion, unknown service names have a different
 # index.
-GONE = [{"method": "PUT", "path": "/v1/catalog/register", "json": {
-    "Node": "${p}n0", "Address": "10.0.0.1", "Service": {"Service": "${p}gone"}}},
-        {"method": "PUT", "path": "/v1/catalog/deregister", "json": {"Node": "${p}n0"}}]
+GONE = [
+    {
+        "method": "PUT",
+        "path": "/v1/catalog/register",
+        "json": {"Node": "${p}n0", "Address": "10.0.0.1", "Service": {"Service": "${p}gone"}},
+    },
+    {"method": "PUT", "path": "/v1/catalog/deregister", "json": {"Node": "${p}n0"}},
+]
 
 
 def indexes(random, length):
@@ -152,35 +243,73 @@ class Expiry(Maker):
         if self.chance(0.3):
             register["ServiceID"] = "${p}web"
         note = self.pick([[], [("note", "n")], [("note", "")]])
-        return self.pick([
-            {"method": "PUT", "path": "/v1/agent/check/register", "json": register},
-            {"method": "PUT", "path": "/v1/agent/check/register", "json": register},
-            {"method": "PUT", "path": "/v1/agent/service/register", "json": {
-                "Name": "${p}web", "Tags": self.pick([["a"], []]),
-                "Check": {"CheckID": check, "TTL": self.pick(["1s", "1h"])}}},
-            {"method": "PUT", "path": "/v1/agent/check/%s/%s" % (self.pick(["pass", "warn", "fail"]), check),
-             "params": note},
-            {"method": "PUT", "path": "/v1/agent/check/pass/" + check, "params": note},
-            {"method": "PUT", "path": "/v1/agent/check/deregister/" + check},
-            {"method": "PUT", "path": "/v1/agent/service/deregister/${p}web"},
-            {"method": "PUT", "path": "/v1/agent/service/maintenance/${p}web",
-             "params": [("enable", self.pick(["true", "false"])), ("reason", "r")]}])
+        return self.pick(
+            [
+                {"method": "PUT", "path": "/v1/agent/check/register", "json": register},
+                {"method": "PUT", "path": "/v1/agent/check/register", "json": register},
+                {
+                    "method": "PUT",
+                    "path": "/v1/agent/service/register",
+                    "json": {
+                        "Name": "${p}web",
+                        "Tags": self.pick([["a"], []]),
+                        "Check": {"CheckID": check, "TTL": self.pick(["1s", "1h"])},
+                    },
+                },
+                {
+                    "method": "PUT",
+                    "path": "/v1/agent/check/%s/%s" % (self.pick(["pass", "warn", "fail"]), check),
+                    "params": note,
+                },
+                {"method": "PUT", "path": "/v1/agent/check/pass/" + check, "params": note},
+                {"method": "PUT", "path": "/v1/agent/check/deregister/" + check},
+                {"method": "PUT", "path": "/v1/agent/service/deregister/${p}web"},
+                {
+                    "method": "PUT",
+                    "path": "/v1/agent/service/maintenance/${p}web",
+                    "params": [("enable", self.pick(["true", "false"])), ("reason", "r")],
+                },
+            ]
+        )
 
     def locked(self):
         if self.chance(0.4):
             name = self.name("s")
             self.sessions.append(name)
-            return {"method": "PUT", "path": "/v1/session/create", "capture": {name: "json:ID"}, "json": {
-                "NodeChecks": [self.pick(self.CHECKS + ["serfHealth"])], "LockDelay": self.pick(["1ms", "1h"]),
-                "Behavior": self.pick(["release", "delete"])}}
-        return {"method": "PUT", "path": self.key(), "body": "1",
-                "params": [(self.pick(["acquire", "acquire", "release"]), self.session())]}
+            return {
+                "method": "PUT",
+                "path": "/v1/session/create",
+                "capture": {name: "json:ID"},
+                "json": {
+                    "NodeChecks": [self.pick(self.CHECKS + ["serfHealth"])],
+                    "LockDelay": self.pick(["1ms", "1h"]),
+                    "Behavior": self.pick(["release", "delete"]),
+                },
+            }
+        return {
+            "method": "PUT",
+            "path": self.key(),
+            "body": "1",
+            "params": [(self.pick(["acquire", "acquire", "release"]), self.session())],
+        }
 
     def look(self):
-        return {"method": "GET", "params": [], "path": self.pick([
-            "/v1/agent/checks", "/v1/agent/services", "/v1/health/node/node1", "/v1/health/service/${p}web",
-            "/v1/session/list", "/v1/kv/${p}?recurse", "/v1/agent/health/service/name/${p}web",
-            "/v1/catalog/service/${p}web"])}
+        return {
+            "method": "GET",
+            "params": [],
+            "path": self.pick(
+                [
+                    "/v1/agent/checks",
+                    "/v1/agent/services",
+                    "/v1/health/node/node1",
+                    "/v1/health/service/${p}web",
+                    "/v1/session/list",
+                    "/v1/kv/${p}?recurse",
+                    "/v1/agent/health/service/name/${p}web",
+                    "/v1/catalog/service/${p}web",
+                ]
+            ),
+        }
 
 
 def expiry(random, length):
@@ -189,7 +318,9 @@ def expiry(random, length):
     maker = Expiry(random)
     steps = []
     for _ in range(length // 8):
-        steps += [maker.reported() for _ in range(maker.pick([1, 2, 3]))] + [{"sleep": SYNCED_SECONDS}]
+        steps += [maker.reported() for _ in range(maker.pick([1, 2, 3]))] + [
+            {"sleep": SYNCED_SECONDS}
+        ]
         steps += [maker.locked() for _ in range(maker.pick([0, 2, 4]))]
         if maker.chance(0.6):
             steps.append({"sleep": EXPIRED_SECONDS})

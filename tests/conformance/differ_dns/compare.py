@@ -16,8 +16,16 @@ dns.edns.register_type(dns.edns.GenericOption, dns.edns.OptionType.ECS)
 
 SERIAL = re.compile(r"^(\S+ \d+ SOA \S+ \S+) \d+ ")
 SECTIONS = ("answer", "authority", "additional")
-FLAGS = (("qr", 0x8000), ("aa", 0x400), ("tc", 0x200), ("rd", 0x100), ("ra", 0x80), ("z", 0x40), ("ad", 0x20),
-         ("cd", 0x10))
+FLAGS = (
+    ("qr", 0x8000),
+    ("aa", 0x400),
+    ("tc", 0x200),
+    ("rd", 0x100),
+    ("ra", 0x80),
+    ("z", 0x40),
+    ("ad", 0x20),
+    ("cd", 0x10),
+)
 
 
 def masked(text, masks):
@@ -30,8 +38,16 @@ def masked(text, masks):
 def record(rrset, masks):
     if len(rrset) == 0:
         return rrset.to_text()
-    return masked("%s %d %s %s" % (rrset.name.to_text(), rrset.ttl, dns.rdatatype.to_text(rrset.rdtype),
-                                   rrset[0].to_text()), masks)
+    return masked(
+        "%s %d %s %s"
+        % (
+            rrset.name.to_text(),
+            rrset.ttl,
+            dns.rdatatype.to_text(rrset.rdtype),
+            rrset[0].to_text(),
+        ),
+        masks,
+    )
 
 
 def types_in_order(records):
@@ -58,21 +74,31 @@ def summary(data, masks=()):
         "flags": " ".join(name for name, bit in FLAGS if bits & bit),
         "opcode": bits >> 11 & 15,
         "rcode": bits & 15,
-        "counts": [int.from_bytes(data[at:at + 2], "big") for at in (4, 6, 8, 10)],
+        "counts": [int.from_bytes(data[at : at + 2], "big") for at in (4, 6, 8, 10)],
     }
     try:
         message = dns.message.from_wire(data, one_rr_per_rrset=True, ignore_trailing=False)
     except (dns.exception.DNSException, ValueError, KeyError, AssertionError) as error:
         shape["undecodable"] = type(error).__name__
-        return {"shape": shape, "records": {"bytes": [masked(data[12:].hex(), masks)]}, "size": len(data)}
+        return {
+            "shape": shape,
+            "records": {"bytes": [masked(data[12:].hex(), masks)]},
+            "size": len(data),
+        }
     records = {}
     for name in SECTIONS:
         records[name] = [record(rrset, masks) for rrset in getattr(message, name)]
         shape[name] = " ".join(types_in_order(records[name]))
-    shape["question"] = ["%s %d %d" % (one.name.to_text(), one.rdclass, one.rdtype) for one in message.question]
+    shape["question"] = [
+        "%s %d %d" % (one.name.to_text(), one.rdclass, one.rdtype) for one in message.question
+    ]
     if message.edns >= 0:
-        shape["opt"] = {"size": message.payload, "flags": message.ednsflags, "version": message.edns,
-                        "options": [[int(option.otype), option.to_wire().hex()] for option in message.options]}
+        shape["opt"] = {
+            "size": message.payload,
+            "flags": message.ednsflags,
+            "version": message.edns,
+            "options": [[int(option.otype), option.to_wire().hex()] for option in message.options],
+        }
     # Additional address records must be in the same order as the SRV records that point to them.
     targets = [target_of(text) for text in records["answer"]]
     owners = [text.split(" ")[0] for text in records["additional"] if " A" in text]
@@ -102,8 +128,14 @@ def first_difference(one, other, path=""):
 
 def same_at_once(one, other):
     """Returns whether two summaries are equal apart from the order of their records."""
-    return one["shape"] == other["shape"] and set(one["records"]) == set(other["records"]) and \
-        all(sorted(records) == sorted(other["records"][name]) for name, records in one["records"].items())
+    return (
+        one["shape"] == other["shape"]
+        and set(one["records"]) == set(other["records"])
+        and all(
+            sorted(records) == sorted(other["records"][name])
+            for name, records in one["records"].items()
+        )
+    )
 
 
 class Profile:
@@ -140,7 +172,9 @@ class Profile:
         return None
 
     def sizes_differ(self, other):
-        if self.sizes & other.sizes or (min(self.sizes) <= max(other.sizes) and min(other.sizes) <= max(self.sizes)):
+        if self.sizes & other.sizes or (
+            min(self.sizes) <= max(other.sizes) and min(other.sizes) <= max(self.sizes)
+        ):
             return None
         return (".size", sorted(self.sizes)[:6], sorted(other.sizes)[:6])
 
@@ -165,7 +199,11 @@ def compare(query_ours, query_theirs, masks_ours=(), masks_theirs=(), sizes=True
             query_count += 1
             changed = ours.add(one) or changed
             changed = theirs.add(other) or changed
-            if query_count == 1 and same_at_once(one, other) and (one["size"] == other["size"] or not sizes):
+            if (
+                query_count == 1
+                and same_at_once(one, other)
+                and (one["size"] == other["size"] or not sizes)
+            ):
                 return None, query_count
         if SILENCE in ours.shapes or SILENCE in theirs.shapes:
             found = ours.differs(theirs)
@@ -174,6 +212,8 @@ def compare(query_ours, query_theirs, masks_ours=(), masks_theirs=(), sizes=True
             if found is None or query_count > 1:
                 break  # Stop early, because each unanswered query costs a full timeout.
         found = ours.differs(theirs) or (ours.sizes_differ(theirs) if sizes else None)
-        if found is None or (query_count > (30 if found[0].startswith(".records") else 1) and not changed):
+        if found is None or (
+            query_count > (30 if found[0].startswith(".records") else 1) and not changed
+        ):
             break  # The profiles are equal, or more queries reveal nothing new.
     return found and found + (max(theirs.sizes),), query_count

@@ -17,8 +17,14 @@ def sizes_are_compared(question, settings):
     if question.get("type") in (2, 6) and below(question, "node"):
         return False
     domain = settings.get("domain", "consul").lower().strip(".")
-    return ("." + name).endswith("." + domain) and ".." not in name and name == name.lower() and \
-        not name.startswith(".") and not below(question, "hostmaster") and not below(question, "ns")
+    return (
+        ("." + name).endswith("." + domain)
+        and ".." not in name
+        and name == name.lower()
+        and not name.startswith(".")
+        and not below(question, "hostmaster")
+        and not below(question, "ns")
+    )
 
 
 def below(question, word):
@@ -28,35 +34,47 @@ def below(question, word):
 def responses_that_consul_cannot_encode(question, steps, found, settings):
     """Consul sends no response if it would contain metadata over 255 bytes, a label over 63 bytes,
     or the SOA of the root domain."""
-    return found[2] is None and \
-        ("raw" not in question or not settings.get("domain", "consul").strip(".") or
-         any(len(word) > 255 for word in json.dumps(steps).split('"')))
+    return found[2] is None and (
+        "raw" not in question
+        or not settings.get("domain", "consul").strip(".")
+        or any(len(word) > 255 for word in json.dumps(steps).split('"'))
+    )
 
 
 def addresses_below_the_alternative_domain(question, steps, found, settings):
     """Consul 1.8 moves the owner of `addr` records to the primary domain. Proconsul and later
     Consul releases keep the domain of the query."""
-    return "alt_domain" in settings and found[0].startswith((".records", ".size", ".flags")) and \
-        (below(question, "addr") or ".addr." in str(found[1]))
+    return (
+        "alt_domain" in settings
+        and found[0].startswith((".records", ".size", ".flags"))
+        and (below(question, "addr") or ".addr." in str(found[1]))
+    )
 
 
 def flags_of_errors(question, steps, found, settings):
     """When Consul cannot parse a query, its error response echoes all of the query's flags."""
-    return found[0] == ".flags" and found[1].split()[:1] == ["qr"] and \
-        set(found[2].split()) - set(found[1].split()) <= {"ra", "ad", "cd", "z", "tc"} and "aa" not in found[2]
+    return (
+        found[0] == ".flags"
+        and found[1].split()[:1] == ["qr"]
+        and set(found[2].split()) - set(found[1].split()) <= {"ra", "ad", "cd", "z", "tc"}
+        and "aa" not in found[2]
+    )
 
 
 def datacenter_written_as_later(question, steps, found, settings):
     """Proconsul accepts the form NAME.service.dc1.dc.consul, which Consul added in 1.14."""
-    return below(question, settings["datacenter"].lower() + ".dc") or \
-        b"\2dc" in bytes.fromhex(question.get("raw", "")).lower()
+    return (
+        below(question, settings["datacenter"].lower() + ".dc")
+        or b"\2dc" in bytes.fromhex(question.get("raw", "")).lower()
+    )
 
 
 def backslashes(question, steps, found, settings):
     """Consul treats backslashes in metadata as escapes, so its response may fit where Proconsul's
     is truncated."""
-    return "\\\\" in json.dumps(found[1:]) or \
-        (found[0] == ".flags" and "tc" in found[1] and "\\\\" in json.dumps(steps))
+    return "\\\\" in json.dumps(found[1:]) or (
+        found[0] == ".flags" and "tc" in found[1] and "\\\\" in json.dumps(steps)
+    )
 
 
 def addresses_in_any_spelling(question, steps, found, settings):
@@ -68,8 +86,15 @@ def addresses_in_any_spelling(question, steps, found, settings):
 def undecodable_responses(question, steps, found, settings):
     """Consul sends invalid names, which Proconsul omits: targets with empty labels, which end the
     message early, and PTR targets over 255 bytes when the domain is long."""
-    return found[0] == ".records.bytes" and not found[1] or \
-        (found[:3] == (".rcode", 2, 0) and below(question, "arpa") and len(settings.get("domain", "")) > 160)
+    return (
+        found[0] == ".records.bytes"
+        and not found[1]
+        or (
+            found[:3] == (".rcode", 2, 0)
+            and below(question, "arpa")
+            and len(settings.get("domain", "")) > 160
+        )
+    )
 
 
 def pointers_forwards(question, steps, found, settings):
@@ -79,40 +104,59 @@ def pointers_forwards(question, steps, found, settings):
 
 def names_from_recursors(question, steps, found, settings):
     """Proconsul compresses names from recursors only as a whole, not by suffix."""
-    return found[0] == ".size" and bool(settings.get("recursors")) and ".example" in json.dumps(steps)
+    return (
+        found[0] == ".size" and bool(settings.get("recursors")) and ".example" in json.dumps(steps)
+    )
 
 
 def reverse_names_with_leading_zeros(question, steps, found, settings):
     """In Proconsul, a reverse name with leading zeros matches nothing. Consul finds services with
     it."""
     return below(question, "in-addr.arpa") and any(
-        len(label) > 1 and label.startswith("0") for label in question["name"].split("."))
+        len(label) > 1 and label.startswith("0") for label in question["name"].split(".")
+    )
 
 
 def spaces_in_names(question, steps, found, settings):
     """Consul never compresses a name that contains a space."""
-    return found[0] == ".size" and any(" " in str(step["json"].get("Service", step["json"]).get("Address", ""))
-                                       for step in steps if step["do"] == "register")
+    return found[0] == ".size" and any(
+        " " in str(step["json"].get("Service", step["json"]).get("Address", ""))
+        for step in steps
+        if step["do"] == "register"
+    )
 
 
 def records_in_a_question(question, steps, found, settings):
     """Proconsul skips the records in a query without decoding them, except for OPT in the
     additional section. Consul returns FORMERR if they are malformed."""
-    counts = question.get("counts") or [int(question["raw"][at:at + 4] or "0", 16) for at in (8, 12, 16, 20)] \
-        if "raw" in question or "counts" in question else [1]
-    return any(counts[1:] if "raw" in question else counts[1:3]) and found[0] == ".rcode" and found[2] == 1
+    counts = (
+        question.get("counts")
+        or [int(question["raw"][at : at + 4] or "0", 16) for at in (8, 12, 16, 20)]
+        if "raw" in question or "counts" in question
+        else [1]
+    )
+    return (
+        any(counts[1:] if "raw" in question else counts[1:3])
+        and found[0] == ".rcode"
+        and found[2] == 1
+    )
 
 
 def own_names_are_never_forwarded(question, steps, found, settings):
     """Consul forwards DS queries to its recursors, even for names in its own domain."""
-    return bool(settings.get("recursors")) and (question.get("type") == 43 or "002b" in question.get("raw", ""))
+    return bool(settings.get("recursors")) and (
+        question.get("type") == 43 or "002b" in question.get("raw", "")
+    )
 
 
 def metadata_instead_of_an_address(question, steps, found, settings):
     """In a truncated response, Consul keeps the first additional record of each target, even if
     that record is TXT metadata instead of an address."""
-    return found[0] == ".records.additional" and found[1] == [] and \
-        all(" TXT " in text for text in found[2])
+    return (
+        found[0] == ".records.additional"
+        and found[1] == []
+        and all(" TXT " in text for text in found[2])
+    )
 
 
 def responses_larger_than_the_client_accepts(question, steps, found, settings):
@@ -129,7 +173,9 @@ def nodes_without_an_address(question, steps, found, settings):
         name = step["json"].get("Node", "").lower() if step["json"] else ""
         if step["do"] == "deregister" and "ServiceID" not in step["json"]:
             addresses.pop(name, None)
-        elif step["do"] == "register" and not (step["json"].get("SkipNodeUpdate") and name in addresses):
+        elif step["do"] == "register" and not (
+            step["json"].get("SkipNodeUpdate") and name in addresses
+        ):
             addresses[name] = step["json"].get("Address", "")
     return "" in addresses.values() and "CNAME" in json.dumps(found[:3])
 
@@ -138,13 +184,20 @@ def at_least_one_record(question, steps, found, settings):
     """If not even one record fits into 512 bytes, Consul sometimes returns none. Proconsul returns
     one."""
     long_names = any(len(word) > 80 for word in json.dumps(steps).split('"'))
-    return long_names and found[0] in (".answer", ".records.answer", ".records.additional") and not found[2]
+    return (
+        long_names
+        and found[0] in (".answer", ".records.answer", ".records.additional")
+        and not found[2]
+    )
 
 
 def lies_are_passed_on(question, steps, found, settings):
     """Proconsul forwards a malformed query to the recursor unchanged. Consul re-encodes it."""
-    return bool(settings.get("recursors")) and ("counts" in question or "raw" in question) and \
-        (found[1] in (2, None) or found[0] == ".question")
+    return (
+        bool(settings.get("recursors"))
+        and ("counts" in question or "raw" in question)
+        and (found[1] in (2, None) or found[0] == ".question")
+    )
 
 
 def spelling_of_addresses_behind_names(question, steps, found, settings):
@@ -157,14 +210,19 @@ def names_that_lead_to_themselves(question, steps, found, settings):
     pointer to the question name. Proconsul points only to the domain."""
     return found[0] == ".size" and any(
         str(address).strip(".").endswith(question.get("name", "?"))
-        for step in steps if step["do"] == "register"
-        for address in (step["json"].get("Address"), step["json"].get("Service", {}).get("Address")))
+        for step in steps
+        if step["do"] == "register"
+        for address in (step["json"].get("Address"), step["json"].get("Service", {}).get("Address"))
+    )
 
 
 def name_servers_beside_the_soa(question, steps, found, settings):
     """In the response to an SOA query, Proconsul's NS records have TTL 0 instead of node_ttl."""
-    return found[0] == ".records.authority" and bool(found[1]) and \
-        found[1] == [re.sub(r" \d+ NS ", " 0 NS ", text) for text in found[2]]
+    return (
+        found[0] == ".records.authority"
+        and bool(found[1])
+        and found[1] == [re.sub(r" \d+ NS ", " 0 NS ", text) for text in found[2]]
+    )
 
 
 RULES = [

@@ -24,18 +24,19 @@ def labels(text):
             out.append(bytes(label))
             label = bytearray()
         else:
-            label += bytes([int(number) & 0xff]) if number else char.encode()
+            label += bytes([int(number) & 0xFF]) if number else char.encode()
     return out + [bytes(label)] if label else out
 
 
 def text(data):
     """Returns a label in presentation format."""
-    return "".join(chr(byte) if 0x20 < byte < 0x7f and byte not in b".\\" else "\\%03d" % byte
-                   for byte in data)
+    return "".join(
+        chr(byte) if 0x20 < byte < 0x7F and byte not in b".\\" else "\\%03d" % byte for byte in data
+    )
 
 
 def name(value):
-    return b"".join(bytes([len(label) & 0xff]) + label for label in labels(value)) + b"\0"
+    return b"".join(bytes([len(label) & 0xFF]) + label for label in labels(value)) + b"\0"
 
 
 def number(value, size=2):
@@ -43,11 +44,19 @@ def number(value, size=2):
 
 
 def opt_record(edns):
-    options = b"".join(number(code) + number(len(bytes.fromhex(data))) + bytes.fromhex(data)
-                       for code, data in edns.get("options", []))
+    options = b"".join(
+        number(code) + number(len(bytes.fromhex(data))) + bytes.fromhex(data)
+        for code, data in edns.get("options", [])
+    )
     high = edns.get("version", 0) << 16 | (0x8000 if edns.get("do") else 0)
-    return name(edns.get("owner", "")) + number(OPT) + number(edns.get("size", 1232)) + number(high, 4) + \
-        number(len(options)) + options
+    return (
+        name(edns.get("owner", ""))
+        + number(OPT)
+        + number(edns.get("size", 1232))
+        + number(high, 4)
+        + number(len(options))
+        + options
+    )
 
 
 def encode(question):
@@ -65,9 +74,13 @@ def encode(question):
     counts = question.get("counts") or [len(questions), 0, 0, extra_count]
     flags = question.get("flags", 0) | question.get("opcode", 0) << 11
     head = number(question.get("id", QUERY_ID)) + number(flags)
-    return head + b"".join(number(count) for count in (counts + [0] * 4)[:4]) + \
-        b"".join(name(one) + number(kind) + number(family) for one, kind, family in questions) + \
-        extra + bytes.fromhex(question.get("tail", ""))
+    return (
+        head
+        + b"".join(number(count) for count in (counts + [0] * 4)[:4])
+        + b"".join(name(one) + number(kind) + number(family) for one, kind, family in questions)
+        + extra
+        + bytes.fromhex(question.get("tail", ""))
+    )
 
 
 def can_encode(question):

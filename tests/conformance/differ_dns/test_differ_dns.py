@@ -20,9 +20,13 @@ import upstream  # noqa: E402
 import worlds  # noqa: E402
 
 
-def response(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, additional=(), size=None):
+def response(
+    *records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, additional=(), size=None
+):
     """Encodes a DNS response. Each record is (type, data) or (type, data, TTL)."""
-    message = dns.message.make_response(dns.message.make_query(name, "A", use_edns=size is not None, payload=size))
+    message = dns.message.make_response(
+        dns.message.make_query(name, "A", use_edns=size is not None, payload=size)
+    )
     message.id = packets.QUERY_ID
     message.flags |= flags
     message.set_rcode(rcode)
@@ -36,7 +40,9 @@ def response(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, 
 def same(ours, theirs):
     """Returns whether two servers that cycle through these responses are considered equal."""
     iterations = [iter(side * 500) for side in (ours, theirs)]
-    found, _ = compare.compare(*[lambda iteration=iteration: next(iteration) for iteration in iterations])
+    found, _ = compare.compare(
+        *[lambda iteration=iteration: next(iteration) for iteration in iterations]
+    )
     return found is None
 
 
@@ -49,10 +55,20 @@ class Compare(unittest.TestCase):
         self.assertTrue(same([response(ONE, TWO)], [response(TWO, ONE)]))
 
     def test_all_other_differences_are_detected(self):
-        other = [response(ONE), response(ONE, THREE), response(ONE, TWO, flags=0), response(ONE, TWO, rcode=3),
-                 response(ONE, ("A", "10.0.0.2", 5)), response(ONE, TWO, additional=[ONE]), response(ONE, TWO, size=512),
-                 response(ONE, TWO, flags=dns.flags.AA | dns.flags.TC), response(ONE, TWO, name="WEB.service.consul."),
-                 None, b"short", response(ONE, TWO)[:-1]]
+        other = [
+            response(ONE),
+            response(ONE, THREE),
+            response(ONE, TWO, flags=0),
+            response(ONE, TWO, rcode=3),
+            response(ONE, ("A", "10.0.0.2", 5)),
+            response(ONE, TWO, additional=[ONE]),
+            response(ONE, TWO, size=512),
+            response(ONE, TWO, flags=dns.flags.AA | dns.flags.TC),
+            response(ONE, TWO, name="WEB.service.consul."),
+            None,
+            b"short",
+            response(ONE, TWO)[:-1],
+        ]
         for one in other:
             self.assertFalse(same([response(ONE, TWO)], [one]), one)
             self.assertFalse(same([one], [response(ONE, TWO)]), one)
@@ -77,8 +93,10 @@ class Compare(unittest.TestCase):
         self.assertFalse(same([response(alias, ONE)], [response(ONE, alias)]))
 
     def test_own_addresses_are_normalised(self):
-        sides = [compare.summary(response(("A", address)), [(address, "<own>")])
-                 for address in ("127.1.1.1", "127.2.2.2")]
+        sides = [
+            compare.summary(response(("A", address)), [(address, "<own>")])
+            for address in ("127.1.1.1", "127.2.2.2")
+        ]
         self.assertTrue(compare.same_at_once(*sides))
 
 
@@ -86,8 +104,12 @@ class Packets(unittest.TestCase):
     def test_a_plain_query_is_encoded_as_by_dnspython(self):
         query = dns.message.make_query("web.service.consul.", "SRV", use_edns=0, payload=1232)
         query.id = packets.QUERY_ID
-        self.assertEqual(packets.encode({"name": "web.service.consul", "type": 33, "flags": 0x100,
-                                         "edns": {"size": 1232}}), query.to_wire())
+        self.assertEqual(
+            packets.encode(
+                {"name": "web.service.consul", "type": 33, "flags": 0x100, "edns": {"size": 1232}}
+            ),
+            query.to_wire(),
+        )
 
     def test_names_may_contain_any_byte(self):
         self.assertEqual(packets.name("a\\000b.\\046"), b"\3a\0b\1.\0")
@@ -97,8 +119,12 @@ class Packets(unittest.TestCase):
 
     def test_opt_records_may_be_several_and_have_names(self):
         one, other = packets.opt_record({"size": 600}), packets.opt_record({"size": 700})
-        self.assertTrue(packets.encode({"edns": {"size": 600, "other": {"size": 700}}}).endswith(one + other))
-        self.assertTrue(packets.encode({"edns": {"size": 600, "owner": "x"}}).endswith(b"\1x" + one))
+        self.assertTrue(
+            packets.encode({"edns": {"size": 600, "other": {"size": 700}}}).endswith(one + other)
+        )
+        self.assertTrue(
+            packets.encode({"edns": {"size": 600, "owner": "x"}}).endswith(b"\1x" + one)
+        )
 
     def test_malformed_packets_are_encoded_as_specified(self):
         self.assertEqual(packets.encode({"raw": "00ff"}), b"\0\xff")
@@ -123,7 +149,9 @@ class Worlds(unittest.TestCase):
         source = random.Random(seed)
         settings = worlds.settings(source)
         steps, catalog = worlds.catalog_steps(source, settings)
-        return [settings, worlds.dns_config(source), steps] + [worlds.question(source, catalog) for _ in range(40)]
+        return [settings, worlds.dns_config(source), steps] + [
+            worlds.question(source, catalog) for _ in range(40)
+        ]
 
     def test_a_seed_gives_the_same_queries_again(self):
         for seed in range(20):
@@ -139,12 +167,17 @@ class Worlds(unittest.TestCase):
         for member in ("tcp", "edns", "raw", "counts", "tail", "opcode", "class", "more"):
             self.assertTrue(any(member in question for question in questions), member)
         for word in (".node.", ".service.", ".addr.", "in-addr", "ip6", "_tcp"):
-            self.assertTrue(any(word in question.get("name", "").lower() for question in questions), word)
-
+            self.assertTrue(
+                any(word in question.get("name", "").lower() for question in questions), word
+            )
 
     def test_generated_names_reach_and_exceed_the_length_limit(self):
-        sizes = {len(packets.name(question["name"])) for seed in range(200) for question in self.world(seed)[3:]
-                 if "name" in question}
+        sizes = {
+            len(packets.name(question["name"]))
+            for seed in range(200)
+            for question in self.world(seed)[3:]
+            if "name" in question
+        }
         self.assertLessEqual({255, 256}, sizes)
 
     def test_all_kinds_of_catalog_change_are_generated(self):
@@ -160,18 +193,35 @@ class Accepted(unittest.TestCase):
     def test_an_unlisted_difference_is_not_accepted(self):
         question = {"name": "web.service.consul"}
         settings = {"datacenter": "dc1"}
-        for found in ((".rcode", 0, 3), (".answer", "A", ""), (".records.answer", ["a 0 A 1"], ["a 0 A 2"]),
-                      (".flags", "qr aa", "qr aa tc"), (".size", [100], [90]), (".rcode", None, 0)):
+        for found in (
+            (".rcode", 0, 3),
+            (".answer", "A", ""),
+            (".records.answer", ["a 0 A 1"], ["a 0 A 2"]),
+            (".flags", "qr aa", "qr aa tc"),
+            (".size", [100], [90]),
+            (".rcode", None, 0),
+        ):
             self.assertFalse(dns_accepted.explains(question, [], found + (100,), settings), found)
 
     def test_nodes_without_an_address_are_recognised(self):
         def step(do, **document):
             return {"do": do, "json": dict(document, Node="n1")}
-        plain, check = step("register", Address="10.0.0.1"), step("register", SkipNodeUpdate=True, Check={})
+
+        plain, check = step("register", Address="10.0.0.1"), step(
+            "register", SkipNodeUpdate=True, Check={}
+        )
         gone = step("deregister")
-        for steps, expected in (([plain], False), ([plain, check], False), ([check], True),
-                                ([plain, gone, check], True), ([step("register"), plain], False)):
-            self.assertEqual(dns_accepted.nodes_without_an_address({}, steps, (".answer", "", "CNAME"), {}), expected)
+        for steps, expected in (
+            ([plain], False),
+            ([plain, check], False),
+            ([check], True),
+            ([plain, gone, check], True),
+            ([step("register"), plain], False),
+        ):
+            self.assertEqual(
+                dns_accepted.nodes_without_an_address({}, steps, (".answer", "", "CNAME"), {}),
+                expected,
+            )
 
 
 if __name__ == "__main__":

@@ -34,7 +34,9 @@ def respond(data):
     name = question.question[0].name if question.question else dns.name.root
     choice = zlib.crc32(name.to_text().lower().encode())
     response.set_rcode(RCODES[choice % len(RCODES)])
-    for kind, text in RECORDS[choice // 16 % len(RECORDS)] if response.rcode() == dns.rcode.NOERROR else []:
+    for kind, text in (
+        RECORDS[choice // 16 % len(RECORDS)] if response.rcode() == dns.rcode.NOERROR else []
+    ):
         response.answer.append(dns.rrset.from_text(name, 30, "IN", kind, text))
         if kind == "CNAME":
             name = dns.name.from_text(text)

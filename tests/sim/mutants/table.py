@@ -20,16 +20,20 @@ def read(path=os.path.join(HERE, "mutants.toml")):
     for mutant in mutants:
         missing = FIELDS - {"caught_by", "options"} - mutant.keys()
         if missing or mutant.keys() - FIELDS:
-            raise Fault("%s: fields missing or unknown: %s" % (
-                mutant["name"], ", ".join(sorted(missing | (mutant.keys() - FIELDS)))))
+            raise Fault(
+                "%s: fields missing or unknown: %s"
+                % (mutant["name"], ", ".join(sorted(missing | (mutant.keys() - FIELDS))))
+            )
         if names.count(mutant["name"]) > 1:
             raise Fault("%s: duplicate mutant name" % mutant["name"])
         if mutant["mode"] not in table["mode"]:
             raise Fault("%s: unknown mode %s" % (mutant["name"], mutant["mode"]))
         for change in mutant["change"]:
             if os.path.normpath(change["file"]).startswith("tests/"):
-                raise Fault("%s: changes %s, but only a defect in the program shows what the tests detect" % (
-                    mutant["name"], change["file"]))
+                raise Fault(
+                    "%s: changes %s, but only a defect in the program shows what the tests detect"
+                    % (mutant["name"], change["file"])
+                )
     return table["mode"], mutants
 
 

@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
-"""Generates copies of the sources that contain every mutant of mutants.toml, selectable at run time.
+"""Generates copies of the sources that contain every mutant of mutants.toml, selectable at run
+time.
 
     weave.py --files [sim|site]  lists the source files that have mutants, one per line, for one simulator or both
     weave.py ROOT OUT FILE...    writes a modified copy of each ROOT/FILE to OUT/FILE
 
-An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, and a statement becomes `if (MUTANT(name)) { new } else { old }`.
-The text to replace must occur exactly once. A change to the source therefore causes an error instead of silently disabling a mutant.
+An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, and a statement becomes `if
+(MUTANT(name)) { new } else { old }`. The text to replace must occur exactly once. A change to the
+source therefore causes an error instead of silently disabling a mutant.
 """
 import os
 import sys
@@ -22,11 +24,15 @@ def replacement(name, change, old):
 
 
 def position_of(name, path, text, change):
-    """Returns the offset of the text to replace. That text, or its `within` context, must be unique."""
+    """Returns the offset of the text to replace. That text, or its `within` context, must be
+    unique."""
     within = change.get("within", change["old"])
     for part, whole in ((within, text), (change["old"], within)):
         if whole.count(part) != 1:
-            raise table.Fault("mutant %s: %s contains this text %d times instead of once: %s" % (name, path, whole.count(part), part.strip()))
+            raise table.Fault(
+                "mutant %s: %s contains this text %d times instead of once: %s"
+                % (name, path, whole.count(part), part.strip())
+            )
     return text.index(within) + within.index(change["old"])
 
 
@@ -41,7 +47,7 @@ def woven(path, text, changes):
     for start, old in sorted(positions, reverse=True):
         if start + len(old) > end:
             raise table.Fault("%s: two mutants change overlapping text: %s" % (path, old))
-        text = text[:start] + positions[start, old] + text[start + len(old):]
+        text = text[:start] + positions[start, old] + text[start + len(old) :]
         end = start
     return '#include "tests/sim/mutants/mutant.h"\n#line 1 "%s"\n%s' % (path, text)
 
@@ -52,7 +58,9 @@ def main():
     if sys.argv[1] == "--files":
         if sys.argv[2:]:
             site = sys.argv[2] == "site"
-            by_file = table.changes([mutant for mutant in mutants if mutant["mode"].startswith("site") == site])
+            by_file = table.changes(
+                [mutant for mutant in mutants if mutant["mode"].startswith("site") == site]
+            )
         print("\n".join(sorted(by_file)))
         return
     root, out, *paths = sys.argv[1:]

@@ -16,7 +16,7 @@ option(PROCONSUL_TESTS "Build the tests" ON)
 option(PROCONSUL_STATIC "Link the program statically; see server/package/release.sh" OFF)
 option(PROCONSUL_COVERAGE "Measure line coverage with gcov; see tests/coverage" OFF)
 # Off by default, because a newer compiler or library must not break a user's build with a new
-# warning. tests/build.sh turns it on for every development and test build.
+# warning. tests/presets turns it on for every development and test build.
 option(PROCONSUL_WERROR "Treat compiler warnings as errors" OFF)
 
 add_compile_definitions(_GNU_SOURCE)

@@ -27,8 +27,11 @@ fail() {
 
 build() {
     say "Building (build/release) ..."
-    { cmake -S . -B build/release -G Ninja -DCMAKE_BUILD_TYPE=Release -DPROCONSUL_TESTS=OFF &&
-        cmake --build build/release; } \
+    if command -v ninja >/dev/null; then
+        export CMAKE_GENERATOR=Ninja
+    fi
+    { cmake -S . -B build/release -DCMAKE_BUILD_TYPE=Release -DPROCONSUL_TESTS=OFF &&
+        cmake --build build/release --parallel "$(nproc)"; } \
         >"$run.build.log" 2>&1 || {
         tail -n 40 "$run.build.log" >&2
         fail "the build failed (see $run.build.log)"

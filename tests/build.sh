@@ -11,5 +11,8 @@ if [ ! -f "tests/presets/$preset.cmake" ]; then
 fi
 shift
 
-cmake -S . -B "build/$preset" -G Ninja -C "tests/presets/$preset.cmake"
-cmake --build "build/$preset" ${1:+--target} "$@"
+if command -v ninja >/dev/null; then
+    export CMAKE_GENERATOR=Ninja
+fi
+cmake -S . -B "build/$preset" -C "tests/presets/$preset.cmake"
+cmake --build "build/$preset" --parallel "$(nproc)" ${1:+--target} "$@"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Tests the Debian package on the supported release that this machine does not run. tests/run.sh
+# Tests the Debian package on the supported release that this machine does not run. CTest
 # calls this script inside a root of that release (see tests/root.sh), once for each stage:
 #   sh tests/other_release.sh install|build|unit|e2e
 set -eu
@@ -30,10 +30,10 @@ build)
     apt-get install -y --reinstall --allow-downgrades ./build/packages/proconsul_*.deb
     ;;
 unit)
-    python3 tests/tally.py ctest build/unit.xml build/release -R "^($(echo $unit_tests | tr ' ' '|'))\$"
+    python3 tests/tally.py build/release -j 4 -R "^($(echo $unit_tests | tr ' ' '|'))\$"
     ;;
 e2e)
-    PROCONSUL_BINARY=/usr/bin/proconsul python3 tests/tally.py pytest build/e2e.xml -n 3 \
+    PROCONSUL_BINARY=/usr/bin/proconsul python3 -m pytest -q -n 3 \
         -k "$e2e_tests" tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py \
         tests/e2e/test_dns_recipes.py tests/e2e/test_host_names.py tests/e2e/test_reload.py
     ;;

@@ -1,193 +1,128 @@
 #!/usr/bin/env python3
-"""Runs tests, retries the ones that failed, and counts the results.
+"""Runs CTest, and counts the cases inside its tests.
 
-    tally.py ctest RESULTS DIRECTORY [ARGUMENT...]  the tests built in DIRECTORY; each case of a cmocka program counts
-    tally.py pytest RESULTS [ARGUMENT...]           a skipped test counts as failed, unless its reason begins with "because "
-    tally.py cases RUNNER [ARGUMENT...]             a runner of tests/conformance, which accepts `--only NAME`
+    tally.py [--retry] BUILD_DIRECTORY [CTEST_ARGUMENT...]
 
-RESULTS is the JUnit file to write. The retry writes RESULTS.again.
+A test reports its cases as cmocka does, or in a line "N passed, M failed". Any other test is one
+case. A test with the label "uncounted" prepares other tests or repeats them in another build, so
+only its failures count.
 
-A busy machine can fail a test that waits for sockets or processes, so such a test is run again
-alone. If it passes then, it counts as passed and is reported as "UNSTEADY name: why". ctest retries
-only tests with the label "sockets", because the others are deterministic. A sanitizer report or a
-failed assertion in the program is never retried.
+With --retry, a failed test that has the label "sockets" runs again alone. If it passes then, it
+counts as passed and is reported as UNSTEADY.
 
-A test that cannot run here is reported as "NOT TESTED: name, because why", and counts neither as
-passed nor as failed. A cmocka case says why with SKIP_BECAUSE.
-
-Each failure is reported as "FAIL name: why". The last line is "N passed, M failed".
+The summary has a line for each failure, and for each case that was NOT TESTED. Its last line is
+"N passed, M failed". The output of each test is saved in BUILD_DIRECTORY/test-logs.
 """
+
 import collections
-import os
+import json
+import pathlib
 import re
 import subprocess
 import sys
 import xml.etree.ElementTree
 
-AGAIN_MAX = 10  # More failures than this point to the program, not to a busy machine.
+RETRIES_MAX = 10  # More failures than this point to the program, not to a busy machine.
 # These messages always mean a bug, however rarely they appear.
-NO_ACCIDENT = "Sanitizer|Assertion `|was disturbed"
-TEST_SECONDS_MAX = 900
+NEVER_RETRIED = "Sanitizer|runtime error|Assertion `|was disturbed"
+OUTPUT_BYTES_MAX = 10_000_000  # CTest would otherwise cut off the totals at the end of the output.
+CTEST_SOME_FAILED = 8  # the exit status of a complete run with failures
 
-# why: None if nothing failed. not_tested: a text "name, because why" for each case that did not
-# run.
-Outcome = collections.namedtuple("Outcome", "passed failed why not_tested", defaults=[()])
-
-
-# run_ctest, run_pytest and run_cases run all tests, or only those named in `again`. They return an
-# exit status and the outcomes by test name. The status is 0 if the runner finished, even if tests
-# failed.
+Outcome = collections.namedtuple("Outcome", "passed failed reasons not_tested")
 
 
-def run(command, results, status_of_failures):
-    """Returns the exit status and the test cases that the command wrote to `results`."""
-    if os.path.exists(results):
-        os.remove(results)
-    sys.stdout.flush()
-    status = subprocess.run(command, check=False).returncode
-    cases = xml.etree.ElementTree.parse(results).getroot().iter("testcase")
-    return 0 if status == status_of_failures else status, cases
+def read_labels(directory):
+    """Returns the labels of each test, by its name."""
+    listing = subprocess.check_output(["ctest", "--show-only=json-v1"], cwd=directory)
+    labels = collections.defaultdict(list)
+    for test in json.loads(listing)["tests"]:
+        for entry in test.get("properties", []):
+            if entry["name"] == "LABELS":
+                labels[test["name"]] = entry["value"]
+    return labels
 
 
-def run_ctest(arguments, again=None):
-    results, directory, *more = arguments
-    if again is None:
-        # The tests spend about half of their time waiting.
-        more += ["-j", str(2 * os.cpu_count())]
+def parse_outcome(output, succeeded):
+    totals = re.findall(r"^(\d+) passed, (\d+) failed$", output, re.M)
+    if totals:
+        passed, failed = map(int, totals[-1])
+    elif "[  PASSED  ]" in output:
+        passed = sum(map(int, re.findall(r"\[  PASSED  \] (\d+) test", output)))
+        failed = sum(map(int, re.findall(r"\[  FAILED  \] (\d+) test", output)))
     else:
-        more = ["-L", "^sockets$", "-R", "^(%s)$" % "|".join(map(re.escape, again))]
-        results += ".again"
-    status, cases = run(
-        [
-            "ctest",
-            "--test-dir",
-            directory,
-            "--output-junit",
-            os.path.abspath(results),
-            "--output-on-failure",
-            "--timeout",
-            str(TEST_SECONDS_MAX),
-            "--test-output-size-passed",
-            "1000000",
-            "--test-output-size-failed",
-            "1000000",
-            *more,
-        ],
-        results,
-        8,
+        passed, failed = int(succeeded), 0
+    not_tested = re.findall(r"^NOT TESTED: (.*)", output, re.M)
+    if succeeded and not failed and (passed or not_tested):
+        return Outcome(passed, 0, [], not_tested)
+    reasons = (
+        re.findall(r"^FAIL (.*)", output, re.M)
+        or re.findall(r"^.*(?:FAILED|ERROR|error:|%s).*" % NEVER_RETRIED, output, re.M)
+        or output.splitlines()[-5:]
+        or ["no output"]
     )
+    return Outcome(passed, max(failed, 1), reasons, not_tested)
+
+
+def run_ctest(directory, arguments, log_suffix=".log"):
+    """Returns the outcome of each test, by its name."""
+    logs = directory / "test-logs"
+    logs.mkdir(exist_ok=True)
+    results = logs / "results.xml"
+    results.unlink(missing_ok=True)
+    command = ["ctest", "--output-junit", results, *arguments]
+    for kind in ("passed", "failed"):
+        command += ["--test-output-size-" + kind, str(OUTPUT_BYTES_MAX)]
+    status = subprocess.run(command, cwd=directory, check=False).returncode
+
     outcomes = {}
-    for case in cases:
-        output = case.findtext("system-out") or ""
-        passed = sum(int(count) for count in re.findall(r"\[  PASSED  \] (\d+) test", output))
-        failed = sum(int(count) for count in re.findall(r"\[  FAILED  \] (\d+) test", output))
-        not_tested = [
-            "%s %s" % (case.get("name"), text)
-            for text in re.findall(r"^NOT TESTED: (.*)", output, re.M)
-        ]
-        if case.get("status") == "run" and not failed:
-            # A program that does not use cmocka counts as one test.
-            outcomes[case.get("name")] = Outcome(passed or int(not not_tested), 0, None, not_tested)
-        else:
-            why = (
-                "\n".join(
-                    re.findall(r"^.*(?:FAILED|ERROR|error:|Assertion|Sanitizer).*", output, re.M)
-                )
-                or output[-300:]
-            )
-            outcomes[case.get("name")] = Outcome(passed, failed or 1, why, not_tested)
-    return status, outcomes
+    if status in (0, CTEST_SOME_FAILED) and results.exists():
+        for test in xml.etree.ElementTree.parse(results).iter("testcase"):
+            output = test.findtext("system-out") or ""
+            (logs / (test.get("name") + log_suffix)).write_text(output, encoding="utf-8")
+            outcomes[test.get("name")] = parse_outcome(output, test.get("status") == "run")
+    return outcomes or {"ctest": Outcome(0, 1, ["no test ran, or the run was aborted"], [])}
 
 
-def run_pytest(arguments, again=None):
-    results, *more = arguments
-    more += ["-o", "cache_dir=%s.cache" % os.path.abspath(results)]
-    if again is not None:
-        more += ["--last-failed", "--last-failed-no-failures=none", "-n0"]
-        results += ".again"
-    status, cases = run(
-        [sys.executable, "-m", "pytest", "-q", "--junitxml", results, *more], results, 1
-    )
-    outcomes = {}
-    for case in cases:
-        name = "%s.%s" % (case.get("classname"), case.get("name"))
-        faults = [fault for kind in ("failure", "error", "skipped") for fault in case.findall(kind)]
-        if [fault.tag for fault in faults] == ["skipped"] and faults[0].get(
-            "message", ""
-        ).startswith("because "):
-            outcomes.setdefault(
-                name, Outcome(0, 0, None, ["%s, %s" % (name, faults[0].get("message"))])
-            )
-        elif faults:
-            outcomes[name] = Outcome(0, 1, faults[0].get("message") or faults[0].tag)
-        else:
-            # A test that passed and then failed in its teardown is listed twice.
-            outcomes.setdefault(name, Outcome(1, 0, None))
-    return status, outcomes
-
-
-def run_cases(arguments, again=None):
-    if again is not None:
-        outcomes = {}
-        for name in again:
-            outcomes.update(run_cases([*arguments, "--only", name])[1])
-        return 0, outcomes
-    output = subprocess.run(
-        [*arguments, "-v"], stdout=subprocess.PIPE, text=True, errors="replace", check=False
-    ).stdout
-    outcomes = {name: Outcome(1, 0, None) for name in re.findall(r"^ok +(\S+)", output, re.M)}
-    outcomes.update(
-        {
-            name: Outcome(0, 1, why)
-            for name, why in re.findall(r"^FAIL ([^\s:]+):? (.*)", output, re.M)
-        }
-    )
-    counted = r"^(FAIL|\d+ passed,) .*\n" if "-v" in arguments else r"^(FAIL|ok|\d+ passed,) .*\n"
-    print(re.sub(counted, "", output, flags=re.M), end="")
-    counts = re.findall(r"^(\d+) passed, (\d+) failed$", output, re.M)
-    # A runner that crashed has not printed its totals.
-    return 0 if counts and sum(map(int, counts[-1])) == len(outcomes) else 1, outcomes
-
-
-def report(word, name, outcome):
-    print("%s %s: %s" % (word, name, outcome.why.replace("\n", " | ")[:600]))
-
-
-def tally(kind, arguments):
-    """Returns (passed, failed) after at most one retry."""
-    status, outcomes = kind(arguments)
+def retry(directory, outcomes, labels):
+    """Updates the outcomes of the tests that pass alone, and returns their first outcomes."""
     failed = [name for name, outcome in outcomes.items() if outcome.failed]
-    doubtful = [name for name in failed if not re.search(NO_ACCIDENT, outcomes[name].why)]
-    if doubtful and len(failed) <= AGAIN_MAX:
-        print("=== retrying alone: %s" % ", ".join(doubtful))
-        again = kind(arguments, doubtful)[1]
-        for name in doubtful:
-            if name in again and not again[name].failed:
-                report("UNSTEADY", name, outcomes[name])
-                outcomes[name] = again[name]
-            elif name in again and again[name].why != outcomes[name].why:
-                report("FAIL", name + ", alone", again[name])
+    unsteady = {}
+    if len(failed) > RETRIES_MAX:
+        return unsteady
+    for name in failed:
+        if "sockets" not in labels[name] or re.search(NEVER_RETRIED, str(outcomes[name].reasons)):
+            continue
+        arguments = ["-R", "^%s$" % name, "--fixture-exclude-any", "."]
+        second = run_ctest(directory, arguments, ".retry.log").get(name)
+        if second and not second.failed:
+            unsteady[name] = outcomes[name]
+            outcomes[name] = second
+    return unsteady
+
+
+def print_reasons(word, outcomes):
     for name, outcome in outcomes.items():
-        for text in outcome.not_tested:
-            print("NOT TESTED: " + text)
-        if outcome.failed:
-            report("FAIL", name, outcome)
-    broken = status != 0 or not outcomes
-    if broken:
-        print("FAIL %s tests ran: see above" % ("not all" if outcomes else "no"))
-    return (
-        sum(outcome.passed for outcome in outcomes.values()),
-        sum(outcome.failed for outcome in outcomes.values()) + broken,
-    )
+        for reason in outcome.reasons[:20]:
+            print("%s %s: %s" % (word, name, reason[:600]))
 
 
 def main():
-    kinds = {"ctest": run_ctest, "pytest": run_pytest, "cases": run_cases}
-    try:
-        passed, failed = tally(kinds[sys.argv[1]], sys.argv[2:])
-    except (OSError, xml.etree.ElementTree.ParseError) as error:
-        print("FAIL no result: %s" % error)
-        passed, failed = 0, 1
+    directory, *arguments = [argument for argument in sys.argv[1:] if argument != "--retry"]
+    directory = pathlib.Path(directory).resolve()
+    labels = read_labels(directory)
+    outcomes = run_ctest(directory, arguments)
+    if "--retry" in sys.argv:
+        print_reasons("UNSTEADY", retry(directory, outcomes, labels))
+    print_reasons("FAIL", outcomes)
+
+    passed = failed = 0
+    for name, outcome in outcomes.items():
+        for text in outcome.not_tested:
+            print("NOT TESTED: %s: %s" % (name, text))
+        failed += outcome.failed
+        if "uncounted" not in labels[name]:
+            passed += outcome.passed
+    print("The output of each test is in %s." % (directory / "test-logs"))
     print("%d passed, %d failed" % (passed, failed))
     return 1 if failed else 0
 

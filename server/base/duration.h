@@ -28,7 +28,7 @@ static inline uint64_t duration_since_ms(uint64_t then_ms, uint64_t now_ms)
 }
 
 /* Returns the milliseconds from `now_ms` to `due_ms`, or 0 if `due_ms` has passed. The current time
- * is the last argument of both functions, and tests/run.sh checks that. */
+ * is the last argument of both functions, and tests/lint/c.sh checks that. */
 static inline uint64_t duration_until_ms(uint64_t due_ms, uint64_t now_ms)
 {
     return due_ms > now_ms ? due_ms - now_ms : 0;

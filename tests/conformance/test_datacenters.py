@@ -88,10 +88,11 @@ Reply = collections.namedtuple("Reply", "status headers body")
 
 
 class Agent(launcher.Agent):
-    """a1 is the first server of dc1, b2 the second of dc2; numbers from 8 on are client agents."""
+    """x1 is the first server of dc1, y2 the second of dc2; numbers from 8 on are client agents.
+    The names are not hexadecimal, because DNS also finds a node by a prefix of its random ID."""
 
     def __init__(self, world, name, config):
-        site, number = "abc".index(name[0]) + 1, int(name[1])
+        site, number = "xyz".index(name[0]) + 1, int(name[1])
         self.name, self.dc, self.server = name, f"dc{site}", number < 8
         self.ip, self.token = f"{world.net}.{site}{number}", None
         # only gossip tells these
@@ -398,41 +399,41 @@ class Scenario:
 
 class TestWanPool(Scenario):
     def start(self, w):
-        w.site("a1 a2 a3 a9")
-        w.site("b1")
+        w.site("x1 x2 x3 x9")
+        w.site("y1")
         w.ready()
 
     def test_servers_of_one_datacenter_join_the_wan_pool_automatically(self, w):
-        for server in (w.a1, w.a3):
-            soon(server.pool, {"a1.dc1": ALIVE, "a2.dc1": ALIVE, "a3.dc1": ALIVE}, "WAN pool")
-        assert w.a9.get("catalog/datacenters") == ["dc1"], "datacenters"
-        refused(w.a9.call("GET", "kv/x?dc=dc2"), 500, "No path to datacenter")
+        for server in (w.x1, w.x3):
+            soon(server.pool, {"x1.dc1": ALIVE, "x2.dc1": ALIVE, "x3.dc1": ALIVE}, "WAN pool")
+        assert w.x9.get("catalog/datacenters") == ["dc1"], "datacenters"
+        refused(w.x9.call("GET", "kv/x?dc=dc2"), 500, "No path to datacenter")
 
     def test_only_servers_can_join_the_wan_pool(self, w):
         refused(
-            w.a9.call("PUT", f"agent/join/{w.b1.wan}?wan=1"),
+            w.x9.call("PUT", f"agent/join/{w.y1.wan}?wan=1"),
             500,
             "Must be a server to join WAN cluster",
         )
-        assert "Failed to join any nodes" in w.a1.cli(
+        assert "Failed to join any nodes" in w.x1.cli(
             "join", "-wan", w.net + ".99:18402", status=1
         ), "text of a failed join"
 
     def test_one_join_federates_all(self, w):
-        assert "Successfully joined cluster by contacting 1 nodes" in w.a2.cli(
-            "join", "-wan", w.b1.wan
+        assert "Successfully joined cluster by contacting 1 nodes" in w.x2.cli(
+            "join", "-wan", w.y1.wan
         ), "text of join"
         w.federated()
-        assert sorted(m["Name"] for m in w.a1.get("agent/members")) == [
-            "a1",
-            "a2",
-            "a3",
-            "a9",
+        assert sorted(m["Name"] for m in w.x1.get("agent/members")) == [
+            "x1",
+            "x2",
+            "x3",
+            "x9",
         ], "LAN pool"
-        assert [node["Node"] for node in w.b1.get("catalog/nodes")] == ["b1"], "catalog of dc2"
+        assert [node["Node"] for node in w.y1.get("catalog/nodes")] == ["y1"], "catalog of dc2"
 
     def test_wan_members_have_consuls_tags(self, w):
-        for here, there in ((w.a1, w.b1), (w.b1, w.a3)):
+        for here, there in ((w.x1, w.y1), (w.y1, w.x3)):
             name = f"{there.name}.{there.dc}"
             tags = {m["Name"]: m["Tags"] for m in here.get("agent/members?wan=1")}[name]
             own = there.get("agent/self")
@@ -454,20 +455,20 @@ class TestWanPool(Scenario):
             assert row[1:4] + row[6:7] == [there.wan, "alive", "server", there.dc], "members -wan"
 
     def test_retry_join_waits_for_the_other_side(self, w):
-        w.b1.kill()
-        w.site("c1", join=w.b1)
-        w.ready(w.c1)
-        w.b1.start()
+        w.y1.kill()
+        w.site("z1", join=w.y1)
+        w.ready(w.z1)
+        w.y1.start()
         w.federated()
 
     def test_datacenters_are_listed_with_the_local_one_first(self, w):
-        for agent in (w.a9, w.b1, w.c1):
+        for agent in (w.x9, w.y1, w.z1):
             got = agent.get("catalog/datacenters")
             assert (got[0], sorted(got)) == (
                 agent.dc,
                 ["dc1", "dc2", "dc3"],
             ), "the own one first, and all"
-        assert sorted(w.a9.cli("catalog", "datacenters").split()) == [
+        assert sorted(w.x9.cli("catalog", "datacenters").split()) == [
             "dc1",
             "dc2",
             "dc3",
@@ -475,21 +476,21 @@ class TestWanPool(Scenario):
         soon(
             lambda: {
                 d["Datacenter"]: [c["Node"] for c in d["Coordinates"]]
-                for d in w.a1.get("coordinate/datacenters")
+                for d in w.x1.get("coordinate/datacenters")
                 if d["AreaID"] == "wan"
             }["dc2"],
-            ["b1"],
+            ["y1"],
             "coordinates",
             20,
         )
-        assert "a1.dc1 <-> b1.dc2 rtt" in w.a1.cli(
-            "rtt", "-wan", "a1.dc1", "b1.dc2"
+        assert "x1.dc1 <-> y1.dc2 rtt" in w.x1.cli(
+            "rtt", "-wan", "x1.dc1", "y1.dc2"
         ), "text of rtt -wan"
 
     def test_a_datacenter_that_leaves_is_unknown(self, w):
-        w.c1.cli("leave")
-        soon(lambda: w.b1.pool()["c1.dc3"], LEFT, "status")
-        for agent in (w.a9, w.b1):
+        w.z1.cli("leave")
+        soon(lambda: w.y1.pool()["z1.dc3"], LEFT, "status")
+        for agent in (w.x9, w.y1):
             soon(lambda: sorted(agent.get("catalog/datacenters")), ["dc1", "dc2"], "datacenters")
             refused(agent.call("GET", "kv/x?dc=dc3"), 500, "No path to datacenter")
 
@@ -498,11 +499,11 @@ class TestForwarding(Scenario):
     """Requests with ?dc."""
 
     def start(self, w):
-        w.site("a1 a9")
-        w.site("b1 b2 b3 b9", join=w.a1)
+        w.site("x1 x9")
+        w.site("y1 y2 y3 y9", join=w.x1)
         w.federated()
         # who is asked, and somebody over there
-        w.ways = ((w.a1, w.b1), (w.a9, w.b9), (w.b2, w.a1), (w.b9, w.a9))
+        w.ways = ((w.x1, w.y1), (w.x9, w.y9), (w.y2, w.x1), (w.y9, w.x9))
 
     def test_keys_are_forwarded(self, w):
         for here, there in w.ways:
@@ -608,20 +609,20 @@ class TestForwarding(Scenario):
             assert here.get("event/list?name=of-" + here.name) == [], "events at home"
 
     def test_status_operator_and_cli_requests_are_forwarded(self, w):
-        assert w.b9.get("status/leader?dc=dc1") == f"{w.a1.ip}:{w.a1.rpc_port}", "leader"
+        assert w.y9.get("status/leader?dc=dc1") == f"{w.x1.ip}:{w.x1.rpc_port}", "leader"
         soon(
-            lambda: sorted(w.a9.get("status/peers?dc=dc2")),
-            [f"{s.ip}:{s.rpc_port}" for s in (w.b1, w.b2, w.b3)],
+            lambda: sorted(w.x9.get("status/peers?dc=dc2")),
+            [f"{s.ip}:{s.rpc_port}" for s in (w.y1, w.y2, w.y3)],
             "peers",
         )
         assert sorted(
-            s["Node"] for s in w.a9.get("operator/raft/configuration?dc=dc2")["Servers"]
-        ) == ["b1", "b2", "b3"], "Raft"
-        w.a9.cli("kv", "put", "-datacenter=dc2", "typed", "yes")
-        assert w.b9.cli("kv", "get", "typed") == "yes\n", "kv get"
+            s["Node"] for s in w.x9.get("operator/raft/configuration?dc=dc2")["Servers"]
+        ) == ["y1", "y2", "y3"], "Raft"
+        w.x9.cli("kv", "put", "-datacenter=dc2", "typed", "yes")
+        assert w.y9.cli("kv", "get", "typed") == "yes\n", "kv get"
 
     def test_snapshots_are_forwarded(self, w):
-        for here, there in ((w.a9, w.b1), (w.b9, w.a1)):
+        for here, there in ((w.x9, w.y1), (w.y9, w.x1)):
             there.put("kv/state", "saved")
             saved = here.call("GET", "snapshot?dc=" + there.dc)
             assert saved.status == 200, "save"
@@ -637,20 +638,20 @@ class TestForwarding(Scenario):
 
 class TestDns(Scenario):
     def start(self, w):
-        w.site("a1 a9", dns_config={"service_ttl": {"*": "3s"}})
-        w.site("b1", join=w.a1, dns_config={"service_ttl": {"*": "9s"}})
-        w.add("a8", translate_wan_addrs=True).start()
-        w.add("b9", advertise_addr_wan="192.0.2.29").start()
+        w.site("x1 x9", dns_config={"service_ttl": {"*": "3s"}})
+        w.site("y1", join=w.x1, dns_config={"service_ttl": {"*": "9s"}})
+        w.add("x8", translate_wan_addrs=True).start()
+        w.add("y9", advertise_addr_wan="192.0.2.29").start()
         w.federated()
-        w.a1.register("p1", "10.1.0.1", "pg", "master", TaggedAddresses={"wan": "192.0.2.11"})
-        w.a1.register("p2", "10.1.0.2", "pg", "replica")
-        w.b1.register(
+        w.x1.register("p1", "10.1.0.1", "pg", "master", TaggedAddresses={"wan": "192.0.2.11"})
+        w.x1.register("p2", "10.1.0.2", "pg", "replica")
+        w.y1.register(
             "p1", "10.2.0.1", "pg", "standby-leader", TaggedAddresses={"wan": "192.0.2.21"}
         )
-        w.b1.register("p2", "10.2.0.2", "pg", "replica")
+        w.y1.register("p2", "10.2.0.2", "pg", "replica")
 
     def test_equal_names_resolve_per_datacenter(self, w):
-        for agent in (w.a1, w.a9, w.b1, w.b9):
+        for agent in (w.x1, w.x9, w.y1, w.y9):
             for n in "12":
                 assert agent.lookup(f"replica.pg.service.dc{n}.consul") == [f"10.{n}.0.2"], (
                     "service at " + agent.name
@@ -663,30 +664,30 @@ class TestDns(Scenario):
             ], "without a datacenter"
 
     def test_srv_names_the_remote_datacenter_and_has_the_local_ttl(self, w):
-        for agent in (w.a1, w.a9):
+        for agent in (w.x1, w.x9):
             for name in ("replica.pg.service.dc2.consul.", "_pg._replica.service.dc2.consul."):
                 message = agent.dns(name, "SRV")
                 assert message.answer == [name + " 3 IN SRV 1 1 5432 p2.node.dc2.consul."], "answer"
                 assert message.additional == ["p2.node.dc2.consul. 3 IN A 10.2.0.2"], "additional"
 
     def test_unknown_remote_names_get_nxdomain(self, w):
-        for agent in (w.a1, w.a9):
+        for agent in (w.x1, w.x9):
             for name in (
                 "master.pg.service.dc2",
                 "no.service.dc2",
-                "a1.node.dc2",
+                "x1.node.dc2",
                 "pg.service.dc7",
             ):
                 assert agent.lookup(name + ".consul") == "NXDOMAIN", name
             assert agent.lookup("pg.service.dc2.consul", "AAAA") == [], "AAAA"
 
     def test_the_queried_agent_decides_on_address_translation(self, w):
-        assert w.a8.lookup("pg.service.dc2.consul") == [
+        assert w.x8.lookup("pg.service.dc2.consul") == [
             "10.2.0.2",
             "192.0.2.21",
         ], "translated where there is a wan address"
-        assert w.a8.lookup("master.pg.service.dc1.consul") == ["10.1.0.1"], "the own datacenter"
-        for agent, want in ((w.a8, ("192.0.2.21", "true")), (w.a9, ("10.2.0.1", None))):
+        assert w.x8.lookup("master.pg.service.dc1.consul") == ["10.1.0.1"], "the own datacenter"
+        for agent, want in ((w.x8, ("192.0.2.21", "true")), (w.x9, ("10.2.0.1", None))):
             reply = agent.call("GET", "health/service/pg?tag=standby-leader&dc=dc2")
             assert (
                 json.loads(reply.body)[0]["Node"]["Address"],
@@ -695,8 +696,8 @@ class TestDns(Scenario):
 
     def test_addresses_of_an_agent_and_its_services_are_translated(self, w):
         # as Patroni does
-        w.b9.put("agent/service/register", {"Name": "plain", "Address": "10.2.0.9", "Port": 5432})
-        w.b9.put(
+        w.y9.put("agent/service/register", {"Name": "plain", "Address": "10.2.0.9", "Port": 5432})
+        w.y9.put(
             "agent/service/register",
             {
                 "Name": "mapped",
@@ -708,66 +709,66 @@ class TestDns(Scenario):
                 },
             },
         )
-        soon(lambda: w.a8.lookup("b9.node.dc2.consul"), ["192.0.2.29"], "advertise_addr_wan")
+        soon(lambda: w.x8.lookup("y9.node.dc2.consul"), ["192.0.2.29"], "advertise_addr_wan")
         soon(
-            lambda: w.a8.lookup("plain.service.dc2.consul"),
+            lambda: w.x8.lookup("plain.service.dc2.consul"),
             ["10.2.0.9"],
             "a service with an address of its own",
         )
         soon(
-            lambda: w.a8.lookup("mapped.service.dc2.consul", "SRV"),
+            lambda: w.x8.lookup("mapped.service.dc2.consul", "SRV"),
             ["1 1 15432 c000021e.addr.dc2.consul."],
             "SRV",
         )
 
     def test_a_standby_follows_a_switchover(self, w):
         def seen():
-            return [agent.lookup("master.pg.service.dc1.consul") for agent in (w.b1, w.b9)]
+            return [agent.lookup("master.pg.service.dc1.consul") for agent in (w.y1, w.y9)]
 
         assert seen() == [["10.1.0.1"]] * 2, "before"
-        w.a1.register("p1", "10.1.0.1", "pg", "master", "critical")
+        w.x1.register("p1", "10.1.0.1", "pg", "master", "critical")
         soon(seen, ["NXDOMAIN"] * 2, "without a master", 2)
-        w.a1.register("p2", "10.1.0.2", "pg", "master")
+        w.x1.register("p2", "10.1.0.2", "pg", "master")
         soon(seen, [["10.1.0.2"]] * 2, "after", 2)
 
 
 class TestPreparedQueries(Scenario):
     def start(self, w):
-        w.site("a1 a9")
-        w.site("b1", join=w.a1)
-        w.site("c1", join=w.a1)
+        w.site("x1 x9")
+        w.site("y1", join=w.x1)
+        w.site("z1", join=w.x1)
         w.federated()
-        for n, server in enumerate((w.a1, w.b1, w.c1), 1):
+        for n, server in enumerate((w.x1, w.y1, w.z1), 1):
             server.register(f"r{n}", f"10.{n}.0.2", "pg", "replica")
             server.register(f"m{n}", f"10.{n}.0.1", "pg", "master")
 
     def test_a_query_belongs_to_one_datacenter(self, w):
-        w.a9.json(
+        w.x9.json(
             "POST",
             "query?dc=dc2",
             {"Name": "theirs", "Service": {"Service": "pg", "Tags": ["master"]}},
         )
-        assert ([q["Name"] for q in w.b1.get("query")], w.a9.get("query")) == (
+        assert ([q["Name"] for q in w.y1.get("query")], w.x9.get("query")) == (
             ["theirs"],
             [],
         ), "lists"
-        assert w.a9.execute("theirs", "?dc=dc2") == ("dc2", 0, ["m2"]), "execute"
-        assert [w.a9.lookup(f"theirs.query.{dc}.consul") for dc in ("dc1", "dc2")] == [
+        assert w.x9.execute("theirs", "?dc=dc2") == ("dc2", 0, ["m2"]), "execute"
+        assert [w.x9.lookup(f"theirs.query.{dc}.consul") for dc in ("dc1", "dc2")] == [
             "NXDOMAIN",
             ["10.2.0.1"],
         ], "DNS"
 
     def test_failover_goes_down_the_list_and_back(self, w):
-        w.a1.query("read", "pg", {"Datacenters": ["unknown", "dc2", "dc3"]}, ["replica"])
+        w.x1.query("read", "pg", {"Datacenters": ["unknown", "dc2", "dc3"]}, ["replica"])
         for server, status, n in (
-            (w.a1, "warning", 1),
-            (w.a1, "critical", 2),
-            (w.b1, "critical", 3),
-            (w.b1, "passing", 2),
-            (w.a1, "passing", 1),
+            (w.x1, "warning", 1),
+            (w.x1, "critical", 2),
+            (w.y1, "critical", 3),
+            (w.y1, "passing", 2),
+            (w.x1, "passing", 1),
         ):
             server.register("r" + server.dc[2], f"10.{server.dc[2]}.0.2", "pg", "replica", status)
-            for agent in (w.a1, w.a9):
+            for agent in (w.x1, w.x9):
                 soon(
                     lambda: agent.execute("read"),
                     (f"dc{n}", n - 1, [f"r{n}"]),
@@ -787,17 +788,17 @@ class TestPreparedQueries(Scenario):
             ("two", {"NearestN": 2}, 2),
             ("all", {"NearestN": 9, "Datacenters": ["dc2"]}, 2),
         ):
-            w.a1.query(name, "nowhere", failover)
-            dc, failovers, nodes = w.a9.execute(name)
+            w.x1.query(name, "nowhere", failover)
+            dc, failovers, nodes = w.x9.execute(name)
             assert (dc in ("dc2", "dc3"), failovers, nodes) == (
                 True,
                 tried,
                 [],
             ), f"{failover} ended in {dc}"
-            assert w.a9.lookup(name + ".query.consul") == "NXDOMAIN", "DNS"
+            assert w.x9.lookup(name + ".query.consul") == "NXDOMAIN", "DNS"
 
     def test_a_template_fails_over_for_any_service(self, w):
-        w.b1.query(
+        w.y1.query(
             "",
             "${match(2)}",
             {"NearestN": 2},
@@ -805,17 +806,17 @@ class TestPreparedQueries(Scenario):
             DNS={"TTL": "4s"},
             Template={"Type": "name_prefix_match", "Regexp": r"^([^.]+)\.(.+)$"},
         )
-        w.a1.register("m1", "10.1.0.1", "shop", "master")
-        assert w.b1.dns("master.shop.query.consul").answer == [
+        w.x1.register("m1", "10.1.0.1", "shop", "master")
+        assert w.y1.dns("master.shop.query.consul").answer == [
             "master.shop.query.consul. 4 IN A 10.1.0.1"
         ], "found elsewhere"
-        assert w.b1.lookup("master.pg.query.consul") == ["10.2.0.1"], "found at home"
+        assert w.y1.lookup("master.pg.query.consul") == ["10.2.0.1"], "found at home"
 
     def test_failover_skips_a_dead_datacenter(self, w):
-        w.a1.register("r1", "10.1.0.2", "pg", "replica", "critical")
-        w.b1.kill()
-        soon(lambda: w.a9.execute("read"), ("dc3", 2, ["r3"]), "execute")
-        soon(lambda: w.a9.lookup("read.query.consul"), ["10.3.0.2"], "DNS")
+        w.x1.register("r1", "10.1.0.2", "pg", "replica", "critical")
+        w.y1.kill()
+        soon(lambda: w.x9.execute("read"), ("dc3", 2, ["r3"]), "execute")
+        soon(lambda: w.x9.lookup("read.query.consul"), ["10.3.0.2"], "DNS")
 
 
 class TestOutage(Scenario):
@@ -825,28 +826,28 @@ class TestOutage(Scenario):
         # A server that hears nobody slows its own probes down, so it needs about 25 of them to give
         # up on the others.
         w.site(
-            "a1 a9",
+            "x1 x9",
             gossip_wan={"probe_interval": "400ms", "probe_timeout": "300ms", "suspicion_mult": 3},
         )
-        w.site("b1 b2 b3", join=w.a1)
+        w.site("y1 y2 y3", join=w.x1)
         w.federated()
-        w.far = (w.b1, w.b2, w.b3)
+        w.far = (w.y1, w.y2, w.y3)
         soon(
-            lambda: [s["Voter"] for s in w.b1.get("operator/raft/configuration")["Servers"]],
+            lambda: [s["Voter"] for s in w.y1.get("operator/raft/configuration")["Servers"]],
             [True] * 3,
             "voters",
             30,
         )
-        w.b1.register("p1", "10.2.0.1", "pg", "master")
-        soon(lambda: w.a9.lookup("master.pg.service.dc2.consul"), ["10.2.0.1"], "DNS")
-        w.session = w.a9.put("session/create")["ID"]
-        w.a9.put("kv/leader?acquire=" + w.session, "a9")
+        w.y1.register("p1", "10.2.0.1", "pg", "master")
+        soon(lambda: w.x9.lookup("master.pg.service.dc2.consul"), ["10.2.0.1"], "DNS")
+        w.session = w.x9.put("session/create")["ID"]
+        w.x9.put("kv/leader?acquire=" + w.session, "x9")
 
     def test_writes_resume_after_the_remote_leader_dies(self, w):
-        leader = w.b1.get("status/leader").split(":")[0]
+        leader = w.y1.get("status/leader").split(":")[0]
         {server.ip: server for server in w.far}[leader].kill()
         soon(
-            lambda: [w.a9.put("kv/kept?dc=dc2", "yes") for _ in range(5)],
+            lambda: [w.x9.put("kv/kept?dc=dc2", "yes") for _ in range(5)],
             [True] * 5,
             "five writes in a row",
             25,
@@ -854,120 +855,120 @@ class TestOutage(Scenario):
 
     def test_requests_fail_when_all_remote_servers_die(self, w):
         waiting = background(
-            w.a9.call, "GET", f"kv/kept?dc=dc2&index={w.a9.get('kv/kept?dc=dc2')[0]['ModifyIndex']}"
+            w.x9.call, "GET", f"kv/kept?dc=dc2&index={w.x9.get('kv/kept?dc=dc2')[0]['ModifyIndex']}"
         )
         time.sleep(0.5)
         for server in w.far:
             server.kill()
-        assert w.a9.call("PUT", "kv/lost?dc=dc2", "x").status == 500, "a write"
+        assert w.x9.call("PUT", "kv/lost?dc=dc2", "x").status == 500, "a write"
         assert waiting.result().status == 500, "a blocking query"
 
     def test_a_dead_datacenter_stays_listed(self, w):
         soon(
-            lambda: [name for name, status in w.a1.pool().items() if status == ALIVE],
-            ["a1.dc1"],
+            lambda: [name for name, status in w.x1.pool().items() if status == ALIVE],
+            ["x1.dc1"],
             "alive",
             60,
         )
-        assert FAILED in w.a1.pool().values(), "nobody is failed"
-        assert w.a9.get("catalog/datacenters") == ["dc1", "dc2"], "datacenters"
-        for agent in (w.a1, w.a9):
+        assert FAILED in w.x1.pool().values(), "nobody is failed"
+        assert w.x9.get("catalog/datacenters") == ["dc1", "dc2"], "datacenters"
+        for agent in (w.x1, w.x9):
             got = agent.lookup("master.pg.service.dc2.consul")
             assert got in ("SERVFAIL", ["10.2.0.1"]), f"want SERVFAIL or the last answer, got {got}"
             assert agent.lookup("other.service.dc2.consul") == "SERVFAIL", "a name never asked for"
 
     def test_the_local_datacenter_is_unaffected(self, w):
-        assert w.a9.get("kv/leader?consistent")[0].get("Session") == w.session, "the lock"
-        assert w.a9.lookup("consul.service.consul") == [w.a1.ip], "DNS"
-        assert w.a9.get("operator/autopilot/health")["Healthy"] is True, "autopilot"
+        assert w.x9.get("kv/leader?consistent")[0].get("Session") == w.session, "the lock"
+        assert w.x9.lookup("consul.service.consul") == [w.x1.ip], "DNS"
+        assert w.x9.get("operator/autopilot/health")["Healthy"] is True, "autopilot"
 
     def test_a_datacenter_returns_without_a_join(self, w):
         for server in w.far:
             server.config.pop("retry_join_wan", None)
             server.start()
-        soon(lambda: w.a9.value("kept?dc=dc2"), "yes", "a read", 45)
-        assert w.a9.call("GET", "kv/lost?dc=dc2").status == 404, "the write that had failed"
-        soon(lambda: w.b2.value("leader?dc=dc1"), "a9", "the other way", 35)
-        w.b2.register("p1", "10.2.0.7", "pg", "master")
-        soon(lambda: w.a9.lookup("master.pg.service.dc2.consul"), ["10.2.0.7"], "DNS")
+        soon(lambda: w.x9.value("kept?dc=dc2"), "yes", "a read", 45)
+        assert w.x9.call("GET", "kv/lost?dc=dc2").status == 404, "the write that had failed"
+        soon(lambda: w.y2.value("leader?dc=dc1"), "x9", "the other way", 35)
+        w.y2.register("p1", "10.2.0.7", "pg", "master")
+        soon(lambda: w.x9.lookup("master.pg.service.dc2.consul"), ["10.2.0.7"], "DNS")
 
 
 class TestKeyring(Scenario):
     def start(self, w):
-        w.site("a1 a9", encrypt=KEY_1)
-        w.site("b1", join=w.a1, encrypt=KEY_1)
-        w.site("c1", encrypt=KEY_2)
+        w.site("x1 x9", encrypt=KEY_1)
+        w.site("y1", join=w.x1, encrypt=KEY_1)
+        w.site("z1", encrypt=KEY_2)
         w.ready()
-        soon(w.a1.pool, {"a1.dc1": ALIVE, "b1.dc2": ALIVE}, "WAN pool")
+        soon(w.x1.pool, {"x1.dc1": ALIVE, "y1.dc2": ALIVE}, "WAN pool")
 
     def test_a_server_with_another_key_cannot_join(self, w):
-        assert w.c1.call("PUT", f"agent/join/{w.a1.wan}?wan=1").status == 500, "join"
-        assert sorted(w.a1.pool()) == ["a1.dc1", "b1.dc2"], "WAN pool"
+        assert w.z1.call("PUT", f"agent/join/{w.x1.wan}?wan=1").status == 500, "join"
+        assert sorted(w.x1.pool()) == ["x1.dc1", "y1.dc2"], "WAN pool"
 
     def test_the_key_list_covers_every_pool(self, w):
-        for server in (w.a1, w.b1):
+        for server in (w.x1, w.y1):
             soon(
                 lambda: rings(server),
                 {"WAN": {KEY_1: 2}, "dc1": {KEY_1: 2}, "dc2": {KEY_1: 1}},
                 "keys",
             )
-        assert rings(w.b1, "?local-only=true") == {"dc2": {KEY_1: 1}}, "local-only"
+        assert rings(w.y1, "?local-only=true") == {"dc2": {KEY_1: 1}}, "local-only"
 
     def test_a_key_rotation_reaches_all_datacenters_and_persists(self, w):
-        w.a1.cli("keyring", "-install", KEY_2)
-        w.b1.cli("keyring", "-use", KEY_2)
-        w.a1.cli("keyring", "-remove", KEY_1)
-        w.b1.kill()
-        w.ready(w.b1.start())  # its configuration still has the first key
+        w.x1.cli("keyring", "-install", KEY_2)
+        w.y1.cli("keyring", "-use", KEY_2)
+        w.x1.cli("keyring", "-remove", KEY_1)
+        w.y1.kill()
+        w.ready(w.y1.start())  # its configuration still has the first key
         soon(
-            lambda: rings(w.b1),
+            lambda: rings(w.y1),
             {"WAN": {KEY_2: 2}, "dc1": {KEY_2: 2}, "dc2": {KEY_2: 1}},
             "keys",
             20,
         )
-        soon(lambda: w.a9.put("kv/x?dc=dc2", "x"), True, "a write")
+        soon(lambda: w.x9.put("kv/x?dc=dc2", "x"), True, "a write")
 
 
 class TestTls(Scenario):
     def start(self, w):
-        w.site("a1", **w.certificate("server.dc1.consul"))
-        w.add("a9", **w.certificate("client.dc1.consul")).start()
-        w.site("b1", join=w.a1, **w.certificate("server.dc2.consul"))
+        w.site("x1", **w.certificate("server.dc1.consul"))
+        w.add("x9", **w.certificate("client.dc1.consul")).start()
+        w.site("y1", join=w.x1, **w.certificate("server.dc2.consul"))
         w.site(
-            "c1",
-            join=w.a1,
+            "z1",
+            join=w.x1,
             **{**w.certificate("server.dc1.consul"), "verify_server_hostname": False},
         )
         w.federated()
 
     def test_certificates_for_the_right_datacenter_are_accepted(self, w):
-        for here, there in ((w.a9, w.b1), (w.b1, w.a1)):
+        for here, there in ((w.x9, w.y1), (w.y1, w.x1)):
             here.put("kv/secure?dc=" + there.dc, here.name)
             assert there.value("secure") == here.name, "value"
             assert here.call("GET", "snapshot?dc=" + there.dc).status == 200, "snapshot"
 
     def test_a_certificate_for_another_datacenter_is_refused(self, w):
-        for server in (w.a1, w.b1):
+        for server in (w.x1, w.y1):
             assert server.call("PUT", "kv/secure?dc=dc3", "x").status == 500, (
                 "a write from " + server.dc
             )
-        assert w.c1.call("GET", "kv/secure").status == 404, "the key in dc3"
+        assert w.z1.call("GET", "kv/secure").status == 404, "the key in dc3"
 
 
 class TestAcl(Scenario):
     """dc1 is the primary, dc2 replicates tokens, and dc3 replicates only policies and roles."""
 
     def start(self, w):
-        w.site("a1", **access_control({"master": MASTER}))
+        w.site("x1", **access_control({"master": MASTER}))
         w.ready()
-        w.rules = w.a1.policy("patroni", PATRONI_RULES)
-        w.used, w.unused = (w.a1.new_token("patroni")["SecretID"] for _ in range(2))
+        w.rules = w.x1.policy("patroni", PATRONI_RULES)
+        w.used, w.unused = (w.x1.new_token("patroni")["SecretID"] for _ in range(2))
         w.site(
-            "b1 b9",
-            join=w.a1,
+            "y1 y9",
+            join=w.x1,
             **access_control({"replication": MASTER}, enable_token_replication=True),
         )
-        w.site("c1", join=w.a1, **access_control({"replication": MASTER}))
+        w.site("z1", join=w.x1, **access_control({"replication": MASTER}))
         w.federated()
 
     def test_replication_status_is_reported(self, w):
@@ -982,12 +983,12 @@ class TestAcl(Scenario):
                 got["ReplicatedTokenIndex"] > 0,
             )
 
-        soon(lambda: report(w.b1), (True, True, "dc1", "tokens", True, True), "dc2", 30)
-        soon(lambda: report(w.c1), (True, True, "dc1", "policies", True, False), "dc3", 30)
-        assert report(w.a1) == (False, False, "", "", False, False), "dc1"
+        soon(lambda: report(w.y1), (True, True, "dc1", "tokens", True, True), "dc2", 30)
+        soon(lambda: report(w.z1), (True, True, "dc1", "policies", True, False), "dc3", 30)
+        assert report(w.x1) == (False, False, "", "", False, False), "dc1"
 
     def test_tokens_of_the_primary_are_valid_everywhere(self, w):
-        for agent in (w.b1, w.b9, w.c1):
+        for agent in (w.y1, w.y9, w.z1):
             soon(lambda: writes(agent, w.used), 200, "a write at " + agent.name)
             assert writes(agent, w.used, "service/pg/x?dc=dc1") == 200, "a write to the primary"
             refused(agent.call("PUT", "kv/other?dc=dc1", "x", w.used), 403, "Permission denied")
@@ -997,58 +998,58 @@ class TestAcl(Scenario):
             )
 
     def test_changes_go_to_the_primary_and_come_back(self, w):
-        policy = w.b1.policy("second", 'key_prefix "" { policy = "write" }', Datacenters=["dc2"])
+        policy = w.y1.policy("second", 'key_prefix "" { policy = "write" }', Datacenters=["dc2"])
         assert (
-            w.a1.get("acl/policy/" + policy["ID"])["Name"] == "second"
+            w.x1.get("acl/policy/" + policy["ID"])["Name"] == "second"
         ), "the policy in the primary"
-        token = w.b1.new_token("second")
+        token = w.y1.new_token("second")
         soon(
-            lambda: [writes(agent, token["SecretID"]) for agent in (w.a1, w.b9, w.c1)],
+            lambda: [writes(agent, token["SecretID"]) for agent in (w.x1, w.y9, w.z1)],
             [403, 200, 403],
             "only in dc2",
         )
-        w.c1.json("DELETE", "acl/token/" + token["AccessorID"])
-        soon(lambda: writes(w.b9, token["SecretID"]), 403, "after it was deleted")
+        w.z1.json("DELETE", "acl/token/" + token["AccessorID"])
+        soon(lambda: writes(w.y9, token["SecretID"]), 403, "after it was deleted")
 
     def test_local_tokens_are_valid_only_locally(self, w):
-        w.local = w.b1.new_token("patroni", Local=True)["SecretID"]
-        assert writes(w.b9, w.local) == 200, "at home"
-        refused(w.a1.call("PUT", "kv/service/pg/x", "x", w.local), 403, "ACL not found")
+        w.local = w.y1.new_token("patroni", Local=True)["SecretID"]
+        assert writes(w.y9, w.local) == 200, "at home"
+        refused(w.x1.call("PUT", "kv/service/pg/x", "x", w.local), 403, "ACL not found")
         # sent as anonymous
-        refused(w.b9.call("PUT", "kv/service/pg/x?dc=dc1", "x", w.local), 403, "Permission denied")
-        refused(w.c1.call("PUT", "acl/token", {"Local": True}), 500, "Local tokens are disabled")
+        refused(w.y9.call("PUT", "kv/service/pg/x?dc=dc1", "x", w.local), 403, "Permission denied")
+        refused(w.z1.call("PUT", "acl/token", {"Local": True}), 500, "Local tokens are disabled")
 
     def test_remote_dns_queries_use_the_agents_token(self, w):
-        w.a1.register("p1", "10.1.0.1", "pg", "master")
-        assert w.b9.lookup("master.pg.service.dc1.consul") == "NXDOMAIN", "without a token"
-        w.b9.put("agent/token/default", {"Token": w.used}, RECOVERY)
-        soon(lambda: w.b9.lookup("master.pg.service.dc1.consul"), ["10.1.0.1"], "with one")
+        w.x1.register("p1", "10.1.0.1", "pg", "master")
+        assert w.y9.lookup("master.pg.service.dc1.consul") == "NXDOMAIN", "without a token"
+        w.y9.put("agent/token/default", {"Token": w.used}, RECOVERY)
+        soon(lambda: w.y9.lookup("master.pg.service.dc1.consul"), ["10.1.0.1"], "with one")
         assert (
-            w.b1.lookup("master.pg.service.dc1.consul") == "NXDOMAIN"
+            w.y1.lookup("master.pg.service.dc1.consul") == "NXDOMAIN"
         ), "at the server, which has none"
 
     def test_secondaries_outlive_the_primary(self, w):
-        assert writes(w.c1, w.used) == 200, "before"
-        w.a1.kill()
+        assert writes(w.z1, w.used) == 200, "before"
+        w.x1.kill()
         time.sleep(2.5)  # longer than what is cached counts
-        assert [writes(w.b9, token) for token in (w.used, w.unused, w.local)] == [
+        assert [writes(w.y9, token) for token in (w.used, w.unused, w.local)] == [
             200
         ] * 3, "with replicated tokens"
-        assert [writes(w.c1, w.used, key) for key in ("service/x", "other")] == [
+        assert [writes(w.z1, w.used, key) for key in ("service/x", "other")] == [
             200,
             403,
         ], "without them, one that was used"
-        assert w.b1.call("PUT", "acl/policy", {"Name": "late"}).status == 500, "a new policy"
+        assert w.y1.call("PUT", "acl/policy", {"Name": "late"}).status == 500, "a new policy"
 
     def test_a_secondary_restarts_without_the_primary(self, w):
-        session = w.b9.put("session/create", {"TTL": "30s", "Checks": []}, w.used)["ID"]
-        assert w.b9.put("kv/service/pg/leader?acquire=" + session, "b9", w.used) is True, "acquire"
-        w.b1.kill()
-        w.b1.start()
+        session = w.y9.put("session/create", {"TTL": "30s", "Checks": []}, w.used)["ID"]
+        assert w.y9.put("kv/service/pg/leader?acquire=" + session, "y9", w.used) is True, "acquire"
+        w.y1.kill()
+        w.y1.start()
         soon(
-            lambda: w.b9.put("session/renew/" + session, None, w.used)[0]["ID"],
+            lambda: w.y9.put("session/renew/" + session, None, w.used)[0]["ID"],
             session,
             "renewal",
             25,
         )
-        assert w.b9.get("kv/service/pg/leader", w.used)[0].get("Session") == session, "the lock"
+        assert w.y9.get("kv/service/pg/leader", w.used)[0].get("Session") == session, "the lock"

@@ -2,8 +2,8 @@
 import http.client
 import json
 import os
-import pwd
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -20,7 +20,18 @@ REST_PORT = 8008
 
 def pg_bin():
     base = "/usr/lib/postgresql"
+    if not os.path.isdir(base):  # Only Debian keeps the server's programs out of the PATH.
+        return subprocess.check_output(["pg_config", "--bindir"], text=True).strip()
     return os.path.join(base, sorted(os.listdir(base), key=float)[-1], "bin")
+
+
+def run_as_owner(directory):
+    """Returns the arguments of Popen for a program that writes to `directory`. PostgreSQL and
+    PgBouncer refuse to run as root, so root gives the directory to the user postgres."""
+    if os.geteuid() != 0:
+        return {}
+    shutil.chown(directory, "postgres", "postgres")
+    return {"user": "postgres", "group": "postgres", "extra_groups": []}
 
 
 def free_port(addresses):
@@ -110,8 +121,6 @@ class Node:
         path = os.path.join(self.group.dir, self.name + ".yml")
         with open(path, "w", encoding="utf-8") as file:
             json.dump(self.config(), file)  # JSON is valid YAML
-        user = pwd.getpwnam("postgres")
-        os.chown(self.dir, user.pw_uid, user.pw_gid)
         with open(self.log_path, "a", encoding="utf-8") as log:
             self.process = subprocess.Popen(
                 ["/usr/bin/patroni", path],
@@ -119,9 +128,7 @@ class Node:
                 stdout=log,
                 stderr=log,
                 cwd=self.dir,
-                user="postgres",
-                group="postgres",
-                extra_groups=[],
+                **run_as_owner(self.dir),
                 env={"PATH": "/usr/bin:/bin", "HOME": self.dir, "LC_ALL": "C.UTF-8"},
                 start_new_session=True,
             )
@@ -208,9 +215,14 @@ class Node:
 
 
 class Group:
-    """One Patroni node for each of the given servers, with dnsmasq and PgBouncer in front."""
+    """One Patroni node for each of the given servers, with dnsmasq and PgBouncer in front.
 
-    def __init__(self, cluster, servers, name_servers=None):
+    PgBouncer can query a name server only on port 53, which needs root. Without `pgbouncer`,
+    dnsmasq uses another port, and clients resolve the primary's name themselves."""
+
+    def __init__(self, cluster, servers, name_servers=None, pgbouncer=True):
+        self.pgbouncer = pgbouncer
+        self.dns_port = 53 if pgbouncer else 8053
         self.cluster = cluster
         self.name_servers = name_servers or cluster.servers
         self.network = cluster.network
@@ -225,7 +237,8 @@ class Group:
         for node in self.nodes:
             node.start()
         self.start_dnsmasq()
-        self.start_pgbouncer()
+        if self.pgbouncer:
+            self.start_pgbouncer()
 
     def close(self, failed=False):
         for node in self.nodes:
@@ -246,7 +259,7 @@ class Group:
             "--no-resolv",
             "--no-hosts",
             "--all-servers",
-            "--port=53",
+            "--port=%d" % self.dns_port,
             "--listen-address=" + self.dns_address,
             "--bind-interfaces",
             "--user=root",
@@ -286,15 +299,10 @@ logfile = %s/pgbouncer.log
 """
                 % (self.port, self.bouncer_address, base, base, base)
             )
-        user = pwd.getpwnam("postgres")
-        for name in [base] + [os.path.join(base, name) for name in os.listdir(base)]:
-            os.chown(name, user.pw_uid, user.pw_gid)
         self.helpers.append(
             subprocess.Popen(
                 ["/usr/sbin/pgbouncer", "-q", os.path.join(base, "pgbouncer.ini")],
-                user="postgres",
-                group="postgres",
-                extra_groups=[],
+                **run_as_owner(base),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
@@ -339,7 +347,7 @@ logfile = %s/pgbouncer.log
         dnsmasq runs with --all-servers. Otherwise it would keep using a dead server, because dig
         sends each retry from a new port."""
         at = (
-            ["@" + self.dns_address]
+            ["@" + self.dns_address, "-p", str(self.dns_port)]
             if server is None
             else ["@" + server.address, "-p", str(DNS_PORT)]
         )
@@ -354,10 +362,17 @@ logfile = %s/pgbouncer.log
     def wait_dns(self, node, seconds):
         wait_for("DNS to name %s" % node.address, lambda: self.resolve() == [node.address], seconds)
 
-    def bouncer(self):
+    def connect(self):
+        """Connects to the primary as an application does, by its name."""
+        host, port = self.bouncer_address, 6432
+        if not self.pgbouncer:
+            addresses = self.resolve()
+            if not addresses:
+                raise OSError("the primary has no name")
+            host, port = addresses[0], self.port
         connection = psycopg2.connect(
-            host=self.bouncer_address,
-            port=6432,
+            host=host,
+            port=port,
             user=USER,
             password=PASSWORD,
             dbname="postgres",
@@ -378,7 +393,7 @@ def streaming_or_false(check):
 
 
 class Inserter:
-    """Inserts increasing numbers through PgBouncer, and records which were acknowledged and
+    """Inserts increasing numbers on the primary, and records which were acknowledged and
     when."""
 
     def __init__(self, group):
@@ -398,7 +413,7 @@ class Inserter:
         self.thread.join(30)
 
     def connect(self):
-        return self.group.bouncer()
+        return self.group.connect()
 
     def run(self):
         number, connection = 0, None

@@ -9,6 +9,8 @@ import pytest
 from cluster import HTTP_PORT, wait_for
 from test_acl import BODIES, MASTER, closed, grant, put, routes, status
 
+pytestmark = pytest.mark.default
+
 
 @pytest.fixture(scope="module")
 def one():

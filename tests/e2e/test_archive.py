@@ -9,7 +9,11 @@ import os
 import tarfile
 import threading
 
+import pytest
+
 from cluster import Cluster, wait_for
+
+pytestmark = pytest.mark.default
 
 KEYS = 300
 

@@ -20,6 +20,8 @@ import pytest
 from cluster import Cluster, wait_for
 from test_tls import CertificateAuthority
 
+pytestmark = pytest.mark.default
+
 SERVING = b"\0\0\0\0\x02\x08\x01"
 OK = [("grpc-status", "0")]
 # What the HTTP/2 server sends for each service name: (HTTP status, body, trailers).

@@ -15,6 +15,8 @@ import pytest
 
 from cluster import BINARY, HTTP_PORT, Cluster, wait_for
 
+pytestmark = pytest.mark.default
+
 KEYS = {
     "service/pg/leader": 100,
     "service/pg/members/a": 4000,

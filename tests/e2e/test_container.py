@@ -18,7 +18,9 @@ import pytest
 
 from cluster import ROOT, blocks, wait_for
 
-# Created by tests/run.sh.
+pytestmark = pytest.mark.deep
+
+# Created by the CTest fixture bare_root.
 BASE_ROOT = os.environ.get("IMAGE_BASE_ROOT", os.path.join(ROOT, "build", "bare"))
 ADDED_BYTES_MAX = 10 << 20
 ADDRESS = "10.1.2.3"  # address of eth0 in the container

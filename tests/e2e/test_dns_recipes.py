@@ -47,7 +47,7 @@ from test_dns_clients import (
 
 PAGE = pathlib.Path(ROOT, "docs", "how-to", "dns-forwarding.md").read_text(encoding="utf-8")
 ROOT_KEY = "20326 8 2 %sE06D44B80B8F1D39A95C0B0D7C65D08458E880409BBC683457104237C7F8EC8D%s"
-# tests/run.sh only unpacks systemd-resolved and nscd here, because installing them would change how
+# unpack_resolvers.sh puts systemd-resolved and nscd here, because installing them would change how
 # the machine resolves names.
 UNPACKED = os.path.join(ROOT, "build", "unpacked")
 # Runs systemd-resolved with its own user, configuration and /run, so that it does not wait for

@@ -17,6 +17,8 @@ from cluster import DNS_PORT, PATIENT, Cluster, wait_for
 from doctor import finds
 from test_primary_name import ACL, MASTER, READ_CATALOG, grant, put, wait_rule
 
+pytestmark = pytest.mark.default
+
 DELAY = 3
 ON = {"synchronous_mode": True, "proconsul": {"early_failover": DELAY}}
 
@@ -255,6 +257,7 @@ def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(clust
     pg.die()
 
 
+@pytest.mark.system
 def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
     with Cluster(3, {**PATIENT, "ui": True}) as cluster:
         # The servers share the hosts of the databases.

@@ -18,9 +18,7 @@ MEMBER = os.path.join(os.path.dirname(BINARY), "tests", "gossip_member")
 TOOL = os.path.join(ROOT, "tests", "gossip", "gossip-tool")
 # Do not fall back to `consul` in the PATH, which may be Proconsul.
 CONSUL = os.environ.get("CONSUL_BINARY")
-needs_consul = pytest.mark.skipif(
-    not CONSUL, reason="because CONSUL_BINARY is not set; use tests/run.sh --release"
-)
+needs_consul = pytest.mark.consul
 # Runs a test with each of the two programs.
 BOTH_PROGRAMS = [
     pytest.param(BINARY, id="proconsul"),

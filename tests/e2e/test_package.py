@@ -9,7 +9,7 @@ import pytest
 
 from cluster import BINARY, ROOT, Cluster, Server, wait_for
 
-BARE = os.path.join(ROOT, "build", "bare")  # created by tests/run.sh
+BARE = os.path.join(ROOT, "build", "bare")  # created by the CTest fixture bare_root
 UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service")
 
 LIFE = r"""
@@ -137,6 +137,7 @@ def check_life_cycle(
         shutil.rmtree(root, ignore_errors=True)
 
 
+@pytest.mark.deep
 def test_installed_used_upgraded_removed_and_purged(packages, tmp_path):
     check_life_cycle(packages, tmp_path)
 

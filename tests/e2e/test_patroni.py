@@ -10,14 +10,17 @@ from patroni.dcs.consul import ConsulError
 from cluster import HTTP_PORT, Cluster, wait_for
 from patroni_nodes import SCOPE, Group, Inserter
 
+pytestmark = pytest.mark.default
 
-def test_patroni_fails_over_and_survives_the_loss_of_servers():
+
+@pytest.mark.parametrize("route", ["direct", pytest.param("pgbouncer", marks=pytest.mark.system)])
+def test_patroni_fails_over_and_survives_the_loss_of_servers(route):
     with Cluster() as cluster:
         raft_leader = cluster.wait_leader()
         cluster.wait_members()
         # The Patroni nodes use three servers, none of which is the Raft leader.
         hosts = [server for server in cluster.servers if server is not raft_leader][:3]
-        group = Group(cluster, hosts)
+        group = Group(cluster, hosts, pgbouncer=route == "pgbouncer")
         failed = True
         try:
             group.start()

@@ -11,6 +11,8 @@ from cluster import Cluster, wait_for
 from patroni_records import Member
 from test_journal import ACL, grant, hold, put
 
+pytestmark = pytest.mark.default
+
 
 def clusters(server, token=None):
     status, _, text = server.request("GET", "/v1/operator/patroni", token=token)
@@ -423,6 +425,7 @@ def test_the_list_can_be_filtered_paged_and_waited_for(one):
     assert one.request("GET", "/v1/operator/patroni?filter=Nothing==1")[0] == 500
 
 
+@pytest.mark.system
 def test_the_web_ui_names_the_cluster_and_gives_each_reason():
     with Cluster(1, {"ui": True}) as cluster:
         cluster.wait_members()

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import time
 
-from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, Server, wait_for
+from cluster import BINARY, HTTP_PORT, PATIENT, Cluster, Server, wait_for
 
 
 def query_while_stopped(server, request):
@@ -109,7 +109,7 @@ def test_a_busy_leader_continues_without_any_two_followers():
     with Cluster(5, PATIENT) as cluster:
         leader = cluster.wait_leader()
         clients = [
-            os.path.join(ROOT, "build", "release", "tests", "bench_clients"),
+            os.path.join(os.path.dirname(BINARY), "tests", "bench_clients"),
             leader.address,
             str(HTTP_PORT),
             "16",

@@ -10,6 +10,8 @@ import pytest
 
 from cluster import PATIENT, Cluster, wait_for
 
+pytestmark = pytest.mark.default
+
 NEVER = "100000h"
 
 

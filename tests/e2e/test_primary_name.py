@@ -16,6 +16,8 @@ import pytest
 from cluster import DNS_PORT, HTTP_PORT, PATIENT, Cluster, wait_for
 from wire import Caller
 
+pytestmark = pytest.mark.default
+
 MASTER = "a3f1c9d2-5b7e-4c60-9d18-2e4f6a8b0c1d"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER}}
 READ_CATALOG = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'

@@ -12,6 +12,8 @@ from test_client_dns import resolve, register, wait_serving
 from test_primary_name import ACL, MASTER, READ_CATALOG, Patroni, grant, put
 from wire import Caller, Refused, archive
 
+pytestmark = pytest.mark.default
+
 
 @pytest.fixture(name="cluster", scope="module")
 def start_cluster():

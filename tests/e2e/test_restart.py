@@ -12,6 +12,8 @@ import pytest
 
 from cluster import DNS_PORT, HTTP_PORT, Cluster, Sockets, wait_for
 
+pytestmark = pytest.mark.default
+
 RESTARTS = 20
 
 

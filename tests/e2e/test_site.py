@@ -10,6 +10,8 @@ import yaml
 
 from cluster import BINARY, PATIENT, Cluster, Server, wait_for
 
+pytestmark = pytest.mark.default
+
 SERVERS = "s1=10.0.0.1,s2=10.0.0.2,s3=10.0.0.3"
 
 

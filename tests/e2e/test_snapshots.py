@@ -4,7 +4,11 @@ import os
 import shutil
 import time
 
+import pytest
+
 from cluster import Cluster, wait_for
+
+pytestmark = pytest.mark.default
 
 # Take a snapshot every few hundred entries, so that each test sees many.
 EXTRA = {

@@ -14,7 +14,11 @@ import struct
 import threading
 import time
 
+import pytest
+
 from cluster import HTTP_PORT, Cluster, wait_for
+
+pytestmark = pytest.mark.deep
 
 SECONDS = int(os.environ.get("SOAK_SECONDS", "60"))
 REPORT = os.environ.get("SOAK_REPORT")

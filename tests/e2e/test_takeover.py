@@ -17,6 +17,8 @@ from patroni_nodes import Group, Inserter
 from test_gossip import BOTH_PROGRAMS, CONSUL, KEY, needs_consul
 from wire import WIRE, archive, vector
 
+pytestmark = pytest.mark.default
+
 ARCHIVES = sorted(path.stem for path in WIRE.glob("snapshot-vectors/*.snap"))
 LEFT_OUT = {"mesh": "intentions", "acl": "auth methods"}
 

@@ -4,9 +4,13 @@ import gzip
 import json
 import pathlib
 
+import pytest
+
 from cluster import HTTP_PORT, wait_for
 from test_acl import MASTER, POLICIES, grant, lookup, put, status
 from test_acl_writes import instance, one  # noqa: F401 (a fixture)
+
+pytestmark = pytest.mark.default
 
 
 def test_an_outsider_reads_the_status_and_dns_without_encryption(one):

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the unit tests from the object files of the arm64 release, and runs them under qemu-user.
-# tests/run.sh calls this script inside the root in which server/package/release.sh has built them:
+# CTest calls this script inside the root in which server/package/release.sh has built them:
 #   sh tests/release/arm64.sh build|unit
 # The tests replace functions of the libraries, so they link the shared versions of the same packages.
 set -eu
@@ -13,7 +13,7 @@ build)
     PKG_CONFIG_LIBDIR=/usr/lib/aarch64-linux-gnu/pkgconfig cmake -B build/arm64 -DPROCONSUL_TESTS=ON
     cmake --build build/arm64 --target $(find tests/unit -name 'test_*.c' | xargs basename -s .c)
     ;;
-unit) python3 tests/tally.py ctest build/unit.xml build/arm64 -R '^test_' ;;
+unit) python3 tests/tally.py --retry build/arm64 -j "$(nproc)" -R '^test_' ;;
 *)
     echo "usage: arm64.sh build|unit" >&2
     exit 2

@@ -1,0 +1,68 @@
+"""Connects pytest to CTest, which runs each file once for each label that occurs in it."""
+
+import os
+
+import pytest
+
+LABELS = ("default", "system", "deep", "release")
+
+
+def label_of(item):
+    """Returns the one label of a test. If its markers name several, the last of LABELS applies."""
+    if item.get_closest_marker("consul") or item.path.parent.name == "release":
+        return "release"
+    for label in reversed(LABELS):
+        if item.get_closest_marker(label):
+            return label
+    return "system"
+
+
+def pytest_addoption(parser):
+    parser.addoption("--label", choices=LABELS, help="run only the tests with this label")
+
+
+def pytest_collection_modifyitems(config, items):
+    label = config.getoption("label")
+    if label:
+        items[:] = [item for item in items if label_of(item) == label]
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("consul") and not os.environ.get("CONSUL_BINARY"):
+        pytest.skip("because CONSUL_BINARY is not set; use tests/run.sh --release")
+
+
+def skip_reason(report):
+    return report.longrepr[2].removeprefix("Skipped: ")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport():
+    """A skip can hide a missing package, so it fails unless its reason begins with "because"."""
+    report = (yield).get_result()
+    if report.skipped and not skip_reason(report).startswith("because "):
+        report.outcome = "failed"
+        report.longrepr = "skipped: " + skip_reason(report)
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Prints the lines that tally.py reads."""
+    reports = terminalreporter.stats
+    for report in reports.get("skipped", []):
+        terminalreporter.line("NOT TESTED: %s, %s" % (report.nodeid, skip_reason(report)))
+    failed = set()
+    for report in reports.get("failed", []) + reports.get("error", []):
+        failed.add(report.nodeid)
+        crash = getattr(report.longrepr, "reprcrash", None)
+        message = crash.message if crash else str(report.longrepr)
+        terminalreporter.line("FAIL %s: %s" % (report.nodeid, message.replace("\n", " | ")))
+    # A test that fails in its teardown has also been reported as passed.
+    passed = {report.nodeid for report in reports.get("passed", [])} - failed
+    terminalreporter.line("%d passed, %d failed" % (len(passed), len(failed)))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def readable_files():
+    """PostgreSQL, PgBouncer and the resolvers run as other users and must read the files that the
+    tests write. Importing Patroni 4 sets the umask to 077."""
+    os.umask(0o022)

@@ -1,0 +1,281 @@
+# Registers all tests with CTest. Each test has one of the labels default, system, deep and release,
+# which docs/internals/testing.md describes. tally.py explains the labels sockets and uncounted.
+
+# Debian's Python modules are installed for /usr/bin/python3, which may not be first in the PATH.
+find_program(PYTHON python3 HINTS /usr/bin REQUIRED)
+set(PROGRAM $<TARGET_FILE:proconsul>)
+set(PYTEST ${PYTHON} -m pytest -q --durations=10)
+set(BUILDS ${PROJECT_SOURCE_DIR}/build)
+# A long command that only computes has no deadlines, so it yields to the servers of other tests.
+set(NICE nice -n 10)
+
+# proconsul_test(NAME LABEL... [COST seconds] [NEEDS fixture...] COMMAND ...)
+# Adds a test that runs in the root of the source tree. CTest starts the tests with the highest COST
+# first, so that no long test is still running alone at the end.
+function(proconsul_test name)
+  cmake_parse_arguments(PARSE_ARGV 1 test "" COST "NEEDS;COMMAND")
+  set(labels ${test_UNPARSED_ARGUMENTS})
+  set(timeout 3600)
+  if(default IN_LIST labels OR system IN_LIST labels)
+    set(timeout 900)
+  endif()
+  add_test(NAME ${name} COMMAND ${test_COMMAND} WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
+  set_tests_properties(${name} PROPERTIES LABELS "${labels}" TIMEOUT ${timeout} COST "${test_COST}"
+                       FIXTURES_REQUIRED "${test_NEEDS}" ENVIRONMENT PROCONSUL_BINARY=${PROGRAM})
+endfunction()
+
+# proconsul_fixture(NAME [NEEDS fixture...] COMMAND ...)
+# Adds a step that CTest runs before the tests that name it in NEEDS.
+function(proconsul_fixture name)
+  proconsul_test(${name} uncounted COST 1000 ${ARGN})
+  set_tests_properties(${name} PROPERTIES FIXTURES_SETUP ${name})
+endfunction()
+
+# --- static checks ---
+proconsul_test(format default COST 20 COMMAND sh tests/lint/c.sh format)
+proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
+proconsul_test(includes default COMMAND ${PYTHON} tests/check_includes.py)
+proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
+proconsul_test(lint_python system COST 300 COMMAND ${NICE} sh tests/lint/python.sh)
+proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
+set(tidy ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR})
+proconsul_test(tidy deep COST 500 COMMAND ${tidy} 15000)
+proconsul_test(tidy_long release uncounted COST 500 COMMAND ${tidy} 60000)
+
+# --- unit tests ---
+# These tests need namespaces or socket filters.
+set(PRIVILEGED "^test_server_(resolve|relay_outage)$")
+set(THREADED "^test_(wal|kv_store|dns|server)")
+# These tests are slow under ThreadSanitizer, and add no threads to those of the others.
+string(CONCAT SLOW_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
+                              "server_(http_(gzip|listing|stream)|repair|mirror_feed))$")
+string(CONCAT USES_SOCKETS "uv_run|<sys/socket.h>|dns_recursors[.]h|"
+                           "(http|agent|records|relay|replica|tls)_(fixture|client)[.]h")
+foreach(path IN LISTS UNIT_TESTS)
+  get_filename_component(name ${path} NAME_WE)
+  set(options "")
+  file(STRINGS unit/${path} uses_sockets LIMIT_COUNT 1 REGEX ${USES_SOCKETS})
+  if(uses_sockets)
+    set(options sockets)
+  endif()
+  if(name MATCHES "^test_server_(membership|recovery|replica|http_stream|resolve)$")
+    list(APPEND options COST 60)
+  endif()
+
+  if(name MATCHES ${PRIVILEGED})
+    add_dependencies(programs ${name})
+    proconsul_test(${name} system ${options} COMMAND ${name})
+  else()
+    proconsul_test(${name} default ${options} COMMAND ${name})
+    # The default tests run without optimization, and the deep tests with it.
+    proconsul_test(optimized_${name} deep uncounted ${options} COMMAND ${name})
+  endif()
+  list(APPEND asan_targets ${name})
+  proconsul_test(asan_${name} system uncounted ${options} NEEDS build_asan
+                 COMMAND ${BUILDS}/asan/tests/${name})
+  if(name MATCHES ${THREADED} AND NOT name MATCHES ${SLOW_UNDER_TSAN})
+    list(APPEND tsan_targets ${name})
+    proconsul_test(tsan_${name} deep uncounted ${options} NEEDS build_tsan
+                   COMMAND env TSAN_OPTIONS=suppressions=${CMAKE_CURRENT_SOURCE_DIR}/tsan.supp
+                           ${BUILDS}/tsan/tests/${name})
+  endif()
+endforeach()
+proconsul_fixture(build_asan COMMAND ${NICE} sh tests/build.sh asan ${asan_targets} sim gossip_sim)
+proconsul_fixture(build_tsan COMMAND ${NICE} sh tests/build.sh tsan ${tsan_targets})
+
+# --- simulators and the model ---
+function(proconsul_simulation name label simulator)
+  proconsul_test(${name} ${label} COMMAND ${simulator} ${ARGN})
+endfunction()
+
+function(proconsul_asan_simulation name simulator)
+  proconsul_test(asan_${name} deep uncounted NEEDS build_asan
+                 COMMAND ${NICE} ${BUILDS}/asan/tests/${simulator} ${ARGN})
+endfunction()
+
+proconsul_simulation(sim_short default sim --seeds 100)
+proconsul_simulation(sim_full deep sim --first 101 --seeds 1900)
+proconsul_simulation(sim_core system sim --core --seeds 1000)
+proconsul_simulation(sim_tcp system sim --core --tcp --seeds 500)
+proconsul_simulation(sim_fleet system sim --fleet --seeds 200)
+proconsul_asan_simulation(sim sim --seeds 100)
+proconsul_asan_simulation(sim_core sim --core --seeds 100)
+proconsul_test(sim_replay system COMMAND sh tests/sim/test_replay.sh $<TARGET_FILE:sim>)
+
+proconsul_simulation(sim_site_short default site_sim --seeds 4)
+proconsul_simulation(sim_site system site_sim --first 5 --seeds 20)
+proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
+# In this seed, the agents still list a former server as alive after all servers were rebuilt.
+proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)
+proconsul_simulation(sim_site_balancer deep site_sim --setup balancer --seeds 6)
+proconsul_simulation(sim_site_replace deep site_sim --setup balancer --fault replace --seeds 2)
+proconsul_simulation(sim_site_files deep site_sim --setup files --acl --seeds 3)
+# Faults that must not cause a failover. The mutation tests run further ones without a defect.
+proconsul_simulation(sim_site_checkpoints deep site_sim --fault checkpoints --seeds 4)
+proconsul_simulation(sim_site_election deep site_sim --fault election --seeds 6)
+proconsul_simulation(sim_site_slow deep site_sim --fault slow --seeds 6)
+proconsul_simulation(sim_site_lag deep site_sim --fault lag --seeds 2)
+proconsul_simulation(sim_site_stall deep site_sim --fault stall --seeds 6)
+proconsul_simulation(sim_site_frozen deep site_sim --fault frozen --seeds 4)
+proconsul_simulation(sim_site_star deep site_sim --fault star --seeds 4)
+proconsul_simulation(sim_site_settings deep site_sim --fault reboot --random-settings --seeds 4)
+proconsul_simulation(sim_site_mixed deep site_sim --probes --random-settings --seeds 6)
+# In this seed, the leader takes a snapshot while the disk of a follower is frozen.
+proconsul_simulation(sim_site_trim deep site_sim --probes --random-settings --seed 2185)
+# In this seed, old heartbeats reach a server that is behind when its partition heals.
+proconsul_simulation(sim_site_old_heartbeats deep site_sim --probes --seed 75261)
+# In this seed, a server without a leader holds a registration that the agent then sends elsewhere.
+proconsul_simulation(sim_site_delayed_write deep site_sim --probes --random-settings --seed 73822)
+proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
+proconsul_simulation(sim_site_move deep site_sim --fault move --seeds 2)
+proconsul_simulation(sim_site_reuse deep site_sim --fault reuse --seeds 3)
+proconsul_test(sim_site_replay system
+               COMMAND sh tests/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
+
+function(proconsul_gossip_simulation name label)
+  proconsul_simulation(${name} ${label} gossip_sim ${ARGN})
+  proconsul_asan_simulation(${name} gossip_sim ${ARGN})
+endfunction()
+proconsul_gossip_simulation(gossip_cut default cut 50 1 60 1)
+proconsul_gossip_simulation(gossip_halves system cut 50 25 60 1)
+proconsul_gossip_simulation(gossip_pool system pool 100 0 0)
+proconsul_gossip_simulation(gossip_stories system stories 1 100)
+
+proconsul_test(model_early_failover default COST 20 COMMAND sh tests/model/check.sh)
+proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants/run
+                                             ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)
+
+# --- fuzzers ---
+proconsul_fixture(build_fuzz COMMAND ${NICE} sh tests/build.sh fuzz fuzzers)
+foreach(source IN LISTS FUZZ_TARGETS)
+  get_filename_component(name ${source} NAME_WE)
+  set(fuzz sh tests/fuzz/run.sh ${BUILDS}/fuzz/tests/${name})
+  proconsul_test(${name} deep NEEDS build_fuzz COMMAND ${fuzz} 5)
+  proconsul_test(${name}_long release uncounted NEEDS build_fuzz COMMAND ${fuzz} 30)
+  # A fuzzer runs for a fixed time, so it needs a whole core. run.sh counts four jobs for each.
+  set_tests_properties(${name} ${name}_long PROPERTIES PROCESSORS 4)
+endforeach()
+
+# --- recordings of Consul 1.8.7 ---
+set(CASES tests/conformance)
+function(proconsul_recording name label runner)
+  proconsul_test(recorded_${name} ${label} sockets COST 70
+                 COMMAND ${PYTHON} ${CASES}/${runner} --binary ${PROGRAM} ${ARGN})
+endfunction()
+
+# Replays the ACL cases on a server whose "acl" block has the JSON members `settings`.
+function(proconsul_acl_recording name settings)
+  set(config "{\"session_ttl_min\": \"5s\", \"acl\": {\"enabled\": true, ${settings}}}")
+  proconsul_recording(${name} system run-http --config ${config} --wait 60 -j 1 ${ARGN}
+                      ${CASES}/http-acl)
+endfunction()
+
+proconsul_recording(http default run-http --config [[{"session_ttl_min": "5s"}]] --wait 60 -j 8
+                    ${CASES}/http ${CASES}/http-query)
+# The cases that need other settings share one server.
+file(READ conformance/http/kv/config-kv-limit.json case)
+string(JSON config GET "${case}" config)
+proconsul_recording(http_settings system run-http --config ${config} --config-cases --wait 60
+                    ${CASES}/http)
+set(token 00000000-0000-4000-8000-0000000000aa)
+string(CONFIGURE [["tokens": {"master": "@token@", "agent": "@token@",
+                              "agent_master": "00000000-0000-4000-8000-0000000000bb"}]] tokens)
+set(deny [["default_policy": "deny"]])
+proconsul_acl_recording(http_acl "${deny}, ${tokens}" --token ${token} ${CASES}/http-query-acl)
+proconsul_acl_recording(http_acl_allow "\"enable_key_list_policy\": true, ${tokens}"
+                        --token ${token} --config-cases --section allow)
+proconsul_acl_recording(http_acl_bootstrap ${deny} --config-cases --section bootstrap)
+proconsul_recording(dns default run-dns)
+proconsul_recording(dns_acl system run-dns --dir ${CASES}/dns-acl)
+proconsul_recording(dns_query system run-dns --dir ${CASES}/dns-query)
+proconsul_recording(cli system run-cli)
+
+# --- tests in Python ---
+# These files take a minute or more.
+string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|disk|doctor|explain|failure_detection|"
+              "fleet|linearizable|network|package|patroni|pause|soak|tls|upgrade|.*guides?)[.]py$")
+# The fixtures that a test needs, by the name of the test.
+set(NEEDS_e2e_dns_recipes_system unpack_resolvers)
+set(NEEDS_e2e_container_deep bare_root)
+set(NEEDS_e2e_package_deep bare_root)
+
+# Sets `labels` to the labels of the tests in a file, which conftest.py derives from their markers.
+# test_runner.py fails if the two disagree, so no test can be left out.
+function(proconsul_pytest_labels path)
+  file(READ ${path} text)
+  string(REGEX MATCHALL "pytest[.]mark[.](default|system|deep|release)" found "${text}")
+  list(TRANSFORM found REPLACE ".*[.]" "")
+  if(NOT text MATCHES "\npytestmark = pytest[.]mark[.](default|deep|release)")
+    list(APPEND found system)
+  endif()
+  if(text MATCHES "@needs_consul")
+    list(APPEND found release)
+  endif()
+  if(path MATCHES "^release/")
+    set(found release)
+  endif()
+  list(REMOVE_DUPLICATES found)
+  set(labels ${found} PARENT_SCOPE)
+endfunction()
+
+file(GLOB_RECURSE PYTEST_FILES CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} test_*.py)
+foreach(path IN LISTS PYTEST_FILES)
+  proconsul_pytest_labels(${path})
+  foreach(label IN LISTS labels)
+    # For example, e2e/test_cli.py becomes e2e_cli_default.
+    string(REGEX REPLACE "test_(.*)[.]py$" "\\1_${label}" name ${path})
+    string(MAKE_C_IDENTIFIER ${name} name)
+    set(cost 30)
+    if(path MATCHES ${SLOW_FILES})
+      set(cost 100)
+    endif()
+    set(needs ${NEEDS_${name}})
+    if(path MATCHES "^release/")
+      string(REGEX REPLACE "_release$" "" name ${name})
+      set(needs build_dist bare_root)
+    endif()
+    proconsul_test(${name} ${label} sockets COST ${cost} NEEDS ${needs}
+                   COMMAND ${PYTEST} tests/${path} --label=${label})
+    if(label STREQUAL release)
+      set_tests_properties(${name} PROPERTIES PROCESSORS 3) # Each runs a whole site.
+    endif()
+  endforeach()
+endforeach()
+proconsul_fixture(unpack_resolvers COMMAND sh tests/e2e/unpack_resolvers.sh build/unpacked)
+
+# --- minimal Debian systems: this machine's release, and the other supported one ---
+cmake_host_system_information(RESULT this_release QUERY DISTRIB_VERSION_CODENAME)
+set(other_release trixie)
+if(NOT this_release STREQUAL bookworm)
+  set(this_release trixie)
+  set(other_release bookworm)
+endif()
+set(in_other_release sh tests/root.sh run build/${other_release} sh tests/other_release.sh)
+proconsul_fixture(bare_root COMMAND sh tests/root.sh create build/bare ${this_release})
+proconsul_fixture(other_root COMMAND sh tests/root.sh create build/${other_release} ${other_release})
+proconsul_fixture(other_install NEEDS other_root COMMAND ${in_other_release} install)
+proconsul_fixture(other_build NEEDS other_install COMMAND ${NICE} ${in_other_release} build)
+foreach(stage unit e2e)
+  proconsul_test(other_release_${stage} deep uncounted sockets COST 100 NEEDS other_build
+                 COMMAND ${in_other_release} ${stage})
+endforeach()
+
+# --- the release files, and federation with real Consul ---
+set(arm64 sh tests/root.sh run build/static sh tests/release/arm64.sh)
+proconsul_fixture(build_dist COMMAND sh -c "rm -rf build/dist && sh server/package/release.sh build/dist")
+proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${arm64} build)
+proconsul_test(arm64_unit release uncounted NEEDS build_arm64 COMMAND ${arm64} unit)
+proconsul_test(static_e2e release uncounted sockets NEEDS build_dist
+               COMMAND sh tests/release/static_e2e.sh)
+proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
+               --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,sync-write-in-flight)
+set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)
+proconsul_test(consul_secondary release uncounted sockets
+               COMMAND sh -uc [[DC2_BINARY=$CONSUL_BINARY "$@"]] sh ${datacenters})
+proconsul_test(consul_primary release uncounted sockets
+               COMMAND sh -uc [[DC2_BINARY=$PROCONSUL_BINARY PROCONSUL_BINARY=$CONSUL_BINARY "$@"]]
+                       sh ${datacenters})
+
+# These steps keep the disk or all cores busy, which would disturb the tests that have deadlines.
+set_tests_properties(bare_root other_root other_install build_dist build_arm64 arm64_unit
+                     early_failover_scenarios release_release_files PROPERTIES RUN_SERIAL ON)

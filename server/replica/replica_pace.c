@@ -1,4 +1,4 @@
-/* Decides when a busy leader sends messages to each follower (docs/internals/performance.md).
+/* Decides when a busy leader sends messages to each follower.
  *
  * Even a small message costs its receiver a wake-up, a sync and a transaction. The leader therefore
  * collects new writes while a batch is in flight. It sends immediately only to the followers that

@@ -141,7 +141,7 @@ def data_directory(path):
     return os.path.realpath(path)
 
 
-def add_output_arguments(parser):
+def add_output_arguments(parser, has_table=True):
     parser.add_argument(
         "--dir",
         type=data_directory,
@@ -149,10 +149,11 @@ def add_output_arguments(parser):
         help="directory for the servers' data; should be on a real disk",
     )
     parser.add_argument("--json", metavar="FILE", help="write the figures of every round to FILE")
-    parser.add_argument("--markdown", action="store_true", help="rewrite the table in " + PAGE)
+    if has_table:
+        parser.add_argument("--markdown", action="store_true", help="rewrite the table in " + PAGE)
 
 
-def publish(options, table, known, samples, mark):
+def publish(options, table, known, samples, mark=None):
     """Prints a result of report.table() and writes the files that the options request. Returns the
     exit status."""
     lines, missed = table
@@ -160,7 +161,7 @@ def publish(options, table, known, samples, mark):
     if options.json:
         with open(options.json, "w", encoding="utf-8") as file:
             json.dump({"facts": dict(known), "rounds": samples}, file, indent=1)
-    if options.markdown:
+    if mark and options.markdown:
         with open(PAGE, encoding="utf-8") as file:
             page = report.replace_table(file.read(), report.as_markdown(lines, known), mark)
         with open(PAGE, "w", encoding="utf-8") as file:

@@ -15,6 +15,8 @@ def expect(fleet, notice, primary):
 
 
 def test_a_fleet_keeps_its_database_reachable():
+    # Known bug (patroni/patroni#2070): upgrading an agent releases the primary's lock and removes
+    # it from DNS.
     with Fleet() as fleet:
         began = time.monotonic()
 

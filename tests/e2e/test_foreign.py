@@ -42,6 +42,8 @@ def wait_id(cluster):
 
 
 def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_dir():
+    # Known risk (hashicorp/consul `joinConsulServer`): a server from a defunct cluster joins
+    # another cluster with its old log.
     with GrowingCluster(size=3) as ours, Cluster(size=3, server_class=Stray) as theirs:
         for number in range(5):
             assert ours.servers[0].put("k/ours/%d" % number, "1")

@@ -113,6 +113,8 @@ def restart(agent, clients, end):
 
 
 def test_no_request_fails_while_an_agent_is_upgraded(agent):
+    # Known bug (patroni/patroni#879, #1588): clients get connection errors while their agent
+    # restarts.
     clients = [RequestLoop(agent, send) for send in (request_agent, request_server, query_dns)]
     assert restart(agent, clients, agent.stop) == []
 

@@ -68,6 +68,7 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
 
 
 def test_a_new_leader_keeps_lock_delays_and_restarts_session_ttls():
+    # Known bug (Consul): a lock-delay is forgotten when the leader changes.
     with Cluster(size=3) as cluster:
         cluster.wait_members()
         any_one = cluster.servers[0]

@@ -124,7 +124,10 @@ static uint64_t check_consistent(struct store *store)
 }
 
 /* Kills a writing process at random moments. The store must lose no committed data, even if it was
- * not synced, because the kernel's page cache outlives the process. */
+ * not synced, because the kernel's page cache outlives the process.
+ *
+ * Known bug (etcd 3.5): entries are applied twice because the applied index is not stored with the
+ * state. */
 static void a_killed_process_loses_no_commit(void **state)
 {
     struct fixture fixture;

@@ -73,8 +73,8 @@ static void test_pre_vote_requests_the_next_term_and_stores_nothing(void **state
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a pre-vote resets the vote or raises the term, which lets a
- * server vote twice. */
+/* Guards against a known Raft bug (canonical/raft#196): a pre-vote resets the vote or raises the
+ * term, which lets a server vote twice. */
 static void test_pre_vote_never_changes_term_or_vote(void **state)
 {
     struct core core;
@@ -96,8 +96,8 @@ static void test_pre_vote_never_changes_term_or_vote(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: servers with different terms reject each other's pre-votes
- * forever. */
+/* Guards against a known Raft bug (canonical/raft#279): servers with different terms reject each
+ * other's pre-votes forever. */
 static void test_pre_vote_refusal_carries_the_higher_term_which_is_adopted(void **state)
 {
     struct core core;
@@ -299,8 +299,8 @@ static void test_vote_goes_only_to_up_to_date_logs(void **state)
     }
 }
 
-/* Guards against a known Raft bug: a non-voter, or a server outside the configuration, starts
- * elections. */
+/* Guards against a known Raft bug (hashicorp/consul#11375, hashicorp/raft#398, #524): a non-voter,
+ * or a server outside the configuration, starts elections. */
 static void test_non_voters_do_not_campaign(void **state)
 {
     static const struct core_start starts[] = {
@@ -331,8 +331,8 @@ static void test_non_voters_do_not_campaign(void **state)
     }
 }
 
-/* Guards against a known Raft bug: a server that returns with a higher term rejects the leader
- * forever and never rejoins. */
+/* Guards against a known Raft bug (etcd): a server that returns with a higher term rejects the
+ * leader forever and never rejoins. */
 static void test_leader_adopts_a_higher_term_from_a_response(void **state)
 {
     struct core core;

@@ -287,8 +287,8 @@ static void test_transfer_waits_until_the_target_has_everything(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: proposals that the leader accepts after sending TIMEOUT_NOW are
- * lost or committed twice. */
+/* Guards against a known Raft bug (hashicorp/raft#413, #570, #581): proposals that the leader
+ * accepts after sending TIMEOUT_NOW are lost or committed twice. */
 static void test_transfer_accepts_no_proposals_until_it_is_aborted(void **state)
 {
     struct core core;

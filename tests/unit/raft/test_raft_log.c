@@ -49,6 +49,8 @@ static void compare(const struct raft_log *log, const struct plain_log *plain)
     }
 }
 
+/* Known bug (hashicorp/raft#344, #358): index arithmetic is off by one or produces a negative
+ * range. */
 static void test_term_runs_agree_with_a_plain_array(void **state)
 {
     uint64_t random = 1;

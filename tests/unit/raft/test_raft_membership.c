@@ -189,8 +189,9 @@ static void test_changes_need_a_leader_that_is_not_transferring(void **state)
     core_deinit(&core);
 }
 
-/* Guards against known Raft bugs: a leader that removes itself keeps counting its own vote, never
- * steps down, or leaves the others to wait for an election timeout. */
+/* Guards against known Raft bugs (etcd; databendlabs/openraft#2091): a leader that removes itself
+ * keeps counting its own vote, never steps down, or leaves the others to wait for an election
+ * timeout. */
 static void test_a_leader_that_removes_itself_steps_down_after_the_commit(void **state)
 {
     struct core core;

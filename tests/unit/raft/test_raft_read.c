@@ -36,8 +36,8 @@ static void test_reads_wait_for_the_terms_first_commit(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a read is confirmed by the response to a heartbeat that was sent
- * before the read arrived. */
+/* Guards against a known Raft bug (etcd-io/raft#397): a read is confirmed by the response to a
+ * heartbeat that was sent before the read arrived. */
 static void test_quorum_read_waits_for_a_round_started_after_it(void **state)
 {
     struct core core;

@@ -322,7 +322,10 @@ static void test_follower_commits_no_further_than_it_has_verified(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: entries are applied before they are on disk. */
+/* Guards against a known Raft bug: entries are applied before they are on disk.
+ *
+ * Known bug (canonical/raft#355): a server applies entries beyond the commit index after a
+ * truncation. */
 static void test_nothing_is_applied_before_it_is_durable(void **state)
 {
     struct core core;
@@ -337,9 +340,9 @@ static void test_nothing_is_applied_before_it_is_durable(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: the completion of an old write acknowledges a newer entry at the
- * same index. In this test, the first write stores an entry, the second replaces it, and the third
- * restores the original. The entry is durable only when the third write has completed. */
+/* Guards against a known Raft bug (etcd): the completion of an old write acknowledges a newer entry
+ * at the same index. In this test, the first write stores an entry, the second replaces it, and the
+ * third restores the original. The entry is durable only when the third write has completed. */
 static void test_old_writes_do_not_acknowledge_entries_truncated_since(void **state)
 {
     struct core core;
@@ -452,8 +455,8 @@ static void test_contradiction_where_the_log_was_compacted_is_refused(void **sta
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a deposed leader removes its own entries, although they may be
- * committed. */
+/* Guards against a known Raft bug (microsoft/CCF#5674): a deposed leader removes its own entries,
+ * although they may be committed. */
 static void test_deposed_leader_keeps_its_log(void **state)
 {
     struct core core;
@@ -472,8 +475,8 @@ static void test_deposed_leader_keeps_its_log(void **state)
 
 /* --- configurations --- */
 
-/* Guards against two known Raft bugs: a configuration takes effect only once it is committed, and a
- * configuration stays in effect after its entry was truncated. */
+/* Guards against two known Raft bugs (Raft erratum of 2015; etcd): a configuration takes effect
+ * only once it is committed, and a configuration stays in effect after its entry was truncated. */
 static void test_configuration_counts_from_its_append_until_it_is_truncated(void **state)
 {
     struct core core;

@@ -156,8 +156,8 @@ static void test_a_follower_that_needs_compacted_entries_gets_a_fetch_request(vo
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: the leader never repeats a lost snapshot request, so the
- * follower waits forever. */
+/* Guards against a known Raft bug (nebula#1769, hashicorp/raft#212): the leader never repeats a
+ * lost snapshot request, so the follower waits forever. */
 static void test_the_fetch_request_is_repeated_and_heartbeats_continue(void **state)
 {
     struct core core;
@@ -341,8 +341,8 @@ static void test_writes_from_before_a_reset_acknowledge_nothing(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a late or duplicate snapshot truncates entries that the follower
- * has accepted in the meantime. */
+/* Guards against a known Raft bug (etcd-io/etcd#1763): a late or duplicate snapshot truncates
+ * entries that the follower has accepted in the meantime. */
 static void test_a_late_snapshot_changes_nothing(void **state)
 {
     struct core core;
@@ -407,8 +407,9 @@ static void follow_with_configuration(struct core *core, size_t servers)
     assert_int_equal(raft_configuration(core->raft)->count, servers);
 }
 
-/* Guards against a known Raft bug: a snapshot is installed, but a stale, uncommitted configuration
- * with a higher index stays in effect. This leads to disjoint quorums. */
+/* Guards against a known Raft bug (databendlabs/openraft#1808): a snapshot is installed, but a
+ * stale, uncommitted configuration with a higher index stays in effect. This leads to disjoint
+ * quorums. */
 static void test_a_reset_drops_an_uncommitted_configuration(void **state)
 {
     struct core core;
@@ -429,8 +430,8 @@ static void test_a_reset_drops_an_uncommitted_configuration(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a configuration is rolled back, and the previous one is lost
- * because it existed only in the snapshot. */
+/* Guards against a known Raft bug (canonical/raft#250, #323): a configuration is rolled back, and
+ * the previous one is lost because it existed only in the snapshot. */
 static void test_a_rolled_back_configuration_falls_back_to_the_snapshot(void **state)
 {
     struct core core;

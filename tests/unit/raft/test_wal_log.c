@@ -115,6 +115,8 @@ static void test_a_write_larger_than_a_segment_gets_its_own(void **state)
     free(large);
 }
 
+/* Known bug (canonical/raft#450, #471, #478): a truncation, pending appends and a segment change
+ * reach the disk in the wrong order. */
 static void test_truncated_and_rewritten_entries_read_back_new(void **state)
 {
     (void)state;

@@ -617,7 +617,9 @@ static void many_locks_end_at_once(void **state)
 
 /* Runs random commands for four sessions on three keys. The table of held locks must always agree
  * with the key-value entries. No lock may have two holders, and no lock may be granted during its
- * lock-delay. */
+ * lock-delay.
+ *
+ * Known bug (etcd 3.4.3): a lock is granted to a client whose session has ended. */
 static void held_locks_always_agree_with_the_entries(void **state)
 {
     enum { STEPS = 3000, SESSIONS = 4, KEYS = 3, DELAY_MS = 50 };

@@ -147,7 +147,8 @@ static void a_label_may_contain_any_byte(void **state)
     }
 }
 
-/* Names are case-insensitive, and the response keeps the letter case of the query. */
+/* Names are case-insensitive, and the response keeps the letter case of the query. See
+ * hashicorp/consul#12444. */
 static void names_are_case_insensitive_and_their_case_is_echoed(void **state)
 {
     static const struct {
@@ -188,7 +189,7 @@ static void names_are_case_insensitive_and_their_case_is_echoed(void **state)
 }
 
 /* A label has at most 63 bytes. A longer name can be registered in the catalog, but has no DNS
- * name. */
+ * name. See hashicorp/consul#12535. */
 static void labels_have_63_bytes_at_most(void **state)
 {
     const char *response;
@@ -394,7 +395,7 @@ static size_t query_sized(const struct dns_config *config, const char *question,
 /* Tries every EDNS buffer size from 513 bytes to just above the size of the full response. The
  * response must be complete exactly when it fits, must never exceed the buffer, and must never be
  * empty. A shortened response must have TC set when the configuration or the query type requires
- * it. */
+ * it. See hashicorp/consul#10009. */
 static void responses_fit_the_buffer_size_exactly(void **state)
 {
     static const struct {
@@ -499,6 +500,8 @@ static void cname_targets_are_read_within_a_bound(void **state)
 
 /* --- domains --- */
 
+/* Known cause of bugs: the domain overlaps with the alternative domain or the datacenter name
+ * (hashicorp/consul#10431, #11348, #14679, #17160). */
 static void overlapping_domains_are_resolved(void **state)
 {
     static const struct {
@@ -605,7 +608,7 @@ static void the_length_of_the_domain_is_limited(void **state)
 }
 
 /* If ACLs deny everything, all catalog names appear not to exist. Names that need no catalog lookup
- * still resolve. */
+ * still resolve. See hashicorp/consul#17936. */
 static void names_denied_by_acls_do_not_exist(void **state)
 {
 #define SOA "|ns consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"

@@ -153,6 +153,8 @@ static const char *resolve(const char *question)
     return query_as(&fixture.config, question, false, 0, &size);
 }
 
+/* Known cause of bugs: the name, type, datacenter or tag does not exist
+ * (hashicorp/consul#10401). */
 static void queries_get_the_recorded_responses(void **state)
 {
     static const struct {

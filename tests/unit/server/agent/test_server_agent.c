@@ -797,7 +797,7 @@ static void write_serf_health(struct fixture *fixture, const char *status)
 }
 
 /* Regression test: restarting the agent for an upgrade removed healthy services from DNS until
- * their checks had run again. */
+ * their checks had run again. Consul 1.8.7 has this bug. */
 static void checks_keep_their_status_over_a_restart(void **state)
 {
     struct fixture *fixture = *state;

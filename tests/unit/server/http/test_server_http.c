@@ -17,7 +17,10 @@
 /* --- request smuggling --- */
 
 /* The server rejects a request if a proxy in front of it might disagree about where the request
- * ends. The remaining bytes are not treated as another request. */
+ * ends. The remaining bytes are not treated as another request.
+ *
+ * Known cause of bugs: a header has a space before the colon (CVE-2021-22959, CVE-2024-27982), a
+ * stray CR (CVE-2022-35256, CVE-2023-30589, CVE-2025-23167), folding or control bytes. */
 static void test_ambiguous_framing_is_refused(void **state)
 {
     static const struct {

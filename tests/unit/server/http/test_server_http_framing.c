@@ -173,6 +173,9 @@ static void assert_responses(const struct framing_case *framing, struct client *
     }
 }
 
+/* Known cause of bugs: a chunked body has extensions (CVE-2021-22960), trailers, overflowing sizes
+ * or stray whitespace. Another: the `Connection` header is unusual (nodejs/llhttp#866), or the
+ * client uses HTTP/1.0 or requests an upgrade. */
 static void each_framing_edge_case_has_the_expected_outcome(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -339,6 +342,8 @@ static void a_response_before_an_expected_body_closes_the_connection(void **stat
 
 /* --- protection against script and header injection --- */
 
+/* Known cause of bugs: a value or an echoed input contains HTML (CVE-2020-25864) or injected
+ * headers. */
 static void a_raw_value_is_never_served_as_html(void **state)
 {
     struct http_fixture *fixture = *state;

@@ -314,7 +314,8 @@ static void check_newcomers(struct cluster *cluster)
 /* Regression test: a server that had formed its own cluster was added to a second cluster. The
  * first entries of both logs had the same indexes and terms. The server therefore kept its own
  * entries and never applied those of the second cluster. Now a server that has its own leader is
- * not added, and a server with a non-empty log is first given time to find its leader. */
+ * not added, and a server with a non-empty log is first given time to find its leader. See also
+ * Consul's joinConsulServer. */
 static void a_server_of_another_cluster_is_not_added(void **state)
 {
     struct cluster *cluster = cluster_new(3);

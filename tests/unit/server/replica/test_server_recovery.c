@@ -50,7 +50,7 @@ static bool target_may_vote(struct cluster *cluster)
 }
 
 /* Two of three servers acknowledge a write, and then one of them loses its log. That server must
- * not help elect the third server, which lacks the write. */
+ * not help elect the third server, which lacks the write. etcd has the same rule. */
 static void a_wiped_server_under_its_old_id_does_not_vote(void **state)
 {
     struct cluster *cluster = cluster_new(3);

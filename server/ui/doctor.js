@@ -1,18 +1,23 @@
 // The first card of the Overview page: the findings of `proconsul doctor`.
-// An audit asks every host, so the page does not poll it. It polls only the findings that a server has without asking anyone.
+// An audit asks every host, so the page does not poll it. It polls only the findings that a server
+// has without asking anyone.
 
-import { callApi, card, clock, count, h } from './parts.js';
+import { callApi, card, clock, count, h } from "./parts.js";
 
 /** The API path of the findings that are cheap to get. */
-export const QUICK = 'operator/doctor?quick';
+export const QUICK = "operator/doctor?quick";
 
 const SHOWN = 20; // findings that the card lists
 const AUDIT_MINUTES = 10; // All open pages together cause one audit per server in this time.
-const SEVERITIES = ['critical', 'warning', 'info'];
-// The page follows the status of the Patroni clusters and the critical checks anyway, so it replaces these older findings of the audit.
-const isFollowed = ({ Source, Code }) => Source !== 'audit' || Code === 'check-critical' || Code === 'patroni-paused';
+const SEVERITIES = ["critical", "warning", "info"];
+// The page follows the status of the Patroni clusters and the critical checks anyway, so it
+// replaces these older findings of the audit.
+const isFollowed = ({ Source, Code }) =>
+  Source !== "audit" || Code === "check-critical" || Code === "patroni-paused";
 
-let audit = {}; // the token, the last result or error, and when the next audit is due; kept when the user visits other pages
+// The token, the last result or error, and when the next audit is due; kept when the user visits
+// other pages.
+let audit = {};
 
 /** Gets an audit that is younger than `maxAge`. */
 async function run(view, maxAge) {
@@ -30,29 +35,68 @@ async function run(view, maxAge) {
 function footer(view) {
   const { Time, Hosts, Clusters } = audit.result ?? {};
   const onclick = () => {
-    run(view, '0s');
+    run(view, "0s");
     view.redraw();
   };
-  return h('p', audit.error && h('strong.warning', `The audit failed: ${audit.error} `),
-    Time && h('small', `${count(Hosts, 'host')} and ${count(Clusters, 'Patroni cluster')} were audited at `, clock(Time), '. '),
-    audit.running ? h('small', 'Auditing the hosts…') : h('button', { onclick }, 'Audit now'));
+  return h(
+    "p",
+    audit.error && h("strong.warning", `The audit failed: ${audit.error} `),
+    Time &&
+      h(
+        "small",
+        `${count(Hosts, "host")} and ${count(Clusters, "Patroni cluster")} were audited at `,
+        clock(Time),
+        ". ",
+      ),
+    audit.running ? h("small", "Auditing the hosts…") : h("button", { onclick }, "Audit now"),
+  );
 }
 
-/** Draws the card. `quick` is the response for QUICK, or null if it was denied. `patroni` holds [severity, summary, advice] for the
- * current problems of the Patroni clusters, and `failing` the unexpected critical checks. */
+/** Draws the card. `quick` is the response for QUICK, or null if it was denied. `patroni` holds
+ * [severity, summary, advice] for the current problems of the Patroni clusters, and `failing` the
+ * unexpected critical checks. */
 export function findingsCard(view, quick, patroni, failing, ...more) {
   const available = Boolean(quick?.Findings);
-  const token = sessionStorage.getItem('token');
+  const token = sessionStorage.getItem("token");
   if (audit.token !== token) audit = { token, dueMs: 0 };
-  if (available && !audit.running && Date.now() >= audit.dueMs) run(view, audit.result ? `${AUDIT_MINUTES}m` : '1m');
-  const asRow = one => [one.Severity, one.Summary, one.Advice];
-  const rows = [...(quick?.Findings ?? []).map(asRow), ...patroni, ...(audit.result?.Findings ?? []).filter(one => !isFollowed(one)).map(asRow)];
-  if (failing.length) rows.push(['warning', `${count(failing.length, 'critical check')}.`, 'Instances with a critical check are excluded from DNS. See the check output below.']);
+  if (available && !audit.running && Date.now() >= audit.dueMs)
+    run(view, audit.result ? `${AUDIT_MINUTES}m` : "1m");
+  const asRow = (one) => [one.Severity, one.Summary, one.Advice];
+  const rows = [
+    ...(quick?.Findings ?? []).map(asRow),
+    ...patroni,
+    ...(audit.result?.Findings ?? []).filter((one) => !isFollowed(one)).map(asRow),
+  ];
+  if (failing.length)
+    rows.push([
+      "warning",
+      `${count(failing.length, "critical check")}.`,
+      "Instances with a critical check are excluded from DNS. See the check output below.",
+    ]);
   rows.sort((a, b) => SEVERITIES.indexOf(a[0]) - SEVERITIES.indexOf(b[0]));
-  return card(null,
-    rows.slice(0, SHOWN).map(([severity, summary, advice]) => h('p', h('strong.' + severity, summary), ' ', advice)),
-    rows.length > SHOWN && h('p', `There are ${count(rows.length, 'problem')} in total. Run proconsul doctor to list all of them.`),
-    available && Boolean(audit.result?.Findings) && rows.every(([severity]) => severity === 'info') && h('p', h('strong.passing', 'The cluster is healthy.')),
-    !available && h('p', quick ? 'The server that responded runs an older version, and cannot audit the site.' : 'This token does not have permission to view the servers.'),
-    more, available && footer(view));
+  return card(
+    null,
+    rows
+      .slice(0, SHOWN)
+      .map(([severity, summary, advice]) => h("p", h("strong." + severity, summary), " ", advice)),
+    rows.length > SHOWN &&
+      h(
+        "p",
+        `There are ${count(rows.length, "problem")} in total. ` +
+          "Run proconsul doctor to list all of them.",
+      ),
+    available &&
+      Boolean(audit.result?.Findings) &&
+      rows.every(([severity]) => severity === "info") &&
+      h("p", h("strong.passing", "The cluster is healthy.")),
+    !available &&
+      h(
+        "p",
+        quick
+          ? "The server that responded runs an older version, and cannot audit the site."
+          : "This token does not have permission to view the servers.",
+      ),
+    more,
+    available && footer(view),
+  );
 }

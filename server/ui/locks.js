@@ -1,142 +1,325 @@
 // The Locks pages: a timeline ("band") for every lock, and the full history of a single lock.
 
-import { card, clock, escapePath, groupBy, h, holderOf, href, link, now, state, table, textOf } from './parts.js';
+import {
+  card,
+  clock,
+  escapePath,
+  groupBy,
+  h,
+  holderOf,
+  href,
+  link,
+  now,
+  state,
+  table,
+  textOf,
+} from "./parts.js";
 
-const COLOURS = ['#1f66c1', '#0b7a62', '#8447b8', '#a85a00', '#4d6a16', '#b03a78', '#46607a']; // Red is reserved for periods without a holder.
-const RANGES = { '15m': 0.25, '1h': 1, '6h': 6, '24h': 24, '168h': 168, '720h': 720 };
+// Red is reserved for periods without a holder.
+const COLOURS = ["#1f66c1", "#0b7a62", "#8447b8", "#a85a00", "#4d6a16", "#b03a78", "#46607a"];
+const RANGES = { "15m": 0.25, "1h": 1, "6h": 6, "24h": 24, "168h": 168, "720h": 720 };
 const BAND_PARTS = 200; // A band shows at most this many of the latest spans and markers.
 
 /** The API paths that list the locked keys and the sessions. */
-export const HELD = ['internal/ui/locks', 'session/list'];
+export const HELD = ["internal/ui/locks", "session/list"];
 
-const rangeOf = (view, otherwise) => Object.hasOwn(RANGES, view.query.get('since')) ? view.query.get('since') : otherwise;
+const rangeOf = (view, otherwise) =>
+  Object.hasOwn(RANGES, view.query.get("since")) ? view.query.get("since") : otherwise;
 
 function rangeChoice(view, range) {
-  const onchange = event => {
-    location.hash = href('locks', view.name, { ...Object.fromEntries(view.query), since: event.target.value });
+  const onchange = (event) => {
+    location.hash = href("locks", view.name, {
+      ...Object.fromEntries(view.query),
+      since: event.target.value,
+    });
   };
-  return h('select', { 'aria-label': 'Time range', onchange }, Object.entries(RANGES).map(([value, hours]) =>
-    h('option', { value, selected: value === range }, 'Last ' + (hours > 24 ? `${hours / 24} days` : value))));
+  return h(
+    "select",
+    { "aria-label": "Time range", onchange },
+    Object.entries(RANGES).map(([value, hours]) =>
+      h(
+        "option",
+        { value, selected: value === range },
+        "Last " + (hours > 24 ? `${hours / 24} days` : value),
+      ),
+    ),
+  );
 }
 
-/** Returns the start time of the lock timelines. The timelines start shortly before the first change in the range, so that a short history fills the width. */
+/** Returns the start time of the lock timelines. The timelines start shortly before the first
+ * change in the range, so that a short history fills the width. */
 function startOf(range, times) {
   const start = now() - RANGES[range] * 3600000;
   const first = times.reduce((least, time) => Math.min(least, Date.parse(time)), now());
   return times.length ? Math.max(start, first - (now() - first) / 20 - 1000) : start;
 }
 
-/** Draws a lock's timeline. `spans` has the format of /v1/operator/explain. `marks` holds journal entries, each with an added Summary. */
+/** Draws a lock's timeline. `spans` has the format of /v1/operator/explain. `marks` holds journal
+ * entries, each with an added Summary. */
 function band(key, spans, marks, start, range) {
   const end = now();
-  const percent = time => Math.min(100, Math.max(0, 100 * (Date.parse(time) - start) / (end - start)));
-  const holders = [...new Set(spans.map(span => span.Holder).filter(Boolean))];
+  const percent = (time) =>
+    Math.min(100, Math.max(0, (100 * (Date.parse(time) - start)) / (end - start)));
+  const holders = [...new Set(spans.map((span) => span.Holder).filter(Boolean))];
   return [
-    h('div.band', spans.map((span, at) => {
-      const right = span.Current ? 100 : percent(span.To ?? span.From);
-      const left = span.From ? percent(span.From) : at ? right : 0;
-      const style = { left: left + '%', width: right - left + '%', background: COLOURS[holders.indexOf(span.Holder) % COLOURS.length] ?? '' };
-      return h(span.Holder ? 'span' : 'span.gap', { style, title: span.Holder ?? 'no holder' }, span.Holder);
-    }).slice(-BAND_PARTS), marks.slice(-BAND_PARTS).map(mark => h(mark.Kind === 'lock-lost' ? 'a.lost' : 'a', {
-      href: href('locks', key, { at: mark.ID, since: range }), style: { left: percent(mark.Time) + '%' }, title: mark.Summary, 'aria-label': mark.Summary,
-    }, mark.Kind === 'lock-lost' ? '▼' : mark.Key ? '▽' : '◇'))),
-    h('div.axis', [0, 1, 2].map(half => clock(start + half * (end - start) / 2))),
+    h(
+      "div.band",
+      spans
+        .map((span, at) => {
+          const right = span.Current ? 100 : percent(span.To ?? span.From);
+          const left = span.From ? percent(span.From) : at ? right : 0;
+          const style = {
+            left: left + "%",
+            width: right - left + "%",
+            background: COLOURS[holders.indexOf(span.Holder) % COLOURS.length] ?? "",
+          };
+          return h(
+            span.Holder ? "span" : "span.gap",
+            { style, title: span.Holder ?? "no holder" },
+            span.Holder,
+          );
+        })
+        .slice(-BAND_PARTS),
+      marks.slice(-BAND_PARTS).map((mark) =>
+        h(
+          mark.Kind === "lock-lost" ? "a.lost" : "a",
+          {
+            href: href("locks", key, { at: mark.ID, since: range }),
+            style: { left: percent(mark.Time) + "%" },
+            title: mark.Summary,
+            "aria-label": mark.Summary,
+          },
+          mark.Kind === "lock-lost" ? "▼" : mark.Key ? "▽" : "◇",
+        ),
+      ),
+    ),
+    h(
+      "div.axis",
+      [0, 1, 2].map((half) => clock(start + (half * (end - start)) / 2)),
+    ),
   ];
 }
 
-/** Returns the strings and numbers in a member's value. Its owner can store any JSON there, and other types may fail to convert to text. */
+/** Returns the strings and numbers in a member's value. Its owner can store any JSON there, and
+ * other types may fail to convert to text. */
 function memberData(entry) {
   try {
-    return Object.fromEntries(Object.entries(JSON.parse(textOf(entry))).filter(([, value]) => ['string', 'number'].includes(typeof value)));
+    return Object.fromEntries(
+      Object.entries(JSON.parse(textOf(entry))).filter(([, value]) =>
+        ["string", "number"].includes(typeof value),
+      ),
+    );
   } catch {
     return {};
   }
 }
 
-/** Maps a Patroni member key (CLUSTER/members/NAME) to its leader key (CLUSTER/leader). Other keys are returned unchanged. */
-const leaderKeyOf = key => key.replace(/\/members\/[^/]+$/, '/leader');
+/** Maps a Patroni member key (CLUSTER/members/NAME) to its leader key (CLUSTER/leader). Other keys
+ * are returned unchanged. */
+const leaderKeyOf = (key) => key.replace(/\/members\/[^/]+$/, "/leader");
 
 function members(key, held = []) {
-  const rows = held.filter(entry => entry.Key !== key && leaderKeyOf(entry.Key) === key).map(entry => {
-    const { role = '?', state: condition = '?', timeline } = memberData(entry);
-    return [link('keys', entry.Key, entry.Key.split('/').pop()), String(role), [
-      state(['running', 'streaming'].includes(condition) ? 'passing' : 'warning', String(condition)), timeline && h('small', ` TL ${timeline}`)]];
-  });
-  return rows.length > 0 && h('aside', table(['PostgreSQL', 'Role', 'State'], rows));
+  const rows = held
+    .filter((entry) => entry.Key !== key && leaderKeyOf(entry.Key) === key)
+    .map((entry) => {
+      const { role = "?", state: condition = "?", timeline } = memberData(entry);
+      return [
+        link("keys", entry.Key, entry.Key.split("/").pop()),
+        String(role),
+        [
+          state(
+            ["running", "streaming"].includes(condition) ? "passing" : "warning",
+            String(condition),
+          ),
+          timeline && h("small", ` TL ${timeline}`),
+        ],
+      ];
+    });
+  return rows.length > 0 && h("aside", table(["PostgreSQL", "Role", "State"], rows));
 }
 
-const heldBy = span => h('p', span?.Current && span.Holder
-  ? [state('passing', 'Held'), ' by ', link('sessions', span.Session, span.Holder), span.Node && [' on ', link('nodes', span.Node)]]
-  : state('warning', 'Not held'));
+const heldBy = (span) =>
+  h(
+    "p",
+    span?.Current && span.Holder
+      ? [
+          state("passing", "Held"),
+          " by ",
+          link("sessions", span.Session, span.Holder),
+          span.Node && [" on ", link("nodes", span.Node)],
+        ]
+      : state("warning", "Not held"),
+  );
 
-/** Converts the journal entries of one key into spans (periods in which the lock holder did not change). `session` is the current holder, if there is one. */
+/** Converts the journal entries of one key into spans (periods in which the lock holder did not
+ * change). `session` is the current holder, if there is one. */
 function spansOf(entries, session) {
-  const present = { Kind: session ? 'lock-released' : 'lock-acquired', Session: session?.ID, SessionName: session && holderOf(session), Node: session?.Node };
-  return [...entries, present].map((next, at) => ({
-    ...next, From: entries[at - 1]?.Time, To: next.Time, Current: next === present, Holder: next.Kind === 'lock-acquired' ? null : next.SessionName ?? next.Session,
-  })).filter(span => span.Holder || span.From);
+  const present = {
+    Kind: session ? "lock-released" : "lock-acquired",
+    Session: session?.ID,
+    SessionName: session && holderOf(session),
+    Node: session?.Node,
+  };
+  return [...entries, present]
+    .map((next, at) => ({
+      ...next,
+      From: entries[at - 1]?.Time,
+      To: next.Time,
+      Current: next === present,
+      Holder: next.Kind === "lock-acquired" ? null : (next.SessionName ?? next.Session),
+    }))
+    .filter((span) => span.Holder || span.From);
 }
 
 export function locks(view) {
-  const range = rangeOf(view, '24h');
+  const range = rangeOf(view, "24h");
   let seen = [];
   const journal = {
     path: () => `operator/journal?kind=lock-&since=${range}&after=${seen.at(-1)?.ID ?? 0}`,
     take(entries) {
       seen = seen.concat(entries ?? []).slice(-50000);
-      return groupBy(seen.filter(entry => entry.Kind !== 'lock-refused'), entry => entry.Key);
+      return groupBy(
+        seen.filter((entry) => entry.Kind !== "lock-refused"),
+        (entry) => entry.Key,
+      );
     },
   };
   view.search(rangeChoice(view, range));
   view.live([journal, ...HELD], (changes, held, sessions) => {
-    const byID = new Map((sessions ?? []).map(session => [session.ID, session]));
-    const holders = new Map((held ?? []).map(entry => [entry.Key, byID.get(entry.Session) ?? { ID: entry.Session }]));
-    const clusters = groupBy(held ?? [], entry => leaderKeyOf(entry.Key));
+    const byID = new Map((sessions ?? []).map((session) => [session.ID, session]));
+    const holders = new Map(
+      (held ?? []).map((entry) => [entry.Key, byID.get(entry.Session) ?? { ID: entry.Session }]),
+    );
+    const clusters = groupBy(held ?? [], (entry) => leaderKeyOf(entry.Key));
     const all = new Set([...changes.keys(), ...holders.keys()]);
-    const latest = key => changes.get(key)?.at(-1).ID ?? 0;
-    const keys = [...all].filter(key => leaderKeyOf(key) === key || !all.has(leaderKeyOf(key))).sort((a, b) => latest(b) - latest(a));
-    const start = startOf(range, seen.slice(0, 1).map(entry => entry.Time));
-    return view.found(keys, key => key, shown => shown.length ? shown.map(key => {
-      const entries = changes.get(key) ?? [];
-      const spans = spansOf(entries, holders.get(key));
-      const marks = entries.filter(entry => entry.Kind !== 'lock-acquired').map(entry => ({
-        ...entry, Summary: `${entry.SessionName ?? entry.Node}: ${entry.Cause?.replace('-', ' ') ?? 'released'}` }));
-      return h('section.lock', h('div', h('h2', link('locks', key)), heldBy(spans.at(-1)), band(key, spans, marks, start, range)), members(key, clusters.get(key)));
-    }) : card(null, table([], [])));
+    const latest = (key) => changes.get(key)?.at(-1).ID ?? 0;
+    const keys = [...all]
+      .filter((key) => leaderKeyOf(key) === key || !all.has(leaderKeyOf(key)))
+      .sort((a, b) => latest(b) - latest(a));
+    const start = startOf(
+      range,
+      seen.slice(0, 1).map((entry) => entry.Time),
+    );
+    return view.found(
+      keys,
+      (key) => key,
+      (shown) =>
+        shown.length
+          ? shown.map((key) => {
+              const entries = changes.get(key) ?? [];
+              const spans = spansOf(entries, holders.get(key));
+              const marks = entries
+                .filter((entry) => entry.Kind !== "lock-acquired")
+                .map((entry) => ({
+                  ...entry,
+                  Summary:
+                    `${entry.SessionName ?? entry.Node}: ` +
+                    (entry.Cause?.replace("-", " ") ?? "released"),
+                }));
+              return h(
+                "section.lock",
+                h(
+                  "div",
+                  h("h2", link("locks", key)),
+                  heldBy(spans.at(-1)),
+                  band(key, spans, marks, start, range),
+                ),
+                members(key, clusters.get(key)),
+              );
+            })
+          : card(null, table([], [])),
+    );
   });
   view.tick();
 }
 
 /** Draws the events of an explanation, newest first. */
 export function story(view, response) {
-  const address = id => `${location.hash.split('?')[0]}?${new URLSearchParams({ ...Object.fromEntries(view.query), at: id })}`;
-  const draw = event => h(['lock-lost', 'former-primary-silent'].includes(event.Entry.Kind) ? 'article.event.lost' : 'article.event',
-    { 'aria-current': String(event.Entry.ID) === view.query.get('at') },
-    h('a', { href: address(event.Entry.ID) }, clock(event.Time)),
-    h('div', h('p', event.Advice ? h('strong', event.Summary) : event.Summary),
-      event.Evidence.length > 0 && h('ul', event.Evidence.map(line => h('li', line))),
-      event.Advice && h('p', h('em', 'To do: '), event.Advice)));
+  const address = (id) =>
+    location.hash.split("?")[0] +
+    "?" +
+    new URLSearchParams({ ...Object.fromEntries(view.query), at: id });
+  const draw = (event) =>
+    h(
+      ["lock-lost", "former-primary-silent"].includes(event.Entry.Kind)
+        ? "article.event.lost"
+        : "article.event",
+      { "aria-current": String(event.Entry.ID) === view.query.get("at") },
+      h("a", { href: address(event.Entry.ID) }, clock(event.Time)),
+      h(
+        "div",
+        h("p", event.Advice ? h("strong", event.Summary) : event.Summary),
+        event.Evidence.length > 0 &&
+          h(
+            "ul",
+            event.Evidence.map((line) => h("li", line)),
+          ),
+        event.Advice && h("p", h("em", "To do: "), event.Advice),
+      ),
+    );
   const events = response?.Events ?? [];
-  const chosen = events.find(event => String(event.Entry.ID) === view.query.get('at'));
-  return [chosen && card('Selected event', draw(chosen)),
-    card('History', events.length ? events.map(draw).reverse() : table([], []), response?.Truncated && h('p', 'See /v1/operator/journal for earlier events.'))];
+  const chosen = events.find((event) => String(event.Entry.ID) === view.query.get("at"));
+  return [
+    chosen && card("Selected event", draw(chosen)),
+    card(
+      "History",
+      events.length ? events.map(draw).reverse() : table([], []),
+      response?.Truncated && h("p", "See /v1/operator/journal for earlier events."),
+    ),
+  ];
 }
 
 export function lock(view) {
   const key = view.name;
-  const range = rangeOf(view, '720h');
-  view.root.append(h('div.tools', rangeChoice(view, range)));
-  view.live([`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]], (response, held) => {
-    const { Spans = [], Events = [] } = response ?? {};
-    const marks = Events.filter(event => !/^(lock-acquired|lock-refused|(former-)?primary-)/.test(event.Entry.Kind)).map(event => ({ ...event.Entry, Summary: event.Summary }));
-    const seconds = span => span.Current && span.From ? Math.max(0, now() - Date.parse(span.From)) / 1000 : span.Seconds;
-    return response && [
-      h('section.lock', h('div', heldBy(Spans.at(-1)), band(key, Spans, marks, startOf(range, Events.map(event => event.Time)), range)), members(key, held ?? [])),
-      story(view, response),
-      card('Holders', table(['From', 'To', 'Seconds', 'Holder'], Spans.map(span => [
-        span.From ? clock(span.From) : '?', span.Current ? 'now' : span.To ? clock(span.To) : '?', seconds(span)?.toFixed(2) ?? '?',
-        span.Holder ?? state('critical', 'no holder')]).reverse())),
-    ];
-  });
+  const range = rangeOf(view, "720h");
+  view.root.append(h("div.tools", rangeChoice(view, range)));
+  view.live(
+    [`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]],
+    (response, held) => {
+      const { Spans = [], Events = [] } = response ?? {};
+      const marks = Events.filter(
+        (event) => !/^(lock-acquired|lock-refused|(former-)?primary-)/.test(event.Entry.Kind),
+      ).map((event) => ({ ...event.Entry, Summary: event.Summary }));
+      const seconds = (span) =>
+        span.Current && span.From
+          ? Math.max(0, now() - Date.parse(span.From)) / 1000
+          : span.Seconds;
+      return (
+        response && [
+          h(
+            "section.lock",
+            h(
+              "div",
+              heldBy(Spans.at(-1)),
+              band(
+                key,
+                Spans,
+                marks,
+                startOf(
+                  range,
+                  Events.map((event) => event.Time),
+                ),
+                range,
+              ),
+            ),
+            members(key, held ?? []),
+          ),
+          story(view, response),
+          card(
+            "Holders",
+            table(
+              ["From", "To", "Seconds", "Holder"],
+              Spans.map((span) => [
+                span.From ? clock(span.From) : "?",
+                span.Current ? "now" : span.To ? clock(span.To) : "?",
+                seconds(span)?.toFixed(2) ?? "?",
+                span.Holder ?? state("critical", "no holder"),
+              ]).reverse(),
+            ),
+          ),
+        ]
+      );
+    },
+  );
   view.tick();
 }

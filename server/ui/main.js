@@ -1,90 +1,197 @@
-// Entry point of the web UI: URL routing, the datacenter selector, the ACL token form, and the Overview page.
+// Entry point of the web UI: URL routing, the datacenter selector, the ACL token form, and the
+// Overview page.
 
-import { checkTable, node, nodes, service, services } from './catalog.js';
-import { QUICK, findingsCard } from './doctor.js';
-import { key, keys, session, sessions } from './keys.js';
-import { lock, locks } from './locks.js';
-import { CLUSTER_SOURCES, clusterCards, mergeClusters, problemsOf, unexpected } from './patroni.js';
-import { View, callApi, card, clock, count, datacenter, h, href, link, settings, size, state, table } from './parts.js';
+import { checkTable, node, nodes, service, services } from "./catalog.js";
+import { QUICK, findingsCard } from "./doctor.js";
+import { key, keys, session, sessions } from "./keys.js";
+import { lock, locks } from "./locks.js";
+import { CLUSTER_SOURCES, clusterCards, mergeClusters, problemsOf, unexpected } from "./patroni.js";
+import {
+  View,
+  callApi,
+  card,
+  clock,
+  count,
+  datacenter,
+  h,
+  href,
+  link,
+  settings,
+  size,
+  state,
+  table,
+} from "./parts.js";
 
 function overview(view) {
   view.search();
-  view.live([QUICK, 'operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', ...CLUSTER_SOURCES], (quick, servers, critical, lost, worst, all) => {
-    const clusters = mergeClusters(worst, all);
-    const failing = unexpected(critical ?? [], clusters);
-    const voters = (servers ?? []).filter(server => server.Voter);
-    const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
-    return [
-      findingsCard(view, quick, problemsOf(clusters), failing,
-        spare >= 0 && h('p', spare ? `The cluster can lose ${count(spare, 'server')} and keep quorum.` : 'The cluster will lose quorum if a voting server fails.')),
-      clusterCards(view, clusters),
-      card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied index', 'Sync time', 'Data size', 'Disk free'],
-        (servers ?? []).sort((a, b) => a.Name.localeCompare(b.Name)).map(server => [
-          link('nodes', server.Name),
-          server.Heard ? state('passing', server.Leader ? 'leader' : server.Voter ? 'follower' : 'non-voter') : state('critical', 'unreachable'),
-          h('span.address', server.Address),
-          ...server.Heard && server.Version ? [server.Version, server.AppliedIndex, `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`,
-            size(server.StateBytes), size(server.DiskFreeBytes)] : []]))),
-      card('Locks lost in the last 24 hours', table(['Time', 'Lock', 'Lost by'], (lost ?? []).filter(entry => !entry.Key.includes('/members/')).slice(-10).reverse().map(entry => [
-        clock(entry.Time), h('a', { href: href('locks', entry.Key, { at: entry.ID }) }, entry.Key), entry.SessionName ?? entry.Node]))),
-      failing.length > 0 && card('Critical checks', view.found(failing, check => check.Node, checkTable)),
-    ];
-  });
+  view.live(
+    [
+      QUICK,
+      "operator/vitals",
+      "health/state/critical",
+      "operator/journal?kind=lock-lost&since=24h",
+      ...CLUSTER_SOURCES,
+    ],
+    (quick, servers, critical, lost, worst, all) => {
+      const clusters = mergeClusters(worst, all);
+      const failing = unexpected(critical ?? [], clusters);
+      const voters = (servers ?? []).filter((server) => server.Voter);
+      const spare =
+        voters.filter((server) => server.Heard).length - Math.floor(voters.length / 2) - 1;
+      return [
+        findingsCard(
+          view,
+          quick,
+          problemsOf(clusters),
+          failing,
+          spare >= 0 &&
+            h(
+              "p",
+              spare
+                ? `The cluster can lose ${count(spare, "server")} and keep quorum.`
+                : "The cluster will lose quorum if a voting server fails.",
+            ),
+        ),
+        clusterCards(view, clusters),
+        card(
+          "Servers",
+          table(
+            [
+              "Server",
+              "Role",
+              "Address",
+              "Version",
+              "Applied index",
+              "Sync time",
+              "Data size",
+              "Disk free",
+            ],
+            (servers ?? [])
+              .sort((a, b) => a.Name.localeCompare(b.Name))
+              .map((server) => [
+                link("nodes", server.Name),
+                server.Heard
+                  ? state(
+                      "passing",
+                      server.Leader ? "leader" : server.Voter ? "follower" : "non-voter",
+                    )
+                  : state("critical", "unreachable"),
+                h("span.address", server.Address),
+                ...(server.Heard && server.Version
+                  ? [
+                      server.Version,
+                      server.AppliedIndex,
+                      `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`,
+                      size(server.StateBytes),
+                      size(server.DiskFreeBytes),
+                    ]
+                  : []),
+              ]),
+          ),
+        ),
+        card(
+          "Locks lost in the last 24 hours",
+          table(
+            ["Time", "Lock", "Lost by"],
+            (lost ?? [])
+              .filter((entry) => !entry.Key.includes("/members/"))
+              .slice(-10)
+              .reverse()
+              .map((entry) => [
+                clock(entry.Time),
+                h("a", { href: href("locks", entry.Key, { at: entry.ID }) }, entry.Key),
+                entry.SessionName ?? entry.Node,
+              ]),
+          ),
+        ),
+        failing.length > 0 &&
+          card(
+            "Critical checks",
+            view.found(failing, (check) => check.Node, checkTable),
+          ),
+      ];
+    },
+  );
 }
 
 // Maps each tab to its list view and its detail view.
-const TABS = new Map(Object.entries({
-  overview: [overview, overview], locks: [locks, lock], services: [services, service], nodes: [nodes, node], keys: [keys, key], sessions: [sessions, session],
-}));
-const main = document.querySelector('main');
+const TABS = new Map(
+  Object.entries({
+    overview: [overview, overview],
+    locks: [locks, lock],
+    services: [services, service],
+    nodes: [nodes, node],
+    keys: [keys, key],
+    sessions: [sessions, session],
+  }),
+);
+const main = document.querySelector("main");
 let view;
 
 function route(event) {
-  const [, requested, path = '', query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
-  const tab = TABS.has(requested) ? requested : 'overview';
-  const name = new URLSearchParams('name=' + path.replace(/[+&]/g, encodeURIComponent)).get('name'); // Unlike decodeURIComponent, this never throws.
+  const [, requested, path = "", query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
+  const tab = TABS.has(requested) ? requested : "overview";
+  // Unlike decodeURIComponent, this never throws.
+  const name = new URLSearchParams("name=" + path.replace(/[+&]/g, encodeURIComponent)).get("name");
   const title = name || tab[0].toUpperCase() + tab.slice(1);
-  for (const a of document.querySelectorAll('nav a')) a.ariaCurrent = a.hash === '#/' + tab ? 'page' : null;
+  for (const a of document.querySelectorAll("nav a"))
+    a.ariaCurrent = a.hash === "#/" + tab ? "page" : null;
   document.title = `${title} · Proconsul`;
-  document.getElementById('trouble').textContent = '';
-  main.replaceChildren(h('h1', title));
+  document.getElementById("trouble").textContent = "";
+  main.replaceChildren(h("h1", title));
   if (event) main.focus();
   view?.close();
   view = new View(main, name, new URLSearchParams(query));
-  // Browsers resolve "." and ".." in a URL path, so a crafted link could send the token to another endpoint.
-  if (/(^|\/)\.\.?(\/|$)/.test(name)) main.append(card(null, 'A browser cannot request a name with a “.” or “..” path segment. Use the command line instead.'));
+  // Browsers resolve "." and ".." in a URL path, so a crafted link could send the token to another
+  // endpoint.
+  if (/(^|\/)\.\.?(\/|$)/.test(name))
+    main.append(
+      card(
+        null,
+        "A browser cannot request a name with a “.” or “..” path segment. " +
+          "Use the command line instead.",
+      ),
+    );
   else TABS.get(tab)[name ? 1 : 0](view);
 }
 
-/** Replaces the datacenter's name with a selector if there is a choice. The list comes from the agent's own datacenter, because the one on display may be unreachable. */
+/** Replaces the datacenter's name with a selector if there is a choice. The list comes from the
+ * agent's own datacenter, because the one on display may be unreachable. */
 async function offerDatacenters() {
-  const known = await callApi('catalog/datacenters', {}, settings.Datacenter).then(response => response.data, () => []);
+  const known = await callApi("catalog/datacenters", {}, settings.Datacenter).then(
+    (response) => response.data,
+    () => [],
+  );
   const names = [...new Set([settings.Datacenter, ...known, datacenter])].sort();
-  const select = document.getElementById('datacenters');
-  select.replaceChildren(...names.map(name => h('option', { selected: name === datacenter }, name)));
-  select.onchange = () => location.search = select.value === settings.Datacenter ? '' : new URLSearchParams({ dc: select.value });
+  const select = document.getElementById("datacenters");
+  select.replaceChildren(
+    ...names.map((name) => h("option", { selected: name === datacenter }, name)),
+  );
+  select.onchange = () =>
+    (location.search =
+      select.value === settings.Datacenter ? "" : new URLSearchParams({ dc: select.value }));
   select.hidden = names.length < 2;
-  document.getElementById('datacenter').hidden = !select.hidden;
+  document.getElementById("datacenter").hidden = !select.hidden;
 }
 
-document.getElementById('datacenter').textContent = datacenter;
+document.getElementById("datacenter").textContent = datacenter;
 offerDatacenters();
-document.getElementById('token').value = sessionStorage.getItem('token') ?? '';
-Object.assign(document.getElementById('login'), {
+document.getElementById("token").value = sessionStorage.getItem("token") ?? "";
+Object.assign(document.getElementById("login"), {
   hidden: !settings.ACLs,
   onsubmit(event) {
     event.preventDefault();
-    sessionStorage.setItem('token', document.getElementById('token').value.trim());
+    sessionStorage.setItem("token", document.getElementById("token").value.trim());
     route(event);
   },
 });
-addEventListener('hashchange', route);
-addEventListener('keydown', event => {
-  const search = main.querySelector('[type=search]');
-  if (event.key === '/' && search && !event.target.matches('input, textarea')) {
+addEventListener("hashchange", route);
+addEventListener("keydown", (event) => {
+  const search = main.querySelector("[type=search]");
+  if (event.key === "/" && search && !event.target.matches("input, textarea")) {
     event.preventDefault();
     search.focus();
   }
 });
-document.addEventListener('visibilitychange', () => view.interrupt());
+document.addEventListener("visibilitychange", () => view.interrupt());
 route();

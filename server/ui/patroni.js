@@ -1,118 +1,331 @@
-// The Patroni clusters on the Overview page: who holds each leader lock, and whom DNS names as primary.
+// The Patroni clusters on the Overview page: who holds each leader lock, and whom DNS names as
+// primary.
 
-import { callApi, card, clock, groupBy, h, link, reason, settings, size, state, table } from './parts.js';
+import {
+  callApi,
+  card,
+  clock,
+  groupBy,
+  h,
+  link,
+  reason,
+  settings,
+  size,
+  state,
+  table,
+} from "./parts.js";
 
-const CLUSTERS = 'operator/patroni';
-/** The live queries for the Patroni clusters. The worst ones are always current. On a large site, the complete list is refreshed less often. */
-export const CLUSTER_SOURCES = [`${CLUSTERS}?sort=status&limit=100`, { path: CLUSTERS, paced: true }];
+const CLUSTERS = "operator/patroni";
+/** The live queries for the Patroni clusters. The worst ones are always current. On a large site,
+ * the complete list is refreshed less often. */
+export const CLUSTER_SOURCES = [
+  `${CLUSTERS}?sort=status&limit=100`,
+  { path: CLUSTERS, paced: true },
+];
 /** Combines the responses of CLUSTER_SOURCES into one list. */
-export const mergeClusters = (worst, all) => [...new Map([...all ?? [], ...worst ?? []].map(cluster => [cluster.LeaderKey, cluster])).values()];
+export const mergeClusters = (worst, all) => [
+  ...new Map(
+    [...(all ?? []), ...(worst ?? [])].map((cluster) => [cluster.LeaderKey, cluster]),
+  ).values(),
+];
 
-const nameOf = cluster => cluster.LeaderKey.replace(/^service\/|\/leader$/g, '');
-const who = instance => instance.Member || `${instance.ID} on ${instance.Node}`;
-const isStale = instance => instance.StaleClaim && !instance.Checks.length;
-// If a file defines the primary's service, every replica has an omitted instance whose check fails. That is normal.
-const isStandby = instance => instance.Declared && instance.Omitted && instance.Checks.length > 0;
+const nameOf = (cluster) => cluster.LeaderKey.replace(/^service\/|\/leader$/g, "");
+const who = (instance) => instance.Member || `${instance.ID} on ${instance.Node}`;
+const isStale = (instance) => instance.StaleClaim && !instance.Checks.length;
+// If a file defines the primary's service, every replica has an omitted instance whose check fails.
+// That is normal.
+const isStandby = (instance) => instance.Declared && instance.Omitted && instance.Checks.length > 0;
 /** Adds what a server of release 0.4.0 does not report. */
-const complete = cluster => ({ FormerPrimaries: [], ...cluster, Problems: cluster.Problems ?? [cluster.Status].filter(status => status !== 'ok').map(Status => (
-  { Status, Severity: Status === 'unknown' ? 'info' : 'critical', Summary: `Patroni cluster ${nameOf(cluster)} has the status ${Status}.` })) });
-const troubles = cluster => cluster.Problems.filter(problem => problem.Severity !== 'info');
-/** Orders problems: a former primary first, then the other critical ones, then warnings, then none. */
-const rank = problem => problem?.Status === 'former-primary' ? 0 : { critical: 1, warning: 2 }[problem?.Severity] ?? 3;
+const complete = (cluster) => ({
+  FormerPrimaries: [],
+  ...cluster,
+  Problems:
+    cluster.Problems ??
+    [cluster.Status]
+      .filter((status) => status !== "ok")
+      .map((Status) => ({
+        Status,
+        Severity: Status === "unknown" ? "info" : "critical",
+        Summary: `Patroni cluster ${nameOf(cluster)} has the status ${Status}.`,
+      })),
+});
+const troubles = (cluster) => cluster.Problems.filter((problem) => problem.Severity !== "info");
+/** Orders problems: a former primary first, then the other critical ones, then warnings, then
+ * none. */
+const rank = (problem) =>
+  problem?.Status === "former-primary" ? 0 : ({ critical: 1, warning: 2 }[problem?.Severity] ?? 3);
 
-/** Says why the instance is omitted from the primary's name, or why it is kept in DNS. Returns false if neither applies. */
-export const ruling = (cluster, instance) => instance.StaleClaim
-  ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
-  : instance.Kept && 'Kept in DNS although its node is marked as failed, because it still renews its session or accepts connections.';
+/** Says why the instance is omitted from the primary's name, or why it is kept in DNS. Returns
+ * false if neither applies. */
+export const ruling = (cluster, instance) =>
+  instance.StaleClaim
+    ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
+    : instance.Kept &&
+      "Kept in DNS although its node is marked as failed, " +
+        "because it still renews its session or accepts connections.";
 
-/** Returns [severity, description, advice] for each problem of the clusters, the most severe first. */
-export const problemsOf = clusters => clusters.map(complete).flatMap(troubles).sort((a, b) => rank(a) - rank(b)).map(one => [one.Severity, one.Summary, one.Advice]);
+/** Returns [severity, description, advice] for each problem of the clusters, the most severe
+ * first. */
+export const problemsOf = (clusters) =>
+  clusters
+    .map(complete)
+    .flatMap(troubles)
+    .sort((a, b) => rank(a) - rank(b))
+    .map((one) => [one.Severity, one.Summary, one.Advice]);
 
-/** Returns the critical checks that mean trouble. A service for replicas fails its check on the primary, and the reverse, by design:
- * Patroni answers 503 on the path of a role that the member does not have. The rule is that of check_reflects_role in the audit. */
+/** Returns the critical checks that mean trouble. A service for replicas fails its check on the
+ * primary, and the reverse, by design: Patroni answers 503 on the path of a role that the member
+ * does not have. The rule is that of check_reflects_role in the audit. */
 export function unexpected(failing, clusters) {
-  const expected = new Set(clusters.flatMap(({ Holder, Members }) => Members.map(member => `${member.Name === Holder ? 'replica' : 'primary'} ${member.Node}`)));
-  return failing.filter(check => {
-    const url = !check.Output && check.Type === 'http' ? '/replica' : check.Output.match(/:\/\/[^ "?]*/)?.[0] ?? '';
-    const [, replica, primary] = url.match(/\/(?:(replica|a?sync(?:hronous)?)|(primary|master|leader|read-write|standby.leader)):?$/) ?? [];
-    return !(check.ServiceID && (replica || primary) && expected.has(`${replica ? 'replica' : 'primary'} ${check.Node}`));
+  const expected = new Set(
+    clusters.flatMap(({ Holder, Members }) =>
+      Members.map((member) => `${member.Name === Holder ? "replica" : "primary"} ${member.Node}`),
+    ),
+  );
+  return failing.filter((check) => {
+    const url =
+      !check.Output && check.Type === "http"
+        ? "/replica"
+        : (check.Output.match(/:\/\/[^ "?]*/)?.[0] ?? "");
+    const [, replica, primary] =
+      url.match(
+        /\/(?:(replica|a?sync(?:hronous)?)|(primary|master|leader|read-write|standby.leader)):?$/,
+      ) ?? [];
+    return !(
+      check.ServiceID &&
+      (replica || primary) &&
+      expected.has(`${replica ? "replica" : "primary"} ${check.Node}`)
+    );
   });
 }
 
 function dismissal(cluster, question, which) {
   const path = `${CLUSTERS}/dismiss?${new URLSearchParams({ key: cluster.LeaderKey, ...which })}`;
-  // The attribute makes two buttons differ, so that redrawing replaces the handler of a reused element.
-  return h('button', { 'data-path': path, onclick: () => confirm(question) && callApi(path, { method: 'PUT' }).catch(error => alert(error.message)) }, 'Dismiss');
+  // The attribute makes two buttons differ, so that redrawing replaces the handler of a reused
+  // element.
+  return h(
+    "button",
+    {
+      "data-path": path,
+      onclick: () =>
+        confirm(question) &&
+        callApi(path, { method: "PUT" }).catch((error) => alert(error.message)),
+    },
+    "Dismiss",
+  );
 }
 
 function formerPrimary(cluster, { Name, Node, Address, Since, Reporting }) {
-  return h('p', h('strong.critical', `${Name} may still accept writes.`), Address && ` Its PostgreSQL is at ${Address}`, Node && [', on ', link('nodes', Node)], Address && '.',
-    Reporting ? ' It reports that it is a primary, but does not hold the lock.'
-      : [Since && [' It was replaced at ', clock(Since), '.'], ' ',
-        dismissal(cluster, `Is PostgreSQL on ${Name} stopped or read-only? Dismiss the warning only if you have checked.`, { member: Name })]);
+  return h(
+    "p",
+    h("strong.critical", `${Name} may still accept writes.`),
+    Address && ` Its PostgreSQL is at ${Address}`,
+    Node && [", on ", link("nodes", Node)],
+    Address && ".",
+    Reporting
+      ? " It reports that it is a primary, but does not hold the lock."
+      : [
+          Since && [" It was replaced at ", clock(Since), "."],
+          " ",
+          dismissal(
+            cluster,
+            `Is PostgreSQL on ${Name} stopped or read-only? ` +
+              "Dismiss the warning only if you have checked.",
+            { member: Name },
+          ),
+        ],
+  );
 }
 
 function dnsOf(cluster, instance) {
-  const note = instance.Foreign ? 'Belongs to another cluster.' : ruling(cluster, instance) || instance.Tied === false && 'Not tied to the lock.';
-  const wrong = instance.Foreign || instance.Member && instance.Member !== cluster.Holder;
-  const named = instance.Primary ? state(wrong ? 'critical' : 'passing', 'primary')
-    : isStale(instance) ? state('warning', 'omitted')
-      : instance.Checks.length ? state('critical', 'not in DNS') : state('passing', 'in DNS');
-  return h('div', named, ' ', h('small', [instance.Service, ...instance.Tags ?? []].join(' · ')), note && h('div', note),
-    instance.Checks.map(check => h('div', h('code', `${check.CheckID}: ${reason(check)}`))));
+  const note = instance.Foreign
+    ? "Belongs to another cluster."
+    : ruling(cluster, instance) || (instance.Tied === false && "Not tied to the lock.");
+  const wrong = instance.Foreign || (instance.Member && instance.Member !== cluster.Holder);
+  const named = instance.Primary
+    ? state(wrong ? "critical" : "passing", "primary")
+    : isStale(instance)
+      ? state("warning", "omitted")
+      : instance.Checks.length
+        ? state("critical", "not in DNS")
+        : state("passing", "in DNS");
+  return h(
+    "div",
+    named,
+    " ",
+    h("small", [instance.Service, ...(instance.Tags ?? [])].join(" · ")),
+    note && h("div", note),
+    instance.Checks.map((check) => h("div", h("code", `${check.CheckID}: ${reason(check)}`))),
+  );
 }
 
 function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
-  const instances = groupBy(Instances.filter(one => !isStandby(one)), who);
-  const members = new Map(Members.map(member => [member.Name, member]));
-  const formers = new Map(FormerPrimaries.map(former => [former.Name, former]));
-  const order = (a, b) => formers.has(b) - formers.has(a) || (b === Holder) - (a === Holder) || a.localeCompare(b);
-  return [...new Set([...formers.keys(), ...members.keys(), ...instances.keys()])].sort(order).map(name => {
-    const member = members.get(name);
-    const own = instances.get(name) ?? [];
-    const node = member?.Node ?? own[0]?.Node ?? formers.get(name)?.Node;
-    const running = ['running', 'streaming'].includes(member?.State) ? 'passing' : 'warning';
-    return [name, node ? link('nodes', node) : '',
-      member ? state(formers.has(name) ? 'critical' : running, `${member.Role || '?'}, ${member.State || '?'}`)
-        : formers.has(name) || own[0].Member ? state('critical', 'not reporting') : state('warning', 'not a member'),
-      member?.LagBytes === undefined ? '' : size(member.LagBytes), own.map(dns)];
-  });
+  const instances = groupBy(
+    Instances.filter((one) => !isStandby(one)),
+    who,
+  );
+  const members = new Map(Members.map((member) => [member.Name, member]));
+  const formers = new Map(FormerPrimaries.map((former) => [former.Name, former]));
+  const order = (a, b) =>
+    formers.has(b) - formers.has(a) || (b === Holder) - (a === Holder) || a.localeCompare(b);
+  return [...new Set([...formers.keys(), ...members.keys(), ...instances.keys()])]
+    .sort(order)
+    .map((name) => {
+      const member = members.get(name);
+      const own = instances.get(name) ?? [];
+      const node = member?.Node ?? own[0]?.Node ?? formers.get(name)?.Node;
+      const running = ["running", "streaming"].includes(member?.State) ? "passing" : "warning";
+      return [
+        name,
+        node ? link("nodes", node) : "",
+        member
+          ? state(
+              formers.has(name) ? "critical" : running,
+              `${member.Role || "?"}, ${member.State || "?"}`,
+            )
+          : formers.has(name) || own[0].Member
+            ? state("critical", "not reporting")
+            : state("warning", "not a member"),
+        member?.LagBytes === undefined ? "" : size(member.LagBytes),
+        own.map(dns),
+      ];
+    });
 }
 
 function earlyFailover({ State, DelayMillis, Description }) {
-  if (State === 'off') return h('small', 'off');
-  return [State === 'armed' ? state('passing', `armed, ${DelayMillis / 1000} s`) : state('warning', 'not armed'), ' ', Description];
+  if (State === "off") return h("small", "off");
+  return [
+    State === "armed"
+      ? state("passing", `armed, ${DelayMillis / 1000} s`)
+      : state("warning", "not armed"),
+    " ",
+    Description,
+  ];
 }
 
 function clusterCard(cluster) {
-  const { LeaderKey, Holder, HolderNode, Paused, SynchronousMode, EarlyFailover, Members, Instances, FormerPrimaries, Problems } = cluster;
-  const has = (...statuses) => Problems.some(problem => statuses.includes(problem.Status));
-  const named = Instances.filter(instance => instance.Primary);
-  const synchronous = Members.filter(member => member.Synchronous).map(member => member.Name).join(', ');
-  const rows = memberRows(cluster, instance => dnsOf(cluster, instance));
-  const dnsName = ({ Tags, Service }) => [Tags?.find(tag => /^(primary|master|standby-leader)$/i.test(tag)), Service, 'service', settings.Domain].filter(Boolean).join('.');
-  const unprotected = Problems.find(problem => problem.Status === 'unprotected');
-  return card(['Patroni cluster ', link('locks', LeaderKey, nameOf(cluster))],
-    FormerPrimaries.slice(0, 10).map(former => formerPrimary(cluster, former)),
-    has('no-replica') && h('p', h('strong.warning', 'No replica is running.'), ' ', dismissal(cluster, 'Is this cluster meant to have only one member?', { 'no-replica': '' })),
-    h('dl',
-      h('dt', 'Lock holder'), h('dd', Holder === undefined ? state('critical', 'nobody') : [state('passing', Holder), HolderNode && [' on ', link('nodes', HolderNode)]]),
-      h('dt', 'DNS names'), h('dd', named.map(one => h('div', state(has('no-primary', 'wrong-name', 'shared-name') ? 'warning' : 'passing', who(one)),
-        ` at ${one.Address} port ${one.Port}, as `, link('services', one.Service, dnsName(one)))),
-      has('unknown') ? h('small', 'This token may not read all instances.')
-        : !named.length && (Instances.length || has('not-in-dns') ? state('critical', 'nobody') : h('small', 'Unknown. No service is tied to this cluster.'))),
-      unprotected && [h('dt', 'Protection'), h('dd', state('warning', 'unprotected'), ' ', unprotected.Summary.replace(/^.*? is unprotected/, 'Reason'), ' ', unprotected.Advice)],
-      Paused && [h('dt', 'Failover'), h('dd', state('warning', 'paused'), ' Patroni does not fail over until you run patronictl resume.')],
-      SynchronousMode && [h('dt', 'Sync standby'), h('dd', synchronous ? state('passing', synchronous) : state('warning', 'none'))],
-      EarlyFailover && [h('dt', 'Early failover'), h('dd', earlyFailover(EarlyFailover))]),
-    rows.length > 0 && table(['Member', 'Node', 'Patroni reports', 'Lag', 'DNS'], rows));
+  const {
+    LeaderKey,
+    Holder,
+    HolderNode,
+    Paused,
+    SynchronousMode,
+    EarlyFailover,
+    Members,
+    Instances,
+    FormerPrimaries,
+    Problems,
+  } = cluster;
+  const has = (...statuses) => Problems.some((problem) => statuses.includes(problem.Status));
+  const named = Instances.filter((instance) => instance.Primary);
+  const synchronous = Members.filter((member) => member.Synchronous)
+    .map((member) => member.Name)
+    .join(", ");
+  const rows = memberRows(cluster, (instance) => dnsOf(cluster, instance));
+  const dnsName = ({ Tags, Service }) =>
+    [
+      Tags?.find((tag) => /^(primary|master|standby-leader)$/i.test(tag)),
+      Service,
+      "service",
+      settings.Domain,
+    ]
+      .filter(Boolean)
+      .join(".");
+  const unprotected = Problems.find((problem) => problem.Status === "unprotected");
+  return card(
+    ["Patroni cluster ", link("locks", LeaderKey, nameOf(cluster))],
+    FormerPrimaries.slice(0, 10).map((former) => formerPrimary(cluster, former)),
+    has("no-replica") &&
+      h(
+        "p",
+        h("strong.warning", "No replica is running."),
+        " ",
+        dismissal(cluster, "Is this cluster meant to have only one member?", { "no-replica": "" }),
+      ),
+    h(
+      "dl",
+      h("dt", "Lock holder"),
+      h(
+        "dd",
+        Holder === undefined
+          ? state("critical", "nobody")
+          : [state("passing", Holder), HolderNode && [" on ", link("nodes", HolderNode)]],
+      ),
+      h("dt", "DNS names"),
+      h(
+        "dd",
+        named.map((one) =>
+          h(
+            "div",
+            state(has("no-primary", "wrong-name", "shared-name") ? "warning" : "passing", who(one)),
+            ` at ${one.Address} port ${one.Port}, as `,
+            link("services", one.Service, dnsName(one)),
+          ),
+        ),
+        has("unknown")
+          ? h("small", "This token may not read all instances.")
+          : !named.length &&
+              (Instances.length || has("not-in-dns")
+                ? state("critical", "nobody")
+                : h("small", "Unknown. No service is tied to this cluster.")),
+      ),
+      unprotected && [
+        h("dt", "Protection"),
+        h(
+          "dd",
+          state("warning", "unprotected"),
+          " ",
+          unprotected.Summary.replace(/^.*? is unprotected/, "Reason"),
+          " ",
+          unprotected.Advice,
+        ),
+      ],
+      Paused && [
+        h("dt", "Failover"),
+        h(
+          "dd",
+          state("warning", "paused"),
+          " Patroni does not fail over until you run patronictl resume.",
+        ),
+      ],
+      SynchronousMode && [
+        h("dt", "Sync standby"),
+        h("dd", synchronous ? state("passing", synchronous) : state("warning", "none")),
+      ],
+      EarlyFailover && [h("dt", "Early failover"), h("dd", earlyFailover(EarlyFailover))],
+    ),
+    rows.length > 0 && table(["Member", "Node", "Patroni reports", "Lag", "DNS"], rows),
+  );
 }
 
-/** Draws the clusters, starting with those that have a problem, and then those that are paused or have a failing instance. */
+/** Draws the clusters, starting with those that have a problem, and then those that are paused or
+ * have a failing instance. */
 export function clusterCards(view, clusters) {
-  const isWhole = cluster => !cluster.Paused && cluster.Instances.every(one => !one.Checks.length || isStandby(one));
-  const sorted = clusters.map(complete).sort((a, b) => rank(troubles(a)[0]) - rank(troubles(b)[0]) || isWhole(a) - isWhole(b) || a.LeaderKey.localeCompare(b.LeaderKey));
-  const textOf = ({ LeaderKey, Status, Paused, Members, Instances, FormerPrimaries }) => [LeaderKey, Status, Paused ? 'paused' : '',
-    ...[...Members, ...FormerPrimaries, ...Instances].flatMap(one => [one.Name, one.Node, one.Service, one.Address])].join(' ');
-  return view.found(sorted, textOf, shown => shown.length || !sorted.length ? shown.map(clusterCard) : card(null, h('p', 'No Patroni cluster matches the search.')));
+  const isWhole = (cluster) =>
+    !cluster.Paused && cluster.Instances.every((one) => !one.Checks.length || isStandby(one));
+  const sorted = clusters
+    .map(complete)
+    .sort(
+      (a, b) =>
+        rank(troubles(a)[0]) - rank(troubles(b)[0]) ||
+        isWhole(a) - isWhole(b) ||
+        a.LeaderKey.localeCompare(b.LeaderKey),
+    );
+  const textOf = ({ LeaderKey, Status, Paused, Members, Instances, FormerPrimaries }) =>
+    [
+      LeaderKey,
+      Status,
+      Paused ? "paused" : "",
+      ...[...Members, ...FormerPrimaries, ...Instances].flatMap((one) => [
+        one.Name,
+        one.Node,
+        one.Service,
+        one.Address,
+      ]),
+    ].join(" ");
+  return view.found(sorted, textOf, (shown) =>
+    shown.length || !sorted.length
+      ? shown.map(clusterCard)
+      : card(null, h("p", "No Patroni cluster matches the search.")),
+  );
 }

@@ -20,7 +20,11 @@ const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 function next() {
   attempt += 1;
-  return new Consul({ host: addresses[attempt % addresses.length], port, defaults: { timeout: 5000 } });
+  return new Consul({
+    host: addresses[attempt % addresses.length],
+    port,
+    defaults: { timeout: 5000 },
+  });
 }
 
 async function hold(client, session) {
@@ -41,7 +45,7 @@ async function forget(session) {
     try {
       await next().session.destroy(session);
       return;
-    } catch (error) {
+    } catch {
       await sleep(100);
     }
   }
@@ -54,13 +58,15 @@ async function main() {
   while (!over) {
     try {
       if (session === null) {
-        session = (await client.session.create({ name: "elect", checks: [], ttl: "30s", lockdelay: "0s" })).ID;
+        session = (
+          await client.session.create({ name: "elect", checks: [], ttl: "30s", lockdelay: "0s" })
+        ).ID;
       }
       await client.session.renew(session);
       if (!(await hold(client, session))) {
         await sleep(20);
       }
-    } catch (error) {
+    } catch {
       await forget(session);
       session = null;
       client = next();

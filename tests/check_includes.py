@@ -39,8 +39,8 @@ MODULES = (
     (
         "server/state",
         "*",
-        KV
-        + " session server/patroni/keys server/base/duration.h server/base/json.h server/base/rune.h",
+        KV + " session server/patroni/keys server/base/duration.h server/base/json.h"
+        " server/base/rune.h",
     ),
     (
         "server/patroni/status",
@@ -78,8 +78,8 @@ MODULES = (
     (
         "server/replica",
         "replica.h",
-        BASE
-        + " raft session server/net server/patroni/keys server/patroni/rules server/state server/snapshot server/gossip",
+        BASE + " raft session server/net server/patroni/keys server/patroni/rules server/state"
+        " server/snapshot server/gossip",
     ),
     (
         "server/reconcile",
@@ -104,34 +104,35 @@ MODULES = (
     (
         "server/http",
         "http.h",
-        BASE
-        + " server/net server/patroni/rules/primary_write.h server/state server/snapshot server/forward server/replica",
+        BASE + " server/net server/patroni/rules/primary_write.h server/state server/snapshot"
+        " server/forward server/replica",
     ),
     (
         "server/acl_replication",
         "acl_fetch.h acl_lookup.h acl_replicator.h",
-        BASE
-        + " server/state server/config/config.h server/json/acl_json.h server/forward server/replica",
+        BASE + " server/state server/config/config.h server/json/acl_json.h server/forward"
+        " server/replica",
     ),
     (
         "server/query",
         "query.h query_dns.h query_fetch.h",
         BASE
-        + " dns/dns.h server/state server/regex server/config/config.h server/config/metadata.h server/json/query_json.h"
-        " server/net/http_writer.h server/forward server/replica server/acl_replication/acl_lookup.h",
+        + " dns/dns.h server/state server/regex server/config/config.h server/config/metadata.h"
+        " server/json/query_json.h server/net/http_writer.h server/forward server/replica"
+        " server/acl_replication/acl_lookup.h",
     ),
     (
         "server/mirror",
         "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
         BASE
-        + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h server/forward server/query/query_fetch.h"
-        " server/feed/feed_message.h",
+        + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h"
+        " server/forward server/query/query_fetch.h server/feed/feed_message.h",
     ),
     (
         "server/sync",
         "*",
-        BASE
-        + " server/state server/config/config.h server/forward server/replica server/agent server/net/http_writer.h server/net/port_watch.h server/patroni/rules/early.h"
+        BASE + " server/state server/config/config.h server/forward server/replica server/agent"
+        " server/net/http_writer.h server/net/port_watch.h server/patroni/rules/early.h"
         " server/acl_replication/acl_lookup.h",
     ),
     (
@@ -142,14 +143,14 @@ MODULES = (
     (
         "server/consul/migrate",
         "admission.h server_takeover.h takeover_settings.h",
-        BASE
-        + " session server/net/port.h server/state server/config/config.h server/gossip server/forward/upstream.h server/replica server/http",
+        BASE + " session server/net/port.h server/state server/config/config.h server/gossip"
+        " server/forward/upstream.h server/replica server/http",
     ),
     (
         "server/consul/rpc",
         "rpc.h rpc_port.h",
-        BASE
-        + " server/net server/config/config.h server/consul/records server/replica server/http server/consul/migrate/server_takeover.h",
+        BASE + " server/net server/config/config.h server/consul/records server/replica server/http"
+        " server/consul/migrate/server_takeover.h",
     ),
     (
         "server/federation",
@@ -159,55 +160,59 @@ MODULES = (
     (
         "server/acl",
         "server_acl.h",
-        "kv dns/dns.h server/base server/state/site_token.h server/replica server/acl_replication/acl_replicator.h",
+        "kv dns/dns.h server/base server/state/site_token.h server/replica"
+        " server/acl_replication/acl_replicator.h",
     ),
     (
         "server/auto_encrypt",
         "*",
-        "kv server/base server/net server/pki server/state server/config/config.h server/gossip server/replica",
+        "kv server/base server/net server/pki server/state server/config/config.h server/gossip"
+        " server/replica",
     ),
     (
         "server/report",
         "*",
-        "raft/raft.h kv/util session server/base server/state server/patroni/status server/explain server/config/config.h server/json/record_json.h server/gossip"
-        " server/forward/upstream.h server/replica",
+        "raft/raft.h kv/util session server/base server/state server/patroni/status server/explain"
+        " server/config/config.h server/json/record_json.h server/gossip server/forward/upstream.h"
+        " server/replica",
     ),
     (
         "server/backup",
         "*",
         BASE
-        + " server/snapshot/archive.h server/config/config.h server/check/script.h server/replica server/http",
+        + " server/snapshot/archive.h server/config/config.h server/check/script.h server/replica"
+        " server/http",
     ),
     (
         "server/audit",
         "audit.h audit_findings.h audit_responder.h",
-        BASE
-        + " dns/dns.h session server/patroni/keys server/state server/patroni/status server/explain server/config/config.h server/gossip server/forward server/replica",
+        BASE + " dns/dns.h session server/patroni/keys server/state server/patroni/status"
+        " server/explain server/config/config.h server/gossip server/forward server/replica",
     ),
     (
         "server/v1",
         "v1.h acl_secondary.h",
-        BASE
-        + " session server/net server/pki server/state server/regex server/filter server/json server/patroni/status server/explain server/snapshot server/config"
-        " server/gossip/core server/gossip server/forward server/replica server/reconcile/coordinate_batch.h server/agent server/http"
-        " server/audit server/feed server/backup server/acl_replication server/query server/consul/snapshot"
-        " server/consul/migrate/takeover_settings.h",
+        BASE + " session server/net server/pki server/state server/regex server/filter server/json"
+        " server/patroni/status server/explain server/snapshot server/config server/gossip/core"
+        " server/gossip server/forward server/replica server/reconcile/coordinate_batch.h"
+        " server/agent server/http server/audit server/feed server/backup server/acl_replication"
+        " server/query server/consul/snapshot server/consul/migrate/takeover_settings.h",
     ),
     (
         "server/daemon",
         "daemon.h daemon_dns.h preflight.h",
-        BASE
-        + " dns/dns.h server/net server/state server/regex server/config server/gossip server/agent server/http server/mirror/dns_feed.h"
-        " server/consul/migrate/admission.h server/pki server/auto_encrypt/client_certificate.h server/v1"
-        " server/audit server/backup/backup_status.h server/consul/migrate/takeover_settings.h",
+        BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip"
+        " server/agent server/http server/mirror/dns_feed.h server/consul/migrate/admission.h"
+        " server/pki server/auto_encrypt/client_certificate.h server/v1 server/audit"
+        " server/backup/backup_status.h server/consul/migrate/takeover_settings.h",
     ),
     (
         "server/role",
         "role.h",
-        BASE
-        + " server/net/port.h server/config server/gossip server/forward server/replica server/reconcile server/consul/subscribe"
-        " server/feed server/query/query_dns.h server/mirror server/sync server/consul/migrate server/consul/rpc server/federation server/acl"
-        " server/auto_encrypt server/backup server/report server/v1 server/daemon",
+        BASE + " server/net/port.h server/config server/gossip server/forward server/replica"
+        " server/reconcile server/consul/subscribe server/feed server/query/query_dns.h"
+        " server/mirror server/sync server/consul/migrate server/consul/rpc server/federation"
+        " server/acl server/auto_encrypt server/backup server/report server/v1 server/daemon",
     ),
     ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
     (
@@ -218,9 +223,9 @@ MODULES = (
     (
         "server/cli",
         "cli.h",
-        BASE
-        + " raft session server/net server/pki server/regex server/snapshot server/config server/json server/check server/agent"
-        " server/state/site_token.h server/consul/snapshot server/daemon/preflight.h server/role server/cli/core server/cli/migrate",
+        BASE + " raft session server/net server/pki server/regex server/snapshot server/config"
+        " server/json server/check server/agent server/state/site_token.h server/consul/snapshot"
+        " server/daemon/preflight.h server/role server/cli/core server/cli/migrate",
     ),
     ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
 )
@@ -358,7 +363,10 @@ def check_unit_tests():
         with open(os.path.join(ROOT, path), encoding="utf-8") as source:
             text = source.read()
         if "RUN_TESTS(argc, argv, " not in text or "cmocka_run_group_tests" in text:
-            yield "%s: main() must use RUN_TESTS(argc, argv, tests, setup, teardown) of tests/unit/support/unit.h" % path
+            yield (
+                "%s: main() must use RUN_TESTS(argc, argv, tests, setup, teardown) of"
+                " tests/unit/support/unit.h"
+            ) % path
         if re.search(r"\bskip\(\)", text):
             yield "%s: use SKIP_BECAUSE instead of skip()" % path
 

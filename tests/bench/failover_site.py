@@ -280,7 +280,8 @@ class Site:
             "a primary",
             lambda: self.holder()
             and self.old.sql(
-                "SET synchronous_commit = local; CREATE TABLE IF NOT EXISTS t (writer text, n int); SELECT 1"
+                "SET synchronous_commit = local; "
+                "CREATE TABLE IF NOT EXISTS t (writer text, n int); SELECT 1"
             ),
         )
         for host in self.databases[1:]:

@@ -1,6 +1,6 @@
 """Writes the files of the conformance scenarios in their one form, which has a line for each step.
 
-    python3 recording.py FILE...    rewrites files in that form, for example after editing them by hand"""
+    python3 recording.py FILE...    rewrites files in that form, for example after manual edits"""
 import json
 import sys
 

@@ -41,7 +41,8 @@ class Browser(webdriver.Chrome):
 
     def texts(self, selector):
         return self.execute_script(
-            "return [...document.querySelectorAll(arguments[0])].map(one => one.value || one.innerText)",
+            "return [...document.querySelectorAll(arguments[0])].map(one => one.value || "
+            "one.innerText)",
             selector,
         )
 
@@ -62,7 +63,10 @@ class Browser(webdriver.Chrome):
 
         def done():
             # One script finds the element, because the page may be redrawn between two commands.
-            script = "return [...document.querySelectorAll(arguments[0])].find(one => (one.value || one.innerText).includes(arguments[1]))"
+            script = (
+                "return [...document.querySelectorAll(arguments[0])].find(one => (one.value || "
+                "one.innerText).includes(arguments[1]))"
+            )
             with contextlib.suppress(WebDriverException):
                 element = self.execute_script(script, selector, text)
                 if element is not None:

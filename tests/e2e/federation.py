@@ -225,7 +225,8 @@ class Federation:
             network.enter(self.home)
             self.home.close()
 
-    # --- faults. Each takes no names for all links, one for the links of that datacenter, or two for one link. ---
+    # --- faults ---
+    # Each takes no names for all links, one for the links of that datacenter, or two for one link.
 
     def pairs(self, names):
         return [

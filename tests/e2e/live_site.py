@@ -35,10 +35,18 @@ export PROCONSUL_RELOAD_SOCKET=/run/proconsul/reload.sock
 unset CONSUL_HTTP_TOKEN
 runs() { [ -e /run/$unit.pid ] && grep -qs '^State:.[^Z]' /proc/$(cat /run/$unit.pid)/status; }
 stop() { if runs; then kill $(cat /run/$unit.pid); fi; while runs; do sleep 0.05; done; }
-spawn() { user=$1; shift; setsid setpriv --reuid $user --regid $user --clear-groups "$@" </dev/null >>/run/$unit.log 2>&1 & echo $! >/run/$unit.pid; }
+spawn() {
+    user=$1; shift
+    setsid setpriv --reuid $user --regid $user --clear-groups "$@" \
+        </dev/null >>/run/$unit.log 2>&1 &
+    echo $! >/run/$unit.pid
+}
 start() {
     cd /
-    if [ $unit = patroni ]; then HOME=/var/lib/postgresql spawn postgres patroni /etc/patroni/config.yml; return; fi
+    if [ $unit = patroni ]; then
+        HOME=/var/lib/postgresql spawn postgres patroni /etc/patroni/config.yml
+        return
+    fi
     install -d -o consul -g consul -m 0700 /run/proconsul %(state)s
     spawn consul %(start)s
     until curl -so /dev/null http://127.0.0.1:8500/; do runs; sleep 0.1; done
@@ -295,8 +303,8 @@ class Site(NetworkCluster):
         )
         replicas = sorted(host.address for host in self.of("db") if host is not primary)
         streaming = (
-            "SELECT client_addr FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND client_addr << $$%s/24$$ ORDER BY 1"
-            % primary.address
+            "SELECT client_addr FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND "
+            "client_addr << $$%s/24$$ ORDER BY 1" % primary.address
         )
         wait_for("the replicas", lambda: primary.sql(streaming).split() == replicas, 180)
         for host in self.running:

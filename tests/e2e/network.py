@@ -131,7 +131,10 @@ class NetworkCluster(cluster.Cluster):
         """Degrades the server's link. "lossy" drops one packet in five in both directions. "slow"
         limits outgoing traffic to 256 kbit/s with a one-second queue. Returns False if the kernel
         lacks support."""
-        loss = "table inet loss { chain %s { type filter hook %s priority 0; numgen random mod 5 == 0 drop; }; }"
+        loss = (
+            "table inet loss { chain %s { type filter hook %s priority 0; "
+            "numgen random mod 5 == 0 drop; }; }"
+        )
         commands = {
             "lossy": [["nft", loss % (hook, hook)] for hook in ("input", "output")],
             "slow": [

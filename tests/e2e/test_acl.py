@@ -100,11 +100,15 @@ def one():
 OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
 # These endpoints filter their results by the caller's permissions instead of denying the request.
 FILTERED = (
-    r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/(journal|patroni)|internal/ui/locks|agent/(members|services|checks)|query)"
+    r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list"
+    r"|operator/(journal|patroni)|internal/ui/locks|agent/(members|services|checks)|query)"
     r"|POST /v1/internal/acl/authorize"
 )
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
-FOR_AGENTS = r"/v1/internal/(node/|service/|ties/|feed|addresses|catalog|note|probes|restarted|rights|dump/.*|nothing|large-call|acl/(policies|roles)/|acl/\w+-batch|ca/.*|query/.*)"
+FOR_AGENTS = (
+    r"/v1/internal/(node/|service/|ties/|feed|addresses|catalog|note|probes|restarted|rights"
+    r"|dump/.*|nothing|large-call|acl/(policies|roles)/|acl/\w+-batch|ca/.*|query/.*)"
+)
 BODIES = {
     "/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"},
     "/v1/catalog/deregister": {"Node": "hidden"},

@@ -361,8 +361,8 @@ def test_an_outage_does_not_affect_known_tokens_even_across_restarts(sites):
     clients = [socket.create_connection((stopping.address, HTTP_PORT)) for _ in range(4)]
     for client, secret in zip(clients, ("unknown", MASTER) * 2):
         client.sendall(
-            b"PUT /v1/acl/token HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: %s\r\nContent-Length: 2\r\n\r\n{}"
-            % secret.encode()
+            b"PUT /v1/acl/token HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: %s\r\n"
+            b"Content-Length: 2\r\n\r\n{}" % secret.encode()
         )
     assert writes(stopping, token) == 200
     for client in clients[:2]:

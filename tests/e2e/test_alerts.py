@@ -136,7 +136,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         line = wait_for(
             "the log message about the lost quorum",
             lambda: re.search(
-                r"a majority of the voters is unreachable: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)",
+                r"a majority of the voters is unreachable: "
+                r"since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)",
                 one.log(),
             ),
             60,

@@ -10,12 +10,8 @@ import dns.query
 import pytest
 
 from cluster import DNS_PORT, wait_for
-from test_disk import (
-    STEADY,
-    build_shim,
-    others_of,
-    shimmed,
-)  # noqa: F401 (build_shim is the fixture "shim")
+from test_disk import STEADY, others_of, shimmed
+from test_disk import build_shim  # noqa: F401 (a fixture)
 from test_primary_name import MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
 
 DELEGATES = "this server is behind, so it answers lookups from another server"

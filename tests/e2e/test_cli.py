@@ -330,7 +330,10 @@ def test_bash_completes_commands_and_options(words, expected, tmp_path):
     script = tmp_path / "completion"
     with open(script, "wb") as file:
         subprocess.run([BINARY, "completion", "bash"], stdout=file, timeout=60, check=True)
-    line = '. "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _proconsul; printf "%s\\n" "${COMPREPLY[@]}"'
+    line = (
+        '. "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _proconsul; printf "%s\\n'
+        '" "${COMPREPLY[@]}"'
+    )
     done = subprocess.run(
         ["bash", "-c", line, str(script), *words],
         capture_output=True,

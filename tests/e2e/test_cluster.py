@@ -37,11 +37,7 @@ class Writer(threading.Thread):
             try:
                 if server.put(key, str(number), timeout=10) is True:
                     self.acknowledged[key] = number
-            except (
-                OSError,
-                ValueError,
-                Exception,
-            ) as error:  # noqa: B014 - any failure means the write was not acknowledged
+            except Exception:  # Any failure means that the write was not acknowledged.
                 del error
                 self.failures += 1
                 # The outcome is unknown, so stop checking this key until a later write to it is

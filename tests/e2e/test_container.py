@@ -27,7 +27,8 @@ ADDRESS = "10.1.2.3"  # address of eth0 in the container
 
 # Makes a debootstrap root resemble a published base image, which has no package lists or caches.
 SLIM = """
-rm -rf /var/lib/apt/lists/* /var/cache/apt/*.bin /var/cache/apt/archives/*.deb /var/lib/dpkg/*-old /var/cache/debconf/*-old
+rm -rf /var/lib/apt/lists/* /var/cache/apt/*.bin /var/cache/apt/archives/*.deb \\
+    /var/lib/dpkg/*-old /var/cache/debconf/*-old
 echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io
 """
 

@@ -63,8 +63,8 @@ LD_LIBRARY_PATH=$3 exec "$2"
 # blocks.
 RESOLVERS = {
     "dnsmasq": (
-        "dnsmasq --no-daemon --conf-file=%(directory)s/conf --no-resolv --no-hosts --user=root --bind-interfaces"
-        " --listen-address=127.0.0.1 --port=%(port)d --log-facility=- --pid-file=",
+        "dnsmasq --no-daemon --conf-file=%(directory)s/conf --no-resolv --no-hosts --user=root "
+        "--bind-interfaces --listen-address=127.0.0.1 --port=%(port)d --log-facility=- --pid-file=",
         {"conf": "%(one)s"},
     ),
     "unbound": (
@@ -223,8 +223,10 @@ negative-time-to-live hosts 20
 %(one)s"""
 # Runs a command with its own /run and with the resolv.conf in $1. /etc/resolv.conf may link into
 # /run.
-PRIVATE_SCRIPT = """mount -t tmpfs tmpfs /run && mkdir /run/nscd /run/postgresql && file=$(readlink -m /etc/resolv.conf) &&
-{ [ -e "$file" ] || install -D /dev/null "$file"; } && mount --bind "$1" "$file" && shift && exec "$@"
+PRIVATE_SCRIPT = """mount -t tmpfs tmpfs /run && mkdir /run/nscd /run/postgresql &&
+file=$(readlink -m /etc/resolv.conf) &&
+{ [ -e "$file" ] || install -D /dev/null "$file"; } &&
+mount --bind "$1" "$file" && shift && exec "$@"
 """
 # The dns_config that the page recommends.
 GUIDE = json.loads(re.search(r"^```json\n(.*?)^```", PAGE, re.S | re.M)[1])["dns_config"]

@@ -161,8 +161,8 @@ def test_tokens_are_checked_on_every_host(site):
         result = server.cli("doctor", "-settle=0s")
         assert (
             result.returncode == 2
-            and "CRITICAL: DNS on agent-100 and server-3 does not resolve primary.main.service.consul."
-            in result.stdout
+            and "CRITICAL: DNS on agent-100 and server-3 does not resolve "
+            "primary.main.service.consul." in result.stdout
         )
         result = server.cli("doctor", "-settle=0s", "-ignore=dns-denied", "-format=json")
         assert (result.returncode, json.loads(result.stdout)["Status"]) == (
@@ -204,7 +204,8 @@ def test_each_agents_responses_are_compared(site):
         found = finds(server, "dns-wrong setting-differs")
         assert (
             found["dns-wrong"]["Summary"]
-            == "DNS on agent-100 and server-2 answers primary.main.service.consul with NXDOMAIN instead of 10.0.0.1."
+            == "DNS on agent-100 and server-2 answers primary.main.service.consul with NXDOMAIN "
+            "instead of 10.0.0.1."
         )
         assert (
             found["setting-differs"]["Nodes"] == ["server-2"]

@@ -209,8 +209,8 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         assert "from 10.213.77.12, through agent db-12, on server server-" in words
         # The connection is not refused if a check is in progress at the moment of the kill.
         assert re.search(
-            r"Check service:%s/pg2 became critical .*(connection refused|connection reset by peer|EOF)"
-            % PAIR,
+            r"Check service:%s/pg2 became critical .*(connection refused|connection reset by peer"
+            r"|EOF)" % PAIR,
             words,
         )
         page.sees("Held by pg-ha-cluster-pg1 on db-11")

@@ -18,12 +18,25 @@ from cluster import BINARY, Cluster, Server, wait_for
 # Typical configuration files for these Consul releases, in the style that packages and deployment
 # tools write them.
 RELEASES = {
-    "1.8": '"server" = true\nui = true\nbootstrap_expect=3\nraft_protocol = 3\nenable_syslog = true\n"acl" = {\n"enabled" = true\n"tokens" = { "master" = "t" }\n}\n'
-    'addresses = {\n  http = "0.0.0.0"\n  grpc = "0.0.0.0"\n}\nretry_join = [\n  "a.example",\n]\ndisable_update_check = true\n',
-    "1.14": 'ui_config{\n  enabled = true\n}\nbind_addr = "[::]" # all\nadvertise_addr = "127.0.0.1"\nretry_join = ["[::1]:8301"]\nports { grpc = 8502, grpc_tls = -1 }\n'
-    'license_path = "/none"\nconnect { enabled = false }\npeering { enabled = false }\nlog_rotate_duration = "24h"\n',
-    "1.22": 'server = true\nraft_logstore { backend = "wal" }\nlimits { request_limits { mode = "permissive" } }\ntls { defaults { tls_min_version = "TLSv1_3" } }\n'
-    'acl { tokens { dns = "t" } }\nservices { name = "a" }\nservices { name = "b" }\nwatches = [{ type = "nodes", args = ["true"] }]\n',
+    "1.8": (
+        '"server" = true\nui = true\nbootstrap_expect=3\nraft_protocol = 3\nenable_syslog = true\n'
+        '"acl" = {\n"enabled" = true\n"tokens" = { "master" = "t" }\n}\naddresses = {\n'
+        '  http = "0.0.0.0"\n  grpc = "0.0.0.0"\n}\nretry_join = [\n  "a.example",\n]\n'
+        "disable_update_check = true\n"
+    ),
+    "1.14": (
+        'ui_config{\n  enabled = true\n}\nbind_addr = "[::]" # all\nadvertise_addr = "127.0.0.1"\n'
+        'retry_join = ["[::1]:8301"]\nports { grpc = 8502, grpc_tls = -1 }\n'
+        'license_path = "/none"\nconnect { enabled = false }\npeering { enabled = false }\n'
+        'log_rotate_duration = "24h"\n'
+    ),
+    "1.22": (
+        'server = true\nraft_logstore { backend = "wal" }\n'
+        'limits { request_limits { mode = "permissive" } }\n'
+        'tls { defaults { tls_min_version = "TLSv1_3" } }\nacl { tokens { dns = "t" } }\n'
+        'services { name = "a" }\nservices { name = "b" }\n'
+        'watches = [{ type = "nodes", args = ["true"] }]\n'
+    ),
 }
 
 
@@ -81,7 +94,10 @@ def test_hcl_of_consuls_releases_is_valid(directory, release):
         ),
         (
             {
-                "a.hcl": 'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\ncheck { name = "c" }'
+                "a.hcl": (
+                    'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\n'
+                    'check { name = "c" }'
+                )
             },
             ["a.hcl:%d:" % line for line in (1, 2, 3, 4)],
         ),
@@ -180,7 +196,10 @@ def receive(listener, pattern):
 def test_syslog_and_the_watchdog_receive_messages(tmp_path):
     class Managed(Server):
         def command(self, path):
-            script = 'mount --bind /dev/null $0/null; mount --rbind $0 /dev; NOTIFY_SOCKET=$0/notify WATCHDOG_USEC=1000000 exec "$@"'
+            script = (
+                "mount --bind /dev/null $0/null; mount --rbind $0 /dev; "
+                'NOTIFY_SOCKET=$0/notify WATCHDOG_USEC=1000000 exec "$@"'
+            )
             return ["unshare", "--mount", "sh", "-ec", script, tmp_path] + super().command(path)
 
     (tmp_path / "null").touch()
@@ -225,7 +244,8 @@ def test_failed_requests_are_logged_with_the_client_without_secrets_and_rate_lim
         10
         <= len(
             re.findall(
-                r"\[ERROR\] agent.http: Request error: method=PUT url=/v1/kv/bad from=127\.\S+ error=",
+                r"\[ERROR\] agent.http: Request error: "
+                r"method=PUT url=/v1/kv/bad from=127\.\S+ error=",
                 server.log(),
             )
         )

@@ -15,11 +15,14 @@ UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service")
 LIFE = r"""
 apt-get install -y /tmp/proconsul_*.deb
 test ! -e /usr/bin/consul
-test "$(stat -c %U:%G:%a /var/lib/proconsul /etc/proconsul.d | xargs)" = "consul:consul:700 root:consul:750"
+test "$(stat -c %U:%G:%a /var/lib/proconsul /etc/proconsul.d | xargs)" = \
+    "consul:consul:700 root:consul:750"
 apt-get install -y /tmp/proconsul-consul_*.deb
-printf 'server = true\nbootstrap_expect = 1\nbind_addr = "127.0.0.1"\n' >>/etc/proconsul.d/proconsul.hcl
+printf 'server = true\nbootstrap_expect = 1\nbind_addr = "127.0.0.1"\n' \
+    >>/etc/proconsul.d/proconsul.hcl
 start() {
-    setpriv --reuid consul --regid consul --clear-groups $(sed -n 's/^ExecStart=//p' /usr/lib/systemd/system/proconsul.service) &
+    setpriv --reuid consul --regid consul --clear-groups \
+        $(sed -n 's/^ExecStart=//p' /usr/lib/systemd/system/proconsul.service) &
     until proconsul kv put started yes; do kill -0 $!; sleep 0.2; done
 }
 stop() { kill $!; wait $! || test $? = 1; }
@@ -29,7 +32,8 @@ consul kv put kept value
 # The name gives way to Consul's package.
 mkdir -p /tmp/consul/DEBIAN /tmp/consul/usr/bin
 echo theirs >/tmp/consul/usr/bin/consul
-printf 'Package: consul\nVersion: 1\nArchitecture: all\nMaintainer: nobody\nDescription: none\n' >/tmp/consul/DEBIAN/control
+printf 'Package: consul\nVersion: 1\nArchitecture: all\nMaintainer: nobody\nDescription: none\n' \
+    >/tmp/consul/DEBIAN/control
 dpkg-deb -b /tmp/consul
 apt-get install -y /tmp/consul.deb
 grep theirs /usr/bin/consul

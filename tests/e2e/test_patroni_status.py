@@ -167,7 +167,10 @@ def test_clusters_are_found_without_services_and_without_members(one):
 def test_a_token_sees_only_what_it_may_read(one):
     member = Member(one, "secret", 1, "primary")
     member.lead()
-    catalog = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } session_prefix "" { policy = "read" }'
+    catalog = (
+        'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } '
+        'session_prefix "" { policy = "read" }'
+    )
     leader = 'key "service/secret/leader" { policy = "read" }'
     assert clusters(one, grant(one, "catalog", catalog)) == {}
     member.write("kv/service/secret/config", pause=True)
@@ -205,8 +208,8 @@ def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
     put(one, "catalog/deregister", {"Node": old.node, "ServiceID": "frozen/pg1"})
     assert status_of(old) == ("former-primary", ["frozen-2"])
     assert (
-        "deregistered while it was omitted from the primary's name: pg1 had not reported its demotion"
-        in history(old)
+        "deregistered while it was omitted from the primary's name: "
+        "pg1 had not reported its demotion" in history(old)
     )
     assert "pg1 on frozen-1 has NOT reported" in history(
         old
@@ -384,7 +387,10 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
 
 def test_the_list_can_be_filtered_paged_and_waited_for(one):
     members = [primary(one, "page%d" % number, 1, namespace="paged") for number in range(4)]
-    catalog = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } key_prefix "paged/" { policy = "read" }'
+    catalog = (
+        'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } '
+        'key_prefix "paged/" { policy = "read" }'
+    )
     token = grant(one, "pages", catalog + ' key_prefix "paged/page1/" { policy = "deny" }')
 
     def get(**query):
@@ -486,7 +492,8 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.screen(360, 800)
             assert page.execute_script(
                 """return [...document.querySelectorAll('td[data-head=Address] > div')]
-                .every(cell => cell.offsetHeight < 2 * parseFloat(getComputedStyle(cell).lineHeight) - 1)"""
+                .every(cell =>
+                    cell.offsetHeight < 2 * parseFloat(getComputedStyle(cell).lineHeight) - 1)"""
             )
             page.screen(1200, 800)
             page.click("Services")

@@ -232,8 +232,8 @@ def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
 
     for server in cluster.servers:
         assert (
-            'holds the lock: node=failover-n1 service_id="failover/m1" key="service/failover/leader" holder="m2"'
-            in server.log()
+            'holds the lock: node=failover-n1 service_id="failover/m1" '
+            'key="service/failover/leader" holder="m2"' in server.log()
         )
         assert gauges(server)['consul_primary_not_holder{member="failover-n1/failover/m1"}'] == 1
 

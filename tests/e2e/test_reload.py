@@ -23,11 +23,15 @@ with open(os.path.join(ROOT, "server", "config", "config_keys.c"), encoding="utf
 
 # A reload applies these keys, which do not control access. Other tests check their effect.
 NOT_SECURITY = (
-    r"services?|checks?|watches|recursors|log_level|dns_config\..*|limits\..*|raft_snapshot_.*|raft_trailing_logs"
-    r"|check_update_interval|check_output_max_size|discard_check_output|session_check_grace|leave_ends_sessions"
-    r"|backup\..*|http_config\.(.*_timeout|max_header_bytes)"
+    r"services?|checks?|watches|recursors|log_level|dns_config\..*|limits\..*|raft_snapshot_.*"
+    r"|raft_trailing_logs|check_update_interval|check_output_max_size|discard_check_output"
+    r"|session_check_grace|leave_ends_sessions|backup\..*|http_config\.(.*_timeout"
+    r"|max_header_bytes)"
 )
-SECURITY = r"auto_encrypt\.(allow_tls|.*_san)|acl.*|tls.*|verify_.*|encrypt.*|.*_cidrs|http_config\..*|.*_script_checks"
+SECURITY = (
+    r"auto_encrypt\.(allow_tls|.*_san)|acl.*|tls.*|verify_.*|encrypt.*|.*_cidrs|http_config\..*"
+    r"|.*_script_checks"
+)
 BY_KIND = {
     "BOOL": True,
     "INT": 7,

@@ -21,7 +21,10 @@ CLIENT = {"Node": "client1", "ID": "a2af8849-d774-490d-47a4-a3732265a1b2", "Addr
 MOMENTARY = {"Index", "KnownLeader", "Hash", "$time", "LastIndex", "LastTerm", "ConsistencyLevel"}
 # Methods for which Proconsul deliberately differs from Consul: pattern -> expected error or reply.
 OTHERWISE = {
-    r"Intention\.(Apply|Get)|ConfigEntry\..*|FederationState\..*|Catalog\.ServiceList|ACL\.(List|Get|Apply)": "not supported by Proconsul",
+    (
+        r"Intention\.(Apply|Get)|ConfigEntry\..*|FederationState\..*|Catalog\.ServiceList"
+        r"|ACL\.(List|Get|Apply)"
+    ): "not supported by Proconsul",
     r"ConnectCA\.(Conf.*|Sign)|DiscoveryChain\.Get": "Connect must be enabled",
     r"ConnectCA\.Roots": {"Roots": None},
 }
@@ -267,7 +270,10 @@ def replay_all(server, calls, staged):
 
 @pytest.mark.parametrize(
     "name",
-    "start sync patroni dns kv sessions txn catalog health errors events-coordinates operator left-out command-line".split(),
+    (
+        "start sync patroni dns kv sessions txn catalog health errors events-coordinates operator "
+        "left-out command-line"
+    ).split(),
 )
 def test_recorded_calls_get_the_recorded_replies(server, name):
     wait_for("health", lambda: server.get_json("/v1/operator/autopilot/health"), 60)

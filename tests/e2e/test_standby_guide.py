@@ -119,8 +119,8 @@ def set_link(site, works):
         "exec",
         site.hub,
         "nft",
-        "flush ruleset; table bridge wan { chain forward { type filter hook forward priority 0; %s }; }"
-        % rules,
+        "flush ruleset; table bridge wan { chain forward { type filter hook forward priority 0; "
+        "%s }; }" % rules,
     )
 
 

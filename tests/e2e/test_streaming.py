@@ -30,9 +30,18 @@ SCHEMA = {
     "Batch": "1:Events:*Event",
     "Update": "1:Op:int 2:Instance:Instance",
     "Instance": "1:Node:Node 2:Service:Service 3:Checks:*Check",
-    "Node": "1:ID 2:Node 3:Address 4:Datacenter 5:TaggedAddresses:*Pair 6:Meta:*Pair 10:Locality:Locality",
-    "Service": "2:ID 3:Service 4:Tags:* 5:Address 6:Meta:*Pair 7:Port:int 8:Weights:Weights 15:TaggedAddresses:*Tagged",
-    "Check": "1:Node 2:CheckID 3:Name 4:Status 5:Notes 6:Output 7:ServiceID 8:ServiceName 9:ServiceTags:* 15:Interval 16:Timeout",
+    "Node": (
+        "1:ID 2:Node 3:Address 4:Datacenter 5:TaggedAddresses:*Pair 6:Meta:*Pair "
+        "10:Locality:Locality"
+    ),
+    "Service": (
+        "2:ID 3:Service 4:Tags:* 5:Address 6:Meta:*Pair 7:Port:int 8:Weights:Weights "
+        "15:TaggedAddresses:*Tagged"
+    ),
+    "Check": (
+        "1:Node 2:CheckID 3:Name 4:Status 5:Notes 6:Output 7:ServiceID 8:ServiceName "
+        "9:ServiceTags:* 15:Interval 16:Timeout"
+    ),
     "Locality": "1:Region 2:Zone",
     "Pair": "1:key 2:value",
     "Tagged": "1:key 2:value:Address",

@@ -12,7 +12,10 @@ from cluster import BINARY, blocks, wait_for
 
 BLOCKS = blocks("how-to/systemd.md")
 ENV = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "container": "test"}
-CONFIG = 'data_dir = "/var/lib/proconsul"\nserver = true\nbootstrap_expect = 1\nbind_addr = "127.0.0.1"\n'
+CONFIG = (
+    'data_dir = "/var/lib/proconsul"\nserver = true\nbootstrap_expect = 1\n'
+    'bind_addr = "127.0.0.1"\n'
+)
 
 # Runs the rest of its arguments in a new control group below the current one, and removes that
 # afterwards. $0 is a scratch directory.
@@ -22,7 +25,8 @@ mount -t cgroup2 cgroup2 "$0/cgroup"
 group=$0/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)/proconsul-test-$$
 mkdir "$group"
 trap 'find "$group" -depth -type d -delete' EXIT
-sh -ec 'echo $$ >"$0/cgroup.procs"; exec "$@"' "$group" unshare --cgroup --ipc --mount --net --pid --uts --kill-child "$@"
+sh -ec 'echo $$ >"$0/cgroup.procs"; exec "$@"' "$group" \
+    unshare --cgroup --ipc --mount --net --pid --uts --kill-child "$@"
 """
 
 # Boots systemd without any of this system's units. $0 is the scratch directory. Its "files"
@@ -52,7 +56,10 @@ exec /lib/systemd/systemd --unit=multi-user.target --log-target=null
 """
 
 # Stands in for Patroni, which takes a moment to stop PostgreSQL before it releases its lock.
-PATRONI = "[Service]\nExecStart=sleep infinity\nExecStop=sh -c 'sleep 0.5; proconsul kv delete %N && touch /run/released-%N'\n"
+PATRONI = (
+    "[Service]\nExecStart=sleep infinity\n"
+    "ExecStop=sh -c 'sleep 0.5; proconsul kv delete %N && touch /run/released-%N'\n"
+)
 
 
 class Machine:
@@ -173,7 +180,10 @@ def test_patroni_stops_before_the_agent_at_shutdown(machine, patroni):
 
 def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
     # The unit has no token, and must not need one.
-    acl = 'acl { enabled = true, default_policy = "deny", tokens { initial_management = "secret" } }\n'
+    acl = (
+        'acl { enabled = true, default_policy = "deny", '
+        'tokens { initial_management = "secret" } }\n'
+    )
     machine.configure(acl)
     machine.run("systemctl start proconsul")
     wait_for(
@@ -217,7 +227,8 @@ def test_unused_sockets_reject_clients_until_they_are_configured_again(machine):
     machine.configure('client_addr = "127.0.0.2"\n')
     machine.override("proconsul.socket", "[Socket]\nListenStream=/run/unused.sock\n")
     machine.run(
-        "systemctl start proconsul.socket proconsul.service; proconsul members -http-addr 127.0.0.2:8500"
+        "systemctl start proconsul.socket proconsul.service; "
+        "proconsul members -http-addr 127.0.0.2:8500"
     )
     assert "proconsul.socket listens on 127.0.0.1 port 8500" in machine.log()
     for target in ("127.0.0.1:8500", "127.0.0.1:8600", "--unix-socket /run/unused.sock localhost"):
@@ -271,7 +282,8 @@ def test_the_documented_socket_override_serves_all_addresses(machine):
     machine.configure('client_addr = "0.0.0.0"\n')
     machine.override("proconsul.socket", BLOCKS["socket-override"])
     machine.run(
-        "systemctl start proconsul.socket; proconsul members -http-addr 127.0.0.5:8500; dig -p 8600 @127.0.0.5 consul.service.consul"
+        "systemctl start proconsul.socket; proconsul members -http-addr 127.0.0.5:8500; "
+        "dig -p 8600 @127.0.0.5 consul.service.consul"
     )
     assert "socket unit" not in machine.log()
 
@@ -291,7 +303,9 @@ RESTRICTED_CHECKS = {
     "allow-write": "touch /srv/checks/state",
     "allow-jit": "/usr/bin/python3 -c 'import mmap; mmap.mmap(-1, 4096, prot=7)'",
     "allow-devices": "test -c /dev/disk0",
-    "allow-ping": "/usr/bin/python3 -c 'import socket; socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)'",
+    "allow-ping": (
+        "/usr/bin/python3 -c 'import socket; socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)'"
+    ),
     # Like sudo, this is a set-user-ID program that switches to another user.
     "allow-sudo": "/usr/local/bin/as-root --reuid nobody --regid nogroup --clear-groups true",
 }
@@ -314,7 +328,8 @@ def passing_checks(machine):
 
 def test_script_checks_work_as_installed_or_with_the_documented_override(machine):
     machine.run(
-        """touch /tmp/.s.PGSQL.6432 /home/readable; install -d -o consul /srv/checks; mknod /dev/disk0 c 1 3
+        """touch /tmp/.s.PGSQL.6432 /home/readable; install -d -o consul /srv/checks
+                   mknod /dev/disk0 c 1 3
                    install -m 4755 /usr/bin/setpriv /usr/local/bin/as-root"""
     )
 

@@ -8,7 +8,7 @@ import pytest
 
 from cluster import BINARY, wait_for
 from live_site import Site, guide, secret_in
-from test_upgrade import build_last_release  # the fixture `former`
+from test_upgrade import build_last_release  # noqa: F401 (the fixture `former`)
 
 
 def start_by_hand(host):

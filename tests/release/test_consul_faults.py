@@ -144,9 +144,9 @@ def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
         subprocess.run(
             [
                 "nft",
-                "add table ip t; add chain ip t i { type filter hook input priority 0; meta length <= %d accept; "
-                "ip saddr %s ip daddr %s drop; ip saddr %s ip daddr %s drop; }"
-                % (lost_bytes, address, peers, peers, address),
+                "add table ip t; add chain ip t i { type filter hook input priority 0; "
+                "meta length <= %d accept; ip saddr %s ip daddr %s drop; "
+                "ip saddr %s ip daddr %s drop; }" % (lost_bytes, address, peers, peers, address),
             ],
             check=True,
         )

@@ -12,7 +12,7 @@ import network
 from cluster import wait_for
 from live_site import Site, guide, secret_in
 from test_guides import BLOCKS
-from test_live_guides import deploy_site  # the fixture `site`
+from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "

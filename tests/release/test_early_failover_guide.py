@@ -4,7 +4,7 @@ import re
 
 from cluster import wait_for
 from live_site import guide
-from test_live_guides import deploy_site  # the fixture `site`
+from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
 
 PAGE = "early-failover"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "

@@ -14,7 +14,8 @@ from test_package import check_life_cycle, output
 RPM_LIFE = r"""
 cd /tmp
 stand_in() {
-    printf 'Name: %s\nVersion: 1\nRelease: 1\nSummary: none\nLicense: none\nBuildArch: noarch\n%s\n%%description\n%%files\n' "$@" >spec
+    printf '%s\n' "Name: $1" 'Version: 1' 'Release: 1' 'Summary: none' 'License: none' \
+        'BuildArch: noarch' "${2-}" %description %files >spec
     rpmbuild -bb -D '_rpmdir /tmp' spec
 }
 stand_in system 'Provides: /bin/sh /usr/sbin/groupadd /usr/sbin/useradd'
@@ -23,12 +24,15 @@ rpm -i noarch/system-*.rpm
 rpm -i noarch/patroni-consul-*.rpm 2>&1 | grep 'consul is needed by patroni-consul'
 rpm -i proconsul-[0-9]*.rpm noarch/patroni-consul-*.rpm
 test ! -e /usr/bin/consul
-test "$(stat -c %U:%G:%a /var/lib/proconsul /etc/proconsul.d | xargs)" = "consul:consul:700 root:consul:750"
+test "$(stat -c %U:%G:%a /var/lib/proconsul /etc/proconsul.d | xargs)" = \
+    "consul:consul:700 root:consul:750"
 rpm -i proconsul-consul-*.rpm
 rpm -V proconsul proconsul-consul
 
-printf 'server = true\nbootstrap_expect = 1\nbind_addr = "127.0.0.1"\n' >>/etc/proconsul.d/proconsul.hcl
-setpriv --reuid consul --regid consul --clear-groups $(sed -n 's/^ExecStart=//p' /usr/lib/systemd/system/proconsul.service) &
+printf 'server = true\nbootstrap_expect = 1\nbind_addr = "127.0.0.1"\n' \
+    >>/etc/proconsul.d/proconsul.hcl
+setpriv --reuid consul --regid consul --clear-groups \
+    $(sed -n 's/^ExecStart=//p' /usr/lib/systemd/system/proconsul.service) &
 until consul kv put kept value; do kill -0 $!; sleep 0.2; done
 rpm --reinstall proconsul-[0-9]*.rpm | grep 'A running agent keeps its version'
 grep '^server = true' /etc/proconsul.d/proconsul.hcl
@@ -37,7 +41,8 @@ kill $!
 wait $! || test $? = 1
 
 rpm -e patroni-consul proconsul-consul proconsul
-test ! -e /usr/bin/proconsul -a -d /var/lib/proconsul/raft -a -s /etc/proconsul.d/proconsul.hcl.rpmsave
+test ! -e /usr/bin/proconsul -a -d /var/lib/proconsul/raft \
+    -a -s /etc/proconsul.d/proconsul.hcl.rpmsave
 """
 
 

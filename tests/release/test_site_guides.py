@@ -8,7 +8,7 @@ import pytest
 
 from cluster import wait_for
 from live_site import guide
-from test_live_guides import deploy_site  # the fixture `site`
+from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
 
 
 def test_the_guard_notices_a_lost_name_and_a_restarted_primary(site):
@@ -71,7 +71,8 @@ def test_remove_a_dead_server_and_add_it_again(site, line):
 def test_recover_a_server_that_lost_its_data(site):
     with site.undisturbed():
         site.leader().run(
-            "systemctl stop proconsul.service; mv /var/lib/proconsul /var/lib/damaged; systemctl start proconsul.service"
+            "systemctl stop proconsul.service; mv /var/lib/proconsul /var/lib/damaged; "
+            "systemctl start proconsul.service"
         )
         site.wait_servers()
 

@@ -2,13 +2,8 @@
 from cluster import blocks, wait_for
 from storage import frozen, mounted
 from test_backup import backups, change, scheduled, status, wait_backups
-from test_renewal import (
-    Lock,
-    Site,
-    build_clock_shim,
-    create_ca,
-    run_for_three_years,
-)  # noqa: F401, a fixture
+from test_renewal import Lock, Site, create_ca, run_for_three_years
+from test_renewal import build_clock_shim  # noqa: F401 (a fixture)
 from test_systemd import boot, install  # noqa: F401, fixtures
 
 
@@ -98,7 +93,8 @@ def test_an_agent_works_while_the_clock_of_one_server_is_wrong(clock_shim, tmp_p
 
 def test_the_documented_settings_work_in_the_sandbox_of_systemd(machine):
     machine.run(
-        "cd /etc/proconsul.d; proconsul tls ca create; chown consul consul-agent-ca-key.pem; chmod a+r consul-agent-ca.pem"
+        "cd /etc/proconsul.d; proconsul tls ca create; chown consul consul-agent-ca-key.pem; "
+        "chmod a+r consul-agent-ca.pem"
     )
     machine.configure(
         'ca_file = "/etc/proconsul.d/consul-agent-ca.pem"\nverify_server_hostname = true\n'

@@ -2,7 +2,8 @@
 """Generates copies of the sources that contain every mutant of mutants.toml, selectable at run
 time.
 
-    weave.py --files [sim|site]  lists the source files that have mutants, one per line, for one simulator or both
+    weave.py --files [sim|site]  lists the source files that have mutants, one per line,
+                                 for one simulator or both
     weave.py ROOT OUT FILE...    writes a modified copy of each ROOT/FILE to OUT/FILE
 
 An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, and a statement becomes `if

@@ -1,0 +1,34 @@
+#!/bin/sh
+# Checks all Python files under tests/ with black and flake8. With --fix, it first formats them. It
+# needs the packages black and python3-flake8.
+#
+# The style of black changes every year, and the sources follow the version in Debian 12. On a
+# system with another version, this script runs only flake8, and says so.
+set -eu
+cd "$(dirname "$0")/../.."
+
+case "$*" in
+"") black_mode=--check ;;
+--fix) black_mode= ;;
+*)
+    echo "usage: $0 [--fix]" >&2
+    exit 2
+    ;;
+esac
+
+# Prints the modules, and the scripts without an extension whose first line names Python.
+python_files() {
+    find tests -type f -name '*.py'
+    find tests -type f ! -name '*.*' \
+        -exec awk '/^#!.*python/ { print FILENAME } { nextfile }' {} +
+}
+
+files=$(python_files)
+status=0
+version=$(/usr/bin/python3 -c 'import black; print(black.__version__)')
+case "$version" in
+23.*) /usr/bin/python3 -m black --config tests/lint/black.toml $black_mode $files || status=1 ;;
+*) echo "NOT TESTED: the format of the Python code, which needs black 23 and not $version" ;;
+esac
+/usr/bin/python3 -m flake8 --config tests/lint/flake8.ini $files || status=1
+exit "$status"

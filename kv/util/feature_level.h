@@ -9,8 +9,9 @@
 enum feature_level {
     FEATURE_LEVEL_0_4 = 4, /* The level of a cluster that has not stored one. */
     FEATURE_LEVEL_0_5 = 5,
+    FEATURE_LEVEL_0_6 = 6,
     FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_4, /* The oldest level from which an upgrade works. */
-    FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_5, /* The highest level that this version supports. */
+    FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_6, /* The highest level that this version supports. */
 };
 
 /* Returns the higher of two levels. */

@@ -76,7 +76,7 @@ def test_a_large_tree_is_deleted_in_steps():
     with Cluster(2, {"performance": {"raft_multiplier": 5}}) as cluster:
         leader = cluster.wait_leader()
         follower = next(server for server in cluster.servers if server is not leader)
-        wait_for("feature level 5", lambda: "feature level is 5" in leader.log(), 60)
+        wait_for("feature level 6", lambda: "feature level is 6" in leader.log(), 60)
         for first in range(0, 65536 + 128, 128):
             assert (
                 write(

@@ -202,9 +202,7 @@ enum raft_event_type {
      * peer's process has died. If `peer` is the known leader, this server does not wait for
      * election_ms, but starts an election as soon as lease_guard_ms allows. Any later message from
      * the leader cancels the early election. The caller must therefore deliver the messages already
-     * received on the connection before this event. Repeated or mistaken events are harmless.
-     * If `peer` may hold a longer lease than this server's lease_ms, pass an upper bound in
-     * `peer_lease_ms`. The server then waits for that lease, but at most for election_ms. */
+     * received on the connection before this event. Repeated or mistaken events are harmless. */
     RAFT_EVENT_PEER_LOST,
     /* Transfers leadership to the voter `peer`. If `peer` is 0, the core chooses among the voters
      * that respond, need no snapshot and are not in `avoid`. It prefers the longest log, and then
@@ -239,7 +237,6 @@ struct raft_event {
     uint64_t read_token;
     bool read_quorum; /* confirm leadership with a quorum even if the lease is valid */
     raft_id peer;
-    uint32_t peer_lease_ms;
     const raft_id *avoid;
     size_t avoid_count;
     struct raft_snapshot snapshot;

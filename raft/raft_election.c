@@ -227,7 +227,7 @@ static uint64_t raft_lease_guarded_until_ms(const struct raft *raft)
 {
     assert(raft->contact_ms != RAFT_NEVER_MS);
 
-    return raft->contact_ms + raft->lost_guard_ms;
+    return raft->contact_ms + raft->options.lease_guard_ms;
 }
 
 /* Returns true if this server must refuse votes because it leads or recently heard from a leader.
@@ -242,18 +242,13 @@ static bool raft_refuses_elections(const struct raft *raft)
     return raft->role == RAFT_LEADER || raft->now_ms < until_ms;
 }
 
-void raft_leader_lost(struct raft *raft, raft_id peer, uint32_t peer_lease_ms)
+void raft_leader_lost(struct raft *raft, raft_id peer)
 {
     if (raft->role != RAFT_FOLLOWER || raft->leader == 0 || raft->leader != peer ||
         raft->leader_lost) {
         return;
     }
     raft->leader_lost = true;
-    raft->lost_guard_ms = raft->options.lease_guard_ms;
-    if (peer_lease_ms > raft->options.lease_ms &&
-        raft_lease_guard_ms(peer_lease_ms) > raft->lost_guard_ms) {
-        raft->lost_guard_ms = raft_lease_guard_ms(peer_lease_ms);
-    }
     raft->hurry_until_ms = raft->now_ms + raft->options.election_ms;
     uint64_t due_ms = raft_lease_guarded_until_ms(raft);
     if (due_ms < raft->now_ms) {
@@ -282,7 +277,7 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     /* A leader that asks for a pre-vote has stepped down. After an outage, its last heartbeats
      * arrive just before that request, and would otherwise block elections for election_ms. */
     if (message->term > raft->term) {
-        raft_leader_lost(raft, message->from, 0);
+        raft_leader_lost(raft, message->from);
     }
     /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&

@@ -165,7 +165,6 @@ struct raft {
     uint64_t election_due_ms;
     uint64_t refuse_until_ms; /* refuse votes until this time, to protect a leader's lease */
     bool leader_lost;         /* the connection to the last known leader was lost */
-    uint32_t lost_guard_ms;   /* the wait for that leader's lease, counted from contact_ms */
     /* Until this time, failed elections are retried quickly rather than after a full timeout. It is
      * set when the connection to the leader is lost. */
     uint64_t hurry_until_ms;
@@ -278,8 +277,8 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
 void raft_pre_vote_response(struct raft *raft, const struct raft_message *message);
 void raft_vote_request(struct raft *raft, const struct raft_message *message);
 void raft_vote_response(struct raft *raft, const struct raft_message *message);
-/* Handles the loss of the connection to `peer`. See RAFT_EVENT_PEER_LOST for `peer_lease_ms`. */
-void raft_leader_lost(struct raft *raft, raft_id peer, uint32_t peer_lease_ms);
+/* Handles the loss of the connection to `peer`. */
+void raft_leader_lost(struct raft *raft, raft_id peer);
 void raft_timeout_now(struct raft *raft, const struct raft_message *message);
 /* Sends the messages that were waiting for the term and vote to become durable. */
 void raft_election_flush(struct raft *raft);

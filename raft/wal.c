@@ -123,12 +123,11 @@ static int wal_open_dir(struct wal *wal, char *message)
 /* Loads the last two configurations in the log. */
 static int wal_open_configurations(struct wal *wal, char *message)
 {
-    for (size_t i = 0; i < 2; i++) {
-        const raft_index index = wal_recovered_configuration(wal, i);
+    const struct wal_indexes *list = &wal->recovered_configurations;
+
+    for (size_t i = 0; i < 2 && i < list->count; i++) {
+        const raft_index index = list->items[list->count - 1 - i];
         struct raft_entry entry = {0};
-        if (index == 0) {
-            continue;
-        }
         int rc = wal_read_disk(wal, index, &entry, message);
         if (rc != WAL_OK) {
             return rc;
@@ -654,13 +653,6 @@ raft_index wal_batch_end(void *context, raft_index first, raft_index last, size_
     }
     (void)pthread_mutex_unlock(&wal->shared.lock);
     return end;
-}
-
-raft_index wal_recovered_configuration(const struct wal *wal, size_t age)
-{
-    const struct wal_indexes *list = &wal->recovered_configurations;
-
-    return age < list->count ? list->items[list->count - 1 - age] : 0;
 }
 
 raft_index wal_first_index(const struct wal *wal)

@@ -157,9 +157,6 @@ int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out);
  * fail. */
 raft_index wal_batch_end(void *context, raft_index first, raft_index last, size_t bytes_max);
 
-/* Returns the index of a configuration entry that wal_open found in the log, or 0 if there are not
- * that many. An `age` of 0 selects the newest one. Later writes do not change the result. */
-raft_index wal_recovered_configuration(const struct wal *wal, size_t age);
 /* Returns the index of the first entry, or of the next entry if the log is empty. */
 raft_index wal_first_index(const struct wal *wal);
 /* Returns the index of the last entry, durable or not, or wal_first_index() - 1 if there is

@@ -169,9 +169,9 @@ enum feature_level catalog_encoded_level(const struct catalog_schema *schema, st
     union catalog_record record;
 
     /* Listings call this for many records, so avoid decoding if the result is known. */
-    if (schema->fields[schema->count - 1].level <= FEATURE_LEVEL_MIN ||
+    if (schema->fields[schema->count - 1].level <= FEATURE_LEVEL_0_4 ||
         !catalog_record_decode(bytes, schema, &record)) {
-        return FEATURE_LEVEL_MIN;
+        return FEATURE_LEVEL_0_4;
     }
     return catalog_record_level(schema, &record);
 }

@@ -101,7 +101,7 @@ bool catalog_record_equal(const struct catalog_schema *schema, const void *a, co
 size_t catalog_record_bytes(const struct catalog_schema *schema, const void *record);
 /* Returns the lowest feature level at which the encoded record can be read. */
 enum feature_level catalog_record_level(const struct catalog_schema *schema, const void *record);
-/* Like catalog_record_level, for an encoded record. Returns FEATURE_LEVEL_MIN if it is
+/* Like catalog_record_level, for an encoded record. Returns FEATURE_LEVEL_0_4 if it is
  * malformed. */
 enum feature_level catalog_encoded_level(const struct catalog_schema *schema, struct slice bytes);
 /* Returns the highest level of the registration's node, service and checks. */

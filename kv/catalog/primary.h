@@ -54,7 +54,7 @@ enum primary_flag {
     /* The instance holds the leader lock, and its member key reports that it is running in a
      * leader's role. */
     PRIMARY_LEADING = 32,
-    /* The remaining flags need FEATURE_LEVEL_0_5, and are never set for a declared tie. */
+    /* The remaining flags are never set for a declared tie. */
     PRIMARY_TAGGED = 64,   /* The instance has a leader tag. */
     PRIMARY_REPLICA = 128, /* Its last tag, which is the role that Patroni gave it, is "replica". */
     /* The member may not depend on the agent of the instance's node, because that node is a server

@@ -20,7 +20,7 @@ enum {
     QUERY_BYTES_MAX = 64 * 1024,
     /* Maximum number of tags, of ignored checks and of failover datacenters in a prepared query. */
     QUERY_LIST_MAX = 256,
-    /* Maximum number of prepared queries that are bound to one session, from feature level 5. They
+    /* Maximum number of prepared queries that are bound to one session. They
      * are all deleted by the command that ends the session. */
     QUERY_PER_SESSION_MAX = 256,
 };

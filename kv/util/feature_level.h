@@ -7,10 +7,12 @@
  * the configuration. */
 
 enum feature_level {
-    FEATURE_LEVEL_0_4 = 4, /* The level of a cluster that has not stored one. */
+    /* The level of the base encodings, which every version reads. A log also has this level until
+     * its first COMMAND_FEATURE_LEVEL. */
+    FEATURE_LEVEL_0_4 = 4,
     FEATURE_LEVEL_0_5 = 5,
     FEATURE_LEVEL_0_6 = 6,
-    FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_4, /* The oldest level from which an upgrade works. */
+    FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_5, /* The lowest level at which a cluster can run. */
     FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_6, /* The highest level that this version supports. */
 };
 

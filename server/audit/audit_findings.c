@@ -187,7 +187,7 @@ static const struct kind {
     [AUDIT_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF, "The audit is incomplete: %s.",
                           "Correct the other problems, and run it again."},
     [AUDIT_NOT_AUDITED] = {"not-audited", INFO, 0,
-                           "The agent on %n runs Consul or Proconsul 0.4.0, and cannot be audited.",
+                           "The agent on %n runs Consul and cannot be audited.",
                            "Its certificates, tokens and DNS answers were not checked. Upgrade it "
                            "to include it."},
     [AUDIT_HIDDEN] = {"hidden", WARNING, PUBLIC, "This token may not see %s of the findings.",

@@ -106,8 +106,8 @@ int data_format_check(const char *data_dir, struct errmsg *err)
     }
     if (format < FEATURE_LEVEL_MIN) {
         return errmsg_set(err, -1,
-                          "%.300s was written by a version before 0.4.0: upgrade all servers to "
-                          "0.4.0 first, and then to this version; see docs/how-to/upgrade.md",
+                          "%.200s has not reached feature level 5: run 0.5.0 without "
+                          "feature_level_max on all servers first; see docs/how-to/upgrade.md",
                           data_dir);
     }
     return 0;

@@ -222,7 +222,7 @@ METRIC(STATE_DISK_RESERVE, GAUGE, "state.disk_reserve_bytes", "",
        "Free bytes below which a leader refuses writes that add data")
 METRIC(STATE_BYTES_MAX, GAUGE, "state.bytes_max", "", "Size limit of the state, in bytes")
 METRIC(STATE_LOGICAL_BYTES, GAUGE, "state.logical_bytes", "",
-       "Bytes that count against the size limit of the state, or 0 below feature level 5")
+       "Bytes that count against the size limit of the state")
 METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
        "The cluster's feature level; servers can be downgraded in place until it rises")
 METRIC(SERVER_FIT, GAUGE, "server.fit", "",

@@ -101,7 +101,7 @@ static int doctor_fail(const struct cli_call *call, int status, const char *reas
     const char *advice = "Check that the agent is running and can reach a server.";
 
     if (status == 404) {
-        reason = "the agent or server that responded runs Consul or Proconsul 0.4.0";
+        reason = "the agent or server that responded runs Consul";
         advice = "Use -http-addr to ask a server that has been upgraded.";
     } else if (status == 403) {
         advice = "The audit needs a token with operator:read.";

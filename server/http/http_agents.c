@@ -305,13 +305,6 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
      * 256. */
     (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
-    if (hello.outdated) {
-        /* Refusing the agent would demote the primaries on its host. */
-        log_write(LOG_ERROR, LOG_MODULE,
-                  "a client agent runs a version before 0.4.0, which this server does not support; "
-                  "upgrade it to 0.4.0 or later: node=%s",
-                  agent->node);
-    }
     agent_report_fitness(agent, replica_fitness(agent->http->options.replica));
     return size;
 }

@@ -155,7 +155,6 @@ static enum mirror_outcome outcome_of(unsigned status)
         return MIRROR_RESPONDED;
     case FEED_STATUS_GONE:
         return MIRROR_GONE;
-    case 404: /* Proconsul 0.4.0 */
     case 501: /* Consul, through the bridge */
         return MIRROR_UNSUPPORTED;
     default:
@@ -282,8 +281,8 @@ static bool fetch_changes(struct feed_fetch *fetch, const struct mirror_fetch *w
 
 static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *what)
 {
-    static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses",
-                                                        "query/name/", "query/failover/"};
+    static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", NULL, "query/name/",
+                                                        "query/failover/"};
     struct dns_feed *feed = context;
     struct feed_fetch *fetch = &feed->fetches[slot];
     struct buffer target = {0};
@@ -304,10 +303,11 @@ static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *w
     if (at_home && feed->options.agent.router != NULL) {
         return fetch_failover(fetch, what);
     }
-    buffer_printf(&target, "/v1/internal/%s", paths[what->kind]);
-    if (what->kind != DNS_MIRROR_ADDRESS) {
-        fetch_put_name(&target, what->name);
+    if (what->kind == DNS_MIRROR_ADDRESS) {
+        return false; /* Only the change feed has the table of all addresses. */
     }
+    buffer_printf(&target, "/v1/internal/%s", paths[what->kind]);
+    fetch_put_name(&target, what->name);
     const bool stale = what->stale && !feed->options.temporary;
 
     if (stale) {

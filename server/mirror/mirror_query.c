@@ -1,6 +1,6 @@
 /* Keeps entries of a mirror current with one blocking query each. That applies to the results of
  * prepared queries. It applies to all entries if the servers have no change feed, because they run
- * Consul or Proconsul 0.4.0. */
+ * Consul. */
 
 #include "kv/util/hash.h"
 #include "server/mirror/mirror_internal.h"
@@ -10,9 +10,6 @@ enum {
     QUIET_MS = 5,
     /* How long the next fetch of a nonexistent name is postponed if it would exceed rate_absent. */
     ABSENT_LATER_MS = 1000,
-    /* Interval at which the table of all addresses is fetched from servers without a change feed.
-     */
-    ADDRESSES_MS = 10 * 1000,
 };
 
 /* Limits the rate of fetches for names that do not exist. The mirror keeps a blocking query open
@@ -153,10 +150,6 @@ void queries_confirm(struct mirror *mirror, uint64_t now_ms)
 static uint64_t query_next_ms(struct mirror *mirror, struct mirror_entry *entry, bool changed,
                               uint64_t now_ms)
 {
-    /* The entry for reverse lookups holds every address in the catalog, so fetch it rarely. */
-    if (entry->kind == DNS_MIRROR_ADDRESS) {
-        return now_ms + ADDRESSES_MS;
-    }
     /* A failover entry that does not exist reports an unreachable datacenter, and never blocks. */
     if (!entry->exists && (entry->kind == DNS_MIRROR_FAILOVER ||
                            !bucket_take(&mirror->absents, &rate_absent, now_ms))) {

@@ -72,7 +72,7 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     if (peer->supported_level < self->required_level) {
         (void)snprintf(reason, reason_bytes,
                        "server %s is too old for the cluster of server %s, which has reached "
-                       "feature level %d; upgrade it, by way of 0.4.0 if it is older than that",
+                       "feature level %d; upgrade it, one release at a time",
                        peer->name, self->name, self->required_level);
         return false;
     }
@@ -96,7 +96,6 @@ uint32_t hello_cluster_bits(const struct uuid *id)
     return reader_u32(&reader) & HELLO_SERVER_CLUSTER_MASK;
 }
 
-/* Releases before 0.4.0 sent version 1, which has the same format. */
 enum { HELLO_AGENT_VERSION = 2 };
 
 static void hello_put_text(struct buffer *out, const char *text)
@@ -133,7 +132,6 @@ int hello_agent_get(struct slice bytes, struct hello_agent *out)
     if (version == 0 && !reader.failed) {
         return -1;
     }
-    out->outdated = version < HELLO_AGENT_VERSION;
     out->datacenter = reader_bytes(&reader, reader_u8(&reader));
     out->node = reader_bytes(&reader, reader_u8(&reader));
     if (reader.failed) {

@@ -31,13 +31,12 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
  * the text. */
 struct hello_agent {
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
-    bool outdated;                 /* The agent runs a version before 0.4.0. */
 };
 /* A bit in the status that a server sends to a client agent (mux_conn_set_status). It is set while
  * the server is not REPLICA_FIT. */
 enum { HELLO_SERVER_UNFIT = 1 };
 /* The bits of that status that identify the server's cluster. They are 0 if the server has no
- * cluster ID yet, or runs version 0.4.0. */
+ * cluster ID yet. */
 #define HELLO_SERVER_CLUSTER_MASK UINT32_C(0xfffffff0)
 /* Returns those bits for the cluster `id`. */
 uint32_t hello_cluster_bits(const struct uuid *id);

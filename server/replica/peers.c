@@ -353,14 +353,7 @@ void peers_require_level(struct peers *peers, enum feature_level level)
 
 enum feature_level peers_supported_level(const struct peers *peers, raft_id id)
 {
-    return peers_is_up(peers, id) ? peers_last_supported_level(peers, id) : 0;
-}
-
-enum feature_level peers_last_supported_level(const struct peers *peers, raft_id id)
-{
-    const struct peer *peer = peers_find(peers, id);
-
-    return peer != NULL ? peer->supported_level : 0;
+    return peers_is_up(peers, id) ? peers_find(peers, id)->supported_level : 0;
 }
 
 bool peers_is_same_cluster(const struct peers *peers, raft_id id)

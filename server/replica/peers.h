@@ -74,9 +74,6 @@ void peers_require_level(struct peers *peers, enum feature_level level);
 /* Returns the highest feature level that server `id` supports, or 0 if the outgoing link to it is
  * not connected. */
 enum feature_level peers_supported_level(const struct peers *peers, raft_id id);
-/* Returns the level that server `id` supported when the outgoing link to it was last connected, or
- * 0 if it never was. That process is the last one that can have received a message from here. */
-enum feature_level peers_last_supported_level(const struct peers *peers, raft_id id);
 /* Returns whether the outgoing link to server `id` is connected, and both servers had the same
  * cluster ID when it was opened. Servers without an ID do not count. */
 bool peers_is_same_cluster(const struct peers *peers, raft_id id);

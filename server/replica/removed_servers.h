@@ -4,7 +4,7 @@
 /* The list of servers that were removed from the Raft configuration and may still return. Such a
  * server holds the feature level down, because it may run an older version.
  *
- * The list cannot be in the Raft log, because version 0.4.0 could not apply it. Each server
+ * The list cannot be in the Raft log, because the previous version could not apply it. Each server
  * therefore keeps its own, and merges those of the others into it. The result of merging does not
  * depend on the order. This module does no I/O, and times are Unix time in milliseconds. */
 

@@ -592,7 +592,7 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
 {
     struct replica *replica = context;
 
-    if (replica->stopping || (type != MESSAGE_VITALS && replica_peer_is_outdated(replica, from))) {
+    if (replica->stopping) {
         return;
     }
     switch (type) {
@@ -691,12 +691,8 @@ static void replica_on_peer_up(void *context, raft_id id)
 static void replica_on_peer_down(void *context, raft_id id)
 {
     struct replica *replica = context;
-    const bool fixed_lease = peers_last_supported_level(replica->peers, id) >= FEATURE_LEVEL_0_5;
-    const struct raft_event event = {.type = RAFT_EVENT_PEER_LOST,
-                                     .now_ms = replica_clock_ms(replica),
-                                     .peer = id,
-                                     .peer_lease_ms =
-                                         fixed_lease ? REPLICA_LEASE_MS : REPLICA_LEASE_MS_MAX_0_4};
+    const struct raft_event event = {
+        .type = RAFT_EVENT_PEER_LOST, .now_ms = replica_clock_ms(replica), .peer = id};
     int rc;
 
     if (replica->stopping) {

@@ -19,6 +19,7 @@
 #include "kv/watch.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
+#include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_read.h"
@@ -67,12 +68,6 @@ bool replica_apply_pending(const struct replica *replica)
            !replica->apply.held && !replica_snapshot_delays_apply(replica);
 }
 
-bool replica_apply_may_skip_sync(const struct replica *replica)
-{
-    /* Version 0.4.0 cannot start with a store that is ahead of the log. */
-    return replica->feature_level.cluster >= FEATURE_LEVEL_0_5;
-}
-
 /* Returns whether the local disk is too slow to wait for. Not waiting has a price: if the process
  * crashes before the sync, the store must be rebuilt. */
 static bool replica_apply_disk_is_slow(const struct replica *replica)
@@ -89,8 +84,7 @@ raft_index replica_apply_limit(const struct replica *replica)
 {
     const raft_index commit_index = raft_commit_index(replica->raft);
 
-    if (commit_index > replica->apply_index && replica_apply_may_skip_sync(replica) &&
-        replica_apply_disk_is_slow(replica)) {
+    if (commit_index > replica->apply_index && replica_apply_disk_is_slow(replica)) {
         return commit_index;
     }
     return replica->apply_index;
@@ -187,7 +181,11 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             const struct slice command = slice_from(entry.data, entry.size);
             struct command_result *result =
                 proposal != NULL && proposal->term == entry.term ? &proposal->result : &ignored;
+            int rc = replica_feature_level_guard(replica, txn, &entry);
 
+            if (rc != STORE_OK) {
+                return rc;
+            }
             if (index == replica->apply.slow_index || command_replaces_state(command)) {
                 replica->apply.slow_index = index;
                 break;
@@ -195,8 +193,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             observer.responses = result == &ignored ? NULL : responses;
             replica_metrics_applying(replica, &run, command);
             assert(index == *reached + 1);
-            int rc = replica_apply_command(txn, &entry, &observer, result);
-
+            rc = replica_apply_command(txn, &entry, &observer, result);
             if (rc == STORE_EWORK &&
                 (rc = replica_apply_undo(replica, txn, *reached)) == STORE_OK) {
                 replica->apply.slow_index = index;

@@ -72,8 +72,6 @@ void replica_apply(struct replica *replica);
  * are applied again when there is space. */
 int replica_apply_flush(struct replica *replica);
 bool replica_apply_pending(const struct replica *replica);
-/* Returns whether this server may apply committed entries that its own disk has not stored yet. */
-bool replica_apply_may_skip_sync(const struct replica *replica);
 /* Returns the last entry that may be applied now. That is the commit index if the local disk is
  * slow, and otherwise replica->apply_index. */
 raft_index replica_apply_limit(const struct replica *replica);

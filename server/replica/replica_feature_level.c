@@ -30,6 +30,10 @@
 
 #define LEVEL_LOG "agent.server.upgrade"
 #define REMOVED_FILE "removed-servers"
+#define OLD_ENTRY_MESSAGE                                                                          \
+    "entry %llu of the Raft log was written at feature level 4, and this version cannot apply "    \
+    "it: let version 0.5.0 replace it with a snapshot first; see "                                 \
+    "docs/how-to/upgrade.md#entries-from-level-4"
 
 static bool level_is_final(const struct replica *replica)
 {
@@ -122,13 +126,11 @@ static bool removed_is_back(const struct raft_configuration *configuration,
 }
 
 /* Records the servers of `earlier` that the current configuration lacks. */
-static void removed_record(struct replica *replica, const struct raft_configuration *earlier,
-                           bool by_operator)
+static void removed_record(struct replica *replica, const struct raft_configuration *earlier)
 {
     struct replica_feature_levels *levels = &replica->feature_level;
-    struct removed_server server = {
-        .index = by_operator ? levels->configuration.index : earlier->index,
-        .until_ms = by_operator ? 0 : wall_now_ms() + REMOVED_SERVER_COUNTS_MS};
+    struct removed_server server = {.index = earlier->index,
+                                    .until_ms = wall_now_ms() + REMOVED_SERVER_COUNTS_MS};
     bool changed = false;
 
     assert(earlier != &levels->configuration);
@@ -143,26 +145,6 @@ static void removed_record(struct replica *replica, const struct raft_configurat
     }
 }
 
-/* Records the servers of all earlier configurations that are still in the log. */
-static void removed_record_from_log(struct replica *replica)
-{
-    raft_index index;
-
-    for (size_t age = 1; (index = wal_recovered_configuration(replica->wal, age)) != 0; age++) {
-        struct raft_configuration earlier;
-        struct raft_entry entry;
-
-        if (wal_entry(replica->wal, index, &entry) != WAL_OK ||
-            raft_configuration_decode(entry.data, entry.size, &earlier) != 0) {
-            log_write(LOG_WARN, LEVEL_LOG, "cannot read an earlier Raft configuration: index=%llu",
-                      (unsigned long long)index);
-            continue;
-        }
-        earlier.index = index;
-        removed_record(replica, &earlier, replica->recovery.done);
-    }
-}
-
 void replica_feature_level_servers_changed(struct replica *replica)
 {
     if (level_is_final(replica)) {
@@ -171,7 +153,7 @@ void replica_feature_level_servers_changed(struct replica *replica)
     const struct raft_configuration earlier = replica->feature_level.configuration;
 
     replica->feature_level.configuration = *raft_configuration(replica->raft);
-    removed_record(replica, &earlier, false);
+    removed_record(replica, &earlier);
 }
 
 /* Records that an operator has removed `server`, if `text` is its node ID, name or address. */
@@ -251,9 +233,7 @@ void replica_feature_level_announce(struct replica *replica, raft_id to)
     buffer_put_u8(message, (uint8_t)level_own(replica));
     removed_servers_encode(message, &replica->feature_level.removed);
     for (size_t i = 0; i < count && !message->failed; i++) {
-        /* Version 0.4.0 logs an error if a server that it does not know yet sends this frame. */
-        if ((to == 0 || to == ids[i]) &&
-            peers_supported_level(replica->peers, ids[i]) > FEATURE_LEVEL_0_4) {
+        if (to == 0 || to == ids[i]) {
             /* A lost frame is sent again with the next peer status. */
             (void)peers_send(replica->peers, ids[i], MESSAGE_FEATURE_LEVEL, buffer_slice(message));
         }
@@ -305,6 +285,7 @@ enum feature_level replica_feature_level(struct replica *replica)
     const int rc = feature_level_get(&txn, &stored);
 
     store_read_end(&txn);
+    levels->stored |= rc == STORE_OK && stored >= FEATURE_LEVEL_MIN;
     if (rc != STORE_OK || stored <= levels->cluster) {
         return levels->cluster;
     }
@@ -330,10 +311,78 @@ void replica_feature_level_open(struct replica *replica, const struct raft_state
     }
     replica->feature_level.configuration = *state->configuration;
     removed_load(replica);
-    /* Version 0.4.0 kept no list, and the log does not say when or why it removed a server. Such a
-     * server therefore counts from now on. An operator's peers.json is the only known reason. */
-    removed_record_from_log(replica);
-    removed_record(replica, &replica->snapshots.newest.configuration, replica->recovery.done);
+}
+
+/* --- entries from before the first level --- */
+
+/* Searches the log from `index` to the command that stores the first level. Unless `plain_state`
+ * is set, no other command can be applied. */
+static int level_check_entries(struct replica *replica, raft_index index, bool plain_state,
+                               struct errmsg *err)
+{
+    for (; index <= wal_last_index(replica->wal); index++) {
+        struct raft_entry entry;
+
+        if (wal_entry(replica->wal, index, &entry) != WAL_OK) {
+            return errmsg_set(err, STORE_EIO, "cannot read entry %llu of the Raft log",
+                              (unsigned long long)index);
+        }
+        if (entry.type != RAFT_ENTRY_COMMAND) {
+            continue;
+        }
+        const struct slice command = slice_from(entry.data, entry.size);
+
+        if (command_type_of(command) == COMMAND_FEATURE_LEVEL) {
+            break;
+        }
+        if (feature_level_4_differs(command, plain_state)) {
+            return errmsg_set(err, STORE_EIO, OLD_ENTRY_MESSAGE, (unsigned long long)index);
+        }
+    }
+    return 0;
+}
+
+int replica_feature_level_check_log(struct replica *replica, struct errmsg *err)
+{
+    enum feature_level level;
+    struct store_txn txn;
+    bool plain;
+
+    if (replica->snapshots.newest.index == 0) {
+        return level_check_entries(replica, 1, true, err);
+    }
+    int rc = store_read_begin(replica->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = feature_level_inspect(&txn, &level, &plain);
+        store_read_end(&txn);
+    }
+    if (rc != STORE_OK) {
+        return errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
+    }
+    /* If the snapshot is still waiting to be loaded, replica_feature_level_guard decides later. */
+    if (level >= FEATURE_LEVEL_MIN || replica->apply.index < replica->snapshots.newest.index) {
+        return 0;
+    }
+    return level_check_entries(replica, replica->apply.index + 1, plain, err);
+}
+
+int replica_feature_level_guard(const struct replica *replica, struct store_txn *txn,
+                                const struct raft_entry *entry)
+{
+    enum feature_level level;
+    bool plain;
+
+    if (replica->feature_level.stored) {
+        return STORE_OK;
+    }
+    const int rc = feature_level_inspect(txn, &level, &plain);
+
+    if (rc == STORE_OK && level < FEATURE_LEVEL_MIN &&
+        feature_level_4_differs(slice_from(entry->data, entry->size), plain)) {
+        replica_fatal(OLD_ENTRY_MESSAGE, (unsigned long long)entry->index);
+    }
+    return rc;
 }
 
 /* --- raising the level --- */
@@ -435,9 +484,12 @@ void replica_feature_level_start(struct replica *replica, struct buffer *out)
     if (replica_feature_level(replica) >= FEATURE_LEVEL_MAX) {
         return;
     }
-    const enum feature_level level = level_limit(replica).level;
+    const enum feature_level level =
+        feature_level_higher(level_limit(replica).level, FEATURE_LEVEL_MIN);
 
-    if (level > replica->feature_level.cluster) {
+    /* A server of version 0.5.0 applies the rules of level 4 until a level is stored, so this
+     * command must precede all writes of clients. */
+    if (level > replica->feature_level.cluster || !replica->feature_level.stored) {
         command_encode_state_limit(out, level, replica_space_own_limit(replica));
     }
 }
@@ -489,9 +541,7 @@ void replica_feature_level_sweep(struct replica *replica)
         levels->proposing) {
         return;
     }
-    if (level >= FEATURE_LEVEL_0_5) {
-        level_sweep_state_limit(replica);
-    }
+    level_sweep_state_limit(replica);
     if (level >= FEATURE_LEVEL_MAX || levels->proposing) {
         return;
     }

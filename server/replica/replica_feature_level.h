@@ -11,7 +11,9 @@
 enum { REPLICA_OBSTACLE_BYTES = 512 };
 
 struct replica_feature_levels {
-    enum feature_level cluster; /* the level in the store, when it was last read */
+    /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
+    enum feature_level cluster;
+    bool stored; /* The store has a level. That is not so for the first entries of a log. */
     raft_term limit_term; /* the last term in which this leader found its size limit in the state */
     bool proposing;
     /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
@@ -20,12 +22,19 @@ struct replica_feature_levels {
     char logged[REPLICA_OBSTACLE_BYTES]; /* the last logged reason why the level does not rise */
 };
 
-/* Reads the level from the store, and the removed servers from data_dir and from the earlier
- * configurations in `state`. Call it before connecting to other servers. Errors are logged. */
+/* Checks at startup that this version can replay the entries that precede the log's first feature
+ * level. Call it once the snapshot is loaded. Returns 0, or a store error with `err` set. */
+int replica_feature_level_check_log(struct replica *replica, struct errmsg *err);
+/* Ends the process if the command in `entry` needs the rules of level 4 in the state of `txn`. A
+ * leader can send such an entry to a new server. Returns 0 or a store error. */
+int replica_feature_level_guard(const struct replica *replica, struct store_txn *txn,
+                                const struct raft_entry *entry);
+/* Reads the level from the store, and the removed servers from data_dir. Call it before connecting
+ * to other servers. Errors are logged. */
 void replica_feature_level_open(struct replica *replica, const struct raft_state *state);
 /* Returns whether the leader may append `command`, which must be valid. */
 bool replica_feature_level_permits(struct replica *replica, struct slice command);
-/* Appends to `out` the command that raises the level, if it may rise now. */
+/* Appends to `out` the command that raises the level, if it may rise now or none is stored. */
 void replica_feature_level_start(struct replica *replica, struct buffer *out);
 /* Runs periodically. Reads the level and, on the leader, raises it or logs why it cannot rise. */
 void replica_feature_level_sweep(struct replica *replica);

@@ -166,10 +166,6 @@ static uint64_t handover_probe_ms(const struct replica *replica)
     if (!replica->disk.stalled) {
         return REPLICA_PROBE_MS_MAX;
     }
-    if (!replica_apply_may_skip_sync(replica)) {
-        /* This leader's reads wait for its disk, so any clearly faster majority is better. */
-        return wal_oldest_us(replica->wal) / 1000 / 4;
-    }
     return quarter_ms < REPLICA_PROBE_MS_MAX ? quarter_ms : REPLICA_PROBE_MS_MAX;
 }
 

@@ -69,8 +69,6 @@ enum {
      * one (raft_options.lease_guard_ms). */
     REPLICA_HEARTBEAT_MS = 50,
     REPLICA_LEASE_MS = 100,
-    /* Version 0.4.0 multiplies its lease by raft_multiplier, which is at most 10. */
-    REPLICA_LEASE_MS_MAX_0_4 = 10 * REPLICA_LEASE_MS,
     /* The interval between heartbeats while nothing is read or written and all followers respond
      * promptly. */
     REPLICA_IDLE_HEARTBEAT_MS = 250,

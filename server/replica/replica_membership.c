@@ -361,7 +361,7 @@ static bool membership_alive(struct replica *replica, const struct member *membe
     }
     /* Add a server only once our outgoing link to it is up, because only that link verifies that
      * the member has a server certificate. */
-    if (member->self || !peers_is_up(replica->peers, id) || replica_peer_is_outdated(replica, id) ||
+    if (member->self || !peers_is_up(replica->peers, id) ||
         membership_is_banned(replica, id, now_ms) ||
         membership_is_foreign(replica, member, now_ms)) {
         return false;

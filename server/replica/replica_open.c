@@ -411,6 +411,9 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_check_log(replica, &state, err);
     }
     if (rc == 0) {
+        rc = replica_feature_level_check_log(replica, err);
+    }
+    if (rc == 0) {
         rc = replica_catch_up_open(replica, &state, err);
     }
     if (rc == 0) {

@@ -215,25 +215,12 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
 
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload)
 {
-    char name[GOSSIP_NAME_BYTES_MAX + 1];
-
     if (replica_peer_status_of(replica, from) == NULL) {
         return;
     }
     struct replica_peer_status *peer_status = peer_status_slot(replica, from);
-    const char *version = peer_status->condition.version;
 
     peer_status->has_vitals = message_get_vitals(payload, &peer_status->condition);
-    /* The hello of such a version is the same as that of 0.4.0, so only this message reveals it. */
-    const bool outdated = peer_status->has_vitals && strverscmp(version, "0.4.0") < 0;
-
-    if (outdated && !peer_status->outdated) {
-        log_write(LOG_ERROR, REPLICA_LOG,
-                  "ignoring a server whose version is too old; upgrade all servers to 0.4.0 first, "
-                  "and then to this version: name=%s version=%s",
-                  replica_server_name(replica, from, name, sizeof(name)), version);
-    }
-    peer_status->outdated = outdated;
 }
 
 void replica_on_unreached(struct replica *replica, raft_id from, struct slice payload)
@@ -254,13 +241,6 @@ bool replica_peer_reaches(const struct replica *replica, raft_id from, raft_id t
         }
     }
     return true;
-}
-
-bool replica_peer_is_outdated(const struct replica *replica, raft_id id)
-{
-    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
-
-    return peer_status != NULL && peer_status->outdated;
 }
 
 void replica_on_feature_level(struct replica *replica, raft_id from, struct slice payload)

@@ -29,8 +29,7 @@ struct replica_peer_status {
     uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
     bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
     struct replica_condition condition;
-    struct message_unreached unreached; /* Versions before 0.5.0 report none. */
-    bool outdated; /* Its version is older than 0.4.0. Only its MESSAGE_VITALS are handled. */
+    struct message_unreached unreached;
     /* The highest feature level that it accepts, or 0 if it has not said since it last connected.
      */
     uint8_t accepted_level;
@@ -78,8 +77,6 @@ bool replica_peer_reaches(const struct replica *replica, raft_id from, raft_id t
 bool replica_vitals_forget(struct replica *replica, raft_id id);
 /* Handles a MESSAGE_PRIMARY by recording whether server `from` has primary_follows_lock set. */
 void replica_on_primary(struct replica *replica, raft_id from, struct slice payload);
-/* Returns whether server `id` last reported a version before 0.4.0. */
-bool replica_peer_is_outdated(const struct replica *replica, raft_id id);
 /* Handles a MESSAGE_FEATURE_LEVEL from server `from`. */
 void replica_on_feature_level(struct replica *replica, raft_id from, struct slice payload);
 /* Handles a MESSAGE_ACL from server `from`. */

@@ -215,9 +215,9 @@ static bool primary_sees_silence(const struct replica *replica)
 
 /* Finds the lock holders whose nodes have failed. Such a holder should have the flag PRIMARY_KEPT,
  * which keeps it in DNS, exactly while it still renews its session or accepts connections. Appends
- * a command to `commands` for each holder whose flags must change. `probes` permits probing. */
+ * a command to `commands` for each holder whose flags must change. */
 static void primary_find_keeps(struct replica *replica, struct store_txn *txn, uint64_t now_ms,
-                               bool probes, struct buffer *commands)
+                               struct buffer *commands)
 {
     struct primary_scan scan;
     struct primary_tie tie;
@@ -247,7 +247,6 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
             .check_index = index,
             .kept = primary_holder_lives(replica, txn, &tie, index, now_ms),
             .accepting =
-                probes &&
                 !primary_holder_lives(replica, txn, &tie, index, now_ms + PRIMARY_PROBE_AHEAD_MS) &&
                 primary_holder_accepts(replica, &tie, failed)};
         const bool named = keep.kept || (keep.accepting && failed);
@@ -310,8 +309,6 @@ void replica_primary_tick(struct replica *replica, uint64_t now_ms)
     if (replica->primary.proposals > 0 || now_ms < replica->primary.next_ms) {
         return;
     }
-    const bool probes = replica_feature_level(replica) >= FEATURE_LEVEL_0_5;
-
     if (store_read_begin(replica->store, &txn) != STORE_OK) {
         return;
     }
@@ -325,7 +322,7 @@ void replica_primary_tick(struct replica *replica, uint64_t now_ms)
         buffer_put_string(&commands, buffer_slice(&replica->command));
         commands.failed |= replica->command.failed;
     } else {
-        primary_find_keeps(replica, &txn, now_ms, probes, &commands);
+        primary_find_keeps(replica, &txn, now_ms, &commands);
         primary_find_expiry(replica, &txn, now_ms, &commands);
     }
     store_read_end(&txn);

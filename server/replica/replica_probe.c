@@ -183,8 +183,7 @@ static int probe_search(struct replica *replica, struct store_txn *txn)
 
 static void probe_refresh(struct replica *replica)
 {
-    const bool leads =
-        replica->role == RAFT_LEADER && replica_feature_level(replica) >= FEATURE_LEVEL_0_5;
+    const bool leads = replica->role == RAFT_LEADER;
     struct replica_probed *next;
     struct store_txn txn;
 

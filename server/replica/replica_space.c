@@ -80,10 +80,8 @@ bool replica_space_spares(struct replica *replica, struct slice command)
     const struct store_usage *usage = &replica->space.usage;
     struct store_txn txn;
 
-    /* Patroni may use the first half of the disk's reserve. Below feature level 5, a follower might
-     * be unable to apply the command. */
-    if (replica->feature_level.cluster < FEATURE_LEVEL_0_5 ||
-        usage->disk_free_bytes < usage->disk_reserve_bytes / 2 ||
+    /* Patroni may use the first half of the disk's reserve. */
+    if (usage->disk_free_bytes < usage->disk_reserve_bytes / 2 ||
         store_read_begin(replica->store, &txn) != STORE_OK) {
         return false;
     }
@@ -114,25 +112,20 @@ void replica_space_check(struct replica *replica, size_t bytes)
     store_usage(replica->store, &usage);
     space->usage = usage;
     atomic_store(&replica->volume.state_bytes, usage.used_bytes);
-    /* From feature level 5, the state machine enforces the limit on every server alike. */
-    const bool local_limit = replica->feature_level.cluster < FEATURE_LEVEL_0_5;
-    const uint64_t limit_bytes = replica_space_own_limit(replica);
-    const uint64_t reserve_bytes = limit_bytes - state_reserve_start(limit_bytes);
-
-    full = (local_limit && usage.used_bytes + reserve_bytes > limit_bytes) ||
-           usage.disk_free_bytes < usage.disk_reserve_bytes;
+    full = usage.disk_free_bytes < usage.disk_reserve_bytes;
     replica_volume_measure(replica);
     space->low = replica_volume_is_short(replica) ||
-                 (local_limit && usage.used_bytes + 2 * reserve_bytes > limit_bytes) ||
+
                  usage.disk_free_bytes < 2 * usage.disk_reserve_bytes;
     assert(!full || space->low);
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
                   full ? "the store is almost full, so this server refuses writes while it is the "
-                         "leader; free disk space or raise limits.state_max_size: used=%llu "
+                         "leader; free disk space: used=%llu "
                          "limit=%llu disk_free=%llu"
                        : "the store has space again: used=%llu limit=%llu disk_free=%llu",
-                  (unsigned long long)usage.used_bytes, (unsigned long long)limit_bytes,
+                  (unsigned long long)usage.used_bytes,
+                  (unsigned long long)replica_space_own_limit(replica),
                   (unsigned long long)usage.disk_free_bytes);
     }
     space->store_full = full;

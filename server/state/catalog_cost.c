@@ -3,7 +3,6 @@
  * feature level. */
 
 #include "server/state/catalog_internal.h"
-#include "server/state/feature_level.h"
 #include "server/state/session_check.h"
 
 struct cost {
@@ -63,7 +62,6 @@ int catalog_cost_check(struct store_txn *txn, const struct catalog_registration 
     struct cost cost = {.txn = txn, .node = registration->node.name, .service = service};
     struct reader it = reader_from(registration->checks);
     struct catalog_check check;
-    enum feature_level level;
     int rc = 0;
 
     for (uint32_t i = 0; rc == 0 && i < registration->check_count; i++) {
@@ -82,10 +80,6 @@ int catalog_cost_check(struct store_txn *txn, const struct catalog_registration 
         cost.copied_bytes <= CATALOG_COPIED_TAGS_BYTES_MAX;
 
     if (rc != 0 || (tags_fit && session_checks <= SESSION_CHECKS_PER_NODE_MAX)) {
-        return rc;
-    }
-    rc = feature_level_get(txn, &level);
-    if (rc != 0 || level < FEATURE_LEVEL_0_5) {
         return rc;
     }
     if (!tags_fit) {

@@ -6,7 +6,6 @@
 
 #include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
-#include "server/state/feature_level.h"
 #include "server/state/journal.h"
 
 #define STATUS_DEFAULT SLICE_LITERAL("critical")
@@ -484,13 +483,7 @@ static int write_check_index(struct catalog_change *change, struct slice node, s
 static int write_service_moved(struct catalog_change *change, const struct catalog_service *service)
 {
     struct buffer ids = {0};
-    enum feature_level level;
-    int rc = feature_level_get(change->txn, &level);
-
-    if (rc != 0 || level < FEATURE_LEVEL_0_5) {
-        return rc;
-    }
-    rc = catalog_collect_checks(change, service->node, service->id, &ids);
+    int rc = catalog_collect_checks(change, service->node, service->id, &ids);
     struct reader it = reader_from(buffer_slice(&ids));
 
     while (rc == 0 && !reader_done(&it)) {

@@ -17,7 +17,7 @@ enum catalog_error {
     CATALOG_EINVAL = -201,
 };
 
-/* Each check holds a copy of its service's tags. From feature level 5, these limits keep the cost
+/* Each check holds a copy of its service's tags. These limits keep the cost
  * of a registration in proportion to its size. */
 enum {
     /* The copies that a registration adds may take this many bytes, */

@@ -87,23 +87,17 @@ static int apply_delete_result(int rc)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Deletes a tree or reaps tombstones. From feature level 5, one entry does only one step of that
- * work, because reads and session renewals wait for the entry. */
+/* Deletes a tree or reaps tombstones. One entry does only one step of that work, because reads and
+ * session renewals wait for the entry. */
 static int apply_step(struct apply *apply, const struct command *command)
 {
     struct kv_step step = {0};
-    enum feature_level level;
-    int rc = feature_level_get(apply->txn, &level);
-
-    if (rc != 0) {
-        return rc;
-    }
-    struct kv_step *limit = level >= FEATURE_LEVEL_0_5 ? &step : NULL;
+    int rc = 0;
 
     if (command->type == COMMAND_KV) {
-        rc = kv_delete_prefix_step(apply->txn, apply->index, command->kv.key, limit);
+        rc = kv_delete_prefix_step(apply->txn, apply->index, command->kv.key, &step);
     } else if (command->tombstone_index > 0) {
-        rc = kv_tombstones_reap_step(apply->txn, command->tombstone_index + apply->offset, limit);
+        rc = kv_tombstones_reap_step(apply->txn, command->tombstone_index + apply->offset, &step);
     }
     apply->result->unfinished = step.unfinished;
     return rc;
@@ -339,7 +333,10 @@ static int apply_feature_level(struct apply *apply, const struct command *comman
     /* A command that only changes the size limit repeats the current level. */
     if (rc == 0 && command->feature_level > before) {
         rc = feature_level_raise(apply->txn, command->feature_level);
-        rc = rc != 0 ? rc : primary_upgrade(primary);
+    }
+    /* Version 0.5.0 does this at the same entry, and it changes an index even in a new cluster. */
+    if (rc == 0 && before < FEATURE_LEVEL_MIN) {
+        rc = primary_upgrade(primary);
         rc = rc != 0 ? rc : claim_rebuild(primary);
     }
     return rc != 0 || command->state_limit_bytes == 0

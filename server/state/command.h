@@ -42,10 +42,9 @@
  * The sizes of values and registrations are limited where they are received (kv_max_value_size, the
  * HTTP body limit). The log limits the size of a whole command. */
 enum {
-    /* The version of every command that release 0.4.0 can apply. */
+    /* The version of a command in the base encoding, FEATURE_LEVEL_0_4. */
     COMMAND_VERSION = 1,
-    /* Release 0.4.0 wrote some commands with this version, which has the same meaning. It must not
-     * be written, because a leader of that release refuses it while a server is down. */
+    /* Release 0.4.0 wrote some commands with this version, which has the same meaning. */
     COMMAND_VERSION_ALIAS = 2,
     /* Maximum length of a KV key. Only delete-prefix accepts an empty key. */
     COMMAND_KEY_BYTES_MAX = 64 * 1024,
@@ -119,7 +118,7 @@ enum command_restore_step {
  * term. */
 void command_encode_leader_start(struct buffer *out);
 /* Encodes a command that raises the cluster's feature level to `level`, which must be above
- * FEATURE_LEVEL_MIN. Servers apply it with feature_level_raise. */
+ * FEATURE_LEVEL_0_4. Servers apply it with feature_level_raise. */
 void command_encode_feature_level(struct buffer *out, enum feature_level level);
 /* Like command_encode_feature_level, but the command also sets the size limit of the state. `level`
  * may be the current level. */
@@ -241,8 +240,8 @@ bool command_serves_patroni(struct store_txn *txn, struct slice bytes);
 
 /* Checks whether the caller may propose the command, given the state in `txn`. Every client write
  * goes through this function. If the decision depends on the state, appends a form of the command
- * to the empty buffer `guarded`, which the caller must then propose instead. From feature level 5,
- * that form has the status COMMAND_OUTDATED if the relevant state changes before it is applied.
+ * to the empty buffer `guarded`, which the caller must then propose instead.
+ * That form has the status COMMAND_OUTDATED if the relevant state changes before it is applied.
  * Returns 0, a store error, or a caller_error with Consul's message in `err`. */
 int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
                       struct buffer *guarded, struct errmsg *err);

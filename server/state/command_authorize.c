@@ -2,7 +2,6 @@
 
 #include "server/state/authorize.h"
 #include "server/state/command_internal.h"
-#include "server/state/feature_level.h"
 
 static bool authorize_session_destroy(struct store_txn *txn, const struct caller *caller,
                                       const struct uuid *id)
@@ -106,7 +105,6 @@ static int put_guarded(struct buffer *out, struct facts *facts, struct slice byt
 int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
                       struct buffer *guarded, struct errmsg *err)
 {
-    enum feature_level level = FEATURE_LEVEL_MIN;
     struct command command;
 
     /* Let a malformed command pass, because the leader rejects it later. Also let an ACL bootstrap
@@ -115,15 +113,14 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
         (command.type == COMMAND_ACL && command.acl.verb == ACL_BOOTSTRAP)) {
         return 0;
     }
-    /* The write of a key has no facts, and is too frequent for a needless lookup. */
-    int rc = command.type == COMMAND_KV ? 0 : feature_level_get(txn, &level);
-    struct facts facts = {.txn = txn, .recording = level >= FEATURE_LEVEL_0_5};
+    /* The write of a key has no facts. */
+    struct facts facts = {.txn = txn, .recording = command.type != COMMAND_KV};
     const bool sets_node =
         command.type == COMMAND_REGISTER && !command.registration.skip_node_update;
+    int rc = CALLER_EDENIED;
 
-    if (rc == 0) {
-        rc = caller->permissions == NULL ? CALLER_EDENIED
-                                         : authorize_command(caller, &facts, &command, err);
+    if (caller->permissions != NULL) {
+        rc = authorize_command(caller, &facts, &command, err);
     }
     if (facts.error != STORE_OK) {
         rc = facts.error;

@@ -227,7 +227,7 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
 
     encode_header_at(out, COMMAND_RESTORE,
                      step == COMMAND_RESTORE_ADD ? restore_records_level(records)
-                                                 : FEATURE_LEVEL_MIN);
+                                                 : FEATURE_LEVEL_0_4);
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
     buffer_put_u64(out, sum == NULL ? none.records : sum->records);

@@ -2,6 +2,8 @@
 
 #include "server/state/feature_level.h"
 
+#include "server/state/command_internal.h"
+
 #define FEATURE_LEVEL_KEY SLICE_LITERAL("feature-level")
 
 int feature_level_get(struct store_txn *txn, enum feature_level *out)
@@ -33,4 +35,74 @@ int feature_level_raise(struct store_txn *txn, enum feature_level level)
         return rc;
     }
     return store_put(txn, STORE_SETTING, FEATURE_LEVEL_KEY, slice_from(&value, 1));
+}
+
+/* --- entries from before the first level --- */
+
+static int visit_service(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct catalog_service service;
+    bool *plain = context;
+
+    (void)txn;
+    (void)key;
+    *plain &= catalog_service_decode(value, &service) && !primary_concerns(&service);
+    return STORE_OK;
+}
+
+static int visit_check(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct catalog_check check;
+    bool *plain = context;
+
+    (void)txn;
+    (void)key;
+    *plain &= catalog_check_decode(value, &check) && check.service_id.size == 0;
+    return STORE_OK;
+}
+
+int feature_level_inspect(struct store_txn *txn, enum feature_level *level, bool *plain)
+{
+    uint64_t sessions = 0;
+    int rc = feature_level_get(txn, level);
+
+    *plain = false;
+    if (rc != STORE_OK || *level >= FEATURE_LEVEL_MIN) {
+        return rc;
+    }
+    rc = store_table_count(txn, STORE_SESSION, &sessions);
+    *plain = sessions == 0;
+    if (rc == STORE_OK) {
+        rc = store_visit(txn, STORE_SERVICE, SLICE_EMPTY, visit_service, plain);
+    }
+    if (rc == STORE_OK) {
+        rc = store_visit(txn, STORE_CHECK, SLICE_EMPTY, visit_check, plain);
+    }
+    return rc;
+}
+
+bool feature_level_4_differs(struct slice bytes, bool plain_state)
+{
+    struct command command;
+
+    /* command_apply reports a command that it does not know. */
+    if (!command_decode(bytes, &command) || command.type == COMMAND_FEATURE_LEVEL) {
+        return false;
+    }
+    if (!plain_state) {
+        return true;
+    }
+    if (command.type == COMMAND_REGISTER) {
+        return command.registration.check_count > 0 ||
+               (command.registration.has_service &&
+                primary_concerns(&command.registration.service));
+    }
+    if (command.type == COMMAND_KV) {
+        return command.kv.verb == COMMAND_KV_DELETE_PREFIX;
+    }
+    if (command.type == COMMAND_REAP) {
+        return command.tombstone_index > 0;
+    }
+    return command.type == COMMAND_SESSION_CREATE || command.type == COMMAND_TXN ||
+           command.type == COMMAND_RESTORE;
 }

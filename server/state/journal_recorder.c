@@ -72,11 +72,10 @@ static void describe_check(struct journal_entry *entry, const struct catalog_che
  * nothing when it is stopped during a pause, so such an expiry need not be a failure. */
 static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
 {
-    enum feature_level level;
     bool paused;
 
     return recorder_of(txn)->evidence.cause == JOURNAL_TTL_EXPIRED &&
-           recorder_found(txn, feature_level_get(txn, &level)) && level >= FEATURE_LEVEL_0_5 &&
+
            recorder_found(txn, patroni_session_is_paused(txn, session, &paused)) && paused;
 }
 

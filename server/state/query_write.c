@@ -3,7 +3,6 @@
 #include "server/state/query_write.h"
 
 #include "server/state/acl.h"
-#include "server/state/feature_level.h"
 #include "session/session.h"
 
 static int refuse_session(const struct query *query, int code, struct errmsg *err)
@@ -104,18 +103,14 @@ static int check_session(struct store_txn *txn, const struct query *query, struc
 /* Rejects another query for a session that has the maximum number of them. */
 static int check_session_count(struct store_txn *txn, const struct query *query, struct errmsg *err)
 {
-    enum feature_level level = FEATURE_LEVEL_MIN;
     bool full = false;
     int rc = query_session_is_full(txn, &query->session, &full);
 
-    if (rc == STORE_OK && full) {
-        rc = feature_level_get(txn, &level);
+    if (rc != STORE_OK || !full) {
+        return rc;
     }
-    return level < FEATURE_LEVEL_0_5
-               ? rc
-               : errmsg_set(err, QUERY_EINVAL,
-                            "too many prepared queries for one session (limit: %d)",
-                            QUERY_PER_SESSION_MAX);
+    return errmsg_set(err, QUERY_EINVAL, "too many prepared queries for one session (limit: %d)",
+                      QUERY_PER_SESSION_MAX);
 }
 
 static int query_put(struct store_txn *txn, const struct query *query)

@@ -89,7 +89,7 @@ bool restore_records_valid(struct slice records)
 enum feature_level restore_records_level(struct slice records)
 {
     struct reader reader = reader_from(records);
-    enum feature_level level = FEATURE_LEVEL_MIN;
+    enum feature_level level = FEATURE_LEVEL_0_4;
     enum store_table table;
     struct slice key;
 

@@ -425,7 +425,7 @@ static enum feature_level acl_entry_level(struct slice value)
 {
     struct acl_record record;
 
-    return acl_decode(value, &record) ? acl_record_level(&record) : FEATURE_LEVEL_MIN;
+    return acl_decode(value, &record) ? acl_record_level(&record) : FEATURE_LEVEL_0_4;
 }
 
 /* --- prepared queries --- */
@@ -434,7 +434,7 @@ static enum feature_level query_entry_level(struct slice value)
 {
     struct query query;
 
-    return query_decode(value, &query) ? query_level(&query) : FEATURE_LEVEL_MIN;
+    return query_decode(value, &query) ? query_level(&query) : FEATURE_LEVEL_0_4;
 }
 
 static bool query_valid(struct slice key, struct slice value)

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "server/state/catalog_internal.h"
-#include "server/state/feature_level.h"
 
 bool session_check_is(const struct catalog_check *check)
 {
@@ -29,9 +28,6 @@ struct followers {
     struct buffer node;
     /* For each check: a u8 that is 1 once it has been updated, its ID, and the session's name. */
     struct buffer list;
-    /* From feature level 5, a command updates each check once, and does not copy its service's tags
-     * again. The tags may have grown since the check was registered. */
-    bool bounded;
 };
 
 /* Appends the check to `list` if it names a session. Returns 0 or STORE_ENOMEM. */
@@ -63,7 +59,6 @@ static int followers_add(struct buffer *list, const struct catalog_check *check)
 /* Lists the checks of `node`, unless they are listed already. */
 static int followers_load(struct followers *followers, struct slice node)
 {
-    enum feature_level level = FEATURE_LEVEL_MIN;
     struct catalog_scan scan;
     struct catalog_check check;
 
@@ -83,11 +78,7 @@ static int followers_load(struct followers *followers, struct slice node)
         rc = followers_add(&followers->list, &check);
     }
     catalog_scan_end(&scan);
-    if (rc == STORE_ENOTFOUND) {
-        rc = followers->list.size == 0 ? 0 : feature_level_get(followers->txn, &level);
-    }
-    followers->bounded = level >= FEATURE_LEVEL_0_5;
-    return rc;
+    return store_ignore_missing(rc);
 }
 
 /* Formats the output of the checks that follow a session. Consul includes the session's ID. With
@@ -97,13 +88,9 @@ static int format_output(struct store_txn *txn, const struct session *session, b
 {
     const char *state = valid ? "in force" : "is invalid";
     char id[UUID_TEXT_BYTES + 1];
-    enum feature_level level;
     uint64_t acl_records = 0;
-    int rc = feature_level_get(txn, &level);
+    const int rc = store_table_count(txn, STORE_ACL, &acl_records);
 
-    if (rc == 0 && level >= FEATURE_LEVEL_0_5) {
-        rc = store_table_count(txn, STORE_ACL, &acl_records);
-    }
     uuid_format(&session->id, id);
     (void)snprintf(output, size, "Session '%s' %s", acl_records > 0 ? "<hidden>" : id, state);
     return rc;
@@ -150,14 +137,15 @@ static int followers_update(struct followers *followers, const struct session *s
     rc = format_output(followers->txn, session, valid, output, sizeof(output));
     catalog_change_init(&change, followers->txn, followers->index, followers->stamp,
                         followers->ended);
-    change.keep_tags = followers->bounded;
+    /* The service's tags may have grown since the check was registered, so do not copy them. */
+    change.keep_tags = true;
     for (struct reader it = reader_from(buffer_slice(&followers->list));
          rc == 0 && !reader_done(&it);) {
         const size_t at = (size_t)(it.at - followers->list.data);
         const bool updated = reader_u8(&it) != 0;
         const struct slice check_id = reader_string(&it);
 
-        if (slice_equal(reader_string(&it), session->name) && !(updated && followers->bounded)) {
+        if (slice_equal(reader_string(&it), session->name) && !updated) {
             followers->list.data[at] = 1;
             rc = follower_write(&change, session->node, check_id, valid, output, &copy, &check);
         }

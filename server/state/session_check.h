@@ -8,7 +8,7 @@
 #include "kv/catalog/catalog.h"
 #include "session/session.h"
 
-/* Maximum number of such checks on one node, from feature level 5. It bounds the records that the
+/* Maximum number of such checks on one node. It bounds the records that the
  * creation or the end of a session rewrites. */
 enum { SESSION_CHECKS_PER_NODE_MAX = 64 };
 

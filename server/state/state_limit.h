@@ -3,7 +3,7 @@
 
 /* The size limit of the replicated state. The leader writes its limits.state_max_size into the log,
  * and every server compares it with the logical size (store_size_get). All servers therefore refuse
- * the same commands. No limit is stored below feature level 5. A restore does not change it.
+ * the same commands. A restore does not change the limit.
  *
  * A command that does not enlarge the state is never refused. Neither is one for which
  * command_grows is false. The last part of the limit is a reserve. Its first half is open to

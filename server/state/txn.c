@@ -4,8 +4,6 @@
 
 #include <assert.h>
 
-#include "server/state/feature_level.h"
-
 static int txn_op_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     switch (op->kind) {
@@ -37,18 +35,12 @@ static int txn_op_run(struct txn_run_state *run, const struct txn_op *op)
     return STORE_ECORRUPT;
 }
 
-/* Fails a writing transaction whose results have become too large, from feature level 5. Every
+/* Fails a writing transaction whose results have become too large. Every
  * server builds them, and each operation can return a large record. */
 static int txn_limit_results(struct txn_run_state *run, bool *stop)
 {
-    enum feature_level level = FEATURE_LEVEL_MIN;
-    int rc = 0;
-
-    if (run->txn->write && run->results.size > TXN_RESPONSE_BYTES_MAX) {
-        rc = feature_level_get(run->txn, &level);
-    }
-    *stop = level >= FEATURE_LEVEL_0_5;
-    return *stop && !run->failed ? txn_refuse_text(run, "Result too large") : rc;
+    *stop = run->txn->write && run->results.size > TXN_RESPONSE_BYTES_MAX;
+    return *stop && !run->failed ? txn_refuse_text(run, "Result too large") : 0;
 }
 
 static int txn_run_pass(struct txn_run_state *run, struct slice ops,

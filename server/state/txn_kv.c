@@ -1,7 +1,6 @@
 /* Transaction operations on keys, with the error messages of Consul 1.8. */
 
 #include "server/patroni/rules/primary_write.h"
-#include "server/state/feature_level.h"
 #include "server/state/txn_internal.h"
 
 #include <inttypes.h>
@@ -200,17 +199,14 @@ static int txn_kv_set(struct txn_run_state *run, const struct txn_op *op)
     return rc != 0 ? rc : txn_kv_written(run, op->key);
 }
 
-/* A transaction cannot run in steps. From feature level 5, it fails if its trees exceed one. */
+/* A transaction cannot run in steps, so it fails if its trees exceed one. */
 static int txn_kv_delete_tree(struct txn_run_state *run, struct slice prefix)
 {
-    enum feature_level level;
-    int rc = feature_level_get(run->txn, &level);
-
-    if (rc != 0 || run->deleted.unfinished) {
-        return rc;
+    if (run->deleted.unfinished) {
+        return 0;
     }
-    rc = kv_delete_prefix_step(run->txn, run->index, prefix,
-                               level >= FEATURE_LEVEL_0_5 ? &run->deleted : NULL);
+    const int rc = kv_delete_prefix_step(run->txn, run->index, prefix, &run->deleted);
+
     if (rc != 0 || !run->deleted.unfinished) {
         return rc;
     }

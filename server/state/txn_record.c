@@ -170,13 +170,13 @@ static enum feature_level txn_op_level(const struct txn_op *op)
     case TXN_CHECK:
         return catalog_record_level(&catalog_check_schema, &op->check);
     }
-    return FEATURE_LEVEL_MIN;
+    return FEATURE_LEVEL_0_4;
 }
 
 enum feature_level txn_ops_level(struct slice ops)
 {
     struct reader it = reader_from(ops);
-    enum feature_level level = FEATURE_LEVEL_MIN;
+    enum feature_level level = FEATURE_LEVEL_0_4;
     struct txn_op op;
 
     while (txn_op_next(&it, &op)) {

@@ -537,9 +537,7 @@ static void acl_put(struct http_request *request)
     if (form_read(request, kind_of(request), &form) && put_check_id(request, &form.record)) {
         form.record.id = verb == ACL_UPDATE ? request->rest : form.record.id;
         /* Terraform replaces a token whose expiration time comes back in another zone. */
-        if (replica_feature_level(v1_of(request)->replica) >= FEATURE_LEVEL_0_5) {
-            form.record.expires_zone_minutes = wall_zone_minutes(form.expiration);
-        }
+        form.record.expires_zone_minutes = wall_zone_minutes(form.expiration);
         if (acl_form_check(&form, verb, &err) == 0) {
             write_start(request, verb, form.record, write_on_done);
         } else {

@@ -311,80 +311,14 @@ static void internal_ties(struct http_request *request)
     }
 }
 
-/* --- The addresses of all nodes and services, for reverse DNS lookups --- */
+/* --- JSON dumps for Consul's agents, which use them for reverse DNS and for their web UI --- */
 
-static int internal_addresses_index(struct http_request *request, struct store_txn *txn,
-                                    uint64_t *index)
-{
-    (void)request;
-    return internal_tables_index(txn, 2, index);
-}
-
-static int internal_addresses_begin(struct http_request *request, struct store_txn *txn,
-                                    struct catalog_scan *scan)
+static int dump_nodes_begin(struct http_request *request, struct store_txn *txn,
+                            struct catalog_scan *scan)
 {
     (void)request;
     return catalog_nodes_begin(scan, txn);
 }
-
-/* Appends a node's name and address, followed by those of its services that have their own
- * address. */
-static int internal_put_addresses(struct listing *listing)
-{
-    struct catalog_scan scan;
-    struct catalog_service service;
-    struct catalog_node node;
-    int rc = catalog_nodes_next(&listing->scan, &node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    struct catalog_registration registration = {
-        .node = {.name = node.name, .address = node.address}};
-
-    buffer_clear(&listing->scratch);
-    internal_put(listing, &registration);
-    registration.node.address = SLICE_EMPTY;
-    registration.skip_node_update = registration.has_service = true;
-    rc = catalog_services_begin(&scan, listing->txn, node.name);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK) {
-        if (service.address.size > 0) {
-            registration.service = (struct catalog_service){
-                .id = service.id, .name = service.name, .address = service.address};
-            internal_put(listing, &registration);
-        }
-    }
-    catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
-
-static int internal_chunk_addresses(struct http_request *request, struct store_txn *txn,
-                                    struct http_chunk *chunk)
-{
-    static const struct listing_source source = {.index = internal_addresses_index,
-                                                 .begin = internal_addresses_begin,
-                                                 .put = internal_put_addresses,
-                                                 .fixed = true,
-                                                 .bare = true};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-static void internal_addresses(struct http_request *request)
-{
-    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .chunk = internal_chunk_addresses};
-
-    if (http_check_common(request, INTERNAL_FLAGS)) {
-        listing_watch(&spec, STORE_TOPIC_NODE);
-        listing_watch(&spec, STORE_TOPIC_SERVICES);
-        http_read_start(request, &spec);
-    }
-}
-
-/* --- JSON dumps for Consul's agents, which use them for reverse DNS and for their web UI --- */
 
 static int dump_services_begin(struct http_request *request, struct store_txn *txn,
                                struct catalog_scan *scan)
@@ -478,7 +412,7 @@ static int dump_chunk(struct http_request *request, struct store_txn *txn, struc
                                                      .put = dump_put_service,
                                                      .fixed = true},
                                                     {.index = internal_node_index,
-                                                     .begin = internal_addresses_begin,
+                                                     .begin = dump_nodes_begin,
                                                      .put = dump_put_node,
                                                      .fixed = true}};
 
@@ -635,8 +569,6 @@ const struct http_route v1_routes_internal[] = {
      .handler = v1_feed, .agents_only = true},
     {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_ties, .agents_only = true},
-    {"/v1/internal/addresses", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
-     .handler = internal_addresses, .agents_only = true},
     {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_catalog, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,

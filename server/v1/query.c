@@ -184,8 +184,6 @@ static void write_start(struct http_request *request, enum query_verb verb, stru
 
     acl_lookups_add(v1_of(request)->acl_lookups, query.token);
     query.id = request->id;
-    /* An older cluster stores targets as Failover.Datacenters, which has the same effect. */
-    query.as_targets &= replica_feature_level(v1_of(request)->replica) >= FEATURE_LEVEL_0_5;
     command_encode_query(command, verb, &query);
     if (command->failed) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));

@@ -130,10 +130,10 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
 
 def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
     """A Consul agent changes servers only after an error. A stale blocking query gave it none, so
-    its DNS stayed with a server that applied nothing. Only at feature level 4 does a stalled disk
-    keep a server from applying entries."""
+    its DNS stayed with a server that applied nothing. A server with a stalled disk stops applying
+    entries once the leader's window of unacknowledged messages is full."""
     with shimmed(
-        shim, 3, feature_level_max=4, performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}
+        shim, 3, performance={"raft_multiplier": 5, "disk_stall_timeout": "0s"}
     ) as cluster:
         leader = cluster.wait_leader()
         stuck, other = others_of(cluster, leader)
@@ -150,6 +150,7 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
         waiting = Caller(stuck)
         waiting.begin("KVS.Get", Key="k", AllowStale=True, MinQueryIndex=10**9)
         stuck.disk("stall")
+        wait_for("a full window", lambda: leader.put("filler", "x" * 500000) and refusal(), 60)
         leader.store("k", "2")
         assert waiting.reply()["Entries"][0]["Value"] == "1"
         assert refusal() == "No cluster leader"

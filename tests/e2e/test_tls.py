@@ -404,11 +404,11 @@ def test_a_client_cannot_reach_the_endpoints_for_agents():
         agent = cluster.start_agent()
         agent.store("a", "1")
         assert b"200 OK" in knock(
-            cluster.servers[0], None, as_agent(b"GET /v1/internal/addresses"), until=b"\r\n\r\n"
+            cluster.servers[0], None, as_agent(b"GET /v1/internal/service/x"), until=b"\r\n\r\n"
         )
         for line in (
-            b"GET /v1/internal/addresses",
-            b"GET /v1/%69nternal%2faddresses",
+            b"GET /v1/internal/service/x",
+            b"GET /v1/%69nternal%2fservice/x",
             b"GET http://localhost/v1/internal/rights",
             b"GET /v1/internal/node/x",
             b"GET /v1/internal/acl/policies/",

@@ -3,6 +3,7 @@ release in one cluster."""
 import json
 import os
 import pathlib
+import shutil
 import subprocess
 import uuid
 
@@ -11,10 +12,10 @@ import dns.message
 import dns.query
 import pytest
 
-from cluster import BINARY, DNS_PORT, ROOT, SERVER_PORT, Cluster, wait_for
+from cluster import BINARY, DNS_PORT, ROOT, SERVER_PORT, Cluster, Server, wait_for
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
-OLD_LEVEL, NEW_LEVEL = 4, 5
+OLD_LEVEL, NEW_LEVEL = 5, 6
 CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
 # Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
 AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
@@ -35,7 +36,8 @@ def build_last_release():
         )
         directory.mkdir(exist_ok=True)
         subprocess.run(
-            "tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None && nice ninja -j1 -C b",
+            "tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None"
+            " && nice ninja -j1 -C b",
             shell=True,
             cwd=directory,
             env={**os.environ, "CFLAGS": "-w"},
@@ -57,6 +59,12 @@ def restart(server, binary, **settings):
     server.start()
     cluster.extra = shared
     server.store("through", server.name)
+
+
+def erase(server):
+    """Deletes the log and the state of a stopped server. It keeps its node ID."""
+    for name in ("raft", "snapshots", "state"):
+        shutil.rmtree(pathlib.Path(server.data_dir, name), ignore_errors=True)
 
 
 def recent_log(server):
@@ -111,8 +119,8 @@ def voters(server):
     }
 
 
-def accepts_gated_writes(server):
-    """Tries the writes that the last release refused until it knew the versions of all servers."""
+def accepts_unusual_writes(server):
+    """Tries writes with optional fields, which both versions must be able to apply."""
     node = {"Node": "n", "Address": "192.0.2.1"}
     writes = (
         ("PUT", "txn", [{"KV": {"Verb": "set", "Key": "large"}}] * 65),
@@ -132,7 +140,9 @@ def accepts_gated_writes(server):
 
 def lock(server, key="leader"):
     session = json.loads(
-        server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2]
+        server.request(
+            "PUT", "/v1/session/create", '{"Name": "pg-a", "TTL": "600s", "Checks": []}'
+        )[2]
     )["ID"]
     assert server.put(key, "me", "?acquire=" + session)
     return session
@@ -155,7 +165,7 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(forme
                     lambda: each.request("PUT", "/v1/session/renew/" + session)[0] == 200,
                     60,
                 )
-                wait_for("all kinds of write", lambda: accepts_gated_writes(each), 60)
+                wait_for("all kinds of write", lambda: accepts_unusual_writes(each), 60)
 
         switch(one, BINARY, feature_level_max=OLD_LEVEL)
         switch(two, BINARY)
@@ -188,16 +198,14 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(forme
 
 
 def test_all_writes_are_accepted_while_a_server_is_down():
-    """The last release inferred the servers' versions from primary_follows_lock."""
     with Cluster(3, {**CALM, "primary_follows_lock": False}) as cluster:
         cluster.wait_leader().kill()
         cluster.wait_leader()
         for server in cluster.live():
-            wait_for("all kinds of write", lambda: accepts_gated_writes(server), 30)
+            wait_for("all kinds of write", lambda: accepts_unusual_writes(server), 30)
 
 
-@pytest.mark.parametrize("removed_by", ["this version", "the last release"])
-def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former, removed_by):
+def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former):
     with Cluster(3, AUTOPILOT, binary=former) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
@@ -206,8 +214,7 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former, r
             for server in others:
                 restart(server, BINARY)
 
-        if removed_by == "this version":
-            upgrade_the_others()
+        upgrade_the_others()
         last.kill()
         wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
         upgrade_the_others()
@@ -218,21 +225,84 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former, r
         wait_raised(cluster.servers)
 
 
-def test_all_servers_that_the_last_release_has_removed_count(former):
-    """Regression test: only the latest removal was found in the log, so the first server was locked
-    out."""
-    with Cluster(5, AUTOPILOT, binary=former) as cluster:
+def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(former):
+    """Its log starts at level 4. The last server returns empty, and receives that log."""
+    with Cluster(3, CALM, binary=former) as cluster:
         cluster.wait_members()
-        *others, first, second = cluster.servers
-        for server in (first, second):
-            server.kill()
-            wait_for("the removal", lambda: server.name not in voters(others[0]), 90)
+        *others, last = cluster.servers
+        session = lock(last)
         for server in others:
+            server.stop()
+            shutil.rmtree(pathlib.Path(server.data_dir, "state"))  # This forces a replay.
             restart(server, BINARY)
-        assert others[0].cli("force-leave", second.name).returncode == 0
-        wait_held(cluster, "server server-4 was removed recently")
-        restart(first, former)
-        wait_for("its vote", lambda: first.name in voters(others[0]), 90)
+            cluster.wait_equal()
+        last.stop()
+        erase(last)
+        restart(last, BINARY)
+        wait_raised(cluster.servers)
+        cluster.wait_equal()
+        assert last.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+        assert not any("snapshot taken" in server.log() for server in cluster.servers)
+
+
+def test_the_last_release_can_join_a_cluster_that_this_version_has_started(former):
+    with Cluster(3, {**CALM, "feature_level_max": OLD_LEVEL}) as cluster:
+        cluster.wait_members()
+        one, _, last = cluster.servers
+        # A new port changes the check's index at level 5, but not at level 4.
+        for port in (1, 2):
+            node = {
+                "Node": "n",
+                "Address": "192.0.2.1",
+                "Service": {"Service": "web", "Port": port},
+                "Check": {"Name": "c", "ServiceID": "web"},
+            }
+            assert one.request("PUT", "/v1/catalog/register", json.dumps(node))[0] == 200
+        last.stop()
+        erase(last)
+        restart(last, former)
+        cluster.wait_equal()
+
+
+def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(former):
+    def refused(server, message):
+        cluster.binary = BINARY
+        server.start()
+        status = server.process.wait(60)
+        server.process = None
+        return status != 0 and message in recent_log(server)
+
+    with Cluster(1, {"feature_level_max": 4}, binary=former) as cluster:
+        cluster.wait_members()
+        cluster.extra = {}
+        server = cluster.servers[0]
+        session = lock(server)
+        # These entries make a snapshot due later.
+        for number in range(30):
+            server.store("filler", str(number))
+        server.stop()
+        assert refused(server, "has not reached feature level 5")
+
+        restart(server, former)
+        wait_for("level 5", lambda: data_format(server) == OLD_LEVEL, 60)
+        server.stop()
+        assert refused(server, "was written at feature level 4")
+
+        restart(server, former)
+        joiner = Server(cluster, 2)
+        cluster.servers.append(joiner)
+        cluster.extra = {"bootstrap_expect": 0}
+        assert refused(joiner, "was written at feature level 4")
+
+        cluster.extra = {}
+        restart(server, former, **SHORT_LOG)
+        wait_for("a snapshot", lambda: "snapshot taken" in recent_log(server), 60)
+        erase(joiner)
+        restart(joiner, BINARY, bootstrap_expect=0)
+        restart(server, BINARY)
+        wait_raised(cluster.servers)
+        cluster.wait_equal()
+        assert joiner.get_json("/v1/kv/leader?stale")[0]["Session"] == session
 
 
 @pytest.mark.parametrize(
@@ -411,7 +481,7 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
             lambda: b"primary-omitted" in server.request("GET", "/v1/operator/journal")[2],
             60,
         )
-        assert accepts_gated_writes(server)
+        assert accepts_unusual_writes(server)
         backup = server.request("GET", "/v1/snapshot")[2]
     with Cluster(3, {**CALM, "primary_follows_lock": False}, binary=former) as cluster:
         cluster.wait_members()
@@ -446,8 +516,8 @@ def test_a_backup_of_version_0_3_can_be_restored():
     "content, message",
     [
         ("99\n", "written by a later version"),
-        ("3\n", "upgrade all servers to 0.4.0 first"),
-        (None, "upgrade all servers to 0.4.0 first"),
+        ("4\n", "has not reached feature level 5"),
+        (None, "has not reached feature level 5"),
     ],
 )
 def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(content, message):

@@ -164,11 +164,11 @@ def test_downgrade_and_upgrade(manual, former):
 
     with manual.undisturbed():
         install(former, False)
-        assert "0.4.0" in manual.app.run("proconsul version")
+        assert "0.5.0" in manual.app.run("proconsul version")
         install(BINARY, True)
-        wait_for("level 4", lambda: level() == "4", 60)
-        install(BINARY, False)
         wait_for("level 5", lambda: level() == "5", 60)
+        install(BINARY, False)
+        wait_for("level 6", lambda: level() == "6", 60)
 
 
 def test_enable_renewal_and_backups(manual):

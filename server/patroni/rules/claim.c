@@ -393,7 +393,6 @@ static bool key_matters(struct slice key)
 
 int claim_follow(const struct primary_write *write, size_t mark)
 {
-    enum feature_level level = FEATURE_LEVEL_0_4;
     enum store_topic topic;
     struct slice key;
     int rc = write->txn->changes.failed ? STORE_ENOMEM : STORE_OK;
@@ -410,11 +409,6 @@ int claim_follow(const struct primary_write *write, size_t mark)
         mark += (size_t)(it.at - start);
         if (topic != STORE_TOPIC_KV || !key_matters(key)) {
             continue;
-        }
-        if (level < FEATURE_LEVEL_0_5 &&
-            ((rc = feature_level_get(write->txn, &level)) != STORE_OK ||
-             level < FEATURE_LEVEL_0_5)) {
-            break;
         }
         rc = follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
         rc = write->txn->changes.failed ? STORE_ENOMEM : rc;
@@ -437,12 +431,7 @@ static int visit_lock(struct store_txn *txn, struct slice record, struct slice v
 int claim_rebuild(const struct primary_write *write)
 {
     struct primary_write context = *write;
-    enum feature_level level;
-    const int rc = feature_level_get(write->txn, &level);
 
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_5) {
-        return rc;
-    }
     return store_visit(write->txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_lock, &context);
 }
 

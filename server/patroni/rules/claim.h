@@ -5,8 +5,8 @@
  * member key together with its lock, although its PostgreSQL keeps running. Its "claim" outlives
  * both keys, so that operators can be warned (docs/reference/patroni-status.md#former-primaries).
  *
- * Claims are derived from Patroni's keys alone, and no lookup depends on them. They exist from
- * FEATURE_LEVEL_0_5 on. Functions that return int return an enum store_error. */
+ * Claims are derived from Patroni's keys alone, and no lookup depends on them. Functions that
+ * return int return an enum store_error. */
 
 #include "server/patroni/rules/primary_write.h"
 

@@ -44,7 +44,7 @@ enum early_reason {
     EARLY_NO_SUCCESSOR,
     EARLY_NO_AGENT,
     /* Only early_status reports the remaining reasons. */
-    EARLY_UPGRADING,
+    EARLY_UPGRADING, /* Unused, but records store the numbers of the following reasons. */
     EARLY_FORBIDDEN,
     EARLY_PENDING,
     EARLY_NO_RESPONSE,

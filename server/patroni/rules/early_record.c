@@ -5,7 +5,6 @@
 
 #include "kv/util/hash.h"
 #include "server/patroni/rules/primary_internal.h"
-#include "server/state/feature_level.h"
 
 void early_record_encode(struct buffer *out, const struct early_record *record)
 {
@@ -124,7 +123,6 @@ static enum early_reason record_reason(const struct early_record *record,
 
 int early_status(struct store_txn *txn, struct slice leader_key, struct early_status *out)
 {
-    enum feature_level level = FEATURE_LEVEL_MIN;
     struct early_record record;
     struct early_plan plan;
     int rc = early_inspect(txn, leader_key, &plan);
@@ -135,8 +133,10 @@ int early_status(struct store_txn *txn, struct slice leader_key, struct early_st
         return rc;
     }
     rc = early_record_get(txn, leader_key, &record);
-    rc = rc != STORE_OK ? rc : feature_level_get(txn, &level);
-    out->reason = level < FEATURE_LEVEL_0_5 ? EARLY_UPGRADING : record_reason(&record, &plan);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    out->reason = record_reason(&record, &plan);
     out->detail = out->reason == EARLY_PENDING ? SLICE_EMPTY : record.detail;
     return rc;
 }

@@ -155,7 +155,7 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
     if (rc == STORE_OK && (!declared || slice_equal_nocase(member.node, tie->node))) {
         tie->flags |= PRIMARY_LIVE | (patroni_member_leads(member.value) ? PRIMARY_LEADING : 0);
         *session = member.session;
-        if (!declared && !cluster->update->legacy) {
+        if (!declared) {
             rc = cluster_read_remote(cluster, &member, tie);
         }
     }
@@ -254,25 +254,7 @@ static bool cluster_is_holder(const struct cluster *cluster, const struct primar
         return false;
     }
     return cluster_proves(cluster, tie) || !cluster_has_proven(cluster, tie, false) ||
-           (!cluster->update->legacy && (tie->flags & PRIMARY_DECLARED) == 0 &&
-            cluster_has_proven(cluster, tie, true));
-}
-
-/* Sets PRIMARY_OMITTED if the instance, which is not the holder's, would be named as the primary.
- */
-static int cluster_omit(const struct cluster *cluster, struct primary_tie *tie)
-{
-    bool named = (tie->flags & (PRIMARY_DECLARED | PRIMARY_TAGGED)) != 0;
-    struct catalog_service service;
-    int rc = STORE_OK;
-
-    /* Version 0.4.0 stores no flags for the tags, and does not omit replicas. */
-    if (!named && cluster->update->legacy) {
-        rc = catalog_service_get(cluster->txn, tie->node, tie->service_id, &service);
-        named = rc == STORE_OK && flags_claim_leader(primary_tag_flags(service.tags));
-    }
-    tie->flags |= named ? PRIMARY_OMITTED : 0;
-    return store_ignore_missing(rc);
+           ((tie->flags & PRIMARY_DECLARED) == 0 && cluster_has_proven(cluster, tie, true));
 }
 
 /* Returns the session whose renewals may keep the instance in DNS if its node fails, or zero.
@@ -312,7 +294,9 @@ static int cluster_evaluate(const struct cluster *cluster, struct primary_tie *t
         tie->flags |= PRIMARY_HOLDER;
     } else {
         tie->flags &= ~(unsigned)PRIMARY_LEADING;
-        rc = rc == STORE_OK && tie->holder.size > 0 ? cluster_omit(cluster, tie) : rc;
+        if (tie->holder.size > 0 && (tie->flags & (PRIMARY_DECLARED | PRIMARY_TAGGED)) != 0) {
+            tie->flags |= PRIMARY_OMITTED;
+        }
     }
     tie->session = cluster_keeping_session(cluster, tie, member_session);
     if (uuid_is_zero(&tie->session) || !uuid_equal(&tie->session, &session_before) ||

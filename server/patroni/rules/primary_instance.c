@@ -9,7 +9,8 @@ enum {
     COPIES_MAX = 16,
 };
 
-unsigned primary_tag_flags(struct strings tags)
+/* Returns the flags PRIMARY_TAGGED and PRIMARY_REPLICA for an instance with these tags. */
+static unsigned primary_tag_flags(struct strings tags)
 {
     struct reader it = strings_begin(tags);
     struct slice tag;
@@ -73,11 +74,11 @@ static int instance_read(const struct primary_update *update, struct slice node,
                              .port = service.port};
     if (primary_declared(&service, &out->leader_key, &out->member)) {
         out->flags = PRIMARY_DECLARED;
-    } else if (!update->legacy) {
+    } else {
         rc = primary_node_is_substitute(update->txn, node, &moved);
         out->flags = primary_tag_flags(service.tags) | (moved ? PRIMARY_MOVED : 0);
     }
-    const bool fits = update->legacy || out->address.size <= PRIMARY_ADDRESS_BYTES_MAX;
+    const bool fits = out->address.size <= PRIMARY_ADDRESS_BYTES_MAX;
 
     return rc == STORE_OK && !fits ? STORE_ENOTFOUND : rc;
 }
@@ -139,7 +140,7 @@ static int instance_infer(const struct primary_update *update, const struct prim
     if (old != NULL && instance_inherit(tie, old)) {
         return STORE_OK;
     }
-    return update->legacy ? STORE_ENOTFOUND : instance_inherit_copy(update->txn, tie);
+    return instance_inherit_copy(update->txn, tie);
 }
 
 int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, bool *fits)
@@ -163,13 +164,12 @@ int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, 
     return store_ignore_missing(rc);
 }
 
-static bool instance_continues(const struct primary_update *update, const struct primary_tie *old,
-                               const struct primary_tie *wanted)
+static bool instance_continues(const struct primary_tie *old, const struct primary_tie *wanted)
 {
     return old != NULL && ((old->flags ^ wanted->flags) & PRIMARY_DECLARED) == 0 &&
            slice_equal(old->leader_key, wanted->leader_key) &&
            slice_equal(old->member, wanted->member) &&
-           (update->legacy || slice_equal_nocase(old->service, wanted->service));
+           slice_equal_nocase(old->service, wanted->service);
 }
 
 /* Replaces the tie `old` with `wanted`. `old` may be NULL, and `stored` is false if it is only
@@ -177,11 +177,11 @@ static bool instance_continues(const struct primary_update *update, const struct
 static int instance_retie(struct primary_update *update, const struct primary_tie *old, bool stored,
                           struct primary_tie wanted)
 {
-    const bool continues = instance_continues(update, old, &wanted);
+    const bool continues = instance_continues(old, &wanted);
     bool fits = true;
     int rc = stored && !continues ? primary_tie_remove(update, *old) : STORE_OK;
 
-    if (rc == STORE_OK && !update->legacy && !(stored && continues)) {
+    if (rc == STORE_OK && !(stored && continues)) {
         rc = primary_instance_fits(update->txn, &wanted, &fits);
     }
     if (rc != STORE_OK || !fits) {
@@ -211,7 +211,7 @@ int primary_instance_update(struct primary_update *update, struct slice node,
 
     rc = stored ? primary_tie_detach(&before, &old_bytes) : store_ignore_missing(rc);
     rc = rc != STORE_OK ? rc : instance_read(update, node, service_id, &wanted);
-    if (rc == STORE_OK && !stored && !update->legacy) {
+    if (rc == STORE_OK && !stored) {
         rc = primary_node_recall(update->txn, node, service_id, &old_bytes, &before);
         old = rc == STORE_OK ? &before : NULL;
         /* Deleting the remembered tie has invalidated the slices that point into the store. */

@@ -22,9 +22,6 @@ enum {
 struct primary_update {
     const struct primary_write *write;
     struct store_txn *txn;
-    /* The cluster is below FEATURE_LEVEL_0_5, so the result must be the same as in version 0.4.0.
-     */
-    bool legacy;
     /* The Patroni leader keys whose ties must be evaluated again, as packed strings. There may be
      * duplicates. */
     struct buffer clusters;
@@ -105,8 +102,6 @@ int primary_instance_update_key(struct primary_update *update, struct slice key)
 /* Sets `*fits` if the leader key of a new tie is below the limits. Declared ties are counted
  * separately, because declaring a key needs no permission on that key. */
 int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, bool *fits);
-/* Returns the flags PRIMARY_TAGGED and PRIMARY_REPLICA for an instance with these tags. */
-unsigned primary_tag_flags(struct strings tags);
 /* Appends to `nodes`, as packed strings, the nodes that have an instance of `service` with this ID.
  * The search is limited, so it may miss instances of a very large service. */
 int primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,

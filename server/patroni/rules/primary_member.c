@@ -4,7 +4,6 @@
 
 #include "kv/kv.h"
 #include "server/patroni/keys/patroni.h"
-#include "server/state/feature_level.h"
 
 enum {
     /* Only this much of a member key's value is read. Patroni writes conn_url, state and role
@@ -71,11 +70,11 @@ int primary_member_get(const struct primary_update *update, struct slice key,
     if (rc != STORE_OK) {
         return rc;
     }
-    if (!member_of_session(key, &session, update->legacy ? SIZE_MAX : PRIMARY_SPLITS_MAX, out)) {
+    if (!member_of_session(key, &session, PRIMARY_SPLITS_MAX, out)) {
         return STORE_ENOTFOUND;
     }
     out->value = value;
-    if (!update->legacy && value.size > MEMBER_VALUE_BYTES_MAX) {
+    if (value.size > MEMBER_VALUE_BYTES_MAX) {
         out->value.size = MEMBER_VALUE_BYTES_MAX;
     }
     return STORE_OK;
@@ -83,15 +82,13 @@ int primary_member_get(const struct primary_update *update, struct slice key,
 
 /* Reads the address and port with which Patroni registers the member. If connect_address has no
  * port, the registered port is 0. */
-static bool member_address(const struct primary_update *update, const struct primary_member *member,
-                           struct primary_tie *out)
+static bool member_address(const struct primary_member *member, struct primary_tie *out)
 {
     if (!patroni_member_endpoint(member->value, &out->address, &out->port)) {
         return false;
     }
     if (out->port == PATRONI_NO_PORT) {
         out->port = 0;
-        return !update->legacy;
     }
     return true;
 }
@@ -170,15 +167,14 @@ static int mark_set(struct store_txn *txn, enum primary_record mark, struct slic
 
 int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas)
 {
-    enum feature_level level;
     bool on = false;
     int rc = primary_is_member_key(key) ? primary_is_on(txn, &on) : STORE_OK;
 
-    if (rc != STORE_OK || !on || (rc = feature_level_get(txn, &level)) != STORE_OK) {
+    if (rc != STORE_OK || !on) {
         return rc;
     }
     rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, cas == PRIMARY_LOCK_UNTRUSTED, true);
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_5) {
+    if (rc != STORE_OK) {
         return rc;
     }
     return mark_set(txn, PRIMARY_RECORD_LOCAL, key, cas == PRIMARY_LOCK_LOCAL, true);
@@ -195,9 +191,6 @@ static int member_reaches(const struct primary_update *update, struct slice key,
     struct buffer name = {0};
     bool local;
 
-    if (update->legacy) {
-        return own_node ? STORE_OK : STORE_ENOTFOUND;
-    }
     int rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
 
     patroni_service_name(&name, member->scope);
@@ -224,7 +217,7 @@ int primary_member_match(const struct primary_update *update, struct slice key,
         return rc;
     }
     if (!slice_equal(primary_member_service_id(out, id), tie->service_id) ||
-        !member_address(update, out, &described) || !primary_same_address(&described, tie)) {
+        !member_address(out, &described) || !primary_same_address(&described, tie)) {
         return STORE_ENOTFOUND;
     }
     rc = mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
@@ -270,7 +263,7 @@ static int index_key(const struct primary_update *update, struct slice key, stru
     if (rc != STORE_OK) {
         return rc;
     }
-    if (untrusted || !member_address(update, &member, &described) ||
+    if (untrusted || !member_address(&member, &described) ||
         described.address.size > PRIMARY_ADDRESS_BYTES_MAX) {
         return STORE_ENOTFOUND;
     }
@@ -324,7 +317,7 @@ int primary_member_update(const struct primary_update *update, struct slice key)
         rc = mark_set(update->txn, PRIMARY_RECORD_UNTRUSTED, key, false, false);
         rc = rc != STORE_OK ? rc : mark_set(update->txn, PRIMARY_RECORD_LOCAL, key, false, false);
     }
-    return rc != STORE_OK || update->legacy ? rc : index_update(update, key);
+    return rc != STORE_OK ? rc : index_update(update, key);
 }
 
 /* --- finding the member keys of an instance --- */
@@ -349,21 +342,20 @@ int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *
     return store_ignore_missing(rc);
 }
 
-/* Examines up to `limit` records of `table` whose keys consist of `prefix` and a member key. */
-static int find_below(const struct primary_update *update, enum store_table table,
-                      struct slice prefix, size_t limit, const struct primary_tie *tie,
-                      struct primary_matches *matches)
+/* Examines the first index records whose keys consist of `prefix` and a member key. */
+static int find_below(const struct primary_update *update, struct slice prefix,
+                      const struct primary_tie *tie, struct primary_matches *matches)
 {
     struct store_scan scan;
     struct slice key, value;
     struct primary_member member;
-    int rc = store_scan_begin(&scan, update->txn, table, prefix);
+    int rc = store_scan_begin(&scan, update->txn, STORE_PRIMARY, prefix);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    for (size_t i = 0;
-         i < limit && rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
+    for (size_t i = 0; i < CANDIDATES_MAX && rc == STORE_OK &&
+                       (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
          i++) {
         rc = primary_member_match(
             update, slice_from(key.data + prefix.size, key.size - prefix.size), tie, &member);
@@ -380,39 +372,14 @@ static int find_below(const struct primary_update *update, enum store_table tabl
     return store_ignore_missing(rc);
 }
 
-/* Searches the keys of all sessions on the instance's node, as version 0.4.0 does. */
-static int find_by_sessions(const struct primary_update *update, const struct primary_tie *tie,
-                            struct primary_matches *matches)
-{
-    struct session_scan scan;
-    struct session session;
-    int rc = session_scan_begin_node(&scan, update->txn, tie->node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = session_scan_next(&scan, &session)) == STORE_OK) {
-        /* Patroni's session name SCOPE-NAME is as long as its service ID SCOPE/NAME, so skip other
-         * sessions. */
-        if (session.name.size == tie->service_id.size) {
-            rc = find_below(update, STORE_SESSION_KEY,
-                            slice_from((const char *)session.id.bytes, UUID_BYTES), SIZE_MAX, tie,
-                            matches);
-        }
-    }
-    session_scan_end(&scan);
-    return store_ignore_missing(rc);
-}
-
 static int find_in_index(const struct primary_update *update, const struct primary_tie *tie,
                          struct slice node, struct primary_matches *matches)
 {
     struct buffer prefix = {0};
 
     index_put_prefix(&prefix, tie, node);
-    const int rc = prefix.failed ? STORE_ENOMEM
-                                 : find_below(update, STORE_PRIMARY, buffer_slice(&prefix),
-                                              CANDIDATES_MAX, tie, matches);
+    const int rc =
+        prefix.failed ? STORE_ENOMEM : find_below(update, buffer_slice(&prefix), tie, matches);
 
     buffer_deinit(&prefix);
     return rc;
@@ -421,9 +388,6 @@ static int find_in_index(const struct primary_update *update, const struct prima
 int primary_member_find(const struct primary_update *update, const struct primary_tie *tie,
                         struct primary_matches *matches)
 {
-    if (update->legacy) {
-        return find_by_sessions(update, tie, matches);
-    }
     const int rc = find_in_index(update, tie, SLICE_EMPTY, matches);
 
     return rc != STORE_OK ? rc : find_in_index(update, tie, tie->node, matches);

@@ -13,7 +13,6 @@
 #include <stdlib.h>
 
 #include "server/state/catalog_internal.h"
-#include "server/state/feature_level.h"
 
 #define SUBSTITUTE_SUFFIX SLICE_LITERAL("-removed")
 #define MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
@@ -208,14 +207,10 @@ int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
     struct primary_tie tie;
     struct catalog_scan services;
     struct catalog_service service;
-    enum feature_level level;
     bool substitute = false;
-    int rc = feature_level_get(txn, &level);
+    int rc = primary_node_is_substitute(txn, node, &substitute);
 
     *needed = false;
-    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_5) {
-        rc = primary_node_is_substitute(txn, node, &substitute);
-    }
     if (rc != STORE_OK || !substitute ||
         (rc = catalog_services_begin(&services, txn, node)) != STORE_OK) {
         return rc;
@@ -319,16 +314,12 @@ int primary_node_departs(const struct catalog_change *change, struct slice node,
 {
     struct buffer ties = {0}, substitute = {0};
     struct primary_tie tie;
-    enum feature_level level;
-    int rc = feature_level_get(change->txn, &level);
 
     *moved = false;
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_5) {
-        return rc;
-    }
     buffer_append_slice(&substitute, node);
     buffer_append_slice(&substitute, SUBSTITUTE_SUFFIX);
-    rc = substitute.failed ? STORE_ENOMEM : node_copy_ties(change->txn, node, &ties);
+    int rc = substitute.failed ? STORE_ENOMEM : node_copy_ties(change->txn, node, &ties);
+
     for (struct reader it = reader_from(buffer_slice(&ties));
          rc == STORE_OK && !reader_done(&it);) {
         rc = primary_tie_decode(reader_string(&it), &tie)

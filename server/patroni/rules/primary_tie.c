@@ -7,7 +7,6 @@
 #include "server/patroni/keys/patroni.h"
 #include "server/patroni/rules/claim.h"
 #include "server/state/catalog_internal.h"
-#include "server/state/feature_level.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
 enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEEPING_FLAGS };
@@ -45,18 +44,14 @@ static int tie_report_admitted(const struct primary_update *update, const struct
 {
     struct catalog_service service;
     struct slice prefix;
-    enum feature_level level;
-    bool removed = false, former = false;
-    int rc = feature_level_get(update->txn, &level);
+    bool former = false;
+    int rc = catalog_service_get(update->txn, tie->node, tie->service_id, &service);
+    const bool removed = rc == STORE_ENOTFOUND;
 
-    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_5) {
-        rc = catalog_service_get(update->txn, tie->node, tie->service_id, &service);
-        removed = rc == STORE_ENOTFOUND;
-        if ((removed || (rc == STORE_OK && tie->holder.size == 0)) &&
-            patroni_leader_key(tie->leader_key, &prefix)) {
-            rc = claim_find(update->txn, CLAIM_FORMER, prefix, tie->member);
-            former = rc == STORE_OK;
-        }
+    if ((removed || (rc == STORE_OK && tie->holder.size == 0)) &&
+        patroni_leader_key(tie->leader_key, &prefix)) {
+        rc = claim_find(update->txn, CLAIM_FORMER, prefix, tie->member);
+        former = rc == STORE_OK;
     }
     tie_report(update, removed ? JOURNAL_PRIMARY_REMOVED : JOURNAL_PRIMARY_ADMITTED,
                former ? JOURNAL_NOT_DEMOTED : JOURNAL_NO_CAUSE, tie);

@@ -39,13 +39,9 @@ void primary_note_check(struct store_txn *txn, struct slice node, const struct c
 /* Starts an update, which primary_update_finish must end, and sets `*on` if the rule is on. */
 static int update_begin(struct primary_update *update, const struct primary_write *write, bool *on)
 {
-    enum feature_level level = FEATURE_LEVEL_MIN;
-    const int rc = feature_level_get(write->txn, &level);
-
     *on = false;
-    *update = (struct primary_update){
-        .write = write, .txn = write->txn, .legacy = level < FEATURE_LEVEL_0_5};
-    return rc != STORE_OK ? rc : primary_is_on(write->txn, on);
+    *update = (struct primary_update){.write = write, .txn = write->txn};
+    return primary_is_on(write->txn, on);
 }
 
 /* Updates an instance that a member key with this `prefix` may describe. Patroni rewrites that key
@@ -72,8 +68,7 @@ static int follow_member_key(struct primary_update *update, struct slice key)
     struct buffer nodes = {0}, service = {0};
     struct primary_member member;
 
-    for (size_t i = 0;
-         (update->legacy || i < PRIMARY_SPLITS_MAX) && patroni_member_key_next(key, &prefix, &name);
+    for (size_t i = 0; i < PRIMARY_SPLITS_MAX && patroni_member_key_next(key, &prefix, &name);
          i++) {
         primary_update_cluster_later(update, prefix, PATRONI_LEADER);
     }
@@ -88,7 +83,7 @@ static int follow_member_key(struct primary_update *update, struct slice key)
     patroni_service_name(&service, member.scope);
     if (nodes.failed || service.failed) {
         rc = STORE_ENOMEM;
-    } else if (!update->legacy) {
+    } else {
         rc = primary_instance_copies(update->txn, buffer_slice(&service), service_id, &nodes);
     }
     for (struct reader it = reader_from(buffer_slice(&nodes));
@@ -115,7 +110,7 @@ static int follow_node(struct primary_update *update, enum store_topic topic, st
     while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         if (topic == STORE_TOPIC_NODE) {
             buffer_put_string(&ids, tie.service_id);
-        } else if (!update->legacy || (tie.flags & PRIMARY_KEPT) != 0) {
+        } else {
             primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
         }
     }
@@ -142,7 +137,7 @@ static int follow_health(struct primary_update *update, struct slice key)
     const int rc = primary_tie_get(update->txn, slice_from(key.data, size),
                                    slice_from(nul + 1, key.size - size - 1), &tie);
 
-    if (rc == STORE_OK && !update->legacy) {
+    if (rc == STORE_OK) {
         primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
     }
     return store_ignore_missing(rc);
@@ -273,7 +268,7 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
     /* In a backup, PRIMARY_KEPT means that the session was still being renewed when the backup was
      * taken, which says nothing about the present. */
     tie.flags &= rebuild->restored ? ~(unsigned)PRIMARY_KEEPING_FLAGS : ~0U;
-    int rc = update->legacy ? STORE_OK : primary_instance_fits(txn, &tie, &fits);
+    int rc = primary_instance_fits(txn, &tie, &fits);
 
     rc = rc != STORE_OK ? rc : primary_tie_list(txn, &tie);
     if (rc != STORE_OK || !fits) {
@@ -314,7 +309,7 @@ static int rebuild_all(const struct primary_write *write, bool restored)
     for (size_t i = 0; rc == STORE_OK && i < sizeof(derived); i++) {
         rc = store_visit(txn, STORE_PRIMARY, slice_from(&derived[i], 1), visit_delete, NULL);
     }
-    if (rc == STORE_OK && !update->legacy) {
+    if (rc == STORE_OK) {
         rc = store_visit(txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, update);
     }
     if (rc == STORE_OK) {

@@ -49,10 +49,10 @@ int primary_rebuild(const struct primary_write *write);
 bool primary_record_valid(struct slice key, struct slice value);
 /* Returns the feature level that the STORE_PRIMARY record with this key needs. */
 enum feature_level primary_record_level(struct slice key);
-/* Recomputes all ties after the cluster has reached FEATURE_LEVEL_0_5. */
+/* Recomputes all ties when the cluster stores its first feature level. */
 int primary_upgrade(const struct primary_write *write);
 
-/* --- removed nodes. Below FEATURE_LEVEL_0_5, these functions change nothing. --- */
+/* --- removed nodes --- */
 
 struct catalog_change;
 
@@ -79,8 +79,7 @@ int primary_expire(struct store_txn *txn, uint64_t wall_ms);
 
 /* The Raft leader's finding about a tied instance whose node has failed in gossip: `kept` is true
  * if its member still renews the tie's session. `accepting` is true if the instance is the holder's
- * and its port accepts connections. That may be found before the node has failed, and needs
- * FEATURE_LEVEL_0_5. */
+ * and its port accepts connections. That may be found before the node has failed. */
 struct primary_keep {
     struct slice node;
     struct slice service_id;
@@ -121,7 +120,7 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas);
  * primary_lock_trust always returns 0. */
 bool primary_is_member_key(struct slice key);
 /* Sets `*exists` if a locked member key may tie an instance with this service ID. That is never the
- * case while the rule is off, or below FEATURE_LEVEL_0_5. */
+ * case while the rule is off. */
 int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *exists);
 
 #endif

@@ -84,35 +84,6 @@ static void test_a_lost_leaders_lease_is_honoured_to_its_end(void **state)
     core_deinit(&core);
 }
 
-/* The lost leader's lease counts if it may be longer than this server's own. */
-static void test_a_lost_leaders_longer_lease_is_honoured(void **state)
-{
-    static const struct {
-        uint32_t peer_lease_ms, refused_ms;
-    } cases[] = {
-        {CORE_LEASE_MS / 2, GUARD_MS},
-        {CORE_LEASE_MS + 5, GUARD_MS + 5},
-        {10 * CORE_LEASE_MS, CORE_ELECTION_MS},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct core core;
-
-        core_init(&core, &three);
-        heartbeat(&core, 1);
-        core_step(&core, &(struct raft_event){.type = RAFT_EVENT_PEER_LOST,
-                                              .peer = 2,
-                                              .peer_lease_ms = cases[i].peer_lease_ms});
-        assert_true(core.update.deadline_ms >= core.now_ms + cases[i].refused_ms);
-        core.now_ms += cases[i].refused_ms - 1;
-        assert_false(pre_vote_granted(&core, 3, 2));
-        core.now_ms += 1;
-        assert_true(pre_vote_granted(&core, 3, 2));
-        core_deinit(&core);
-    }
-}
-
 static void test_a_follower_that_hears_the_leader_refuses_to_replace_it(void **state)
 {
     struct core core;
@@ -533,7 +504,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_stale_or_foreign_request_to_take_over_is_ignored),
         cmocka_unit_test(test_a_server_without_a_vote_does_not_take_over),
         cmocka_unit_test(test_voters_grant_a_transfer_vote_despite_the_lease),
-        cmocka_unit_test(test_a_lost_leaders_longer_lease_is_honoured),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

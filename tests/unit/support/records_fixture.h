@@ -232,9 +232,8 @@ static void records_read_all(struct http_fixture *fixture)
         "GET /v1/catalog/service/web",  "GET /v1/catalog/node/n",
         "GET /v1/health/state/any",     "GET /v1/health/service/web",
         "GET /v1/internal/dump/nodes/", "GET /v1/internal/dump/services"};
-    static const char *const for_agents[] = {
-        "GET /v1/internal/node/n?page=", "GET /v1/internal/service/web",
-        "GET /v1/internal/addresses"};
+    static const char *const for_agents[] = {"GET /v1/internal/node/n?page=",
+                                             "GET /v1/internal/service/web"};
     static const char *const questions[] = {"web.service.consul SRV", "web.service.consul ANY",
                                             "n.node.consul ANY", "n.node.consul A",
                                             "1.0.0.10.in-addr.arpa PTR"};

@@ -20,7 +20,7 @@
  *   pruned NODE 0|1                 expect whether the leader has nothing to remove from the node
  *   day N                           the leader ages the remembered ties
  *   noport                          from now on, connect_address has no port
- *   old, upgrade                    start at feature level 4, and raise the level
+ *   upgrade                         raise the feature level; every script starts with this step
  *   save, restore                   take a backup, and restore it
  *   times N STEP                    repeat a step, with each "%" replaced by a counter
  *   ask TAG HOSTS                   expect these hosts; "-" is no tag or no host
@@ -281,20 +281,6 @@ static struct script {
     {"declared ties are limited, and leave room for Patroni's own",
      "on; times 65 reg n9 i% 9 x " P "/leader m; flags n9 i64 d; flags n9 i65 untied;" FAILOVER
      "ask master 2"},
-
-    /* Below feature level 5, the result must be that of version 0.4.0. */
-    {"old: a balancer", "old; on;" BALANCED "flags s2 pg/a untied; upgrade; flags s2 pg/a lhLR"},
-    {"old: no port", "old; on; noport;" PAIR PROMOTE_B "ask master 12; upgrade; ask master 1"},
-    {"old: a tagged replica",
-     "old; on;" PAIR "reg n2 pg/b 2 Primary,replica; ask primary 12; upgrade; ask primary 1"},
-    {"old: a removed node",
-     "old; on;" FAILOVER "ask master 2; gone n1; upgrade; reg n1 pg/a 1 master; ask master 12"},
-    {"old: the upgrade keeps ties and the holder",
-     "old; on;" FAILOVER
-     "check n2 serfHealth critical; keep n2 pg/b pg-b 1; ask master 2; upgrade; ask master 2"},
-    {"old: the upgrade applies the limit",
-     "old; on; times 65 reg n9 i% 9 x " P
-     "/leader m; flags n9 i9 d; upgrade; flags n9 i9 untied; flags n9 i8 d"},
 
     /* Turning the primary_follows_lock rule on and off. */
     {"off: as Consul", FAILOVER "ask master 12; flags n2 pg/b untied"},
@@ -716,7 +702,7 @@ static void run_encode(struct run *run)
     } else if (is(run, "day")) {
         command_encode_primary_expire(&run->command, strtoull(run->words[1], NULL, 10) * 86400000);
     } else if (is(run, "upgrade")) {
-        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_5);
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_MAX);
     } else if (is(run, "lock")) {
         command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), word(run, 3), 0, 0, &id);
     } else if (is(run, "put") || is(run, "del")) {
@@ -827,11 +813,7 @@ static void run_script(void **state)
     run.cached->cache = dns_cache_new();
     run.cached_zone = dns_zone_new(&run.config);
     run.plain_zone = dns_zone_new(&run.config);
-    if (strncmp(rest, "old;", strlen("old;")) == 0) {
-        rest += strlen("old;");
-    } else {
-        run_step(&run, (char[]){"upgrade"});
-    }
+    run_step(&run, (char[]){"upgrade"});
     for (char *step; (step = strtok_r(rest, ";", &rest)) != NULL;) {
         run_step(&run, step);
     }

@@ -541,19 +541,6 @@ static void test_a_query_left_behind_moves_when_its_server_becomes_unfit(void **
     client_close(&client);
 }
 
-/* Refusing an agent of a version before 0.4.0 would demote the primaries on its host. */
-static void test_an_outdated_agent_is_served(void **state)
-{
-    struct relay *relay = *state;
-    struct client client;
-
-    relay->upstream->hello.data[1] = 1; /* The hello's version follows the port's first byte. */
-    client_open(&relay->fixture, &client);
-    client_send(&relay->fixture, &client, GET("/v1/kv/a"));
-    client_expect(&relay->fixture, &client, "404 Not Found", 1);
-    client_close(&client);
-}
-
 static void test_the_server_sends_100_continue(void **state)
 {
     struct relay *relay = *state;
@@ -696,7 +683,6 @@ int main(int argc, char **argv)
         RELAY_TEST(test_the_agent_follows_the_fit_server),
         RELAY_TEST(test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance),
         RELAY_TEST(test_a_query_left_behind_moves_when_its_server_becomes_unfit),
-        RELAY_TEST(test_an_outdated_agent_is_served),
         RELAY_TEST(test_agents_rebalance_periodically),
         RELAY_TEST(test_a_server_that_replies_to_pings_keeps_a_slow_request),
         RELAY_TEST(test_the_server_sends_100_continue),

@@ -149,29 +149,6 @@ static void lose_the_held_server(struct cluster *cluster)
     expect_obstacle(cluster, "server-2 was removed recently");
 }
 
-static bool all_are_full(struct cluster *cluster)
-{
-    return cluster->servers[0].replica->space.store_full &&
-           cluster->servers[1].replica->space.store_full &&
-           cluster->servers[2].replica->space.store_full;
-}
-
-/* The log cannot hold a size limit yet, so the leader refuses writes by its own measurement. */
-static void below_level_5_the_leader_enforces_the_size_limit(void **state)
-{
-    struct cluster *cluster = cluster_new_held();
-
-    (void)state;
-    for (int i = 0; i < 3; i++) {
-        cluster->servers[i].replica->options.state_bytes_max = 1;
-    }
-    cluster_wait(cluster, all_are_full);
-    cluster_put(cluster, cluster_leader(cluster), "k", "1");
-    cluster_wait(cluster, all_have_responses);
-    assert_string_equal(cluster->write_failure, replica_strerror(REPLICA_EFULL));
-    cluster_free(cluster);
-}
-
 static void a_command_is_refused_until_the_cluster_has_its_level(void **state)
 {
     struct cluster *cluster = cluster_new_held();
@@ -251,7 +228,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(merging_keeps_the_same_record_in_either_order),
         cmocka_unit_test(a_wrong_clock_cannot_make_a_server_count_for_over_a_day),
         cmocka_unit_test(a_full_list_forgets_the_earliest_removal),
-        cmocka_unit_test(below_level_5_the_leader_enforces_the_size_limit),
         cmocka_unit_test(a_command_is_refused_until_the_cluster_has_its_level),
         cmocka_unit_test(a_removed_server_counts_across_restarts_until_a_day_has_passed),
         cmocka_unit_test(an_operator_can_stop_a_removed_server_from_counting),

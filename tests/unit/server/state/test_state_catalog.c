@@ -5,7 +5,6 @@
 
 #include "kv/catalog/catalog.h"
 #include "server/state/catalog_write.h"
-#include "server/state/feature_level.h"
 #include "tests/unit/support/unit.h"
 
 #define ID1 "deadbeef-0000-4000-8000-00000000abc1"
@@ -208,8 +207,9 @@ static void test_indexes_move_as_recorded(void **state)
          .check_service = "w1", .moved = "NSCw"},
         {"all the same", '+', N1, .service_id = "w1", .service = "web", .check = "x",
          .check_service = "w1", .moved = ""},
+        /* Unlike in Consul, a new port also moves the index of the checks. */
         {"port, but not the check", '+', N1, .service_id = "w1", .service = "web", .port = 3,
-         .check = "x", .check_service = "w1", .moved = "Sw"},
+         .check = "x", .check_service = "w1", .moved = "SCw"},
         {"node gone with all", '-', .node = "N1", .moved = "NSCwax"},
         {"node with check", '+', N1, .check = "x", .moved = "NC"},
         {"no node update, new node", '+', .node = "n9", .skip_node_update = true, .moved = "N"},
@@ -919,7 +919,7 @@ static void test_checks_change_their_index_when_their_instance_moves(void **stat
         {"service", '+', N1, .service = "web", .check = "own", .check_service = "web"},
         {"other", '+', N1, .service = "api", .check = "other", .check_service = "api"},
         {"node", '+', N1, .check = "node"},
-        {"port at level 4", '+', N1, .service = "web", .port = 1},
+        {"first port", '+', N1, .service = "web", .port = 1},
         {"port", '+', N1, .service = "web", .port = 2},
         {"tag", '+', N1, .service = "web", .port = 2, .tag = "t"},
     };
@@ -932,12 +932,9 @@ static void test_checks_change_their_index_when_their_instance_moves(void **stat
     fixture_open(&fixture);
     fixture_begin(&fixture);
     for (size_t i = 0; i < sizeof(steps) / sizeof(steps[0]); i++) {
-        if (i == 4) {
-            assert_int_equal(feature_level_raise(&fixture.txn, FEATURE_LEVEL_0_5), 0);
-        }
         assert_int_equal(step_do(&fixture.txn, 10 + i, &steps[i], &ended, &err), 0);
         moved_by(&fixture.txn, 10 + i, moved);
-        assert_int_equal(strchr(moved, 'C') != NULL, i < 3 || i == 4);
+        assert_int_equal(strchr(moved, 'C') != NULL, i < 5);
     }
     assert_int_equal(check_index(&fixture.txn, "own"), 14);
     assert_int_equal(check_index(&fixture.txn, "other"), 11);

@@ -93,7 +93,7 @@ static void a_command_for_an_unsupported_level_is_invalid(void **state)
         buffer_clear(&command);
         command_encode_feature_level(&command, (enum feature_level)level);
         assert_int_equal(command_valid(buffer_slice(&command)),
-                         level > FEATURE_LEVEL_MIN && level <= FEATURE_LEVEL_MAX);
+                         level >= FEATURE_LEVEL_MIN && level <= FEATURE_LEVEL_MAX);
     }
     buffer_deinit(&command);
 }

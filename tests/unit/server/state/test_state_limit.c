@@ -304,17 +304,21 @@ static void an_import_counts_the_copies_of_tags(void **state)
 
 /* --- limits on single commands --- */
 
-static void the_copies_of_tags_are_limited_from_level_5(void **state)
+static void the_copies_of_tags_are_limited(void **state)
 {
     struct catalog_check check = passing;
     struct machine machine;
 
     (void)state;
     check.service_id = text("web");
-    machine_open(&machine, 0);
-    assert_true(add_service(&machine, "web", 100000, 50));
-    command_encode_state_limit(&machine.command, FEATURE_LEVEL_0_5, LARGE_LIMIT);
-    assert_true(machine_apply(&machine));
+    machine_open(&machine, LARGE_LIMIT);
+    /* The copies can become large only in small steps. */
+    for (size_t bytes = 50000; bytes <= 100000; bytes += 50000) {
+        assert_true(add_service(&machine, "web", bytes, 0));
+        for (unsigned i = 0; i < 50; i++) {
+            assert_true(add_checks(&machine, check, i, 1));
+        }
+    }
 
     assert_false(add_service(&machine, "other", 400000, 200));
     expect_error(&machine, "copies of their service's tags");
@@ -546,7 +550,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_limit_below_the_size_leaves_a_reserve),
         cmocka_unit_test(the_first_limit_counts_the_existing_records),
         cmocka_unit_test(an_import_counts_the_copies_of_tags),
-        cmocka_unit_test(the_copies_of_tags_are_limited_from_level_5),
+        cmocka_unit_test(the_copies_of_tags_are_limited),
         cmocka_unit_test(a_session_rewrites_a_limited_number_of_checks),
         cmocka_unit_test(a_session_has_a_limited_number_of_queries),
         cmocka_unit_test(a_session_depends_on_a_limited_number_of_checks),

@@ -164,8 +164,6 @@ static void returned_registrations_rebuild_the_catalog(void **state)
         {"/v1/internal/node/absent", 0, {"/v1/catalog/node/absent"}},
         {"/v1/internal/service/patroni", 2, {"/v1/health/service/patroni"}},
         {"/v1/internal/service/absent", 0, {"/v1/health/service/absent"}},
-        /* three nodes, and one service that has its own address */
-        {"/v1/internal/addresses", 4, {NULL}},
     };
     struct http_fixture *fixture = *state;
     struct buffer response = {0};
@@ -265,7 +263,7 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 500);
     fixture->replica.failure = REPLICA_OK;
 
-    command.data[0] = FEATURE_LEVEL_0_5; /* The fixture's cluster has not reached this level. */
+    command.data[0] = FEATURE_LEVEL_MAX; /* The fixture's cluster has not reached this level. */
     assert_int_equal(
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 409);
 

@@ -50,9 +50,6 @@ static const struct {
      "silent dismissed "},
     {"a major upgrade", FAILOVER "put initialize 1; put config {}; del initialize", "2bA",
      "silent "},
-    {"nothing is stored at level 4", "join a; lead a; put config {\"pause\":true}; expire a", "",
-     ""},
-    {"an idle primary is found when the level rises", "join a; lead a; join b; level", "2a", ""},
     {"stopped during a pause", PAIR "put config {\"pause\":true}; expire b", "2a",
      "paused paused "},
     {"resumed", PAIR "put config {\"pause\":false,\"x\":{\"pause\":true}}; expire b", "2a", ""},
@@ -235,7 +232,6 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
     run_end(&run);
 }
 
-/* A server of release 0.4.0 stops at a record that it cannot read. */
 static void new_journal_entries_are_restored_only_at_level_5(void **state)
 {
     static const struct journal_entry entries[] = {

@@ -10,6 +10,7 @@
 #include "server/audit/audit_internal.h"
 #include "server/base/json.h"
 #include "server/config/config.h"
+#include "server/patroni/keys/patroni_json.h"
 #include "server/patroni/keys/patroni_read.h"
 #include "server/replica/replica.h"
 #include "session/session.h"
@@ -33,12 +34,10 @@ struct cluster {
     struct audit_subject subject;
 };
 
-/* Returns the parsed value of an entry, which the caller releases, or NULL. */
-static json_t *entry_parse(const struct kv_entry *entry)
+/* Returns the value of an entry, or an empty slice if it is too large. */
+static struct slice entry_json(const struct kv_entry *entry)
 {
-    return entry->value.size <= VALUE_BYTES_MAX
-               ? json_loadb(entry->value.data, entry->value.size, 0, NULL)
-               : NULL;
+    return entry->value.size <= VALUE_BYTES_MAX ? entry->value : SLICE_EMPTY;
 }
 
 static void cluster_need_key(const struct cluster *cluster, struct slice suffix, struct slice name)
@@ -52,17 +51,15 @@ static void cluster_need_key(const struct cluster *cluster, struct slice suffix,
 /* --- settings --- */
 
 /* Returns a setting in seconds. Patroni also accepts a number in quotes. */
-static int64_t config_seconds(const json_t *config, const char *name, int64_t otherwise)
+static int64_t config_seconds(struct slice config, const char *name, int64_t otherwise)
 {
-    const json_t *value = json_object_get(config, name);
-    const double number =
-        json_is_string(value) ? strtod(json_string_value(value), NULL) : json_number_value(value);
+    const uint64_t number = patroni_json_number(patroni_json_get(config, name));
 
     return number >= 1 && number <= INT32_MAX ? (int64_t)number : otherwise;
 }
 
-/* Checks the cluster's dynamic configuration. `config` may be NULL. */
-static void cluster_check_settings(const struct cluster *cluster, const json_t *config)
+/* Checks the cluster's dynamic configuration. `config` may be empty. */
+static void cluster_check_settings(const struct cluster *cluster, struct slice config)
 {
     struct audit_findings *findings = &cluster->round->findings;
     /* This rule is in Patroni's documentation of the three settings. */
@@ -95,16 +92,14 @@ static void cluster_check_early_failover(const struct cluster *cluster)
 /* Returns false if the tags in a member key exclude that member from a failover. */
 static bool member_may_lead(const struct kv_entry *entry)
 {
-    json_t *data = entry_parse(entry);
-    const json_t *tags = json_object_get(data, "tags");
-    const json_t *nofailover = json_object_get(tags, "nofailover");
-    const json_t *priority = json_object_get(tags, "failover_priority");
-    const bool may = nofailover != NULL
-                         ? !json_is_true(nofailover)
-                         : !json_is_integer(priority) || json_integer_value(priority) > 0;
+    const struct slice tags = patroni_json_get(entry_json(entry), "tags");
+    const struct slice nofailover = patroni_json_get(tags, "nofailover");
+    const struct slice priority = patroni_json_get(tags, "failover_priority");
 
-    json_decref(data);
-    return may;
+    if (nofailover.size > 0) {
+        return !patroni_json_is(nofailover, PATRONI_JSON_YES);
+    }
+    return priority.size == 0 || patroni_json_number(priority) > 0;
 }
 
 static void cluster_note_role(const struct cluster *cluster, bool leads, const json_t *member)
@@ -140,7 +135,7 @@ static void cluster_check_members(const struct cluster *cluster)
             buffer_append_text(&fragile, fragile.size > 0 ? ", " : "");
             buffer_append_slice(&fragile, name);
         }
-        if (!leads && patroni_member_replicates(entry.value)) {
+        if (!leads && patroni_member_replicates(FEATURE_LEVEL_MAX, entry.value)) {
             replicas++;
             candidates += candidates == 0 && member_may_lead(&entry);
         }
@@ -232,16 +227,15 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
         }
     }
     if (patroni_leader_key(leader_key, &cluster.prefix)) {
-        json_t *config =
+        const struct slice config =
             patroni_get(txn, cluster.prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) == STORE_OK
-                ? entry_parse(&entry)
-                : NULL;
+                ? entry_json(&entry)
+                : SLICE_EMPTY;
 
         cluster_need_key(&cluster, PATRONI_CONFIG, SLICE_EMPTY);
         cluster_check_settings(&cluster, config);
         cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster);
-        json_decref(config);
     }
     json_decref(cluster.subject.needs);
 }

@@ -72,11 +72,13 @@ static void describe_check(struct journal_entry *entry, const struct catalog_che
  * nothing when it is stopped during a pause, so such an expiry need not be a failure. */
 static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
 {
+    enum feature_level level;
     bool paused;
 
     return recorder_of(txn)->evidence.cause == JOURNAL_TTL_EXPIRED &&
 
-           recorder_found(txn, patroni_session_is_paused(txn, session, &paused)) && paused;
+           recorder_found(txn, feature_level_get(txn, &level)) &&
+           recorder_found(txn, patroni_session_is_paused(txn, level, session, &paused)) && paused;
 }
 
 /* Fills in the reason why the session is ending. */

@@ -27,6 +27,7 @@ static void fuzz_json(struct slice input)
         assert(slice_equal(value, SLICE_LITERAL("true")) == json_is_true(member));
     }
     (void)patroni_json_is(patroni_json_get_nocase(value, "a"), "on off");
+    (void)patroni_json_number(value);
     (void)patroni_url_endpoint(patroni_json_text(value), &host, &port);
     json_decref(parsed);
 }

@@ -26,7 +26,7 @@ static void fuzz_write(struct store_txn *txn, struct slice input)
     static const struct uuid ids[] = {{{1}}, {{2}}};
     struct buffer command = {0};
 
-    command_encode_feature_level(&command, FEATURE_LEVEL_0_5);
+    command_encode_feature_level(&command, FEATURE_LEVEL_MAX);
     fuzz_apply(txn, &command);
     command_encode_register(
         &command, &(struct catalog_registration){

@@ -4,6 +4,8 @@
 
 #include <ctype.h>
 
+#include "server/patroni/keys/patroni_json.h"
+
 enum { SERVICE_NAME_BYTES_MAX = 230 }; /* Patroni cuts a service name to this length. */
 
 static struct slice text_after(struct slice text, size_t size)
@@ -86,8 +88,9 @@ void patroni_service_name(struct buffer *out, struct slice scope)
 
 /* Returns the string member `name` of a JSON object without decoding escapes, or an empty slice.
  * If `bare` is set, a value without quotes, such as true or 1, is returned too. Members of nested
- * objects, such as Patroni's tags, are skipped. */
-static struct slice member_value(struct slice json, const char *name, bool bare)
+ * objects, such as Patroni's tags, are skipped. This reader accepts malformed JSON. It remains only
+ * because servers must get the same results as version 0.5.0 at feature level 5. */
+static struct slice level_5_value(struct slice json, const char *name, bool bare)
 {
     /* The previous JSON string, which is the member's name when a value follows. */
     struct slice last = SLICE_EMPTY;
@@ -129,9 +132,20 @@ static struct slice member_value(struct slice json, const char *name, bool bare)
     return SLICE_EMPTY;
 }
 
-static struct slice member_text(struct slice json, const char *name)
+/* Returns a string in a member key without decoding escapes, or an empty slice. A conn_url has
+ * escapes if the database's name is not ASCII. Patroni writes the fields that matter here first, so
+ * long or unusual tags cannot hide them. */
+static struct slice member_text(enum feature_level level, struct slice json, const char *name)
 {
-    return member_value(json, name, false);
+    if (level < FEATURE_LEVEL_0_6) {
+        return level_5_value(json, name, false);
+    }
+    const struct slice value = patroni_json_get_first(json, name);
+
+    if (!slice_starts_with(value, SLICE_LITERAL("\""))) {
+        return SLICE_EMPTY;
+    }
+    return slice_from(value.data + 1, value.size - 2);
 }
 
 /* Returns the HOST or HOST:PORT of a URL, or an empty slice. */
@@ -151,9 +165,10 @@ static struct slice url_address(struct slice url)
     return slice_from(rest.data + begin, end - begin);
 }
 
-bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port)
+bool patroni_member_endpoint(enum feature_level level, struct slice value, struct slice *host,
+                             uint32_t *port)
 {
-    return patroni_url_endpoint(member_text(value, "conn_url"), host, port);
+    return patroni_url_endpoint(member_text(level, value, "conn_url"), host, port);
 }
 
 bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port)
@@ -186,16 +201,16 @@ bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
     struct slice own_host;
     uint32_t own_port;
 
-    return patroni_member_endpoint(value, &own_host, &own_port) &&
+    return patroni_member_endpoint(FEATURE_LEVEL_MAX, value, &own_host, &own_port) &&
            slice_equal_nocase(own_host, host) &&
            (own_port == PATRONI_NO_PORT ? 0 : own_port) == port;
 }
 
-bool patroni_member_leads(struct slice value)
+bool patroni_member_leads(enum feature_level level, struct slice value)
 {
-    const struct slice role = member_text(value, "role");
+    const struct slice role = member_text(level, value, "role");
 
-    return slice_equal(member_text(value, "state"), SLICE_LITERAL("running")) &&
+    return slice_equal(member_text(level, value, "state"), SLICE_LITERAL("running")) &&
            (slice_equal(role, SLICE_LITERAL("primary")) ||
             slice_equal(role, SLICE_LITERAL("master")) ||
             slice_equal(role, SLICE_LITERAL("standby_leader")));
@@ -210,44 +225,50 @@ static bool is_one_of(struct slice text, const char *const *words)
     return *words != NULL;
 }
 
-bool patroni_member_writes(struct slice value, bool holds_lock)
+bool patroni_member_writes(enum feature_level level, struct slice value, bool holds_lock)
 {
     static const char *const read_only[] = {"standby_leader", "demoted", NULL};
     static const char *const writing[] = {"primary", "master", "promoted", NULL};
     static const char *const down[] = {"stopping", "stopped", "crashed", "start failed", NULL};
-    const struct slice role = member_text(value, "role");
+    const struct slice role = member_text(level, value, "role");
 
-    return holds_lock ? !is_one_of(role, read_only)
-                      : is_one_of(role, writing) && !is_one_of(member_text(value, "state"), down);
+    return holds_lock
+               ? !is_one_of(role, read_only)
+               : is_one_of(role, writing) && !is_one_of(member_text(level, value, "state"), down);
 }
 
-bool patroni_member_replicates(struct slice value)
+bool patroni_member_replicates(enum feature_level level, struct slice value)
 {
     static const char *const up[] = {"running", "streaming", NULL};
 
-    return slice_equal(member_text(value, "role"), SLICE_LITERAL("replica")) &&
-           is_one_of(member_text(value, "state"), up);
+    return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("replica")) &&
+           is_one_of(member_text(level, value, "state"), up);
 }
 
-bool patroni_member_is_standby_leader(struct slice value)
+bool patroni_member_is_standby_leader(enum feature_level level, struct slice value)
 {
-    return slice_equal(member_text(value, "role"), SLICE_LITERAL("standby_leader"));
+    return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("standby_leader"));
 }
 
-struct slice patroni_member_address(struct slice value)
+struct slice patroni_member_address(enum feature_level level, struct slice value)
 {
-    return url_address(member_text(value, "conn_url"));
+    return url_address(member_text(level, value, "conn_url"));
 }
 
-bool patroni_is_set(struct slice value, const char *name)
+bool patroni_is_paused(enum feature_level level, struct slice value)
 {
-    static const char *const yes[] = {"true", "on", "yes", "1", NULL}; /* Patroni's parse_bool */
-
-    return is_one_of(member_value(value, name, true), yes);
+    if (level < FEATURE_LEVEL_0_6) {
+        return patroni_json_is(level_5_value(value, "pause", true), PATRONI_JSON_YES);
+    }
+    return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
 }
 
-bool patroni_is_synchronous(struct slice config)
+enum patroni_sync_mode patroni_sync_mode(struct slice config)
 {
-    return patroni_is_set(config, "synchronous_mode") ||
-           slice_equal_nocase(member_text(config, "synchronous_mode"), SLICE_LITERAL("quorum"));
+    const struct slice mode = patroni_json_get(config, "synchronous_mode");
+
+    if (patroni_json_is(mode, "quorum")) {
+        return PATRONI_SYNC_QUORUM;
+    }
+    return patroni_json_is(mode, PATRONI_JSON_YES) ? PATRONI_SYNC_ON : PATRONI_SYNC_OFF;
 }

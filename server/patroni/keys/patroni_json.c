@@ -145,7 +145,7 @@ bool patroni_json_is_object(struct slice text)
 }
 
 static struct slice member_get(struct slice rest, struct slice wanted,
-                               bool (*equal)(struct slice a, struct slice b))
+                               bool (*equal)(struct slice a, struct slice b), bool stop_at_match)
 {
     struct slice name, found = SLICE_EMPTY;
 
@@ -167,19 +167,54 @@ static struct slice member_get(struct slice rest, struct slice wanted,
         if (!take_value(&rest) || (matches && found.size > 0)) {
             return PATRONI_JSON_UNCLEAR;
         }
-        found = matches ? slice_from(from.data, from.size - rest.size) : found;
+        if (matches) {
+            found = slice_from(from.data, from.size - rest.size);
+            if (stop_at_match) {
+                break;
+            }
+        }
     }
     return slice_equal(found, SLICE_LITERAL("null")) ? SLICE_EMPTY : found;
 }
 
 struct slice patroni_json_get(struct slice object, const char *name)
 {
-    return member_get(object, slice_from_text(name), slice_equal);
+    return member_get(object, slice_from_text(name), slice_equal, false);
 }
 
 struct slice patroni_json_get_nocase(struct slice object, const char *name)
 {
-    return member_get(object, slice_from_text(name), slice_equal_nocase);
+    return member_get(object, slice_from_text(name), slice_equal_nocase, false);
+}
+
+struct slice patroni_json_get_first(struct slice object, const char *name)
+{
+    return member_get(object, slice_from_text(name), slice_equal, true);
+}
+
+uint64_t patroni_json_number(struct slice value)
+{
+    struct slice rest = value;
+    uint64_t number = 0;
+
+    if (take(&rest, '"')) {
+        rest = patroni_json_text(value);
+    }
+    const char *digits = rest.data;
+    const size_t count = skip(&rest, "0123456789");
+
+    if ((take(&rest, '.') && !take_digits(&rest)) || rest.size > 0) {
+        return 0;
+    }
+    for (size_t i = 0; i < count; i++) {
+        const unsigned digit = (unsigned)(digits[i] - '0');
+
+        if (number > (UINT64_MAX - digit) / 10) {
+            return 0;
+        }
+        number = 10 * number + digit;
+    }
+    return number;
 }
 
 struct slice patroni_json_text(struct slice value)

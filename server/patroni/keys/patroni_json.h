@@ -9,10 +9,15 @@
  * for a missing value. */
 
 #include <stdbool.h>
+#include <stdint.h>
 
 #include "kv/util/slice.h"
 
 enum { PATRONI_JSON_DEPTH_MAX = 64 }; /* Text with deeper nesting is treated as invalid. */
+
+/* The words that Patroni's parse_bool accepts, for patroni_json_is. */
+#define PATRONI_JSON_YES "true on yes 1"
+#define PATRONI_JSON_NO "false off no 0"
 
 /* The result of a lookup that cannot be trusted. It is not equal to any valid value. */
 #define PATRONI_JSON_UNCLEAR SLICE_LITERAL("?")
@@ -25,6 +30,12 @@ bool patroni_json_is_object(struct slice text);
 struct slice patroni_json_get(struct slice object, const char *name);
 /* Like patroni_json_get, but ignores the case of the name, as PostgreSQL does for parameters. */
 struct slice patroni_json_get_nocase(struct slice object, const char *name);
+/* Like patroni_json_get, but stops reading at the first member with this name. `object` may
+ * therefore be cut off after that member. */
+struct slice patroni_json_get_first(struct slice object, const char *name);
+/* Returns the whole part of a decimal number, with or without quotes. Returns 0 if `value` is
+ * anything else, has a sign or an exponent, or exceeds 64 bits. */
+uint64_t patroni_json_number(struct slice value);
 /* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has
  * an escape sequence. */
 struct slice patroni_json_text(struct slice value);

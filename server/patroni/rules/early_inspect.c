@@ -7,10 +7,9 @@
 #include "server/patroni/keys/patroni_json.h"
 #include "server/patroni/keys/patroni_read.h"
 #include "server/patroni/rules/primary_internal.h"
+#include "server/state/feature_level.h"
 
 #define SETTING "early_failover"
-#define YES "true on yes 1" /* Patroni's parse_bool */
-#define NO "false off no 0"
 
 enum { POSTGRESQL_PORT = 5432, HTTP_PORT = 80, HTTPS_PORT = 443 };
 
@@ -19,6 +18,7 @@ struct keys {
     struct store_txn *txn;
     struct slice leader_key, prefix;
     struct kv_entry config, sync, failover, leader;
+    enum feature_level level;
     int error; /* the first store error other than STORE_ENOTFOUND */
 };
 
@@ -52,6 +52,7 @@ static bool keys_begin(struct keys *keys, struct store_txn *txn, struct slice le
 
 static void keys_read_rest(struct keys *keys)
 {
+    (void)found(keys, feature_level_get(keys->txn, &keys->level)); /* keys->error has a failure. */
     keys->sync = keys_get(keys, PATRONI_SYNC);
     keys->failover = keys_get(keys, PATRONI_FAILOVER);
     keys->leader = keys_get(keys, PATRONI_LEADER);
@@ -95,7 +96,7 @@ static enum early_reason inspect_delay(struct slice config, uint32_t *delay_ms)
     const struct slice value = patroni_json_get(patroni_json_get(config, "proconsul"), SETTING);
     const uint32_t ms = thousandths(value);
 
-    if (is_unset_or(value, NO)) {
+    if (is_unset_or(value, PATRONI_JSON_NO)) {
         return EARLY_OFF;
     }
     if (ms < EARLY_DELAY_MS_MIN || ms > EARLY_DELAY_MS_MAX) {
@@ -108,18 +109,18 @@ static enum early_reason inspect_delay(struct slice config, uint32_t *delay_ms)
 static enum early_reason inspect_settings(const struct keys *keys)
 {
     const struct slice config = keys->config.value;
-    const struct slice mode = patroni_json_get(config, "synchronous_mode");
+    const enum patroni_sync_mode mode = patroni_sync_mode(config);
     const struct slice parameters =
         patroni_json_get(patroni_json_get(config, "postgresql"), "parameters");
 
-    if (!patroni_json_is(mode, YES)) {
-        return patroni_json_is(mode, "quorum") ? EARLY_QUORUM : EARLY_ASYNCHRONOUS;
+    if (mode != PATRONI_SYNC_ON) {
+        return mode == PATRONI_SYNC_QUORUM ? EARLY_QUORUM : EARLY_ASYNCHRONOUS;
     }
     if (!is_unset_or(patroni_json_get_nocase(parameters, "synchronous_commit"),
-                     YES " remote_write remote_apply")) {
+                     PATRONI_JSON_YES " remote_write remote_apply")) {
         return EARLY_LOCAL_COMMIT;
     }
-    if (!is_unset_or(patroni_json_get(config, "pause"), NO)) {
+    if (!is_unset_or(patroni_json_get(config, "pause"), PATRONI_JSON_NO)) {
         return EARLY_PAUSED;
     }
     if (!is_unset_or(patroni_json_get(config, "standby_cluster"), "{}")) {
@@ -201,7 +202,7 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
         !found(keys, session_get(keys->txn, &keys->leader.session, &session)) ||
         session.ttl_ms == 0 || !patroni_session_matches(session.name, keys->prefix, name, &scope) ||
         !found(keys, patroni_member_get(keys->txn, keys->prefix, name, &member)) ||
-        !patroni_json_is_object(member.value) || !patroni_member_leads(member.value)) {
+        !patroni_json_is_object(member.value) || !patroni_member_leads(keys->level, member.value)) {
         return EARLY_NO_PRIMARY;
     }
     if (!slice_take_suffix(&before, scope) ||
@@ -209,10 +210,10 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
         return EARLY_CITUS;
     }
     /* The member's own view matters if the configuration has just changed. */
-    if (patroni_member_is_standby_leader(member.value)) {
+    if (patroni_member_is_standby_leader(keys->level, member.value)) {
         return EARLY_STANDBY_CLUSTER;
     }
-    if (!is_unset_or(patroni_json_get(member.value, "pause"), NO)) {
+    if (!is_unset_or(patroni_json_get(member.value, "pause"), PATRONI_JSON_NO)) {
         return EARLY_PAUSED;
     }
     const enum early_reason reason = inspect_target(keys, member.value, &plan->target);
@@ -245,15 +246,15 @@ static struct slice sync_text(const struct keys *keys, const char *name)
     return patroni_json_text(patroni_json_get(keys->sync.value, name));
 }
 
-static bool member_may_be_promoted(struct slice member)
+static bool member_may_be_promoted(const struct keys *keys, struct slice member)
 {
     const struct slice tags = patroni_json_get(member, "tags");
     const struct slice nofailover = patroni_json_get(tags, "nofailover");
     const struct slice priority = patroni_json_get(tags, "failover_priority");
 
     /* Patroni converts this tag with Python's bool(), for which the string "false" is true. */
-    return patroni_json_is_object(member) && patroni_member_replicates(member) &&
-           is_unset_or(patroni_json_get(member, "pause"), NO) &&
+    return patroni_json_is_object(member) && patroni_member_replicates(keys->level, member) &&
+           is_unset_or(patroni_json_get(member, "pause"), PATRONI_JSON_NO) &&
            (nofailover.size == 0 || slice_equal(nofailover, SLICE_LITERAL("false"))) &&
            (priority.size == 0 || thousandths(priority) >= 1000);
 }
@@ -307,7 +308,7 @@ static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *
         if ((tie.flags & (PRIMARY_LIVE | PRIMARY_HOLDER)) != PRIMARY_LIVE ||
             !sync_lists(standbys, tie.member) || plan_has_standby(plan, tie.node) ||
             !found(keys, patroni_member_get(keys->txn, keys->prefix, tie.member, &member)) ||
-            !member_may_be_promoted(member.value)) {
+            !member_may_be_promoted(keys, member.value)) {
             continue;
         }
         reason = EARLY_NO_AGENT;
@@ -368,7 +369,8 @@ int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slic
 
     if (keys.leader.modify_index != 0 || standbys.size == 0 ||
         inspect_settings(&keys) != EARLY_READY ||
-        !patroni_json_is(patroni_json_get(keys.config.value, "synchronous_mode_strict"), YES) ||
+        !patroni_json_is(patroni_json_get(keys.config.value, "synchronous_mode_strict"),
+                         PATRONI_JSON_YES) ||
         !found(&keys, primary_scan_cluster(&scan, txn, leader_key))) {
         return keys.error;
     }

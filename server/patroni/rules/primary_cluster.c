@@ -124,7 +124,7 @@ static int cluster_read_remote(const struct cluster *cluster, const struct prima
     if (remote) {
         const bool current = flags_claim_leader(tie->flags)
                                  ? (tie->flags & PRIMARY_LEADING) != 0
-                                 : patroni_member_replicates(member->value);
+                                 : patroni_member_replicates(member->level, member->value);
 
         tie->flags |= PRIMARY_REMOTE | (current ? 0 : PRIMARY_OUTDATED);
     }
@@ -153,7 +153,8 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
     tie->flags &=
         PRIMARY_INSTANCE_FLAGS | PRIMARY_KEEPING_FLAGS | PRIMARY_REMOTE | PRIMARY_OUTDATED;
     if (rc == STORE_OK && (!declared || slice_equal_nocase(member.node, tie->node))) {
-        tie->flags |= PRIMARY_LIVE | (patroni_member_leads(member.value) ? PRIMARY_LEADING : 0);
+        tie->flags |=
+            PRIMARY_LIVE | (patroni_member_leads(member.level, member.value) ? PRIMARY_LEADING : 0);
         *session = member.session;
         if (!declared) {
             rc = cluster_read_remote(cluster, &member, tie);

@@ -36,6 +36,7 @@ struct primary_member {
     struct slice scope;
     struct slice node;
     struct slice value;
+    enum feature_level level; /* The level at which `value` must be read. */
     struct uuid session;
 };
 

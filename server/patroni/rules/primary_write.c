@@ -10,7 +10,6 @@
 
 #include "server/patroni/keys/patroni.h"
 #include "server/patroni/rules/primary_internal.h"
-#include "server/state/feature_level.h"
 
 /* --- following a command --- */
 

@@ -4,6 +4,7 @@
 
 #include "server/base/json.h"
 #include "server/base/wall.h"
+#include "server/patroni/keys/patroni_json.h"
 #include "server/patroni/rules/claim.h"
 #include "server/patroni/status/patroni_internal.h"
 #include "session/session.h"
@@ -11,24 +12,25 @@
 enum {
     VALUE_BYTES_MAX = 16384, /* A larger value is not parsed. */
     /* Parsing takes most of the time, so a value counts as one record for this many bytes. */
-    PARSED_BYTES_PER_RECORD = 64,
+    PARSED_BYTES_PER_RECORD = 128,
     SEARCHED_BYTES_PER_RECORD = 1024,
 };
 
 /* What the keys "config", "sync" and "status" say about replication. */
 struct replication {
-    json_t *sync;        /* The value of "sync" if synchronous_mode is on, or NULL. */
-    json_int_t position; /* The leader's position in the WAL, or 0 if it is unknown. */
+    json_t *standbys;  /* The string "sync_standby" if synchronous_mode is on, or NULL. */
+    uint64_t position; /* The leader's position in the WAL, or 0 if it is unknown. */
 };
 
-/* Returns the parsed value, which the caller releases, or NULL. */
-static json_t *cluster_parse(struct patroni_cluster *cluster, struct slice value)
+/* Returns the member `name` of the JSON object `value`, and counts the work. */
+static struct slice cluster_parse(struct patroni_cluster *cluster, struct slice value,
+                                  const char *name)
 {
     if (value.size > VALUE_BYTES_MAX) {
-        return NULL;
+        return SLICE_EMPTY;
     }
     cluster->health->records += value.size / PARSED_BYTES_PER_RECORD;
-    return json_loadb(value.data, value.size, 0, NULL);
+    return patroni_json_get(value, name);
 }
 
 /* Gets the value of one of the cluster's keys. It is empty if the caller may not see the key. */
@@ -149,11 +151,11 @@ static int cluster_read_config(struct patroni_cluster *cluster, struct replicati
     int rc = cluster_get(cluster, PATRONI_CONFIG, &config);
 
     cluster->health->records += config.size / SEARCHED_BYTES_PER_RECORD;
-    cluster->health->paused = patroni_is_set(config, "pause");
+    cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, config);
     if (cluster->out == NULL || rc != STORE_OK) {
         return rc;
     }
-    const bool synchronous = patroni_is_synchronous(config);
+    const bool synchronous = patroni_sync_mode(config) != PATRONI_SYNC_OFF;
 
     if (config.size > 0) {
         json_member_bool(cluster->out, "Paused", cluster->health->paused);
@@ -162,13 +164,13 @@ static int cluster_read_config(struct patroni_cluster *cluster, struct replicati
     }
     if (rc == STORE_OK && synchronous &&
         (rc = cluster_get(cluster, PATRONI_SYNC, &sync)) == STORE_OK) {
-        replication->sync = cluster_parse(cluster, sync);
+        const struct slice names = cluster_parse(cluster, sync, "sync_standby");
+
+        /* Patroni escapes names that are not ASCII, so the string must be decoded. */
+        replication->standbys = json_loadb(names.data, names.size, JSON_DECODE_ANY, NULL);
     }
     rc = rc != STORE_OK ? rc : cluster_get(cluster, PATRONI_STATUS, &status);
-    json_t *parsed = cluster_parse(cluster, status);
-
-    replication->position = json_integer_value(json_object_get(parsed, "optime"));
-    json_decref(parsed);
+    replication->position = patroni_json_number(cluster_parse(cluster, status, "optime"));
     return rc;
 }
 
@@ -176,7 +178,8 @@ static int cluster_read_config(struct patroni_cluster *cluster, struct replicati
  * Patroni ignores the case of these names. */
 static bool replication_waits_for(const struct replication *replication, struct slice name)
 {
-    struct slice rest = json_get_slice(replication->sync, "sync_standby");
+    struct slice rest = {.data = json_string_value(replication->standbys),
+                         .size = json_string_length(replication->standbys)};
 
     while (rest.size > 0) {
         const char *comma = memchr(rest.data, ',', rest.size);
@@ -198,15 +201,16 @@ static int cluster_put_member(struct patroni_cluster *cluster,
 {
     struct buffer *out = cluster->out;
     struct session session;
-    json_t *data = cluster_parse(cluster, entry->value);
-    const json_int_t position = json_integer_value(json_object_get(data, "xlog_location"));
+    const uint64_t position =
+        patroni_json_number(cluster_parse(cluster, entry->value, "xlog_location"));
     const int rc = session_get(cluster->txn, &entry->session, &session);
 
     json_open(out, '{');
     json_member_string(out, "Name", name);
-    json_member_string(out, "Role", json_get_slice(data, "role"));
-    json_member_string(out, "State", json_get_slice(data, "state"));
-    json_decref(data);
+    json_member_string(out, "Role",
+                       patroni_json_text(cluster_parse(cluster, entry->value, "role")));
+    json_member_string(out, "State",
+                       patroni_json_text(cluster_parse(cluster, entry->value, "state")));
     if (rc == STORE_OK) {
         cluster_put_node(cluster, "Node", session.node);
     }
@@ -217,9 +221,8 @@ static int cluster_put_member(struct patroni_cluster *cluster,
         /* The two positions are written at different times, so a replica can appear to be ahead. */
         if (position > 0 && replication->position > 0) {
             json_member_u64(out, "LagBytes",
-                            position < replication->position
-                                ? (uint64_t)(replication->position - position)
-                                : 0);
+                            position < replication->position ? replication->position - position
+                                                             : 0);
         }
     }
     buffer_append_char(out, '}');
@@ -252,7 +255,7 @@ static int cluster_check_members(struct patroni_cluster *cluster,
         if (slice_equal(name, cluster->holder)) {
             cluster->holder_value = entry.value;
         } else {
-            replicated = replicated || patroni_member_replicates(entry.value);
+            replicated = replicated || patroni_member_replicates(FEATURE_LEVEL_MAX, entry.value);
         }
         if (cluster->out != NULL && patroni_sees(cluster, entry.key)) {
             rc = cluster_put_member(cluster, replication, name, &entry);
@@ -319,7 +322,7 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     rc = rc != STORE_OK || !has_keys ? rc : cluster_check_formers(&cluster);
     cluster_next_array(&cluster, "Members");
     rc = rc != STORE_OK || !has_keys ? rc : cluster_check_members(&cluster, &replication);
-    json_decref(replication.sync);
+    json_decref(replication.standbys);
     cluster_next_array(&cluster, "Instances");
     rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
     if (out != NULL) {

@@ -848,6 +848,9 @@ static void conn_url_is_read_as_patroni_reads_it(void **state)
         {"{\"conn_url\":\"postgres://10.0.0.1/postgres\"}", "10.0.0.1", PATRONI_NO_PORT},
         {"{\"conn_url\":\"postgres://[fd00::1]/postgres\"}", "fd00::1", PATRONI_NO_PORT},
         {"{\"conn_url\":\"postgres://db1:5432/\\", NULL, 0},
+        {"{\"conn_url\":\"postgres://db1:5432/caf\\u00e9\"}", "db1", 5432},
+        {"{\"conn_url\":\"postgres://db1:5432/\",\"tags\":{\"cut", "db1", 5432},
+        {"{junk,\"conn_url\":\"postgres://db1:5432/\"}", NULL, 0},
         {"", NULL, 0},
     };
 
@@ -855,7 +858,8 @@ static void conn_url_is_read_as_patroni_reads_it(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct slice host;
         uint32_t port;
-        const bool found = patroni_member_endpoint(slice_from_text(cases[i].value), &host, &port);
+        const bool found = patroni_member_endpoint(FEATURE_LEVEL_MAX,
+                                                   slice_from_text(cases[i].value), &host, &port);
 
         if (found != (cases[i].host != NULL) ||
             (found &&

@@ -52,6 +52,11 @@ static const struct {
      "silent "},
     {"stopped during a pause", PAIR "put config {\"pause\":true}; expire b", "2a",
      "paused paused "},
+    {"level 5 reads malformed JSON as 0.5.0 does", PAIR "put config {\"pause\":true; expire b",
+     "2a", "paused paused "},
+    {"level 6 does not", PAIR "upgrade; put config {\"pause\":true; expire b", "2a", ""},
+    {"a pause at level 6", PAIR "upgrade; put config {\"pause\":true}; expire b", "2a",
+     "paused paused "},
     {"resumed", PAIR "put config {\"pause\":false,\"x\":{\"pause\":true}}; expire b", "2a", ""},
 };
 
@@ -122,6 +127,9 @@ static void run_step(struct run *run, const char *step)
     } else if (strcmp(verb, "dismiss") == 0) {
         (void)snprintf(key, sizeof(key), "%s/leader", run->prefix);
         command_encode_dismiss(&run->command, &(struct claim_dismissal){text(key), text(name)});
+        run_apply(run, JOURNAL_NO_CAUSE);
+    } else if (strcmp(verb, "upgrade") == 0) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_6);
         run_apply(run, JOURNAL_NO_CAUSE);
     } else if (strcmp(verb, "level") == 0) {
         command_encode_feature_level(&run->command, FEATURE_LEVEL_0_5);
@@ -267,12 +275,15 @@ static void settings_are_read_as_patroni_reads_them(void **state)
 
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(on); i++) {
-        assert_true(patroni_is_set(text(on[i]), "pause"));
+        assert_true(patroni_is_paused(FEATURE_LEVEL_MIN, text(on[i])));
+        assert_true(patroni_is_paused(FEATURE_LEVEL_MAX, text(on[i])));
     }
     for (size_t i = 0; i < ARRAY_COUNT(off); i++) {
-        assert_false(patroni_is_set(text(off[i]), "pause"));
+        assert_false(patroni_is_paused(FEATURE_LEVEL_MIN, text(off[i])));
+        assert_false(patroni_is_paused(FEATURE_LEVEL_MAX, text(off[i])));
     }
-    assert_true(patroni_is_synchronous(text("{\"synchronous_mode\":\"quorum\"}")));
+    assert_int_equal(patroni_sync_mode(text("{\"synchronous_mode\":\"quorum\"}")),
+                     PATRONI_SYNC_QUORUM);
 }
 
 int main(int argc, char **argv)

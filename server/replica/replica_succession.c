@@ -132,7 +132,6 @@ void replica_succession_tick(struct replica *replica)
         (void)session_timers_expire(succession->outgoing.timers, UINT64_MAX, &id); /* One exists. */
     }
     if (out->failed ||
-
         !peers_send(replica->peers, succession->successor, MESSAGE_TIMERS, buffer_slice(out))) {
         session_timers_clear(
             succession->outgoing.timers); /* The successor restarts these timers. */

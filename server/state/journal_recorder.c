@@ -76,7 +76,6 @@ static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
     bool paused;
 
     return recorder_of(txn)->evidence.cause == JOURNAL_TTL_EXPIRED &&
-
            recorder_found(txn, feature_level_get(txn, &level)) &&
            recorder_found(txn, patroni_session_is_paused(txn, level, session, &paused)) && paused;
 }

@@ -2,8 +2,12 @@
 DNS returns on every host, and that no acknowledged insert is lost."""
 import time
 
+import pytest
+
 import outages
 from fleet import Fleet
+
+pytestmark = pytest.mark.deep
 
 
 def expect(fleet, notice, primary):

@@ -8,6 +8,8 @@ import pytest
 from cluster import wait_for
 from live_site import Site, guide
 
+pytestmark = pytest.mark.deep
+
 
 @pytest.fixture(name="site", scope="module")
 def deploy_site():

@@ -15,6 +15,8 @@ from cluster import blocks, wait_for
 from network import SUBNET, NetworkCluster, NetworkServer
 from test_guides import AS_POSTGRES, BLOCKS
 
+pytestmark = pytest.mark.deep
+
 GUIDE = blocks("how-to/standby-datacenter.md")
 TTL, RETRY_TIMEOUT = 20, 8
 

@@ -14,6 +14,8 @@ import pytest
 
 from cluster import BINARY, DNS_PORT, ROOT, SERVER_PORT, Cluster, Server, wait_for
 
+pytestmark = pytest.mark.deep
+
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
 OLD_LEVEL, NEW_LEVEL = 5, 6
 CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
@@ -31,6 +33,9 @@ def build_last_release():
     directory = pathlib.Path(ROOT, "build", LAST_RELEASE[:12])
     binary = directory / "b" / "proconsul"
     if not binary.exists():
+        lookup = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", LAST_RELEASE], check=False)
+        if lookup.returncode != 0:
+            pytest.skip("because this copy's git history lacks the last release")
         sources = subprocess.run(
             ["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True
         )

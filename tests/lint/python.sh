@@ -28,7 +28,7 @@ status=0
 version=$(/usr/bin/python3 -c 'import black; print(black.__version__)')
 case "$version" in
 23.*) /usr/bin/python3 -m black --config tests/lint/black.toml $black_mode $files || status=1 ;;
-*) echo "NOT TESTED: the format of the Python code, which needs black 23 and not $version" ;;
+*) echo "NOT TESTED: the format of the Python code, because it needs black 23 and not $version" ;;
 esac
 /usr/bin/python3 -m flake8 --config tests/lint/flake8.ini $files || status=1
 exit "$status"

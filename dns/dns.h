@@ -268,9 +268,10 @@ void dns_server_stop(struct dns_server *dns);
 /* Records that the store was up to date with the cluster at `at_ms` (CLOCK_MONOTONIC). A time
  * before the one already recorded is ignored. May be called from any thread. */
 void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms);
-/* Sets whether the local store is "absent", meaning that it holds none of the cluster's state, not
- * even a stale copy. While the store is absent, queries that need it get SERVFAIL. May be called
- * from any thread. */
+/* Sets whether the local store is "absent", meaning that it must not be used. While the store is
+ * absent, queries that need it get SERVFAIL. After the first call, the store also becomes absent if
+ * there is no call for two seconds, because nothing updates it once the caller's event loop has
+ * stopped. May be called from any thread. */
 void dns_server_set_absent(struct dns_server *dns, bool absent);
 /* Returns the sequence number of the latest request that the DNS threads made, through
  * dns_options.confirm, to bring the local store up to date. Read this number first, then update the

@@ -2,9 +2,8 @@
 #define KV_STORE_H
 
 /* The state store, which holds the replicated state in LMDB. It has one table per kind of record.
- * The applied Raft position (term, index) is written in the same transactions as the data. Commits
- * use MDB_NOSYNC, so the store survives a process crash but must be rebuilt from the Raft log after
- * a machine crash. store_open detects which case applies.
+ * The applied Raft position (term, index) is written in the same transactions as the data. The
+ * store lives in memory. A server rebuilds it from its snapshot and its Raft log at every start.
  *
  * There is one writer at a time: the event loop, or a thread that runs a store_load. Any thread may
  * read, using its own store_txn. Slices that are read point into the memory map and are valid until
@@ -34,7 +33,7 @@ enum store_error {
     STORE_OK = 0,
     STORE_ENOMEM = -1,
     STORE_EIO = -2,
-    STORE_EFULL = -3, /* The store or the disk is full. The caller must abort the transaction. */
+    STORE_EFULL = -3, /* The store is full. The caller must abort the transaction. */
     STORE_ENOTFOUND = -4,
     STORE_ECORRUPT = -5, /* A record cannot be decoded. */
     STORE_EWORK = -6, /* store_txn.work_max is exceeded. The caller must abort the transaction. */
@@ -55,21 +54,15 @@ enum { STORE_KEY_INLINE_BYTES = 480 };
  * once. */
 enum { STORE_READERS_MAX = 256 };
 
-enum { STORE_BOOT_ID_BYTES = 64 };
-
-/* Disk space that is allocated in advance for future writes; see store_allocate_ahead. On a small
- * volume, it shrinks with the volume's unit (kv/util/volume.h). */
-enum { STORE_AHEAD_BYTES = 16 * 1024 * 1024 };
-
 /* The store's tables, each described as key -> value. Snapshot files and Raft commands contain
  * these numbers, so add new tables at the end. */
 enum store_table {
-    STORE_META,       /* Format version, applied position and internal counters; not replicated. */
-    STORE_INDEX,      /* table or topic name -> Raft index of its last change */
-    STORE_KV,         /* key -> entry (kv.h) */
-    STORE_TOMBSTONE,  /* deleted key -> Raft index of the deletion */
-    STORE_LOCK_DELAY, /* key -> end time and duration of the lock-delay (session.h) */
-    STORE_SESSION,    /* session UUID -> session (session.h) */
+    STORE_META,         /* The applied position and internal counters; not replicated. */
+    STORE_INDEX,        /* table or topic name -> Raft index of its last change */
+    STORE_KV,           /* key -> entry (kv.h) */
+    STORE_TOMBSTONE,    /* deleted key -> Raft index of the deletion */
+    STORE_LOCK_DELAY,   /* key -> end time and duration of the lock-delay (session.h) */
+    STORE_SESSION,      /* session UUID -> session (session.h) */
     STORE_SESSION_NODE, /* lower-case node name, NUL, session UUID -> empty */
     STORE_SESSION_KEY,  /* session UUID, locked key -> empty */
     STORE_NODE,         /* lower-case node name -> node (kv/catalog/catalog.h) */
@@ -134,55 +127,28 @@ enum store_topic {
 
 struct store;
 
-/* Default limit on the size of the data in the state store. */
-#define STORE_BYTES_MAX_DEFAULT ((size_t)16 << 30)
-
 struct store_options {
-    /* The directory, which is created if missing. NULL selects a temporary in-memory store. */
-    const char *dir;
-    /* Limit on the size of the data; 0 means 16 GiB. The file grows on demand, up to this limit
-     * plus a reserve. */
-    size_t bytes_max;
-    /* If true, no put is refused, and `bytes_max` only determines the size of the memory map. */
+    size_t bytes_max; /* Limit on the size of the data; 0 means 1 GiB. */
+    /* If true, there is no reserve, and writes fail only when all pages together, including the
+     * free ones, would exceed `bytes_max`. */
     bool unlimited;
-    /* Identifies the current boot of the machine. A store that was not closed cleanly is wiped if
-     * it was last used under another boot ID. The state is then rebuilt from the Raft log. If this
-     * field is NULL, a store that was not closed cleanly is always wiped. */
-    const char *boot_id;
+    /* Opening LMDB needs a temporary directory for a moment. It is created here if neither
+     * /dev/shm nor /tmp is writable. May be NULL, and must outlive the store. */
+    const char *fallback_dir;
 };
 
-/* Reads the kernel's boot ID into `out` and returns `out`. Returns NULL if it is unavailable. */
-const char *store_boot_id(char out[STORE_BOOT_ID_BYTES]);
-
-/* Opens or creates a store, which the caller closes with store_close. Sets `*wiped` if existing
- * data could not be trusted and was discarded. On failure, returns STORE_EIO (also if another
- * process has the store open), STORE_ENOMEM or STORE_EFULL, with the reason in `err`. */
-int store_open(const struct store_options *options, struct store **out, bool *wiped,
-               struct errmsg *err);
-/* Syncs the store, marks it as cleanly closed and frees it. No transaction may be open. Accepts
- * NULL. If the sync or any earlier I/O failed, the store is not marked clean and the next open
- * wipes it. */
+/* Creates an empty store, which the caller closes with store_close. On failure, returns STORE_EIO,
+ * STORE_ENOMEM or STORE_EFULL, with the reason in `err`. */
+int store_open(const struct store_options *options, struct store **out, struct errmsg *err);
+/* Frees the store and its data. No transaction may be open. Accepts NULL. */
 void store_close(struct store *store);
-/* Like store_close, but makes the next open wipe the store. */
-void store_discard(struct store *store);
 
-/* Allocates up to STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for
- * a while if another program fills the disk. Call it periodically from one thread. It makes a
- * system call only if the data has grown. It does nothing if the file system cannot allocate the
- * space. After store_writer_start, the space is allocated together with the next commit. */
-void store_allocate_ahead(struct store *store);
-
-/* The store's space usage. `used_bytes` counts the pages that hold data, and `file_bytes` is the
- * disk space that the file occupies. Space that was allocated in advance counts as
- * `disk_free_bytes` rather than as `file_bytes`. */
 struct store_usage {
-    uint64_t used_bytes;
-    uint64_t limit_bytes;
-    uint64_t file_bytes;
-    uint64_t disk_free_bytes;
-    uint64_t disk_reserve_bytes; /* Free space to keep for deletes: one unit of the volume. */
+    uint64_t used_bytes;   /* The pages that hold data. */
+    uint64_t memory_bytes; /* All pages, including the free ones. */
+    uint64_t memory_bytes_max;
 };
-/* Reports the current space usage. May be called from any thread. A figure that cannot be
+/* Reports the memory that the store takes. May be called from any thread. A figure that cannot be
  * determined is 0. */
 void store_usage(struct store *store, struct store_usage *out);
 
@@ -197,7 +163,6 @@ struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
-    bool submitted; /* store_write_submit has been called. */
     /* The keys that this write transaction has changed, as recorded by store_note for waking
      * blocking queries. */
     struct buffer changes;
@@ -240,7 +205,7 @@ struct store_txn {
  * keep it short, because it prevents LMDB from reusing pages. Returns STORE_ENOMEM if memory or
  * reader slots run out. */
 int store_read_begin(struct store *store, struct store_txn *txn);
-/* Releases a read transaction's snapshot but keeps its reader slot for store_read_renew. Slices
+/* Releases a read transaction's snapshot but keeps its cursors for store_read_renew. Slices
  * read earlier become invalid. */
 void store_read_reset(struct store_txn *txn);
 /* Restarts a read transaction after store_read_reset, on the last committed state. Returns 0 or a
@@ -260,32 +225,9 @@ uint64_t store_read_id(const struct store_txn *txn);
  * see only committed data. Call this function before any other thread uses the store. */
 void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
-/* Starts a thread that commits, so that a stalled disk does not block the thread that writes. If a
- * commit takes too long, the store continues on a copy in memory until the disk has caught up. A
- * process crash loses the commits made meanwhile. If the disk then fails, store_write_begin reports
- * the error.
- *
- * The copy and the pending changes may take `memory_bytes_max` together. A write waits for the disk
- * if they exceed that size, or if the state alone exceeds half of it.
- *
- * Call this function before any other thread uses the store. It does nothing for an in-memory
- * store. Returns 0, or STORE_ENOMEM with the reason in `err`. */
-int store_writer_start(struct store *store, uint64_t memory_bytes_max, struct errmsg *err);
-/* Returns false if LMDB's lock file had to be created on disk. Reads and writes then wait while the
- * file system is stalled. */
-bool store_tolerates_stalls(const struct store *store);
-/* Returns whether the store is using a copy in memory, because its disk has stalled. */
-bool store_is_diverted(const struct store *store);
-
 /* Begins the write transaction. No other write transaction may be open. On success, end it with
  * store_write_commit or store_write_abort. Returns 0 or a store error. */
 int store_write_begin(struct store *store, struct store_txn *txn);
-/* Like store_write_begin, but the transaction waits for a stalled disk. Use it for replacing the
- * whole state, because the store need not keep a second copy of these changes in memory. */
-int store_write_begin_on_disk(struct store *store, struct store_txn *txn);
-/* Lets the store's thread begin the commit while the caller does other work. The caller's next use
- * of the transaction must be store_write_commit, which reports the result. */
-void store_write_submit(struct store_txn *txn);
 /* Commits and ends the transaction. On success, the changes that store_note recorded remain
  * readable, and the caller frees them with store_changes_free. The commit fails if an earlier error
  * broke the transaction. On failure, returns a store error and leaves the store unchanged. */
@@ -405,10 +347,6 @@ int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index);
 /* Records the term and index of the last applied Raft entry. Call it in the transaction that
  * applies the entry. Returns 0 or a store error. */
 int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index);
-/* Gets and sets the index of the last Raft entry that was applied before it was durable in the
- * local log. The index is 0 if there is none. Both functions return 0 or a store error. */
-int store_unlogged_get(struct store_txn *txn, uint64_t *index);
-int store_unlogged_set(struct store_txn *txn, uint64_t index);
 
 /* Gets the Raft index at which the table or topic `name` last changed, or 0 if it never has.
  * Returns 0 or a store error. */
@@ -441,19 +379,17 @@ void store_changes_free(struct store_txn *txn);
  * like that of a committed transaction. The caller frees it with store_changes_free. */
 struct store_txn store_changes_take(struct store_txn *txn);
 
-/* A "load", which replaces the whole state, record by record, in one write transaction, as when a
- * snapshot is installed.
+/* A "load", which replaces the whole state, record by record, as when a snapshot is installed.
  *
- * Readers see either the old state or the new one, and a crash leaves one of the two. Like any
- * commit, the load is not synced. Readers keep the old state's pages in use until they renew or end
- * their transactions, so the file may have to hold both states. A load is therefore limited by disk
- * space rather than by bytes_max. LMDB keeps up to 512 MiB of uncommitted data in memory.
+ * The new state is built beside the old one, and readers see one of the two. The old state's memory
+ * is returned when its last read transaction is reset or ended.
  *
  * Any thread may run a load, but all its calls must come from that thread, and no other write
  * transaction may be open. */
 struct store_load {
     struct store_txn txn;
     /* Private to the store. */
+    struct store_env *env;  /* It receives the new state. */
     enum store_table table; /* The table of the previous record. */
     struct buffer key;      /* The key of the previous record. */
     bool any;               /* True once a record has been put. */
@@ -471,8 +407,11 @@ int store_load_put(struct store_load *load, enum store_table table, struct slice
 int store_load_commit(struct store_load *load, uint64_t term, uint64_t index);
 /* Ends a load and keeps the old state. */
 void store_load_abort(struct store_load *load);
+/* Returns the memory of the free pages, by loading a copy of the state. The rules of a load apply.
+ * On failure, returns a store error and changes nothing. */
+int store_compact(struct store *store);
 
-/* Computes a checksum of all tables except STORE_META, for tests and operators. Equal states have
+/* Computes a checksum of all tables except STORE_META. Equal states have
  * equal checksums on every server. Returns 0 or a store error. */
 int store_checksum(struct store_txn *txn, uint64_t *checksum);
 

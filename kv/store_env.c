@@ -1,151 +1,196 @@
-/* Opens LMDB environments.
+/* Opens LMDB environments in anonymous memory, and shares them between threads.
  *
- * Every read transaction writes to LMDB's lock file. If that file were on a stalled file system,
- * the reader would block in a page fault. The lock file is therefore an anonymous file in memory.
- * No other process needs it, because the flock on the store's directory keeps them out. */
+ * LMDB never returns memory while an environment is open. A load therefore replaces the whole
+ * environment, and the last reader of the old one closes it. */
 
 #include <errno.h>
-#include <fcntl.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #include "kv/store_internal.h"
+#include "kv/util/macros.h"
 
-/* Upper bound for the size of LMDB's lock file: a cache line per reader, plus a page for the
- * header. */
-#define ENV_LOCK_BYTES (STORE_READERS_MAX * 64 + 4096)
+/* The map of a store with a limit has twice that size, plus this much. The extra space holds free
+ * pages, and allows deletions in a full store. */
+enum { ENV_RESERVE_BYTES = 4 * 1024 * 1024 };
 
-static int env_open(const char *dir, size_t map_bytes, MDB_env **out)
+/* --- opening --- */
+
+/* Creates a temporary directory, and writes its name to `path`. Returns 0 or an errno value. */
+static int env_make_dir(const struct store *store, char path[PATH_MAX])
 {
-    MDB_env *env;
-    int rc = mdb_env_create(&env);
+    const char *const parents[] = {"/dev/shm", "/tmp", store->options.fallback_dir};
+
+    for (size_t i = 0; i < ARRAY_COUNT(parents) && parents[i] != NULL; i++) {
+        (void)snprintf(path, PATH_MAX, "%s/proconsul-XXXXXX", parents[i]);
+        if (mkdtemp(path) != NULL) {
+            return 0;
+        }
+    }
+    return errno;
+}
+
+/* Creates `path` as a symbolic link to a new file in memory, and sets `*fd` to that file. If a
+ * sandbox lacks /proc, there is no link, and LMDB creates an ordinary file. Returns 0 or an errno
+ * value. */
+static int env_link(const char *path, int *fd)
+{
+    char target[sizeof("/proc/self/fd/-2147483648")];
+
+    *fd = memfd_create("proconsul-store", MFD_CLOEXEC);
+    if (*fd < 0) {
+        return errno;
+    }
+    (void)snprintf(target, sizeof(target), "/proc/self/fd/%d", *fd);
+    if (access(target, F_OK) == 0 && symlink(target, path) != 0) {
+        return errno;
+    }
+    return 0;
+}
+
+/* LMDB opens its two files by name in one directory, so a temporary directory holds links to them.
+ * The links take no space, so that directory's file system may be small or full. */
+static int env_open_files(const struct store *store, MDB_env *mdb)
+{
+    static const char *const names[] = {"data.mdb", "lock.mdb"};
+    char dir[PATH_MAX];
+    char paths[ARRAY_COUNT(names)][PATH_MAX + sizeof("/data.mdb")];
+    int fds[] = {-1, -1};
+    int rc = env_make_dir(store, dir);
 
     if (rc != 0) {
         return rc;
     }
-    rc = mdb_env_set_maxdbs(env, STORE_DBI_COUNT);
-    if (rc == 0) {
-        rc = mdb_env_set_maxreaders(env, STORE_READERS_MAX);
+    for (size_t i = 0; rc == 0 && i < ARRAY_COUNT(names); i++) {
+        (void)snprintf(paths[i], sizeof(paths[i]), "%s/%s", dir, names[i]);
+        rc = env_link(paths[i], &fds[i]);
     }
     if (rc == 0) {
-        rc = mdb_env_set_mapsize(env, map_bytes);
+        rc = mdb_env_open(mdb, dir, MDB_NOTLS | MDB_NOSYNC | MDB_NOMETASYNC, 0600);
     }
+    /* A failure only leaves a small directory behind. */
+    for (size_t i = 0; i < ARRAY_COUNT(names) && fds[i] >= 0; i++) {
+        (void)unlink(paths[i]);
+        (void)close(fds[i]);
+    }
+    (void)rmdir(dir);
+    return rc;
+}
+
+static int env_create_tables(struct store *store, MDB_env *mdb)
+{
+    MDB_txn *txn;
+    int rc = mdb_txn_begin(mdb, NULL, 0, &txn);
+
+    if (rc != 0) {
+        return rc;
+    }
+    for (size_t i = 0; i < STORE_DBI_COUNT; i++) {
+        MDB_dbi dbi;
+
+        rc = mdb_dbi_open(txn, store_dbi_names[i], MDB_CREATE, &dbi);
+        if (rc != 0) {
+            mdb_txn_abort(txn);
+            return rc;
+        }
+        if (store->env == NULL) {
+            store->dbis[i] = dbi;
+        }
+        assert(dbi == store->dbis[i]);
+    }
+    return mdb_txn_commit(txn);
+}
+
+static void env_free(struct store_env *env)
+{
+    for (size_t i = 0; i < env->idle_count; i++) {
+        mdb_txn_abort(env->idle[i]);
+    }
+    mdb_env_close(env->mdb);
+    free(env);
+}
+
+int store_env_open(struct store *store, struct store_env **out)
+{
+    struct store_env *env = calloc(1, sizeof(*env));
+    size_t map_bytes = store->options.bytes_max;
+
+    if (env == NULL || mdb_env_create(&env->mdb) != 0) {
+        free(env);
+        return ENOMEM;
+    }
+    if (!store->options.unlimited) {
+        map_bytes = 2 * map_bytes + ENV_RESERVE_BYTES;
+    }
+    env->references = 1;
+    /* These calls cannot fail before the environment is open. */
+    (void)mdb_env_set_userctx(env->mdb, env);
+    (void)mdb_env_set_maxdbs(env->mdb, STORE_DBI_COUNT);
+    (void)mdb_env_set_maxreaders(env->mdb, STORE_READERS_MAX);
+    (void)mdb_env_set_mapsize(env->mdb, map_bytes - map_bytes % store->page_bytes);
+    int rc = env_open_files(store, env->mdb);
+
     if (rc == 0) {
-        rc = mdb_env_open(env, dir, MDB_NOTLS | MDB_NOSYNC | MDB_NOMETASYNC, 0600);
+        rc = env_create_tables(store, env->mdb);
     }
     if (rc != 0) {
-        mdb_env_close(env);
+        env_free(env);
         return rc;
     }
     *out = env;
     return 0;
 }
 
-int store_temporary_dir(char path[STORE_TEMPORARY_PATH_BYTES])
+/* --- sharing --- */
+
+struct store_env *store_env_of(MDB_txn *mdb_txn)
 {
-    (void)snprintf(path, STORE_TEMPORARY_PATH_BYTES, "/dev/shm/proconsul-XXXXXX");
-    if (mkdtemp(path) != NULL) {
-        return 0;
+    return mdb_env_get_userctx(mdb_txn_env(mdb_txn));
+}
+
+void store_env_release(struct store *store, struct store_env *env, MDB_txn *idle)
+{
+    (void)pthread_mutex_lock(&store->lock);
+    if (idle != NULL) {
+        assert(env->idle_count < STORE_READERS_MAX); /* Each one has a reader slot. */
+        env->idle[env->idle_count++] = idle;
     }
-    (void)snprintf(path, STORE_TEMPORARY_PATH_BYTES, "/tmp/proconsul-XXXXXX");
-    return mkdtemp(path) != NULL ? 0 : errno;
+    const bool last = --env->references == 0;
+
+    (void)pthread_mutex_unlock(&store->lock);
+    if (last) {
+        env_free(env);
+    }
 }
 
-/* Creates `name` in the directory `dir_fd` as a symbolic link to the open file `fd`. */
-static bool env_link(int dir_fd, const char *name, int fd)
+int store_env_read_begin(struct store *store, MDB_txn **out)
 {
-    char target[sizeof("/proc/self/fd/-2147483648")];
+    MDB_txn *mdb_txn = NULL;
 
-    (void)snprintf(target, sizeof(target), "/proc/self/fd/%d", fd);
-    return symlinkat(target, dir_fd, name) == 0;
-}
+    (void)pthread_mutex_lock(&store->lock);
+    struct store_env *env = store->env;
 
-/* LMDB opens its two files by name in one directory, so a temporary directory holds links to them.
- * The links take no space, so that directory's file system may be full. */
-static int env_open_fd(int data_fd, size_t map_bytes, MDB_env **out)
-{
-    char dir[STORE_TEMPORARY_PATH_BYTES];
-    int rc = store_temporary_dir(dir);
+    env->references++;
+    if (env->idle_count > 0) {
+        mdb_txn = env->idle[--env->idle_count];
+    }
+    (void)pthread_mutex_unlock(&store->lock);
+    const int rc = mdb_txn != NULL ? mdb_txn_renew(mdb_txn)
+                                   : mdb_txn_begin(env->mdb, NULL, MDB_RDONLY, &mdb_txn);
 
     if (rc != 0) {
+        store_env_release(store, env, mdb_txn);
         return rc;
     }
-    const int dir_fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    const int lock_fd = dir_fd >= 0 ? memfd_create("proconsul-lock", MFD_CLOEXEC) : -1;
-
-    if (lock_fd >= 0 && env_link(dir_fd, STORE_DATA_NAME, data_fd) &&
-        env_link(dir_fd, STORE_LOCK_NAME, lock_fd)) {
-        rc = env_open(dir, map_bytes, out);
-    } else {
-        rc = errno;
-    }
-    if (lock_fd >= 0) {
-        /* A failure only leaves a small directory behind. */
-        (void)unlinkat(dir_fd, STORE_DATA_NAME, 0);
-        (void)unlinkat(dir_fd, STORE_LOCK_NAME, 0);
-        (void)close(lock_fd);
-    }
-    if (dir_fd >= 0) {
-        (void)close(dir_fd);
-    }
-    (void)rmdir(dir);
-    return rc;
+    *out = mdb_txn;
+    return 0;
 }
 
-int store_env_open_memory(size_t map_bytes, MDB_env **out)
+void store_env_read_end(struct store *store, MDB_txn *mdb_txn)
 {
-    const int fd = memfd_create("proconsul-store", MFD_CLOEXEC);
-
-    if (fd < 0) {
-        return errno;
-    }
-    const int rc = env_open_fd(fd, map_bytes, out);
-
-    (void)close(fd);
-    return rc;
-}
-
-/* Opens the environment with both of its files in the store's directory. LMDB maps the lock file
- * and leaves holes in it. Touching a hole on a full disk would kill the process with SIGBUS, so the
- * blocks are allocated first. A failure is ignored, so that a server can start on a full disk. */
-static int env_open_directory(struct store *store, size_t map_bytes)
-{
-    const int fd = openat(store->dir_fd, STORE_LOCK_NAME, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-
-    if (fd >= 0) {
-        (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, ENV_LOCK_BYTES);
-        (void)close(fd);
-    }
-    store->lock_on_disk = true;
-    return env_open(store->dir, map_bytes, &store->env);
-}
-
-static int env_open_file(struct store *store, size_t map_bytes)
-{
-    const int fd = openat(store->dir_fd, STORE_DATA_NAME, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-
-    if (fd < 0) {
-        return errno;
-    }
-    const int rc = env_open_fd(fd, map_bytes, &store->env);
-
-    (void)close(fd);
-    return rc;
-}
-
-int store_env_open(struct store *store, size_t map_bytes)
-{
-    const int rc = store->in_memory ? store_env_open_memory(map_bytes, &store->env)
-                                    : env_open_file(store, map_bytes);
-
-    store->lock_on_disk = false;
-    /* A sandbox may lack /proc or a temporary directory. Any other error occurs again here. */
-    return rc == 0 ? 0 : env_open_directory(store, map_bytes);
-}
-
-bool store_tolerates_stalls(const struct store *store)
-{
-    return !store->lock_on_disk;
+    mdb_txn_reset(mdb_txn);
+    store_env_release(store, store_env_of(mdb_txn), mdb_txn);
 }

@@ -3,8 +3,7 @@
 
 /* Declarations shared by the store's source files. store.c opens the store and runs transactions,
  * store_env.c opens LMDB, store_record.c reads and writes single records, store_scan.c iterates
- * over records, and store_changes.c lists the changes for blocking queries.
- * store_writer.c and store_copy.c keep the store usable while its disk is stalled. */
+ * over records, and store_changes.c lists the changes for blocking queries. */
 
 #include <assert.h>
 #include <lmdb.h>
@@ -34,31 +33,28 @@ enum {
     STORE_DBI_COUNT = STORE_TABLE_COUNT + 1,
     STORE_DIRECTORIES = STORE_TABLE_COUNT, /* Index of the `folders` database in store.dbis. */
     STORE_KEY_TAG = 'k',
-    STORE_TEMPORARY_PATH_BYTES = 64,
 };
-
-#define STORE_DATA_NAME "data.mdb"
-#define STORE_LOCK_NAME "lock.mdb"
 
 static_assert(STORE_LMDB_KEY_BYTES_MAX <= 511, "LMDB takes keys of at most 511 bytes");
 
+/* An LMDB environment in anonymous memory. It is the user context of `mdb`. */
+struct store_env {
+    MDB_env *mdb;
+    uint16_t number; /* Distinguishes its transaction IDs from those of earlier environments. */
+    /* store.lock protects the remaining fields. */
+    unsigned references; /* One for its owner, and one for each read transaction in use. */
+    /* Read transactions that have been reset. They are kept here and not by their threads, so that
+     * an idle thread does not keep a replaced environment in memory. */
+    MDB_txn *idle[STORE_READERS_MAX];
+    size_t idle_count;
+};
+
 struct store {
-    MDB_env *env;
-    MDB_dbi dbis[STORE_DBI_COUNT];
-    int dir_fd; /* Locked with flock, so that only one process uses the store. */
-    char *dir;
-    bool in_memory;    /* The files have been unlinked, so the store cannot be reopened. */
-    bool lock_on_disk; /* LMDB's lock file could not be created in memory. */
-    size_t limit_bytes;
-    bool unlimited; /* limit_bytes is not enforced. */
+    struct store_options options;
+    pthread_mutex_t lock;
+    struct store_env *env;         /* Only the writer changes it, and holds `lock` to do so. */
+    MDB_dbi dbis[STORE_DBI_COUNT]; /* The handles are the same in every environment. */
     size_t page_bytes;
-    /* Disk space that store_allocate_ahead has preallocated for data.mdb, counted from the start of
-     * the file. */
-    uint64_t allocated_bytes;
-    uint64_t ahead_bytes; /* How much store_allocate_ahead allocates beyond the data. */
-    /* True after an I/O error. data.mdb may be damaged, so store_close must not record a clean
-     * shutdown. */
-    bool suspect;
     /* True while a write transaction is open; used to assert that there is only one writer. It is
      * atomic because both the event loop and the thread that loads a snapshot access it. */
     atomic_bool write_active;
@@ -67,25 +63,8 @@ struct store {
     int (*before_read)(void *context);
     void *context;
     pthread_t owner_thread;
-    struct store_writer *writer; /* NULL unless store_writer_start has started a thread. */
-    /* The copy that replaces `env` while the disk is stalled, or NULL. */
-    struct store_copy *_Atomic copy;
-    /* The remaining fields belong to the thread that writes. */
-    struct store_cache cache;
-    uint16_t copy_count; /* The number of the latest copy. It wraps around to 1. */
-    bool redo_wanted;    /* The open write transaction records its changes in `redo`. */
-    struct buffer redo;
-    size_t redo_savepoint_bytes; /* The size of `redo` when the savepoint began. */
+    struct store_cache cache; /* It belongs to the thread that writes. */
 };
-
-/* An in-memory copy of the store. It is the user context of its LMDB environment. */
-struct store_copy {
-    MDB_env *env;
-    atomic_uint references; /* One for store.copy, and one for each read transaction. */
-    uint16_t number;        /* Distinguishes its transaction IDs from those of other copies. */
-};
-
-enum store_redo { STORE_REDO_PUT, STORE_REDO_DELETE, STORE_REDO_CLEAR };
 
 /* The cursors that a read transaction caches between scans, so that a scan does not allocate. */
 struct store_cursors {
@@ -110,45 +89,20 @@ extern const char *const store_dbi_names[STORE_DBI_COUNT];
 
 /* Converts an LMDB error code to a store_error. */
 int store_error_from(int rc);
-/* Creates a temporary directory, in /dev/shm if possible, and writes its name to `path`. Returns 0
- * or an errno value. */
-int store_temporary_dir(char path[STORE_TEMPORARY_PATH_BYTES]);
-/* Opens store.env with a map of `map_bytes`. Returns an LMDB error code. */
-int store_env_open(struct store *store, size_t map_bytes);
-/* Opens an empty environment in anonymous memory. Returns an LMDB error code. */
-int store_env_open_memory(size_t map_bytes, MDB_env **out);
-/* Returns the file offset at which LMDB would add the next page of `env`. */
-uint64_t store_env_end_bytes(const struct store *store, MDB_env *env);
-/* Commits a transaction to data.mdb on the calling thread. Returns a store_error. */
-int store_commit_disk(struct store *store, MDB_txn *mdb_txn);
-/* Does the work of store_allocate_ahead on the calling thread. */
-void store_allocate(struct store *store);
-
-/* Records a change of the open write transaction, if store.redo_wanted is set. `table` is an index
- * in store.dbis. `key` and `value` are NULL if the operation has none. */
-void store_redo_add(struct store *store, enum store_redo operation, unsigned table,
-                    const MDB_val *key, const MDB_val *value);
-/* Repeats recorded changes in `mdb_txn`. Returns an LMDB error code. */
-int store_redo_replay(const struct store *store, MDB_txn *mdb_txn, struct slice redo);
-/* Returns an owned copy of the state on disk, with store.redo applied. Returns NULL if the state
- * exceeds `bytes_max`, if resources run out, or soon after `*cancel` becomes true. */
-struct store_copy *store_copy_make(struct store *store, uint64_t bytes_max,
-                                   const atomic_bool *cancel);
-/* Returns the copy that `mdb_txn` belongs to, or NULL if it belongs to data.mdb. */
-struct store_copy *store_copy_of(MDB_txn *mdb_txn);
-/* Gives up one reference. Accepts NULL. */
-void store_copy_release(struct store_copy *copy);
-
-/* These four functions replace LMDB's for the write transaction if store.writer is set. They
- * return store errors. store_writer_submit must precede store_writer_commit. */
-int store_writer_begin(struct store *store, bool may_divert, MDB_txn **out);
-void store_writer_submit(struct store *store, MDB_txn *mdb_txn);
-int store_writer_commit(struct store *store, MDB_txn *mdb_txn);
-void store_writer_abort(struct store *store, MDB_txn *mdb_txn);
-/* Returns a new reference to store.copy, or NULL if there is none. */
-struct store_copy *store_writer_copy(struct store *store);
-/* Writes any backlog, and ends the writer thread if there is one. */
-void store_writer_stop(struct store *store);
+/* Opens an environment with empty tables. The caller owns one reference to `*out`. Returns an LMDB
+ * error code. */
+int store_env_open(struct store *store, struct store_env **out);
+/* Gives up one reference, and closes the environment if that was the last one. Takes `idle`, which
+ * is a read transaction that has been reset, or NULL. */
+void store_env_release(struct store *store, struct store_env *env, MDB_txn *idle);
+/* Begins an LMDB read transaction on the current environment. Returns an LMDB error code. */
+int store_env_read_begin(struct store *store, MDB_txn **out);
+/* Ends a transaction that store_env_read_begin has begun. */
+void store_env_read_end(struct store *store, MDB_txn *mdb_txn);
+/* Returns the environment that `mdb_txn` belongs to. */
+struct store_env *store_env_of(MDB_txn *mdb_txn);
+/* Like store_write_begin, on an environment that need not be the current one. */
+int store_write_begin_in(struct store *store, struct store_env *env, struct store_txn *txn);
 
 /* Converts an LMDB error code to a store_error. Also saves the first error that breaks the
  * transaction, because LMDB reports only MDB_BAD_TXN for later calls. */
@@ -183,8 +137,6 @@ void store_size_save(struct store_txn *txn);
  * savepoint, and any scan or other change of STORE_INDEX. An error breaks `txn`. */
 void store_index_flush(struct store_txn *txn);
 
-/* Writes the format version to STORE_META. Returns an LMDB error code. */
-int store_format_put(const struct store *store, MDB_txn *mdb_txn);
 /* Stores a record whose key sorts after all other keys of its table. */
 int store_append(struct store_txn *txn, enum store_table table, struct slice key,
                  struct slice value);

@@ -1,23 +1,21 @@
-/* Replaces the whole state in one transaction, by emptying all tables and appending the new
- * records. */
+/* Replaces the whole state, by filling a new LMDB environment and then switching to it. */
 
 #include "kv/store_internal.h"
+
+/* A load commits after this many bytes. LMDB allocates memory for all pages that a transaction
+ * changes, and keeps it until the environment is closed. */
+enum { LOAD_STEP_BYTES = 256 * 1024 };
 
 int store_load_begin(struct store *store, struct store_load *load)
 {
     *load = (struct store_load){.table = STORE_META};
-    int rc = store_write_begin_on_disk(store, &load->txn);
-    if (rc != 0) {
+    int rc = store_error_from(store_env_open(store, &load->env));
+
+    if (rc != STORE_OK) {
         return rc;
     }
-    /* This transaction cannot reuse the dropped pages, because readers still see them. */
-    for (size_t i = 0; rc == 0 && i < STORE_DBI_COUNT; i++) {
-        rc = store_txn_error(&load->txn, mdb_drop(load->txn.mdb_txn, store->dbis[i], 0));
-    }
-    if (rc == 0) {
-        rc = store_txn_error(&load->txn, store_format_put(store, load->txn.mdb_txn));
-    }
-    if (rc != 0) {
+    rc = store_write_begin_in(store, load->env, &load->txn);
+    if (rc != STORE_OK) {
         store_load_abort(load);
     }
     return rc;
@@ -44,23 +42,40 @@ int store_load_put(struct store_load *load, enum store_table table, struct slice
     }
     load->table = table;
     load->any = true;
-    return store_append(txn, table, key, value);
+    int rc = store_append(txn, table, key, value);
+
+    txn->work.bytes += key.size + value.size;
+    if (rc == STORE_OK && txn->work.bytes >= LOAD_STEP_BYTES) {
+        rc = store_write_commit(txn);
+        if (rc == STORE_OK) {
+            rc = store_write_begin_in(txn->store, load->env, txn);
+        }
+    }
+    txn->failure = rc;
+    return rc;
 }
 
 int store_load_commit(struct store_load *load, uint64_t term, uint64_t index)
 {
+    struct store *store = load->txn.store;
     int rc = load->txn.failure;
 
-    if (rc == 0) {
+    if (rc == STORE_OK) {
         rc = store_applied_set(&load->txn, term, index);
     }
-    buffer_deinit(&load->key);
-    if (rc != 0) {
-        store_write_abort(&load->txn);
-        return rc;
+    if (rc == STORE_OK) {
+        rc = store_write_commit(&load->txn);
     }
-    rc = store_write_commit(&load->txn);
-    store_changes_free(&load->txn);
+    if (rc == STORE_OK) {
+        struct store_env *old = store->env;
+
+        load->env->number = (uint16_t)(old->number + 1);
+        (void)pthread_mutex_lock(&store->lock);
+        store->env = load->env;
+        (void)pthread_mutex_unlock(&store->lock);
+        load->env = old;
+    }
+    store_load_abort(load); /* This releases whichever environment is not in use. */
     return rc;
 }
 
@@ -68,4 +83,45 @@ void store_load_abort(struct store_load *load)
 {
     buffer_deinit(&load->key);
     store_write_abort(&load->txn);
+    store_env_release(load->txn.store, load->env, NULL);
+}
+
+static int compact_table(struct store_load *load, struct store_txn *source, enum store_table table)
+{
+    struct store_scan scan;
+    struct slice key, value;
+    int rc = store_scan_begin(&scan, source, table, SLICE_EMPTY);
+
+    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        rc = store_load_put(load, table, key, value);
+    }
+    store_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+int store_compact(struct store *store)
+{
+    struct store_txn source;
+    struct store_load load;
+    uint64_t term = 0, index = 0;
+    int rc = store_read_begin(store, &source);
+
+    if (rc == STORE_OK) {
+        rc = store_load_begin(store, &load);
+    }
+    if (rc != STORE_OK) {
+        store_read_end(&source);
+        return rc;
+    }
+    rc = store_applied_get(&source, &term, &index);
+    for (enum store_table table = STORE_META + 1; rc == STORE_OK && table < STORE_TABLE_COUNT;
+         table++) {
+        rc = compact_table(&load, &source, table);
+    }
+    store_read_end(&source);
+    if (rc != STORE_OK) {
+        store_load_abort(&load);
+        return rc;
+    }
+    return store_load_commit(&load, term, index);
 }

@@ -178,7 +178,6 @@ static int store_level_put_parts(struct store_txn *txn, const struct store_level
         const struct slice value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
 
         store_level_remember(txn, level, chunk, &value);
-        store_redo_add(txn->store, STORE_REDO_PUT, level->table, &mdb_key, &mdb_value);
     }
     if (rc == 0 && level->table == STORE_KV) {
         store_count_page(txn, cursor);
@@ -201,7 +200,6 @@ static int store_level_delete(struct store_txn *txn, const struct store_level *l
     store_cached_cursor_close(
         txn, level->table); /* The delete may free the page that the cursor is on. */
     store_level_remember(txn, level, chunk, NULL);
-    store_redo_add(txn->store, STORE_REDO_DELETE, level->table, &mdb_key, NULL);
     return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
 }
 
@@ -589,12 +587,13 @@ static int store_put_fits(struct store_txn *txn, enum store_table table, struct 
     const uint64_t record_bytes = store_record_bytes(store, key, value_bytes);
     struct slice previous;
 
-    if (txn->used_bytes + record_bytes > store->limit_bytes) {
+    if (txn->used_bytes + record_bytes > store->options.bytes_max) {
         /* txn->used_bytes is an overestimate, since it counts replaced records twice. Get the exact
          * figure before refusing the put. */
         txn->used_bytes = store_used_bytes(store, txn->mdb_txn);
     }
-    if (txn->used_bytes + record_bytes > store->limit_bytes && !store_table_is_bookkeeping(table)) {
+    if (txn->used_bytes + record_bytes > store->options.bytes_max &&
+        !store_table_is_bookkeeping(table)) {
         const int rc = store_get(txn, table, key, &previous);
         if (rc != 0 || previous.size < value_bytes) {
             return rc == 0 || rc == STORE_ENOTFOUND ? STORE_EFULL : rc;
@@ -619,7 +618,7 @@ int store_put_parts(struct store_txn *txn, enum store_table table, struct slice 
     const size_t value_bytes = head.size + tail.size;
     int rc = store_work_add(txn, key.size + value_bytes);
 
-    if (rc == STORE_OK && !txn->store->unlimited) {
+    if (rc == STORE_OK && !txn->store->options.unlimited) {
         rc = store_put_fits(txn, table, key, value_bytes);
     }
     if (rc == STORE_OK) {
@@ -734,7 +733,6 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
         return rc;
     }
     store_cache_clear(&txn->store->cache);
-    store_redo_add(txn->store, STORE_REDO_CLEAR, table, NULL, NULL);
     return store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
 }
 
@@ -771,26 +769,6 @@ int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index)
     store_number_encode(term, value);
     store_number_encode(index, value + sizeof(uint64_t));
     return store_put(txn, STORE_META, SLICE_LITERAL("applied"), slice_from(value, sizeof(value)));
-}
-
-int store_unlogged_get(struct store_txn *txn, uint64_t *index)
-{
-    struct slice value = SLICE_EMPTY;
-    const int rc = store_get(txn, STORE_META, SLICE_LITERAL("unlogged"), &value);
-
-    if (rc == STORE_ENOTFOUND) {
-        *index = 0;
-        return STORE_OK;
-    }
-    return rc != 0 ? rc : store_number_decode(value, index);
-}
-
-int store_unlogged_set(struct store_txn *txn, uint64_t index)
-{
-    char value[sizeof(index)];
-
-    store_number_encode(index, value);
-    return store_put(txn, STORE_META, SLICE_LITERAL("unlogged"), slice_from(value, sizeof(value)));
 }
 
 int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)

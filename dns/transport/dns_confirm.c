@@ -164,11 +164,6 @@ void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good)
     dns_server_wake(dns);
 }
 
-void dns_server_set_absent(struct dns_server *dns, bool absent)
-{
-    atomic_store(&dns->absent, absent);
-}
-
 void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms)
 {
     uint64_t before = atomic_load(&dns->fresh_ms);

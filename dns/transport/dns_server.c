@@ -123,7 +123,8 @@ void dns_worker_renew(struct dns_worker *worker)
     worker_reset_txn(worker);
     worker->resolver->view.now_s = (uint32_t)(worker->now_ms / 1000);
     worker->resolver->sites.now_ms = worker->now_ms;
-    if (atomic_load_explicit(&worker->server->absent, memory_order_relaxed)) {
+    if (worker->now_ms >=
+        atomic_load_explicit(&worker->server->absent_from_ms, memory_order_relaxed)) {
         return;
     }
     /* Renew the read transaction if it is open. Otherwise open it: this is its first use, or an
@@ -652,7 +653,7 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
         server->mirror = *options->mirror;
     }
     server->context = options->context;
-    atomic_init(&server->absent, options->absent);
+    atomic_init(&server->absent_from_ms, options->absent ? 0 : UINT64_MAX);
     server->tcp_idle_ms = options->tcp_idle_ms == 0 ? DNS_TCP_IDLE_MS : options->tcp_idle_ms;
     pthread_mutex_init(&server->lock, NULL);
     atomic_init(&server->stopping, false);
@@ -836,12 +837,19 @@ void dns_server_stop(struct dns_server *dns)
     free(dns);
 }
 
+void dns_server_set_absent(struct dns_server *dns, bool absent)
+{
+    enum { PRESENT_MS = 2000 };
+
+    atomic_store(&dns->absent_from_ms, absent ? 0 : clock_now_ns() / NS_PER_MS + PRESENT_MS);
+}
+
 struct dns_peek *dns_server_peek(struct dns_server *dns)
 {
     pthread_mutex_lock(&dns->lock);
-    struct dns_peek *peek =
-        dns_peek_new(&dns->config->config, atomic_load(&dns->absent) ? NULL : dns->store,
-                     dns->mirror.find != NULL ? &dns->mirror : NULL);
+    struct dns_peek *peek = dns_peek_new(&dns->config->config,
+                                         atomic_load(&dns->absent_from_ms) == 0 ? NULL : dns->store,
+                                         dns->mirror.find != NULL ? &dns->mirror : NULL);
     pthread_mutex_unlock(&dns->lock);
 
     return peek;

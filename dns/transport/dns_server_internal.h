@@ -234,7 +234,7 @@ struct dns_server {
     _Atomic uint64_t confirm_wanted, confirm_done, confirm_good;
     /* When the store was last known to be up to date (CLOCK_MONOTONIC), or 0 if never. */
     _Atomic uint64_t fresh_ms;
-    atomic_bool absent; /* True while the store holds none of the cluster's state. */
+    _Atomic uint64_t absent_from_ms; /* See dns_server_set_absent. */
     /* When each mirror entry was last queried, in seconds, indexed by dns_mirror_slot. */
     _Atomic uint32_t queried[DNS_QUERIED_SLOTS];
     unsigned worker_count;

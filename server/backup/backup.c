@@ -12,6 +12,7 @@
 
 #include "kv/util/decimal.h"
 #include "kv/util/macros.h"
+#include "kv/util/volume.h"
 #include "server/backup/backup_helper.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -233,12 +234,13 @@ static void archive_on_work(uv_work_t *work)
                                             archive->acl_restrictions};
     struct archive *verified = NULL;
     struct snapshot_meta meta;
+    const struct volume volume = volume_measure(directory);
     struct store_usage usage;
 
     store_usage(archive->store, &usage);
-    archive->reserve_bytes =
-        BACKUP_RESERVE_COPIES * usage.used_bytes + BACKUP_RESERVE_UNITS * usage.disk_reserve_bytes;
-    if (usage.disk_free_bytes < archive->reserve_bytes) {
+    archive->reserve_bytes = BACKUP_RESERVE_COPIES * usage.used_bytes +
+                             BACKUP_RESERVE_UNITS * volume_unit_bytes(volume.size_bytes);
+    if (volume.free_bytes < archive->reserve_bytes) {
         (void)errmsg_set(&archive->err, -1,
                          "the server needs the remaining space in %s; free some space there",
                          directory);
@@ -280,7 +282,7 @@ static void archive_start(struct backup *backup, uint64_t wall_ms)
     struct replica *replica = backup->options.replica;
     struct backup_archive *archive = &backup->archive;
 
-    if (replica_lag_ms(replica) > BACKUP_LAG_MS_MAX || !replica_has_state(replica) ||
+    if (replica_lag_ms(replica) > BACKUP_LAG_MS_MAX ||
         !replica_configuration(replica, &archive->configuration)) {
         if (backup->status.overdue && backup->status.error[0] == '\0') {
             backup_fail(backup, SLICE_LITERAL("this server has no leader or is behind"));

@@ -215,7 +215,7 @@ METRIC(SESSION_TTL_ACTIVE, GAUGE, "session_ttl.active", "",
        "Sessions whose TTL this server tracks as the leader")
 METRIC(SESSION_TTL_INVALIDATE, SAMPLE, "session_ttl.invalidate", "",
        "Milliseconds to invalidate a session whose TTL expired")
-METRIC(STATE_BYTES, GAUGE, "state.bytes", "", "Bytes used by the state on disk")
+METRIC(STATE_BYTES, GAUGE, "state.bytes", "", "Bytes used by the state in memory")
 METRIC(STATE_DISK_FREE, GAUGE, "state.disk_free_bytes", "",
        "Free bytes on the disk that holds the state")
 METRIC(STATE_DISK_RESERVE, GAUGE, "state.disk_reserve_bytes", "",

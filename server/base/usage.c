@@ -3,12 +3,19 @@
 #include "server/base/usage.h"
 
 #include <dirent.h>
+#include <inttypes.h>
+#include <limits.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/resource.h>
 #include <unistd.h>
+#include <uv.h>
 
 #include "kv/util/units.h"
+
+/* A server maps its store twice during a load, and needs address space for its heap as well. */
+enum { USAGE_ADDRESS_SPACE_DIVISOR = 3 };
 
 /* Counts the entries of a directory, excluding "." and "..". */
 static double usage_count(const char *directory)
@@ -58,4 +65,53 @@ void usage_read(struct usage *out)
         out->cpu_seconds = (double)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) +
                            (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / US_PER_S;
     }
+}
+
+/* Lowers `*bytes` to the number in the file `name` of `cgroup` and of each of its ancestors. The
+ * hierarchy is mounted at `root`. Modifies `cgroup`. */
+static void usage_apply_cgroup(const char *root, char *cgroup, const char *name, uint64_t *bytes)
+{
+    for (char *end = cgroup + strcspn(cgroup, "\n"); end != NULL; end = strrchr(cgroup, '/')) {
+        char path[2 * PATH_MAX];
+        uint64_t limit;
+
+        *end = '\0';
+        (void)snprintf(path, sizeof(path), "%s%s/%s", root, cgroup, name);
+        FILE *file = fopen(path, "re");
+
+        if (file == NULL) {
+            continue;
+        }
+        if (fscanf(file, "%" SCNu64, &limit) == 1 && limit < *bytes) {
+            *bytes = limit;
+        }
+        (void)fclose(file); /* The file was only read. */
+    }
+}
+
+uint64_t usage_memory_bytes(void)
+{
+    uint64_t bytes = uv_get_total_memory();
+    char line[PATH_MAX];
+    struct rlimit limit;
+
+    if (getrlimit(RLIMIT_AS, &limit) == 0 && limit.rlim_cur / USAGE_ADDRESS_SPACE_DIVISOR < bytes) {
+        bytes = limit.rlim_cur / USAGE_ADDRESS_SPACE_DIVISOR;
+    }
+    /* uv_get_constrained_memory ignores the ancestors, and before libuv 1.45 also cgroup v2. */
+    FILE *file = fopen("/proc/self/cgroup", "re");
+
+    if (file == NULL) {
+        return bytes;
+    }
+    while (fgets(line, sizeof(line), file) != NULL) {
+        if (strstr(line, "0::/") == line) {
+            usage_apply_cgroup("/sys/fs/cgroup", strchr(line, '/'), "memory.max", &bytes);
+        } else if (strstr(line, ":memory:/") != NULL) {
+            usage_apply_cgroup("/sys/fs/cgroup/memory", strchr(line, '/'), "memory.limit_in_bytes",
+                               &bytes);
+        }
+    }
+    (void)fclose(file); /* The file was only read. */
+    return bytes;
 }

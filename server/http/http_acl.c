@@ -445,7 +445,9 @@ static void dispatch_now(struct http_request *request)
 /* Returns true if the request must be served even without a leader. */
 static bool leader_is_optional(const struct http_request *request)
 {
-    return http_is_local(request->path) || http_has_param(request, "stale");
+    return http_is_local(request->path) ||
+           (http_has_param(request, "stale") &&
+            replica_has_state(request->conn->http->options.replica));
 }
 
 /* Returns true if the request locks a Patroni member key with a session that this server does not
@@ -476,6 +478,10 @@ static bool leader_is_needed(const struct http_request *request)
     const bool of_key = request->private->route->resource == RESOURCE_KEY && request->rest.size > 0;
     struct replica_freshness freshness;
 
+    /* A store that is being rebuilt may still have a token that was deleted. */
+    if (!http_is_local(request->path) && !replica_has_state(request->conn->http->options.replica)) {
+        return true;
+    }
     if (request->caller.permissions != NULL &&
         (writes ? of_key && route_is_granted(request) && !lock_lacks_session(request)
                 : route_admits(request))) {

@@ -519,17 +519,14 @@ static int feed_start_mirror(struct dns_feed *feed, struct errmsg *err)
     return mirror_new(&options, dns_feed_now_ms(), &feed->mirror, err);
 }
 
-/* Opens the mirror's store and loads the saved copy into it. The store is kept in memory rather
- * than in an LMDB file, because LMDB does not validate its files and a damaged one could crash the
- * process. */
+/* Opens the mirror's store and loads the saved copy into it. */
 static int feed_open(struct dns_feed *feed, struct errmsg *err)
 {
     const struct store_options options = {.bytes_max = MIRROR_STORE_BYTES_MAX};
     struct store_load nothing;
     char path[PATH_MAX];
-    bool wiped;
 
-    if (store_open(&options, &feed->store, &wiped, err) != 0) {
+    if (store_open(&options, &feed->store, err) != 0) {
         return -1;
     }
     if (!feed->options.temporary &&

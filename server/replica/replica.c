@@ -37,6 +37,7 @@
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_probe.h"
 #include "server/replica/replica_read.h"
+#include "server/replica/replica_rebuild.h"
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_space.h"
@@ -492,7 +493,9 @@ static void replica_end_iteration(struct replica *replica)
     replica_session_tick(replica);
     replica_succession_tick(replica);
     replica_hand_over_probe_check(replica, now_ms);
-    const bool sweeps = duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS;
+    const bool sweeps =
+        duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS ||
+        replica_rebuild_needs_sweep(replica);
 
     if (sweeps) {
         /* These announcements share a packet with the heartbeat or its response. */
@@ -511,6 +514,7 @@ static void replica_end_iteration(struct replica *replica)
         replica->loop.last_sweep_ms = now_ms;
         replica_write_sweep(replica, now_ms);
         replica_read_sweep(replica, now_ms);
+        replica_rebuild_sweep(replica);
         replica_session_sweep(replica, now_ms);
         replica_bootstrap_consider(replica);
         replica_cluster_tick(replica);
@@ -902,6 +906,7 @@ void replica_stop(struct replica *replica)
     replica->peers = NULL;
     wal_close(replica->wal); /* The log writer thread uses durable_async until this returns. */
     replica->wal = NULL;
+    replica_rebuild_stop(replica);
     replica_close_handles(replica);
 }
 

@@ -79,9 +79,9 @@ struct replica_options {
     void *context;
 };
 
-/* Opens the Raft log and the store in data_dir. Until replica_start, the caller may only read the
- * store. Returns 0 and sets `*out`, which the caller frees with replica_free, or returns an error
- * code and sets `err`. */
+/* Opens the Raft log in data_dir, and rebuilds the store. Until replica_start, the caller may only
+ * read the store. Returns 0 and sets `*out`, which the caller frees with replica_free, or returns
+ * an error code and sets `err`. */
 int replica_open(const struct replica_options *options, struct replica **out, struct errmsg *err);
 /* Listens on the server port and starts to take part in the cluster. The replica finds the other
  * servers through `membership`, which is borrowed until replica_stop. Returns 0, or an error code
@@ -219,9 +219,10 @@ struct replica_read {
 };
 
 /* Calls `done` when the local store is recent enough for `consistency`. For a stale read, `done` is
- * called before this function returns. The same is usually true for a default read on a leader with
- * a valid lease. Other reads wait. After rpc_hold_timeout they fail, usually with
- * REPLICA_ENOLEADER. `read` must stay valid until `done` is called or the read is cancelled. */
+ * called before this function returns, unless replica_has_state is false. The same is usually true
+ * for a default read on a leader with a valid lease. Other reads wait. After rpc_hold_timeout they
+ * fail, usually with REPLICA_ENOLEADER. `read` must stay valid until `done` is called or the read
+ * is cancelled. */
 void replica_read(struct replica *replica, struct replica_read *read,
                   enum replica_consistency consistency, replica_read_done done, void *context);
 /* Cancels a read, so that its callback is not called. Does nothing if the read has completed. */
@@ -230,9 +231,8 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read);
 /* Fills `*out` with the current freshness of the store. Blocking queries use this when they wake
  * up. */
 void replica_freshness(const struct replica *replica, struct replica_freshness *out);
-/* Returns whether the local store holds usable data. Returns false if the store is empty because
- * this server has no disk space to rebuild it from a snapshot or the log. In that case, a record
- * that is missing from the store may still exist in the cluster. */
+/* Returns whether the local store may be used. That is not the case after a crash, until this
+ * server has caught up with a leader. */
 bool replica_has_state(const struct replica *replica);
 /* Returns whether this server has applied everything that the leader has reported as committed,
  * including an entry of the leader's own term. Until then, the store may lack acknowledged writes,
@@ -397,6 +397,8 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
 /* Returns the cluster's feature level as far as this server has applied the log. A command that
  * needs a higher level fails with REPLICA_EUPGRADING. */
 enum feature_level replica_feature_level(struct replica *replica);
+/* Returns the cluster's size limit for the state in bytes, or this server's if there is none. */
+uint64_t replica_state_limit(const struct replica *replica);
 struct replica_stats {
     uint64_t term, commit_index, applied_index, last_index;
     const char *state; /* "Leader", "Follower" or "Candidate" */

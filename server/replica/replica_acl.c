@@ -77,7 +77,7 @@ uint8_t replica_acl_restrictions(const struct replica *replica)
 
 bool replica_acl_is_known(const struct replica *replica)
 {
-    return replica->acl.confirmed || replica->apply.index > 0;
+    return replica->acl.confirmed || replica->apply.index > 0 || replica->rebuild.last_index > 0;
 }
 
 static void acl_set(struct replica *replica, uint8_t cluster)

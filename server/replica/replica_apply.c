@@ -4,13 +4,11 @@
  * write visible to readers, and one commit costs as much as twenty writes. The transaction
  * therefore stays open across batches until a reader needs the data. The event loop commits the
  * transaction before it reads. A transaction that changes tables that the DNS threads read is
- * committed immediately. A transaction that has grown large is committed by the store's thread,
- * while the event loop sends the responses.
+ * committed immediately. So is a transaction that has grown large.
  *
  * A server normally applies an entry once the entry is committed and in its own log on disk. If the
  * disk is slow, the server applies committed entries without waiting for it, so that reads and
- * renewals never wait for a sync. This is safe because a quorum has stored those entries. A crash
- * can then leave the store ahead of the log, and the next start rebuilds it (replica_open.c). */
+ * renewals never wait for a sync. This is safe because a quorum has stored those entries. */
 
 #include "server/replica/replica_apply.h"
 
@@ -24,9 +22,7 @@
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
-#include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_space.h"
-#include "server/replica/replica_volume.h"
 #include "server/replica/replica_worker.h"
 #include "server/replica/replica_write.h"
 
@@ -42,15 +38,10 @@ enum {
     APPLY_READ_WAIT_MS = 20,
     /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
-    /* With this many bytes of commands, the responses wait for the result of that commit. */
-    APPLY_UNCOMMITTED_BYTES_MAX = 256 * 1024,
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
      * frees the memory that it allocates for changed pages. */
     APPLY_OPEN_PAGES_MAX = 56,
-    /* For estimating the space that a commit takes: the usual size of a page, and the number of
-     * pages that a commit changes outside the KV table. */
-    APPLY_PAGE_BYTES = 4096,
-    APPLY_COMMIT_PAGES = 8,
+    APPLY_REPLAY_BYTES = 64 * 1024, /* The size of the commands in one transaction at startup. */
     /* A batch ends once its transaction has done this multiple of the work that one command may
      * do. */
     APPLY_BATCH_WORK_FACTOR = 4,
@@ -65,11 +56,10 @@ enum {
 bool replica_apply_pending(const struct replica *replica)
 {
     return replica->apply_index > replica->apply.index && !replica->apply.stalled &&
-           !replica->apply.held && !replica_snapshot_delays_apply(replica);
+           !replica->apply.held;
 }
 
-/* Returns whether the local disk is too slow to wait for. Not waiting has a price: if the process
- * crashes before the sync, the store must be rebuilt. */
+/* Returns whether the local disk is too slow to wait for. */
 static bool replica_apply_disk_is_slow(const struct replica *replica)
 {
     const uint64_t oldest_ms = wal_oldest_us(replica->wal) / 1000;
@@ -126,17 +116,15 @@ static int replica_apply_command(struct store_txn *txn, const struct raft_entry 
     return rc;
 }
 
-/* Undoes a command that was interrupted. It restarts the transaction and applies the entries up to
- * `last` again, which gives the same results. A savepoint around each command would cost more,
- * because few commands are interrupted. Returns a store error code. */
-static int replica_apply_undo(struct replica *replica, struct store_txn *txn, raft_index last)
+/* Begins `txn`, and applies the entries `first` to `last` in it without an observer. Returns a
+ * store error code. */
+static int replica_apply_silently(struct replica *replica, struct store_txn *txn, raft_index first,
+                                  raft_index last)
 {
-    store_write_abort(txn);
     int rc = store_write_begin(replica->store, txn);
 
-    for (raft_index index = replica->apply.batch.index + 1; rc == STORE_OK && index <= last;
-         index++) {
-        struct command_result ignored;
+    for (raft_index index = first; rc == STORE_OK && index <= last; index++) {
+        struct command_result result;
         struct raft_entry entry;
 
         if (!replica_log_entry(replica, index, &entry)) {
@@ -144,10 +132,36 @@ static int replica_apply_undo(struct replica *replica, struct store_txn *txn, ra
         }
         if (entry.type == RAFT_ENTRY_COMMAND) {
             rc = command_apply(txn, entry.term, index, slice_from(entry.data, entry.size), NULL,
-                               &ignored);
+                               &result);
         }
+        if (rc == COMMAND_EUNKNOWN) {
+            replica_apply_unknown(index, &result);
+        }
+        replica->apply.term = entry.term;
     }
     return rc;
+}
+
+/* Undoes a command that was interrupted. It restarts the transaction and applies the entries up to
+ * `last` again, which gives the same results. A savepoint around each command would cost more,
+ * because few commands are interrupted. Returns a store error code. */
+static int replica_apply_undo(struct replica *replica, struct store_txn *txn, raft_index last)
+{
+    store_write_abort(txn);
+    return replica_apply_silently(replica, txn, replica->apply.batch.index + 1, last);
+}
+
+static struct command_observer replica_apply_observer(struct replica *replica, raft_index index)
+{
+    struct command_observer observer = replica_observer_template;
+
+    observer.context = replica;
+    /* Past failovers must not appear in the log output again after a crash. */
+    if (index <= replica->rebuild.last_index) {
+        observer.session_end_recorded = NULL;
+        observer.primary_changed = NULL;
+    }
+    return observer;
 }
 
 /* Applies entries up to `last` in `txn`, stopping early at an entry that is for a worker. Sets
@@ -156,17 +170,13 @@ static int replica_apply_undo(struct replica *replica, struct store_txn *txn, ra
 static int replica_apply_batch(struct replica *replica, struct store_txn *txn, raft_index last,
                                struct buffer *responses, raft_index *reached)
 {
-    struct command_observer observer = replica_observer_template;
     struct replica_run run = {0};
-    /* The store needs new pages for everything that one transaction writes. */
-    const uint64_t unit_bytes = replica_volume_unit_bytes(replica);
     size_t bytes = 0;
 
     assert(!replica->apply.batch.open); /* Nothing may commit a partly applied command. */
     assert(*reached == replica->apply.index);
     assert(last > replica->apply.index);
     assert(last <= replica->apply_index);
-    observer.context = replica;
     for (raft_index index = replica->apply.index + 1; index <= last; index++) {
         struct replica_proposal *proposal = replica_write_at(replica, index);
         struct command_result ignored;
@@ -190,6 +200,8 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
                 replica->apply.slow_index = index;
                 break;
             }
+            struct command_observer observer = replica_apply_observer(replica, index);
+
             observer.responses = result == &ignored ? NULL : responses;
             replica_metrics_applying(replica, &run, command);
             assert(index == *reached + 1);
@@ -206,8 +218,8 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         replica->apply.term = entry.term;
         *reached = index;
         bytes += entry.size;
-        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX || bytes > unit_bytes ||
-            txn->growth_bytes > (int64_t)unit_bytes || replica_apply_has_worked_enough(txn)) {
+        if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX ||
+            replica_apply_has_worked_enough(txn)) {
             break;
         }
     }
@@ -223,9 +235,10 @@ void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms)
     }
     if (!replica->apply.failed) {
         replica->apply.failed_ms = now_ms;
-        log_write(LOG_ERROR, REPLICA_LOG,
-                  "the state cannot be written until there is space: %s. Free disk space",
-                  store_strerror(rc));
+        log_write(
+            LOG_ERROR, REPLICA_LOG,
+            "the state cannot be written until there is space: %s. Give this server more memory",
+            store_strerror(rc));
     }
     replica->apply.failed = true;
     replica->apply.stalled = true;
@@ -263,27 +276,6 @@ static void replica_apply_respond(struct replica *replica, raft_index first, raf
     replica_write_complete(replica);
 }
 
-/* Records the applied position in the transaction, and lets the store's thread begin the commit.
- * The transaction remembers a failure, which replica_apply_end then reports. */
-static void replica_apply_submit(struct replica *replica)
-{
-    struct replica_applying *applying = &replica->apply.batch;
-
-    if (applying->txn.submitted) {
-        return;
-    }
-    replica->apply.written_bytes +=
-        applying->bytes + (applying->txn.kv_pages + APPLY_COMMIT_PAGES) * APPLY_PAGE_BYTES;
-    replica_space_grown(replica, applying->txn.growth_bytes - (int64_t)applying->bytes);
-    int rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
-
-    if (rc == STORE_OK && replica->apply.index > raft_durable_index(replica->raft)) {
-        rc = store_unlogged_set(&applying->txn, replica->apply.index);
-    }
-    assert(rc == STORE_OK || applying->txn.failure != 0);
-    store_write_submit(&applying->txn);
-}
-
 /* Commits the transaction, or aborts it if `rc` is an error. */
 static int replica_apply_end(struct replica *replica, int rc)
 {
@@ -293,7 +285,9 @@ static int replica_apply_end(struct replica *replica, int rc)
     assert(applying->index <= replica->apply.index);
     applying->open = false;
     if (rc == STORE_OK && replica->apply.index > applying->index) {
-        replica_apply_submit(replica);
+        replica_space_grown(replica, applying->txn.growth_bytes - (int64_t)applying->bytes);
+        /* The transaction remembers a failure, which the commit then reports. */
+        (void)store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
         rc = store_write_commit(&applying->txn);
     }
     store_write_abort(&applying->txn); /* Does nothing after a commit. */
@@ -301,13 +295,6 @@ static int replica_apply_end(struct replica *replica, int rc)
         replica->apply.index = applying->index;
         replica->apply.term = applying->term;
         replica_apply_failed(replica, rc, replica_now_ms(replica));
-    }
-    if (store_is_diverted(replica->store) != replica->apply.diverted) {
-        replica->apply.diverted = !replica->apply.diverted;
-        log_write(LOG_INFO, REPLICA_LOG,
-                  replica->apply.diverted
-                      ? "a write to the state's disk has stalled, so the state is kept in memory"
-                      : "the state's disk has caught up");
     }
     return rc;
 }
@@ -337,13 +324,14 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
 }
 
 /* Returns whether the store's transaction may stay open after a batch, so that clients get their
- * responses before it is committed. If space is low, the commit might fail, so it must happen
+ * responses before it is committed. After a failure, the commit might fail again, so it must happen
  * before the responses are sent. With -dev, the transaction never stays open, because the log does
  * not keep the entries that a retry would need. */
 static bool replica_apply_may_stay_open(const struct replica *replica)
 {
-    return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&
-           replica->apply.batch.bytes < APPLY_UNCOMMITTED_BYTES_MAX &&
+    return !replica->apply.failed && replica->options.data_dir != NULL &&
+           replica->apply.batch.bytes < APPLY_OPEN_BYTES_MAX &&
+           replica->apply.batch.txn.kv_pages < APPLY_OPEN_PAGES_MAX &&
            !replica_apply_has_worked_enough(&replica->apply.batch.txn) &&
            (replica->apply.batch.txn.tables_written & ~(uint64_t)APPLY_LOOP_TABLES) == 0;
 }
@@ -363,9 +351,6 @@ void replica_apply(struct replica *replica)
     }
     if (!replica_apply_pending(replica)) {
         replica_session_applied(replica);
-        return;
-    }
-    if (replica->apply.batch.txn.submitted && replica_apply_flush(replica) != STORE_OK) {
         return;
     }
     if (last - before > REPLICA_ITERATION_APPLY_MAX) {
@@ -397,10 +382,6 @@ void replica_apply(struct replica *replica)
         }
         replica_session_applied(replica);
         return;
-    }
-    if (replica->apply.batch.open && (replica->apply.batch.bytes >= APPLY_OPEN_BYTES_MAX ||
-                                      replica->apply.batch.txn.kv_pages >= APPLY_OPEN_PAGES_MAX)) {
-        replica_apply_submit(replica); /* The commit runs while the responses are sent. */
     }
     assert(replica->apply.index == reached);
     wal_applied(replica->wal, reached);
@@ -448,15 +429,23 @@ void replica_apply_postpone(struct replica *replica)
     replica->apply.retry_ms = replica_now_ms(replica) + REPLICA_STALL_RETRY_MS;
 }
 
-int replica_apply_open(struct replica *replica, struct errmsg *err)
+int replica_apply_replay(struct replica *replica, raft_index last)
 {
-    struct store_txn txn;
-    int rc = store_read_begin(replica->store, &txn);
+    int rc = STORE_OK;
 
-    if (rc == STORE_OK) {
-        rc = store_applied_get(&txn, &replica->apply.term, &replica->apply.index);
-        store_read_end(&txn);
+    while (rc == STORE_OK && replica->apply.index < last) {
+        const raft_index first = replica->apply.index + 1;
+        struct store_txn txn;
+
+        replica->apply.index = wal_batch_end(replica->wal, first, last, APPLY_REPLAY_BYTES);
+        rc = replica_apply_silently(replica, &txn, first, replica->apply.index);
+        if (rc == STORE_OK) {
+            rc = store_applied_set(&txn, replica->apply.term, replica->apply.index);
+        }
+        if (rc == STORE_OK) {
+            rc = store_write_commit(&txn);
+        }
+        store_write_abort(&txn); /* After a commit, this only frees the list of changes. */
     }
-    return rc == STORE_OK ? 0
-                          : errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
+    return rc;
 }

@@ -36,17 +36,16 @@ struct replica_apply {
      * waiting to be loaded. */
     bool held;
     bool stalled;       /* applying failed and is suspended until retry_ms */
-    bool failed;        /* the last attempt to apply entries ran out of disk space or memory */
-    bool diverted;      /* the last value of store_is_diverted that was logged */
+    bool failed;        /* the last attempt to apply entries ran out of memory */
     uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
-    raft_index slow_index;  /* the last entry that needed too much work for the event loop */
-    uint64_t written_bytes; /* estimated size of all pages that commits have written to the store */
+    raft_index slow_index; /* the last entry that needed too much work for the event loop */
     struct replica_applying batch;
 };
 
-/* Reads the last applied index and term from the store. Returns 0 or a store error. */
-int replica_apply_open(struct replica *replica, struct errmsg *err);
+/* Applies the entries up to `last` at startup, without notifying anyone. They must be committed.
+ * Returns 0 or a store error. */
+int replica_apply_replay(struct replica *replica, raft_index last);
 /* Stops applying entries for REPLICA_STALL_RETRY_MS, because the next one cannot be read. */
 void replica_apply_postpone(struct replica *replica);
 /* Suspends or resumes the applying of entries. Applying is suspended while a worker thread writes

@@ -27,8 +27,7 @@ static const struct {
     {REPLICA_EQUORUMDISK, "too few servers can store writes: check the disk of data_dir on each "
                           "server"},
     {REPLICA_EFULL, "no space left for the state: free disk space or raise limits.state_max_size"},
-    {REPLICA_EFULLHERE, "no space left for the state of this server: free disk space or raise "
-                        "limits.state_max_size"},
+    {REPLICA_EFULLHERE, "no space left for the state of this server: give it more memory"},
     {REPLICA_ESTOPPED, "the server is shutting down"},
     {REPLICA_EREFUSED,
      "the leader refused the write with an error that this version does not recognize"},

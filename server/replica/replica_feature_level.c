@@ -360,7 +360,7 @@ int replica_feature_level_check_log(struct replica *replica, struct errmsg *err)
     if (rc != STORE_OK) {
         return errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
     }
-    /* If the snapshot is still waiting to be loaded, replica_feature_level_guard decides later. */
+    /* If the newest snapshot could not be loaded, replica_feature_level_guard decides later. */
     if (level >= FEATURE_LEVEL_MIN || replica->apply.index < replica->snapshots.newest.index) {
         return 0;
     }

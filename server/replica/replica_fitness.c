@@ -117,7 +117,7 @@ static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
     if (atomic_load(&replica->log.full) || replica->apply.failed) {
         return "it cannot write its Raft log or its state";
     }
-    if (!state->outpaced && state->current_ms != 0 &&
+    if (replica_has_state(replica) && !state->outpaced && state->current_ms != 0 &&
         duration_since_ms(state->current_ms, now_ms) < limit_ms) {
         return NULL;
     }
@@ -165,7 +165,7 @@ uint64_t replica_lag_ms(struct replica *replica)
     const uint64_t now_ms = replica_now_ms(replica);
 
     fitness_advance(replica, now_ms, fitness_silent_ms(replica, now_ms));
-    return replica->fitness.current_ms == 0 || replica->apply.failed
+    return replica->fitness.current_ms == 0 || replica->apply.failed || !replica_has_state(replica)
                ? UINT64_MAX
                : duration_since_ms(replica->fitness.current_ms, now_ms);
 }

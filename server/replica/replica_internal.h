@@ -44,6 +44,7 @@
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_probe.h"
 #include "server/replica/replica_read.h"
+#include "server/replica/replica_rebuild.h"
 #include "server/replica/replica_recover.h"
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_snapshot.h"
@@ -122,6 +123,7 @@ struct replica {
     struct peers *peers;
     struct file_queue *files; /* writes the small files in data_dir and reads snapshot chunks */
     raft_id id;
+    uint64_t memory_bytes; /* usage_memory_bytes at startup */
     bool stopping;
     struct replica_loop loop;
     struct replica_log log;
@@ -139,6 +141,7 @@ struct replica {
     struct replica_writes writes;                   /* replica_write.c */
     struct replica_reads reads;                     /* replica_read.c */
     struct replica_apply apply;                     /* replica_apply.c */
+    struct replica_rebuild rebuild;                 /* replica_rebuild.c */
     struct replica_worker_job *worker_job;          /* replica_worker.c */
     struct replica_sessions sessions;               /* replica_session.c */
     struct replica_succession succession;           /* replica_succession.c */

@@ -11,7 +11,7 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_primary.h"
-#include "server/replica/replica_space.h"
+#include "server/replica/replica_volume.h"
 #include "server/replica/replica_write.h"
 
 static void replica_metrics_wal(struct replica *replica, struct metrics *metrics)
@@ -80,11 +80,9 @@ void replica_metrics(struct replica *replica)
     const struct state_size *state = &replica->space.state;
 
     metrics_gauge(metrics, METRIC_STATE_LOGICAL_BYTES, (double)state->bytes);
-    metrics_gauge(
-        metrics, METRIC_STATE_BYTES_MAX,
-        (double)(state->limit_bytes != 0 ? state->limit_bytes : replica_space_own_limit(replica)));
-    metrics_gauge(metrics, METRIC_STATE_DISK_FREE, (double)usage.disk_free_bytes);
-    metrics_gauge(metrics, METRIC_STATE_DISK_RESERVE, (double)usage.disk_reserve_bytes);
+    metrics_gauge(metrics, METRIC_STATE_BYTES_MAX, (double)replica_state_limit(replica));
+    metrics_gauge(metrics, METRIC_STATE_DISK_FREE, (double)replica->space.volume.free_bytes);
+    metrics_gauge(metrics, METRIC_STATE_DISK_RESERVE, (double)replica_volume_unit_bytes(replica));
     metrics_gauge(metrics, METRIC_STATE_FULL, replica->apply.failed ? 1 : 0);
     metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
                   (double)replica->snapshots.load_waits.bytes);

@@ -13,25 +13,22 @@
 
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/base/usage.h"
 #include "server/replica/replica_acl.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_cluster.h"
 #include "server/replica/replica_disk.h"
 #include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_metrics.h"
+#include "server/replica/replica_rebuild.h"
 #include "server/replica/replica_recover.h"
 #include "server/replica/replica_snapshot.h"
-#include "server/replica/replica_space.h"
 #include "server/replica/replica_volume.h"
 
-enum {
-    /* While the disk is stalled, the store may take this fraction of the machine's memory. */
-    OPEN_COPY_MEMORY_DIVISOR = 4,
-    /* The event loop makes the copy, and a larger one would outlast the election timeout. */
-    OPEN_COPY_BYTES_MAX = 1024 * 1024 * 1024,
-};
+/* The store may take this many quarters of the memory. A write that needs more fails with an error,
+ * instead of making the kernel kill the process. */
+enum { OPEN_STORE_QUARTERS = 3 };
 
 static int open_make_dir(const char *path, struct errmsg *err)
 {
@@ -41,51 +38,15 @@ static int open_make_dir(const char *path, struct errmsg *err)
     return 0;
 }
 
-/* Returns the size for which the store reserves address space. The limit in the log is logical, and
- * may be another server's. LMDB's pages can take several times as much. */
-static size_t open_store_bytes(const struct replica *replica)
+static int open_store(struct replica *replica, struct errmsg *err)
 {
-    enum { PAGES_FACTOR = 4 };
-    const uint64_t least = STORE_BYTES_MAX_DEFAULT / PAGES_FACTOR, most = UINT64_C(1) << 42;
-    const uint64_t limit = replica_space_own_limit(replica);
-
-    if (limit > most) {
-        return limit; /* The address space has no room for a multiple. */
-    }
-    return PAGES_FACTOR * (limit > least ? limit : least);
-}
-
-static int open_store(struct replica *replica, bool *wiped, struct errmsg *err)
-{
-    const char *data_dir = replica->options.data_dir;
-    char path[4096];
-    char boot_id[STORE_BOOT_ID_BYTES];
-    const struct store_options options = {.dir = data_dir == NULL ? NULL : path,
-                                          .bytes_max = open_store_bytes(replica),
+    replica->memory_bytes = usage_memory_bytes();
+    const struct store_options options = {.bytes_max =
+                                              replica->memory_bytes / 4 * OPEN_STORE_QUARTERS,
                                           .unlimited = true,
-                                          .boot_id = store_boot_id(boot_id)};
+                                          .fallback_dir = replica->options.data_dir};
 
-    (void)snprintf(path, sizeof(path), "%s/state", data_dir == NULL ? "" : data_dir);
-    return store_open(&options, &replica->store, wiped, err);
-}
-
-/* Lets the store continue in memory while its disk is stalled. */
-static int open_store_writer(struct replica *replica, struct errmsg *err)
-{
-    const uint64_t limit_bytes = uv_get_constrained_memory(); /* 0 or huge if there is no limit */
-    uint64_t bytes = uv_get_total_memory();
-
-    if (limit_bytes > 0 && limit_bytes < bytes) {
-        bytes = limit_bytes;
-    }
-    bytes /= OPEN_COPY_MEMORY_DIVISOR;
-    if (!store_tolerates_stalls(replica->store)) {
-        log_write(LOG_WARN, REPLICA_LOG,
-                  "cannot keep the store's lock file in memory, so this server stops responding "
-                  "while its file system is stalled: mount /proc, and make /dev/shm writable");
-    }
-    return store_writer_start(replica->store,
-                              bytes < OPEN_COPY_BYTES_MAX ? bytes : OPEN_COPY_BYTES_MAX, err);
+    return store_open(&options, &replica->store, err);
 }
 
 /* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive the
@@ -213,113 +174,14 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     return rc == 0 ? replica_recover_end(replica, err) : rc;
 }
 
-/* Empties the store if it holds entries that the log had not synced when the server stopped. The
- * log may even have other entries at their indexes, which must not count as committed. */
-static int open_discard_unlogged(struct replica *replica, const struct raft_state *state,
-                                 bool *wiped, struct errmsg *err)
-{
-    struct store_txn txn;
-    raft_index unlogged = 0;
-    int rc = store_read_begin(replica->store, &txn);
-
-    if (rc == STORE_OK) {
-        rc = store_unlogged_get(&txn, &unlogged);
-        store_read_end(&txn);
-    }
-    if (rc != STORE_OK) {
-        return errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
-    }
-    if (unlogged == 0 || unlogged != replica->apply.index ||
-        wal_fit(state, replica->apply.index, replica->apply.term) != WAL_FIT_RESET) {
-        return 0;
-    }
-    log_write(LOG_INFO, REPLICA_LOG,
-              "discarding the state, because the server stopped before its slow disk had stored "
-              "the last applied entry: applied_index=%llu",
-              (unsigned long long)replica->apply.index);
-    store_discard(replica->store);
-    replica->store = NULL;
-    rc = open_store(replica, wiped, err);
-    if (rc == 0 && !*wiped) {
-        rc = errmsg_set(err, STORE_EIO, "cannot discard the state; remove %s/state",
-                        replica->options.data_dir);
-    }
-    return rc == 0 ? replica_apply_open(replica, err) : rc;
-}
-
-/* Loads the newest readable snapshot if the store is empty, or if its last applied entry lies
- * before the start of the log. If there is no space for the snapshot, the server still starts and
- * waits for space, as a running server would. A server that refused to start could neither vote nor
- * report the problem. */
-static int open_load_snapshot(struct replica *replica, const struct raft_state *state,
-                              struct errmsg *err)
-{
-    const uint64_t start_ms = replica_clock_ms(replica);
-    struct snapshot_meta *list;
-    size_t count = 0;
-    int rc;
-
-    if (replica->snapshots.newest.index <= replica->apply.index ||
-        (replica->apply.index > 0 && replica->apply.index + 1 >= state->first_index)) {
-        return 0;
-    }
-    list = calloc(SNAPSHOT_LIST_MAX, sizeof(*list));
-    if (list == NULL) {
-        return errmsg_set(err, STORE_ENOMEM, "out of memory");
-    }
-    rc = snapshot_list(replica->snapshots.dir, list, SNAPSHOT_LIST_MAX, &count, err);
-    for (size_t i = 0; i < count && list[i].index + 1 >= state->first_index; i++) {
-        log_write(LOG_INFO, REPLICA_LOG, "loading the state from a snapshot: index=%llu",
-                  (unsigned long long)list[i].index);
-        rc = snapshot_load(replica->snapshots.dir, &list[i], replica->store, NULL, err);
-        if (rc == SNAPSHOT_OK) {
-            replica_apply_advance(replica, list[i].index, list[i].term);
-            break;
-        }
-        if (rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM) {
-            /* Refresh the clock, because the retry delay is proportional to the duration of this
-             * attempt. */
-            (void)replica_clock_ms(replica);
-            replica_snapshot_wait(replica, &list[i], rc, err->text, start_ms);
-            rc = SNAPSHOT_OK;
-            break;
-        }
-        log_write(LOG_ERROR, REPLICA_LOG, "a snapshot cannot be loaded: %s", err->text);
-        if (rc != SNAPSHOT_ECORRUPT) {
-            break;
-        }
-    }
-    free(list);
-    return rc;
-}
-
-/* Checks that the store is not ahead of the log. A store that is ahead means that this server has
- * lost log entries that it acknowledged. */
-static int open_check_log(const struct replica *replica, const struct raft_state *state,
-                          struct errmsg *err)
-{
-    const char *dir = replica->options.data_dir;
-
-    if (replica->apply.index <= state->last_index) {
-        return 0;
-    }
-    return errmsg_set(
-        err, STORE_ECORRUPT,
-        "the Raft log ends at index %llu, but the state has applied index %llu: part of the log in "
-        "%s/raft is missing. Restore it, or remove %s to rejoin as a new server",
-        (unsigned long long)state->last_index, (unsigned long long)replica->apply.index, dir, dir);
-}
-
 /* Fills in the parts of the Raft core's initial `state` that the log cannot supply. The commit
- * index comes from the store, or from a snapshot that is waiting to be loaded. A Raft configuration
+ * index comes from the store. A Raft configuration
  * that is no longer in the log comes from the newest snapshot. */
 static void open_complete_state(const struct replica *replica, struct raft_state *state)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
 
-    state->commit_index = replica->snapshots.load_waits.index > 0
-                              ? replica->snapshots.load_waits.index
-                              : replica->apply.index;
+    state->commit_index = replica->apply.index;
     if (newest->index == 0) {
         return;
     }
@@ -374,7 +236,6 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
 int replica_open_parts(struct replica *replica, struct errmsg *err)
 {
     struct raft_state state;
-    bool wiped = false;
     int rc = 0;
 
     memset(&state, 0, sizeof(state));
@@ -387,7 +248,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_log(replica, &state, err);
     }
     if (rc == 0) {
-        rc = open_store(replica, &wiped, err);
+        rc = open_store(replica, err);
     }
     if (rc == 0) {
         rc = replica_snapshot_open(replica, err);
@@ -399,16 +260,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_recover(replica, &state, err);
     }
     if (rc == 0) {
-        rc = replica_apply_open(replica, err);
-    }
-    if (rc == 0) {
-        rc = open_discard_unlogged(replica, &state, &wiped, err);
-    }
-    if (rc == 0) {
-        rc = open_load_snapshot(replica, &state, err);
-    }
-    if (rc == 0) {
-        rc = open_check_log(replica, &state, err);
+        rc = replica_rebuild_open(replica, &state, err);
     }
     if (rc == 0) {
         rc = replica_feature_level_check_log(replica, err);
@@ -428,17 +280,13 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     if (rc == 0) {
         rc = replica_acl_open(replica, err);
     }
-    if (rc == 0) {
-        rc = open_store_writer(replica, err);
+    if (rc == 0 && replica->options.data_dir != NULL) {
+        rc = replica_rebuild_remove_files(replica, err);
     }
     if (rc != 0) {
         return rc;
     }
     replica_volume_check_state(replica);
-    if (wiped && state.last_index > 0) {
-        log_write(LOG_INFO, REPLICA_LOG, "rebuilding the state: applied_index=%llu last_index=%llu",
-                  (unsigned long long)replica->apply.index, (unsigned long long)state.last_index);
-    }
     log_write(LOG_INFO, REPLICA_LOG,
               "log opened: first_index=%llu last_index=%llu term=%llu applied_index=%llu",
               (unsigned long long)state.first_index, (unsigned long long)state.last_index,

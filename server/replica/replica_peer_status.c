@@ -33,7 +33,7 @@ static struct replica_condition peer_status_condition(const struct replica *repl
                                       .applied_index = replica->apply.index,
                                       .sync_us = atomic_load(&replica->disk.sync_us),
                                       .state_bytes = replica->space.usage.used_bytes,
-                                      .disk_free_bytes = replica->space.usage.disk_free_bytes,
+                                      .disk_free_bytes = replica->space.volume.free_bytes,
                                       .short_of_space =
                                           replica->space.low || replica->space.state_large,
                                       .disk_stalled = replica->disk.stalled};

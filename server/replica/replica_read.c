@@ -38,7 +38,7 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
 
 bool replica_has_state(const struct replica *replica)
 {
-    return replica->apply.index > 0 || !replica->apply.failed;
+    return replica->rebuild.phase == REBUILD_DONE;
 }
 
 bool replica_is_caught_up(const struct replica *replica)
@@ -133,11 +133,15 @@ static void read_begin(struct replica *replica, struct replica_read *read,
 void replica_read(struct replica *replica, struct replica_read *read,
                   enum replica_consistency consistency, replica_read_done done, void *context)
 {
+    /* Consul also waits for a leader if it has had none since its start. */
+    if (consistency == REPLICA_STALE && !replica_has_state(replica)) {
+        consistency = REPLICA_DEFAULT;
+    }
     if (consistency == REPLICA_STALE) {
         read->consistency = consistency;
         read->done = done;
         read->context = context;
-        read_finish(replica, read, replica_has_state(replica) ? REPLICA_OK : REPLICA_EFULLHERE);
+        read_finish(replica, read, REPLICA_OK);
         return;
     }
     /* If the lease is about to expire, the read goes through the Raft core, which renews it. */

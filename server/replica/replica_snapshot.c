@@ -24,10 +24,17 @@
 
 #define SNAPSHOT_LOG "agent.server.snapshot"
 
-enum snapshot_step { SNAPSHOT_TAKE, SNAPSHOT_RECEIVE, SNAPSHOT_FINISH, SNAPSHOT_LOAD };
+enum snapshot_step {
+    SNAPSHOT_TAKE,
+    SNAPSHOT_RECEIVE,
+    SNAPSHOT_FINISH,
+    SNAPSHOT_LOAD,
+    SNAPSHOT_COMPACT
+};
 
 /* A slow snapshot operation that runs on a worker thread: writing a new snapshot, storing a
- * received chunk, verifying a received snapshot, or loading one into the store. */
+ * received chunk, verifying a received snapshot, loading one into the store, or compacting the
+ * store. */
 struct replica_snapshot_work {
     uv_work_t request;
     struct replica *replica;
@@ -40,7 +47,6 @@ struct replica_snapshot_work {
     struct snapshot_meta meta;
     struct buffer data; /* the received chunk, which belongs at `offset` in the file */
     uint64_t offset;
-    uint64_t written_bytes; /* replica_apply.written_bytes at the start */
     uint64_t start_ms;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     int rc;
@@ -91,6 +97,9 @@ static void snapshot_on_work(uv_work_t *request)
     case SNAPSHOT_FINISH:
         work->rc = snapshot_receive_finish(work->receive, &work->meta, &work->err);
         break;
+    case SNAPSHOT_COMPACT:
+        work->rc = store_compact(work->store);
+        break;
     case SNAPSHOT_LOAD:
         work->rc = snapshot_load(work->dir, &work->meta, work->store, &work->task, &work->err);
         break;
@@ -101,6 +110,7 @@ static void snapshot_taken(struct replica *replica, struct replica_snapshot_work
 static void snapshot_received(struct replica *replica, struct replica_snapshot_work *work);
 static void snapshot_finished(struct replica *replica, struct replica_snapshot_work *work);
 static void snapshot_loaded(struct replica *replica, struct replica_snapshot_work *work);
+static void snapshot_compacted(struct replica *replica, const struct replica_snapshot_work *work);
 
 static void snapshot_on_worked(uv_work_t *request, int status)
 {
@@ -120,6 +130,9 @@ static void snapshot_on_worked(uv_work_t *request, int status)
             break;
         case SNAPSHOT_FINISH:
             snapshot_finished(replica, work);
+            break;
+        case SNAPSHOT_COMPACT:
+            snapshot_compacted(replica, work);
             break;
         case SNAPSHOT_LOAD:
             snapshot_loaded(replica, work);
@@ -156,7 +169,6 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     work->step = step;
     work->start_ms = replica_now_ms(replica);
     work->start_ns = uv_hrtime();
-    work->written_bytes = replica->apply.written_bytes;
     work->dir = replica->snapshots.dir;
     work->store = replica->store;
     work->writer = writer;
@@ -414,22 +426,36 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     snapshot_start(replica, SNAPSHOT_TAKE, writer, NULL, NULL, NULL);
 }
 
-/* LMDB cannot reuse any page while the snapshot's read transaction is open, and its file never
- * shrinks while the server runs. A burst of writes during a snapshot could therefore take the log's
- * space permanently. Reads wait for entries to be applied, so the delay is limited. */
-bool replica_snapshot_delays_apply(const struct replica *replica)
+/* --- compacting --- */
+
+/* LMDB never returns the memory of free pages, which a large delete or a restore leaves behind. */
+static void snapshot_consider_compacting(struct replica *replica, uint64_t now_ms)
 {
-    const struct replica_snapshot_work *work = replica->snapshots.work;
+    const struct store_usage *usage = &replica->space.usage;
 
-    if (work == NULL || work->step != SNAPSHOT_TAKE || atomic_load(&work->task.store_released)) {
-        return false;
+    /* During a stall, the workers may all be waiting for the disk. */
+    if (usage->memory_bytes <
+            usage->used_bytes + usage->used_bytes / 2 + REPLICA_COMPACT_FREE_BYTES ||
+        usage->used_bytes > REPLICA_COMPACT_BYTES_MAX || replica->disk.stalled) {
+        replica->snapshots.compact_ms = now_ms;
     }
-    const uint64_t bytes = replica->apply.written_bytes - work->written_bytes;
+    if (replica->snapshots.work != NULL || replica->apply.held ||
+        duration_since_ms(replica->snapshots.compact_ms, now_ms) < REPLICA_COMPACT_DELAY_MS) {
+        return;
+    }
+    (void)replica_apply_flush(replica); /* A failure is logged and retried. */
+    replica_apply_hold(replica, true);
+    snapshot_start(replica, SNAPSHOT_COMPACT, NULL, NULL, NULL, NULL);
+}
 
-    return bytes > replica_volume_unit_bytes(replica) &&
-           bytes > replica_volume_share_bytes(replica) / 2 &&
-           duration_since_ms(work->start_ms, replica_now_ms(replica)) <
-               REPLICA_SNAPSHOT_DELAY_MS_MAX;
+static void snapshot_compacted(struct replica *replica, const struct replica_snapshot_work *work)
+{
+    replica_apply_hold(replica, false);
+    replica->snapshots.compact_ms = replica_now_ms(replica);
+    if (work->rc != STORE_OK) {
+        log_write(LOG_WARN, SNAPSHOT_LOG, "cannot return the state's unused memory, will retry: %s",
+                  store_strerror(work->rc));
+    }
 }
 
 /* --- sending --- */
@@ -691,23 +717,17 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &work->meta, NULL);
 }
 
-void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
-                           const char *why, uint64_t start_ms)
+/* Keeps the old state after a load has failed for lack of memory, and schedules another attempt. */
+static void snapshot_load_later(struct replica *replica, const struct replica_snapshot_work *work)
 {
-    assert(rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM);
     if (!replica->apply.failed) {
         log_write(LOG_ERROR, SNAPSHOT_LOG,
-                  "not enough space to load the snapshot beside the current state: this server %s "
-                  "until you free disk space, and then catches up: "
-                  "index=%llu applied_index=%llu: %s",
-                  replica->apply.index > 0 ? "serves the old state"
-                                           : "has no state and refuses reads",
-                  (unsigned long long)meta->index, (unsigned long long)replica->apply.index, why);
+                  "not enough memory to load the snapshot beside the current state; restart this "
+                  "server with more memory: %s",
+                  work->err.text);
     }
-    replica_apply_hold(replica, true);
-    replica->snapshots.load_waits = *meta;
-    replica_apply_replace_failed(replica, rc == SNAPSHOT_EFULL ? STORE_EFULL : STORE_ENOMEM,
-                                 start_ms);
+    replica->snapshots.load_waits = work->meta;
+    replica_apply_replace_failed(replica, STORE_ENOMEM, work->start_ms);
 }
 
 static void snapshot_loaded(struct replica *replica, struct replica_snapshot_work *work)
@@ -716,7 +736,7 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
     assert(work->meta.index > replica->apply.index);
     assert(work->meta.index <= replica->apply_index);
     if (work->rc == SNAPSHOT_EFULL || work->rc == SNAPSHOT_ENOMEM) {
-        replica_snapshot_wait(replica, &work->meta, work->rc, work->err.text, work->start_ms);
+        snapshot_load_later(replica, work);
         return;
     }
     if (work->rc != SNAPSHOT_OK) {
@@ -741,6 +761,7 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
 
 void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
 {
+    snapshot_consider_compacting(replica, now_ms);
     if (replica->snapshots.dir == NULL) {
         return;
     }

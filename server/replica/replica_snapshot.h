@@ -23,8 +23,12 @@ enum {
     /* A snapshot is taken, however few entries are new, once the Raft log takes this much more disk
      * space than those entries may. It covers the segments that trimming cannot remove. */
     REPLICA_LOG_GROWTH_BYTES_MAX = 256 * 1024 * 1024,
-    /* Longest time after the start of a snapshot for which it may delay the applying of entries. */
-    REPLICA_SNAPSHOT_DELAY_MS_MAX = 1000,
+    /* The store is compacted once its free pages take this much more than half of the used ones. */
+    REPLICA_COMPACT_FREE_BYTES = 16 * 1024 * 1024,
+    /* A larger store is not compacted, because writes would wait for more than about a second. */
+    REPLICA_COMPACT_BYTES_MAX = 512 * 1024 * 1024,
+    /* The pages must stay free for this long, so that a burst of writes can reuse them. */
+    REPLICA_COMPACT_DELAY_MS = 5000,
 };
 
 /* Taking, receiving and installing snapshots. */
@@ -48,6 +52,7 @@ struct replica_snapshots {
         struct snapshot_receive *receive; /* NULL at first, and while a worker stores a chunk */
         uint64_t requested_ms;
     } fetch;
+    uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
     uint64_t sent_ms;        /* when a chunk was last sent to another server, or 0 */
     uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
@@ -59,14 +64,6 @@ void replica_snapshot_deinit(struct replica *replica);
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
-/* Returns true if entries must not be applied yet, because the store would grow too much while a
- * snapshot is being read from it. */
-bool replica_snapshot_delays_apply(const struct replica *replica);
-/* Handles a snapshot that could not be loaded into the store for lack of space. `start_ms` is when
- * snapshot_load began, and `rc` and `why` are its error code and message. The old state stays in
- * place, and the load is retried until it succeeds. */
-void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
-                           const char *why, uint64_t start_ms);
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);
 void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct slice payload);

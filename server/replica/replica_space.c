@@ -33,7 +33,14 @@ uint64_t replica_space_own_limit(const struct replica *replica)
 {
     const uint64_t configured = replica->options.state_bytes_max;
 
-    return configured != 0 ? configured : STORE_BYTES_MAX_DEFAULT;
+    return configured != 0 ? configured : replica->memory_bytes / 8;
+}
+
+uint64_t replica_state_limit(const struct replica *replica)
+{
+    const uint64_t limit_bytes = replica->space.state.limit_bytes;
+
+    return limit_bytes != 0 ? limit_bytes : replica_space_own_limit(replica);
 }
 
 bool replica_space_read_state(struct replica *replica)
@@ -63,6 +70,7 @@ bool replica_space_read_state(struct replica *replica)
                   (unsigned long long)state.bytes, (unsigned long long)state.limit_bytes);
     }
     space->state = state;
+    atomic_store(&replica->volume.state_bytes, state.bytes);
     space->state_index = replica->apply.index;
     space->state_large = large;
     return true;
@@ -77,11 +85,10 @@ void replica_space_grown(struct replica *replica, int64_t bytes)
 
 bool replica_space_spares(struct replica *replica, struct slice command)
 {
-    const struct store_usage *usage = &replica->space.usage;
     struct store_txn txn;
 
     /* Patroni may use the first half of the disk's reserve. */
-    if (usage->disk_free_bytes < usage->disk_reserve_bytes / 2 ||
+    if (replica->space.volume.free_bytes < replica_volume_unit_bytes(replica) / 2 ||
         store_read_begin(replica->store, &txn) != STORE_OK) {
         return false;
     }
@@ -95,28 +102,23 @@ void replica_space_check(struct replica *replica, size_t bytes)
 {
     struct replica_space *space = &replica->space;
     const uint64_t now_ms = replica_now_ms(replica);
+    const uint64_t unit_bytes = replica_volume_unit_bytes(replica);
     struct store_usage usage;
     bool full;
 
     space->unchecked_bytes += bytes;
     if (duration_since_ms(space->checked_ms, now_ms) < REPLICA_STALL_RETRY_MS &&
-        space->unchecked_bytes < space->usage.disk_reserve_bytes / REPLICA_CHECKS_PER_RESERVE &&
+        space->unchecked_bytes < unit_bytes / REPLICA_CHECKS_PER_RESERVE &&
         space->checked_ms != 0) {
         return;
     }
     space->checked_ms = now_ms;
     space->unchecked_bytes = 0;
-    if (replica->options.data_dir != NULL) {
-        store_allocate_ahead(replica->store);
-    }
+    space->volume = replica_volume_measure(replica);
     store_usage(replica->store, &usage);
     space->usage = usage;
-    atomic_store(&replica->volume.state_bytes, usage.used_bytes);
-    full = usage.disk_free_bytes < usage.disk_reserve_bytes;
-    replica_volume_measure(replica);
-    space->low = replica_volume_is_short(replica) ||
-
-                 usage.disk_free_bytes < 2 * usage.disk_reserve_bytes;
+    full = space->volume.free_bytes < unit_bytes;
+    space->low = space->volume.free_bytes < 2 * unit_bytes;
     assert(!full || space->low);
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
@@ -125,8 +127,8 @@ void replica_space_check(struct replica *replica, size_t bytes)
                          "limit=%llu disk_free=%llu"
                        : "the store has space again: used=%llu limit=%llu disk_free=%llu",
                   (unsigned long long)usage.used_bytes,
-                  (unsigned long long)replica_space_own_limit(replica),
-                  (unsigned long long)usage.disk_free_bytes);
+                  (unsigned long long)replica_state_limit(replica),
+                  (unsigned long long)space->volume.free_bytes);
     }
     space->store_full = full;
 }

@@ -3,12 +3,13 @@
 
 /* Monitors the free space for the Raft log and the store. */
 
+#include "kv/util/volume.h"
 #include "raft/raft.h"
 #include "server/replica/replica.h"
 #include "server/state/state_limit.h"
 
 enum {
-    /* Once the store's disk has less free space than store_usage.disk_reserve_bytes, the leader
+    /* Once the volume has less than one unit of free space, the leader
        refuses writes that add data. The free space is measured this many times while writes of that
        size are accepted. */
     REPLICA_CHECKS_PER_RESERVE = 16,
@@ -22,6 +23,7 @@ struct replica_space {
     /* bytes of writes accepted since the free space was measured at checked_ms */
     size_t unchecked_bytes;
     struct store_usage usage; /* the store's usage at checked_ms */
+    struct volume volume;     /* the volume of the log at checked_ms */
     struct state_size state;  /* the replicated size and limit, as of entry state_index */
     raft_index state_index;
     bool state_large; /* the state is close to its replicated limit */

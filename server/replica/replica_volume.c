@@ -6,7 +6,7 @@
  * - The server takes a snapshot and trims the log long before the volume is full
  *   (replica_volume_share_bytes).
  * - If entries arrive faster than that, the log waits for the trim instead of taking the space that
- *   the snapshot and the store need (replica_volume_on_allocate).
+ *   the snapshot needs (replica_volume_on_allocate).
  * - A leader limits its uncommitted entries, which no snapshot can contain
  *   (replica_volume_limits_proposals).
  *
@@ -27,8 +27,8 @@ enum {
     VOLUME_MIB_MIN = 64,
     /* The least space that a file system of that size offers after its own overhead. */
     VOLUME_USABLE_MIB_MIN = 48,
-    /* A volume must be this many times as large as the data. The data exists up to five times: in
-     * the store, in a snapshot that is being loaded into the store, and in three snapshot files. */
+    /* A volume must be this many times as large as the data. The data exists up to five times: in a
+       backup that is being restored, in the log, and in three snapshot files. */
     VOLUME_STATE_FACTOR = 8,
     VOLUME_STATE_COPIES = 5,
     /* The log's volume is short of space with fewer units of free space than this. */
@@ -122,9 +122,9 @@ void replica_volume_check_state(struct replica *replica)
 
 /* --- the running server --- */
 
-void replica_volume_measure(struct replica *replica)
+struct volume replica_volume_measure(struct replica *replica)
 {
-    (void)volume_update(replica, wal_disk_bytes(replica->wal));
+    return volume_update(replica, wal_disk_bytes(replica->wal));
 }
 
 bool replica_volume_is_short(const struct replica *replica)

@@ -5,6 +5,7 @@
 
 #include <stdatomic.h>
 
+#include "kv/util/volume.h"
 #include "raft/wal.h"
 #include "server/replica/replica.h"
 
@@ -13,7 +14,7 @@ struct replica_volume {
     atomic_uint_fast64_t unit_bytes; /* see kv/util/volume.h */
     /* the size of the log plus the free space, at the last measurement; UINT64_MAX if unknown */
     atomic_uint_fast64_t capacity_bytes;
-    atomic_uint_fast64_t state_bytes; /* size of the data in the store; set by replica_space.c */
+    atomic_uint_fast64_t state_bytes; /* logical size of the state; set by replica_space.c */
     atomic_bool snapshot_failed;      /* the last attempt to take a snapshot failed */
 };
 
@@ -25,7 +26,7 @@ void replica_volume_open(struct replica *replica);
 void replica_volume_check_state(struct replica *replica);
 /* Measures the volume again. May be called from any thread while the log is open, and may wait for
  * the file system. */
-void replica_volume_measure(struct replica *replica);
+struct volume replica_volume_measure(struct replica *replica);
 /* Returns true if the volume has less than two units of free space. Does no I/O. */
 bool replica_volume_is_short(const struct replica *replica);
 /* Returns true if the volume has space for another snapshot beside a log of `log_bytes`. */

@@ -28,7 +28,6 @@ struct replica_worker_job {
     raft_term term;
     /* the command is the last step of a snapshot restore and replaces the whole state */
     bool replaces;
-    bool unlogged; /* the entry is not durable in the local log yet */
     struct buffer command;
     struct command_result result;
     struct buffer responses; /* memory that `result` points into */
@@ -73,8 +72,7 @@ static void worker_on_work(uv_work_t *request)
                                                   replica_observer_template.session_end_recorded,
                                               .responses = &job->responses};
 
-    job->rc = job->replaces ? store_write_begin_on_disk(job->replica->store, &job->txn)
-                            : store_write_begin(job->replica->store, &job->txn);
+    job->rc = store_write_begin(job->replica->store, &job->txn);
     if (job->rc != STORE_OK) {
         return;
     }
@@ -85,9 +83,6 @@ static void worker_on_work(uv_work_t *request)
     }
     if (job->rc == STORE_OK) {
         job->rc = store_applied_set(&job->txn, job->term, job->index);
-    }
-    if (job->rc == STORE_OK && job->unlogged) {
-        job->rc = store_unlogged_set(&job->txn, job->index);
     }
     if (job->rc == STORE_OK) {
         job->rc = store_write_commit(&job->txn);
@@ -105,11 +100,12 @@ static void worker_failed(struct replica *replica, const struct replica_worker_j
     assert(job->rc != STORE_OK);
     replica_apply_replace_failed(replica, job->rc, job->start_ms);
     if (job->replaces && !logged) {
-        log_write(LOG_ERROR, RESTORE_LOG,
-                  "not enough space to load the restored state beside the current one: this server "
-                  "serves the old state until you free disk space, "
-                  "and then catches up: index=%llu",
-                  (unsigned long long)job->index);
+        log_write(
+            LOG_ERROR, RESTORE_LOG,
+            "not enough memory to load the restored state beside the current one: this server "
+            "serves the old state until you restart it with more memory, "
+            "and then catches up: index=%llu",
+            (unsigned long long)job->index);
     }
 }
 
@@ -219,7 +215,6 @@ void replica_worker_start(struct replica *replica)
     job->start_ms = replica_now_ms(replica);
     job->start_ns = uv_hrtime();
     job->term = entry.term;
-    job->unlogged = job->index > raft_durable_index(replica->raft);
     job->replaces = command_replaces_state(slice_from(entry.data, entry.size));
     buffer_append(&job->command, entry.data, entry.size);
     replica->worker_job = job;

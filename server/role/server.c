@@ -57,7 +57,7 @@ static void server_on_sweep(void *context)
 
     server_compare_nodes(server);
     daemon_tick(&server->daemon);
-    daemon_dns_tick(server->dns.dns);
+    server_dns_sweep(&server->dns);
     server_delegate_tick(&server->delegate);
     if (server->daemon.http != NULL) {
         http_server_check_fitness(server->daemon.http);

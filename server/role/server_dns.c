@@ -19,7 +19,6 @@ static void dns_tick(void *context, struct dns_server *responder)
 
     query_dns_refresh(&dns->queries);
     remote_dns_metrics(dns->remotes);
-    dns_server_set_absent(responder, dns->standby || !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
     /* Tell the DNS responder when the store was last known to be current, which is the time of the
      * last contact with a leader. If this server has never had a leader, last_contact_ms is 0, and
@@ -79,6 +78,16 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct upst
 
     out->replica = replica;
     return daemon_dns_start(daemon, &source, &out->dns, err);
+}
+
+void server_dns_sweep(struct server_dns *dns)
+{
+    struct dns_server *responder = daemon_dns_server(dns->dns);
+
+    if (responder != NULL) {
+        dns_server_set_absent(responder, dns->standby || !replica_has_state(dns->replica));
+    }
+    daemon_dns_tick(dns->dns);
 }
 
 void server_dns_stop(struct server_dns *dns)

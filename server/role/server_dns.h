@@ -29,5 +29,8 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct upst
                      struct server_dns *out, struct errmsg *err);
 /* Cancels any pending read and stops DNS. Does nothing if DNS was not started. */
 void server_dns_stop(struct server_dns *dns);
+/* Reports to the DNS threads whether they may use the store. Call it at each sweep of the replica,
+ * before the server may stop delegating its lookups. */
+void server_dns_sweep(struct server_dns *dns);
 
 #endif

@@ -29,7 +29,7 @@ enum snapshot_error {
     SNAPSHOT_OK = 0,
     SNAPSHOT_ENOMEM = -1,
     SNAPSHOT_EIO = -2,
-    SNAPSHOT_EFULL = -3, /* The disk or the store's file is full. Nothing has changed. */
+    SNAPSHOT_EFULL = -3, /* The disk or the store is full. Nothing has changed. */
     /* The file is damaged or is not the expected one. The message names the file and offset. */
     SNAPSHOT_ECORRUPT = -4,
     SNAPSHOT_EFORMAT = -5,   /* The file was written by a newer version. */
@@ -66,7 +66,6 @@ struct snapshot_task {
     uint64_t bytes_per_s_max;   /* write rate limit; 0 means unlimited */
     atomic_uint_fast64_t bytes; /* bytes processed so far, for progress reports */
     atomic_bool cancel; /* Setting this makes the operation fail soon with SNAPSHOT_ECANCELLED. */
-    atomic_bool store_released; /* set once snapshot_writer_run has ended its read transaction */
 };
 
 /* --- The snapshot directory --- */
@@ -120,10 +119,10 @@ int snapshot_write(struct snapshot_dir *dir, struct store *store,
 
 /* --- Loading --- */
 
-/* Verifies the snapshot that `meta` identifies, then replaces the store's content with it in one
- * transaction (see store_load). Readers see either the old state or the new one. The store's
- * applied term and index become those of the snapshot. On failure, the store is unchanged. Worker
- * thread only, and nothing else may write to the store during the call. `task` may be NULL. */
+/* Verifies the snapshot that `meta` identifies, and replaces the store's content with it (see
+ * store_load). Readers see either the old state or the new one. The store's applied term and index
+ * become those of the snapshot. On failure, the store is unchanged. Worker thread only, and nothing
+ * else may write to the store during the call. `task` may be NULL. */
 int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct store *store,
                   struct snapshot_task *task, struct errmsg *err);
 /* Verifies every byte of the snapshot that `meta` identifies. Fails with SNAPSHOT_ECORRUPT if the

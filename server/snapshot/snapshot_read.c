@@ -382,29 +382,23 @@ static int snapshot_load_error(const struct snapshot_reader *reader, int store_r
                       reader->name, store_strerror(store_rc));
 }
 
-/* Refuses to load a snapshot that cannot fit on the disk. The attempt would grow the store's file
- * until the disk is full. That file never shrinks, so the Raft log would have no space left even
- * after the load had failed. The store needs at least the snapshot's size, plus a margin for partly
- * filled pages. */
+/* Refuses a snapshot that cannot fit beside the current state, because the kernel might kill the
+ * process during the attempt. The margin covers partly filled pages. */
 static int snapshot_load_check_space(const struct snapshot_reader *reader, struct store *store)
 {
-    const uint64_t needed_bytes =
-        reader->meta.bytes + reader->meta.bytes / SNAPSHOT_LOAD_MARGIN_FRACTION;
     struct store_usage usage;
-    uint64_t read_buffer_bytes;
 
     store_usage(store, &usage);
-    read_buffer_bytes = usage.disk_free_bytes;
-    if (usage.file_bytes > usage.used_bytes) {
-        read_buffer_bytes += usage.file_bytes - usage.used_bytes;
-    }
-    if (read_buffer_bytes >= needed_bytes) {
+    const uint64_t needed_bytes =
+        usage.used_bytes + reader->meta.bytes + reader->meta.bytes / SNAPSHOT_LOAD_MARGIN_FRACTION;
+
+    if (needed_bytes <= usage.memory_bytes_max) {
         return SNAPSHOT_OK;
     }
     return errmsg_set(reader->err, SNAPSHOT_EFULL,
                       "cannot load %s/%s into the state: it needs %" PRIu64
-                      " bytes of disk space, but the free space is %" PRIu64,
-                      reader->dir->path, reader->name, needed_bytes, read_buffer_bytes);
+                      " bytes of memory, but the state may take only %" PRIu64,
+                      reader->dir->path, reader->name, needed_bytes, usage.memory_bytes_max);
 }
 
 static int snapshot_load_records(struct snapshot_reader *reader, struct store *store)
@@ -440,14 +434,8 @@ int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, st
     if (rc != SNAPSHOT_OK) {
         return rc;
     }
-    /* Read the file twice, so that damage is found before anything is written. The second pass
-     * verifies everything again and commits the transaction only after a valid trailer. */
-    rc = snapshot_reader_drain(&reader);
+    rc = snapshot_load_check_space(&reader, store);
     if (rc == SNAPSHOT_OK) {
-        rc = snapshot_load_check_space(&reader, store);
-    }
-    if (rc == SNAPSHOT_OK) {
-        snapshot_reader_rewind(&reader);
         rc = snapshot_load_records(&reader, store);
     }
     snapshot_reader_close(&reader);

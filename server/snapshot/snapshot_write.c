@@ -1,4 +1,6 @@
-/* Writes a snapshot in one pass over the store's tables, within a single read transaction. */
+/* Writes a snapshot. The whole file is first encoded in memory, so that the read transaction has
+ * ended before the disk is touched. LMDB cannot reuse pages while that transaction is open, and a
+ * stalled disk would make the store grow with every write. */
 
 #include <stdlib.h>
 #include <time.h>
@@ -25,12 +27,12 @@ struct snapshot_writer {
     char name[SNAPSHOT_NAME_BYTES_MAX]; /* the temporary file name */
     int fd;
     uint64_t offset;
-    uint64_t synced; /* The file is synced up to this offset. */
     uint64_t records;
     uint32_t crc;
     uint64_t start_ms;
     struct buffer block;
     uint32_t block_records;
+    struct buffer content; /* the encoded file */
 };
 
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
@@ -75,6 +77,7 @@ void snapshot_writer_free(struct snapshot_writer *writer)
         writer->dir->ops->close(writer->dir->ops->context, writer->fd);
     }
     buffer_deinit(&writer->block);
+    buffer_deinit(&writer->content);
     store_read_end(&writer->txn);
     free(writer);
 }
@@ -115,25 +118,12 @@ static int snapshot_writer_throttle(struct snapshot_writer *writer)
 
 static int snapshot_writer_put(struct snapshot_writer *writer, const struct buffer *bytes)
 {
-    const struct snapshot_ops *ops = writer->dir->ops;
-
-    if (bytes->failed) {
+    buffer_append_slice(&writer->content, buffer_slice(bytes));
+    if (bytes->failed || writer->content.failed) {
         return errmsg_set(writer->err, SNAPSHOT_ENOMEM, "out of memory");
     }
-    int error = snapshot_write_all(ops, writer->fd, bytes->data, bytes->size, writer->offset);
-    if (error != 0) {
-        return snapshot_error_errno(writer->err, error, writer->dir, writer->name, "write");
-    }
     writer->crc = crc32c_update(&writer->dir->crc32c, writer->crc, bytes->data, bytes->size);
-    writer->offset += bytes->size;
-    if (writer->offset - writer->synced >= SNAPSHOT_SYNC_BYTES) {
-        writer->synced = writer->offset;
-        error = ops->fsync(ops->context, writer->fd);
-        if (error != 0) {
-            return snapshot_error_errno(writer->err, error, writer->dir, writer->name, "sync");
-        }
-    }
-    return snapshot_writer_throttle(writer);
+    return SNAPSHOT_OK;
 }
 
 static void snapshot_writer_block_begin(struct snapshot_writer *writer)
@@ -207,7 +197,7 @@ static int snapshot_writer_content(struct snapshot_writer *writer)
     }
     if (rc == SNAPSHOT_OK) {
         writer->meta.checksum = writer->crc;
-        writer->meta.bytes = writer->offset + SNAPSHOT_TRAILER_BYTES;
+        writer->meta.bytes = writer->content.size + SNAPSHOT_TRAILER_BYTES;
         buffer_clear(&bytes);
         snapshot_trailer_encode(&writer->dir->crc32c, writer->records, &writer->meta, &bytes);
         rc = snapshot_writer_put(writer, &bytes);
@@ -217,6 +207,39 @@ static int snapshot_writer_content(struct snapshot_writer *writer)
 }
 
 /* --- The whole file --- */
+
+/* Creates the file under its temporary name, and writes and syncs the content. */
+static int snapshot_writer_file(struct snapshot_writer *writer)
+{
+    const struct snapshot_dir *dir = writer->dir;
+    const struct buffer *content = &writer->content;
+    int rc = SNAPSHOT_OK;
+
+    static_assert(SNAPSHOT_SYNC_BYTES % SNAPSHOT_BLOCK_BYTES == 0, "a write ends at each sync");
+    writer->fd = dir->ops->open(dir->ops->context, dir->fd, writer->name, SNAPSHOT_OPEN_NEW);
+    if (writer->fd < 0) {
+        return snapshot_error_errno(writer->err, writer->fd, dir, writer->name, "create");
+    }
+    while (rc == SNAPSHOT_OK && writer->offset < content->size) {
+        const size_t left = content->size - writer->offset;
+        const size_t size = left < SNAPSHOT_BLOCK_BYTES ? left : SNAPSHOT_BLOCK_BYTES;
+        int error = snapshot_write_all(dir->ops, writer->fd, content->data + writer->offset, size,
+                                       writer->offset);
+
+        if (error != 0) {
+            return snapshot_error_errno(writer->err, error, dir, writer->name, "write");
+        }
+        writer->offset += size;
+        if (size == left || writer->offset % SNAPSHOT_SYNC_BYTES == 0) {
+            error = dir->ops->fsync(dir->ops->context, writer->fd);
+        }
+        if (error != 0) {
+            return snapshot_error_errno(writer->err, error, dir, writer->name, "sync");
+        }
+        rc = snapshot_writer_throttle(writer);
+    }
+    return rc;
+}
 
 int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *task,
                         struct snapshot_meta *meta, struct errmsg *err)
@@ -233,23 +256,13 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
     writer->start_ms = monotonic_now_ms();
     snapshot_name(&writer->meta, SNAPSHOT_NAME_NEW, writer->name);
     snapshot_name(&writer->meta, SNAPSHOT_NAME_WHOLE, final_name);
-    writer->fd = dir->ops->open(dir->ops->context, dir->fd, writer->name, SNAPSHOT_OPEN_NEW);
-    if (writer->fd < 0) {
-        return snapshot_error_errno(err, writer->fd, dir, writer->name, "create");
-    }
     int rc = snapshot_writer_content(writer);
 
-    /* LMDB cannot reuse pages while the transaction is open, so do not keep it during the syncs. */
     store_read_end(&writer->txn);
-    if (task != NULL) {
-        atomic_store(&task->store_released, true);
-    }
     if (rc == SNAPSHOT_OK) {
-        const int error = dir->ops->fsync(dir->ops->context, writer->fd);
-        if (error != 0) {
-            rc = snapshot_error_errno(err, error, dir, writer->name, "sync");
-        }
+        rc = snapshot_writer_file(writer);
     }
+    buffer_deinit(&writer->content);
     if (rc == SNAPSHOT_OK) {
         rc = snapshot_dir_publish(dir, writer->name, final_name, err);
     }

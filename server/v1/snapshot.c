@@ -14,6 +14,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/volume.h"
 #include "server/acl_replication/acl_fetch.h"
 #include "server/backup/backup.h"
 #include "server/base/log.h"
@@ -172,24 +173,16 @@ static void snapshot_save(struct snapshot_request *snapshot)
     }
 }
 
-static uint64_t state_limit_configured(const struct snapshot_request *snapshot)
-{
-    const uint64_t configured = snapshot->v1->config->state_bytes_max;
-
-    return configured == 0 ? STORE_BYTES_MAX_DEFAULT : configured;
-}
-
 /* Returns the size limit for the unpacked state. A small archive can expand to a huge file, which
  * must not use up the disk space that the Raft log needs. */
 static uint64_t restore_bytes_max(const struct snapshot_request *snapshot)
 {
-    const uint64_t limit = SNAPSHOT_STATE_BYTES_MAX_FACTOR * state_limit_configured(snapshot);
-    struct store_usage usage;
+    const uint64_t limit =
+        SNAPSHOT_STATE_BYTES_MAX_FACTOR * replica_state_limit(snapshot->v1->replica);
+    const uint64_t disk_bytes =
+        volume_measure(snapshot->v1->spool_dir).free_bytes / SNAPSHOT_DISK_DIVISOR;
 
-    store_usage(snapshot->v1->store, &usage);
-    return usage.disk_free_bytes / SNAPSHOT_DISK_DIVISOR < limit
-               ? usage.disk_free_bytes / SNAPSHOT_DISK_DIVISOR
-               : limit;
+    return disk_bytes < limit ? disk_bytes : limit;
 }
 
 static void snapshot_on_work(uv_work_t *work)
@@ -411,8 +404,8 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     const uint64_t bytes = 2 * archive_meta(snapshot->archive)->bytes;
 
     store_usage(snapshot->v1->store, &usage);
-    return usage.used_bytes + bytes <= state_limit_configured(snapshot) &&
-           bytes <= usage.disk_free_bytes;
+    return usage.used_bytes + bytes <= replica_state_limit(snapshot->v1->replica) &&
+           bytes <= volume_measure(snapshot->v1->spool_dir).free_bytes;
 }
 
 /* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.

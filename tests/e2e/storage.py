@@ -73,3 +73,14 @@ def slow_syncs(pid, seconds):
             yield
         finally:
             tracer.terminate()
+
+
+def store_mib(server):
+    """Returns the size of the server's files in memory, which its resident size shows only in
+    part."""
+    blocks = {}
+    for entry in os.scandir("/proc/%d/fd" % server.process.pid):
+        with contextlib.suppress(FileNotFoundError):
+            if "memfd:" in os.readlink(entry.path):
+                blocks[entry.stat().st_ino] = entry.stat().st_blocks
+    return sum(blocks.values()) / 2048

@@ -169,7 +169,7 @@ def test_the_mirror_follows_a_rebuilt_cluster():
         register(server, "db1", "10.7.0.1")
         wait_for("the first address", lambda: resolve(agent, MASTER) == ["10.7.0.1"], 30)
         server.kill()
-        for name in ("raft", "state", "snapshots"):
+        for name in ("raft", "snapshots"):
             shutil.rmtree(os.path.join(server.data_dir, name), ignore_errors=True)
         server.process = None
         server.start()

@@ -2,6 +2,7 @@
 lock may have two holders."""
 import base64
 import concurrent.futures
+import glob
 import json
 import os
 import random
@@ -112,13 +113,12 @@ def test_a_killed_cluster_comes_back_with_all_it_acknowledged():
         cluster.wait_equal()
 
 
-def test_a_lost_state_is_rebuilt_from_the_log():
+def test_the_state_is_rebuilt_from_the_log():
     with Cluster(size=3) as cluster:
         for number in range(200):
             cluster.servers[0].store("k/%03d" % number, str(number))
         victim = cluster.servers[1]
         victim.kill()
-        shutil.rmtree(os.path.join(victim.data_dir, "state"))
         victim.start()
         cluster.wait_leader()
         cluster.wait_equal()
@@ -126,15 +126,15 @@ def test_a_lost_state_is_rebuilt_from_the_log():
 
 
 def test_a_lost_log_is_reported():
-    with Cluster(size=3) as cluster:
-        cluster.servers[0].store("k", "v")
-        cluster.wait_equal()
+    snapshots = {"raft_snapshot_threshold": 1, "raft_snapshot_interval": "100ms"}
+    with Cluster(size=3, extra=snapshots) as cluster:
         victim = cluster.servers[1]
+        wait_for("a snapshot", lambda: glob.glob(victim.data_dir + "/snapshots/*.snapshot"), 60)
         victim.kill()
         shutil.rmtree(os.path.join(victim.data_dir, "raft"))
         victim.start()
         assert victim.process.wait(60) == 1
-        assert "part of the log" in victim.log()
+        assert "/raft is missing" in victim.log()
         victim.process = None
 
 

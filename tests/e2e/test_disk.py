@@ -10,12 +10,9 @@ import subprocess
 import threading
 import time
 
-import dns.message
-import dns.query
-import dns.rcode
 import pytest
 
-from cluster import DNS_PORT, PATIENT, Cluster, Server, wait_for
+from cluster import PATIENT, Cluster, Server, wait_for
 from wire import Caller, Refused
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -220,8 +217,8 @@ def new_session(server):
 
 
 def test_a_follower_whose_disk_hangs_serves_requests_and_survives_a_crash(shim):
-    """The follower applies entries that only the others have stored. After the crash, its state is
-    ahead of its log."""
+    """The follower applies entries that only the others have stored. After the crash, its log
+    lacks them."""
     with shimmed(shim, 3, **PATIENT) as cluster:
         leader = cluster.wait_leader()
         stuck = others_of(cluster, leader)[0]
@@ -239,7 +236,7 @@ def test_a_follower_whose_disk_hangs_serves_requests_and_survives_a_crash(shim):
             lambda: stuck.request("GET", "/v1/kv/k?raw")[::2] == (200, b"99"),
             60,
         )
-        assert "discarding the state" in stuck.log()
+        assert "rebuilding the state" in stuck.log()
         cluster.wait_equal(60)
 
 
@@ -564,7 +561,7 @@ def test_a_follower_keeps_serving_when_another_program_fills_its_disk(three):
         leader = leader_besides(three, follower)
         session = create_session(follower)
         disk.fill()
-        for number in range(400):  # Enough to use up the store's free pages.
+        for number in range(400):
             assert leader.put("new/%d" % number, "v" * 1000)
         assert len(follower.get_json("/v1/kv/new/?keys")) == 400
         assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
@@ -624,247 +621,12 @@ def test_the_leader_stays_if_every_log_disk_is_full(three):
         assert leader.get_json("/v1/kv/fill/0") is not None
 
 
-def test_a_full_state_disk_moves_leadership_and_refuses_growing_writes(three):
-    """A leader acts when its free space drops to a reserve: it transfers leadership to a server
-    that has space, or rejects growing writes if there is none. A follower stops applying entries
-    when its disk is full, and resumes when space is available."""
-    value = os.urandom(500 * 1024)
-    with SmallDisk(three.servers[0], "state", 400) as one, SmallDisk(
-        three.servers[1], "state", 400
-    ) as two, SmallDisk(three.servers[2], "state", 400) as three_disk:
-        three.start()
-        first = three.wait_leader()
-        disks = dict(zip(three.servers, (one, two, three_disk)))
-        disks[first].resize(20)
-        assert write_until_handed_over(first, value, 60) > 5
-        leader = another_leads(three, first)
-        assert leader.put("more", "1", timeout=60)
-        disks[first].resize(400)
-        for server in three.servers:
-            disks[server].resize(48)
-        leader = three.wait_leader()
-        assert write_until_refused(leader, b"no space left for the state", value, 100) > 1
-        assert (
-            "free disk space or raise limits.state_max_size"
-            in leader.request("PUT", "/v1/kv/x", value)[2].decode()
-        )
-        assert leader.get_json("/v1/kv/more") is not None
-        # Deletes are still accepted.
-        assert leader.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200
-        for server in three.servers:
-            disks[server].resize(400)
-        wait_for("writes again", lambda: leader.put("more", "1"), 60)
-
-        leader = three.wait_leader()
-        follower = others_of(three, leader)[0]
-        session = create_session(follower)
-        disks[follower].fill()
-        for number in range(200):  # Enough to use up the follower's reserve.
-            assert leader.put("again/%d" % number, value)
-        wait_for(
-            "the follower's log message",
-            lambda: "cannot be written until there is space" in follower.log(),
-            60,
-        )
-        assert follower.alive()
-        assert follower.get_json("/v1/kv/more?stale") is not None
-        assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
-        disks[follower].clear()
-        wait_for(
-            "the follower to catch up",
-            lambda: follower.get_json("/v1/kv/again/199?keys&stale") is not None,
-            60,
-        )
-
-
-def test_a_follower_loads_a_restored_state_once_it_has_space(three):
-    """The follower can stage the archive in pages that were freed earlier, but loading it needs as
-    much space again."""
-    value = os.urandom(500 * 1024)
-    with SmallDisk(three.servers[0], "state", 400) as disk:
-        three.start()
-        follower = three.servers[0]
-        leader = leader_besides(three, follower)
-        for number in range(80):
-            assert leader.put("restored/%d" % number, value)
-        archive = leader.request("GET", "/v1/snapshot", timeout=60)[2]
-        assert leader.request("DELETE", "/v1/kv/?recurse")[0] == 200
-        assert leader.put("old", "1")
-        three.wait_equal(60)
-        disk.fill(left_kib=4096)
-        status, _, text = leader.request("PUT", "/v1/snapshot", archive, timeout=120)
-        assert status == 200, text
-        assert leader.get_json("/v1/kv/restored/?keys") is not None
-        assert leader.put("new", "1")  # The other servers keep working.
-        wait_for(
-            "the follower's log message",
-            lambda: "not enough space to load the restored state" in follower.log()
-            or "cannot be written until there is space" in follower.log(),
-            60,
-        )
-        assert follower.alive()
-        assert follower.get_json("/v1/kv/old?stale") is not None  # It keeps the old state.
-        # It shows nothing of the new state.
-        assert follower.request("GET", "/v1/kv/restored/?keys&stale")[0] == 404
-        wait_for(
-            "the metric to change",
-            lambda: any(
-                gauge["Name"].endswith("state.full") and gauge["Value"] == 1
-                for gauge in follower.get_json("/v1/agent/metrics")["Gauges"]
-            ),
-            60,
-        )
-        disk.clear()
-        wait_for(
-            "the restored state", lambda: follower.request("GET", "/v1/kv/new?stale")[0] == 200, 60
-        )
-        three.wait_equal(60)
-        wait_for(
-            "the recovery message in the log",
-            lambda: "space is available again" in follower.log(),
-            60,
-        )
-
-
-NO_SPACE = "not enough space to load the"
-
-
 def gauge_of(server, name):
     """Returns the value of one of the server's gauges, or None if it has not been reported yet."""
     for gauge in server.get_json("/v1/agent/metrics")["Gauges"]:
         if gauge["Name"].endswith("." + name):
             return gauge["Value"]
     return None
-
-
-def cluster_with_few_logs():
-    """Returns a cluster that compacts its log early, so a lagging follower soon needs a
-    snapshot."""
-    return Cluster(
-        size=3,
-        extra={
-            **STEADY,
-            "raft_snapshot_threshold": 20,
-            "raft_snapshot_interval": "100ms",
-            "raft_trailing_logs": 5,
-        },
-    )
-
-
-def fetch_without_space(cluster, follower, disk):
-    """Starts the cluster and leaves `follower` with an old state and a newer snapshot that does not
-    fit on `disk`."""
-    value = os.urandom(500 * 1024)
-    cluster.start()
-    leader = cluster.wait_leader()
-    assert leader.put("old", "1")
-    for number in range(30):
-        assert leader.put("k/%d" % number, value)
-    cluster.wait_members()
-    cluster.wait_equal(60)
-    follower.stop()
-    leader = cluster.wait_leader()
-    for number in range(80):
-        assert leader.put("k/%d" % number, value)
-    assert leader.request("DELETE", "/v1/kv/old")[0] == 200
-    disk.fill(left_kib=8192)  # The store may preallocate half of this.
-    follower.start()
-    wait_for("the log message", lambda: NO_SPACE in follower.log(), 60)
-
-
-def test_a_follower_loads_a_snapshot_once_it_has_space():
-    """While it waits, the follower serves the old state, reports that it is full, and logs the
-    problem only once."""
-    cluster = cluster_with_few_logs()
-    follower = cluster.servers[0]
-    failed = True
-    try:
-        with SmallDisk(follower, "state", 400) as disk:
-            fetch_without_space(cluster, follower, disk)
-            wait_for("the metric to change", lambda: gauge_of(follower, "state.full") == 1, 60)
-            assert follower.get_json("/v1/kv/old?stale") is not None
-            assert follower.get_json("/v1/kv/k/59?keys&stale") is None
-            # The retries must not use up the remaining space.
-            assert os.statvfs(disk.path).f_bavail * os.statvfs(disk.path).f_frsize > 3 << 20
-            disk.clear()
-            wait_for(
-                "the leader's state",
-                lambda: follower.request("GET", "/v1/kv/old?stale")[0] == 404,
-                60,
-            )
-            cluster.wait_equal(60)
-            wait_for(
-                "the recovery message in the log",
-                lambda: "space is available again" in follower.log(),
-                60,
-            )
-            assert follower.log().count(NO_SPACE) == 1
-        failed = False
-    finally:
-        cluster.close(failed)
-
-
-def rcode_of(server, name):
-    query = dns.message.make_query(name, "A")
-    return dns.query.udp(query, server.address, timeout=30, port=DNS_PORT).rcode()
-
-
-@pytest.mark.parametrize("state", ["old", "lost"])
-def test_a_server_restarts_without_space_for_its_snapshot(state):
-    """The server starts as a follower and logs how much space it needs. It serves its old state, or
-    errors if that state was lost, and catches up when space is available."""
-    cluster = cluster_with_few_logs()
-    follower = cluster.servers[0]
-    failed = True
-    try:
-        with SmallDisk(follower, "state", 400) as disk:
-            fetch_without_space(cluster, follower, disk)
-            follower.kill()
-            if state == "lost":
-                disk.clear()
-                os.unlink(os.path.join(disk.path, "mark"))
-                os.unlink(os.path.join(disk.path, "data.mdb"))
-                disk.fill(left_kib=4096)
-            logged = follower.log().count(NO_SPACE)
-            follower.start()
-            wait_for("the log message", lambda: follower.log().count(NO_SPACE) > logged, 60)
-            cluster.wait_leader(60)
-            assert "bytes of disk space, but the free space is" in follower.log()
-            assert follower.get_json("/v1/agent/self?stale")["Stats"]["raft"]["state"] == "Follower"
-            wait_for("the metric to change", lambda: gauge_of(follower, "state.full") == 1, 60)
-            assert gauge_of(follower, "state.snapshot_waiting") > 30 * 500 * 1024
-            status, _, body = follower.request("GET", "/v1/kv/k/1", timeout=30)
-            assert status == 500 and b"no space left for the state of this server" in body, body
-            status, headers, body = follower.request("GET", "/v1/kv/old?stale")
-            if state == "old":
-                assert status == 200
-                assert int(headers["X-Consul-LastContact"]) > 1000  # shows how stale the state is
-            else:
-                assert status == 500 and b"no space left for the state of this server" in body, body
-            wait_for(
-                "DNS from another server",
-                lambda: rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR,
-                60,
-            )
-            leader = cluster.wait_leader()
-            assert leader.put("new", "1")  # The other servers keep working.
-            disk.clear()
-            wait_for("the leader's state", lambda: follower.get_json("/v1/kv/new?stale"), 60)
-            cluster.wait_equal(60)
-            wait_for(
-                "the metric to change",
-                lambda: gauge_of(follower, "state.snapshot_waiting") == 0,
-                60,
-            )
-            wait_for(
-                "its DNS",
-                lambda: rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR,
-                60,
-            )
-            assert follower.get_json("/v1/kv/old") is None
-        failed = False
-    finally:
-        cluster.close(failed)
 
 
 class LimitedServer(Server):
@@ -991,8 +753,8 @@ def test_a_follower_without_space_for_a_snapshot_gets_it_later():
 
 @pytest.mark.parametrize("left_kib", [0, 8, 64, 1024])
 def test_a_server_reports_a_full_disk_at_startup(left_kib):
-    """The error must be clear regardless of which file does not fit: the node id, the store's data
-    file or a log segment."""
+    """The error must be clear regardless of which file does not fit: the node id or
+    a log segment."""
     cluster = Cluster(size=1)
     server = cluster.servers[0]
     failed = True
@@ -1015,8 +777,7 @@ def test_a_server_reports_a_full_disk_at_startup(left_kib):
 
 
 def test_a_server_restarts_on_a_full_disk():
-    """Regression test: after a graceful stop, the start needed a new block for the store's mark
-    file."""
+    """The start must not need a new block."""
     cluster = Cluster(size=1)
     server = cluster.servers[0]
     failed = True

@@ -338,7 +338,7 @@ def test_a_rebuilt_datacenter_is_followed_despite_lower_indexes(sites):
     register(there, "rebuilt", "10.2.0.8")
     expect(agents, "rebuilt.service.dc2", ["10.2.0.8"])
     there.kill()
-    for name in ("raft", "snapshots", "state"):
+    for name in ("raft", "snapshots"):
         shutil.rmtree("%s/%s" % (there.data_dir, name))
     there.start()
     sites["dc2"].wait_leader()

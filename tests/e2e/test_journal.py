@@ -233,8 +233,6 @@ def test_the_journal_is_replicated_and_survives_a_restore():
             ] and recorded(server, "kind=state")
         assert recorded(leader, "key=later") == ["lock-acquired"]
         follower.kill()
-        # Simulate a power loss, after which the log is replayed.
-        os.remove(os.path.join(follower.data_dir, "state", "mark"))
         follower.start()
         wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
 

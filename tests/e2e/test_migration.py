@@ -8,7 +8,6 @@ import itertools
 import json
 import pathlib
 import re
-import shutil
 import socket
 import socketserver
 import ssl
@@ -747,9 +746,10 @@ def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_liv
             server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2]
         )["ID"]
         fake.start()
-        server.kill()
         if rebuilds:
-            shutil.rmtree(pathlib.Path(server.data_dir, "state"))
+            server.kill()
+        else:
+            server.stop()
         server.config = lambda: {
             **NewServer.config(server),
             "retry_join": [fake.address],

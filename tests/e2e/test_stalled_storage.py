@@ -12,8 +12,8 @@ import dns.message
 import dns.query
 import pytest
 
-from cluster import DNS_PORT, Cluster, wait_for
-from storage import frozen, mounted
+from cluster import DNS_PORT, PATIENT, Cluster, wait_for
+from storage import frozen, mounted, store_mib
 from test_disk import leader_besides
 
 STALL_S = 3
@@ -115,16 +115,22 @@ def test_a_frozen_follower_with_a_large_state_keeps_up_with_the_others(tmp_path)
                 assert follower.request("GET", "/v1/kv/large/79?raw")[2] == b"v" * 500_000
                 query = dns.message.make_query("new.node.consul", "A")
                 assert dns.query.udp(query, follower.address, timeout=30, port=DNS_PORT).answer
-                assert "the state is kept in memory" in follower.log()
-            wait_for(
-                "the disk",
-                lambda: leader.put("k", "v")
-                and follower.get_json("/v1/kv/k")
-                and follower.log().count("disk has caught up")
-                == follower.log().count("kept in memory"),
-                60,
-            )
             follower.kill()
             follower.start()
             wait_for("the node", lambda: follower.get_json("/v1/catalog/node/new?stale"), 60)
-            assert "rebuilding the state" not in follower.log()
+
+
+def test_a_snapshot_during_a_stall_does_not_grow_the_store(tmp_path):
+    """Regression test: the snapshot's transaction stayed open, so LMDB could reuse no page."""
+    snapshots = {"raft_snapshot_threshold": 50, "raft_snapshot_interval": "100ms"}
+    cluster = Cluster(size=3, extra={**PATIENT, **snapshots})
+    follower = cluster.servers[0]
+    with mounted(str(tmp_path)) as volume:
+        follower.data_dir = volume + "/data"
+        with cluster:
+            leader_besides(cluster, follower)
+            with frozen(volume):
+                for number in range(500):
+                    assert follower.put("k", str(number))
+                    assert follower.get_json("/v1/kv/k?stale")
+                assert store_mib(follower) < 4

@@ -238,7 +238,6 @@ def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(former):
         session = lock(last)
         for server in others:
             server.stop()
-            shutil.rmtree(pathlib.Path(server.data_dir, "state"))  # This forces a replay.
             restart(server, BINARY)
             cluster.wait_equal()
         last.stop()

@@ -14,13 +14,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static struct store *fuzz_store(void)
 {
     static struct store *store;
-    static char dir[] = "/tmp/proconsul-fuzz-acl-XXXXXX";
-    const struct store_options options = {.dir = dir, .bytes_max = 64 << 20};
+    const struct store_options options = {.bytes_max = 64 << 20};
     struct errmsg err;
-    bool wiped;
 
-    if (store == NULL &&
-        (mkdtemp(dir) == NULL || store_open(&options, &store, &wiped, &err) != 0)) {
+    if (store == NULL && store_open(&options, &store, &err) != 0) {
         abort();
     }
     return store;

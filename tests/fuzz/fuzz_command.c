@@ -18,16 +18,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static struct store *fuzz_store(void)
 {
     static struct store *store;
-    static char dir[] = "/tmp/proconsul-fuzz-command-XXXXXX";
     struct errmsg err = {""};
-    bool wiped;
 
     if (store == NULL) {
-        if (mkdtemp(dir) == NULL) {
-            abort();
-        }
-        const struct store_options options = {.dir = dir, .bytes_max = FUZZ_STORE_BYTES};
-        if (store_open(&options, &store, &wiped, &err) != 0) {
+        const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES};
+        if (store_open(&options, &store, &err) != 0) {
             (void)fprintf(stderr, "%s\n", err.text);
             abort();
         }

@@ -97,10 +97,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct store *store;
     const struct slice input = slice_from((const char *)data, size);
-    bool wiped;
 
     if (store == NULL &&
-        store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, &wiped, NULL) != 0) {
+        store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, NULL) != 0) {
         abort();
     }
     fuzz_edits(store, input);

@@ -66,8 +66,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct patroni_health shown, counted;
     struct store_txn txn;
     struct buffer out = {0};
-    int rc =
-        store != NULL ? 0 : store_open(&(struct store_options){0}, &store, &(bool){false}, NULL);
+    int rc = store != NULL ? 0 : store_open(&(struct store_options){0}, &store, NULL);
 
     rc = rc != 0 ? rc : store_write_begin(store, &txn);
     assert(rc == 0);

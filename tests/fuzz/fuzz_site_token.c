@@ -18,10 +18,9 @@ static struct store_txn *fuzz_txn(void)
     const struct store_options options = {.bytes_max = 64 << 20};
     char id[UUID_TEXT_BYTES + 1];
     struct errmsg err;
-    bool wiped;
 
     if (store == NULL &&
-        (store_open(&options, &store, &wiped, &err) != 0 || store_write_begin(store, &txn) != 0 ||
+        (store_open(&options, &store, &err) != 0 || store_write_begin(store, &txn) != 0 ||
          !site_token_key_id(KEY, id) ||
          acl_apply(&txn, 1, ACL_CREATE,
                    &(struct acl_record){.kind = ACL_TOKEN, .id = slice_from_text(id), .name = KEY},

@@ -52,9 +52,8 @@ static int fuzz_sync(void *context, int fd)
 static void fuzz_open(void)
 {
     static struct snapshot_ops ops;
-    const struct store_options options = {.dir = fuzz.path, .bytes_max = FUZZ_STORE_BYTES};
+    const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES};
     struct errmsg err = {""};
-    bool wiped;
 
     (void)snprintf(fuzz.path, sizeof(fuzz.path), "/dev/shm/fuzz_snapshot.%d", (int)getpid());
     ops = snapshot_ops_default;
@@ -63,7 +62,7 @@ static void fuzz_open(void)
     log_level_set(LOG_ERROR);
     int rc = snapshot_dir_open_with(fuzz.path, &ops, &fuzz.dir, &err);
     assert(rc == SNAPSHOT_OK);
-    rc = store_open(&options, &fuzz.store, &wiped, &err);
+    rc = store_open(&options, &fuzz.store, &err);
     assert(rc == STORE_OK);
     (void)atexit(fuzz_remove);
 }

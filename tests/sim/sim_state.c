@@ -20,28 +20,12 @@ static struct store *stores[SIM_NODES_MAX];
 
 struct store *sim_store_make(struct sim *sim)
 {
-    static const char *const names[] = {"data.mdb", "lock.mdb", "mark"};
-    char dir[] = "/dev/shm/proconsul-sim-XXXXXX";
-    char fallback[] = "/tmp/proconsul-sim-XXXXXX";
-    char path[64];
+    const struct store_options options = {.bytes_max = SIM_STORE_BYTES_MAX};
     struct store *store;
     struct errmsg err;
-    bool wiped;
+    const int rc = store_open(&options, &store, &err);
 
-    const char *made = mkdtemp(dir);
-    if (made == NULL) {
-        made = mkdtemp(fallback);
-    }
-    sim_require(sim, made != NULL, "no folder for the stores");
-    const struct store_options options = {
-        .dir = made, .bytes_max = SIM_STORE_BYTES_MAX, .boot_id = "sim"};
-    const int rc = store_open(&options, &store, &wiped, &err);
     sim_require(sim, rc == STORE_OK, "no store: %s", err.text);
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
-        (void)snprintf(path, sizeof(path), "%s/%s", made, names[i]);
-        (void)unlink(path);
-    }
-    (void)rmdir(made);
     return store;
 }
 

@@ -17,15 +17,10 @@
 #include "server/json/record_json.h"
 #include "server/json/session_json.h"
 
-enum { EXPORT_CHUNK_BYTES = 256 * 1024 };
-
 struct exporter {
     struct store_txn txn;
     struct buffer json, out;
-    const char *directory;
-    int fd;
     struct snapshot_meta *meta;
-    struct errmsg *err;
 };
 
 /* Converts the JSON in exporter->json to MessagePack and appends it as a record. */
@@ -198,18 +193,6 @@ static bool put_entry(struct exporter *exporter, enum store_table table, struct 
     }
 }
 
-static int exporter_flush(struct exporter *exporter)
-{
-    const int rc = exporter->out.failed ? SNAPSHOT_ENOMEM
-                                        : archive_file_write(exporter->directory, exporter->fd,
-                                                             buffer_slice(&exporter->out),
-                                                             exporter->meta->bytes, exporter->err);
-
-    exporter->meta->bytes += exporter->out.size;
-    buffer_clear(&exporter->out);
-    return rc;
-}
-
 /* Exports the entries of a table whose keys start with `prefix`. Each node is followed by its
  * services and checks. */
 static int put_table(struct exporter *exporter, enum store_table table, struct slice prefix)
@@ -224,7 +207,6 @@ static int put_table(struct exporter *exporter, enum store_table table, struct s
     }
     while (rc == SNAPSHOT_OK && (found = store_scan_next(&scan, &key, &value)) != STORE_ENOTFOUND) {
         rc = found != STORE_OK || !put_entry(exporter, table, key, value) ? SNAPSHOT_EIO
-             : exporter->out.size >= EXPORT_CHUNK_BYTES                   ? exporter_flush(exporter)
                                                                           : SNAPSHOT_OK;
         if (rc == SNAPSHOT_OK && table == STORE_NODE && slice_copy_text(key, node, sizeof(node))) {
             rc = put_table(exporter, STORE_SERVICE, slice_from(node, key.size + 1));
@@ -264,18 +246,23 @@ static int put_state(struct exporter *exporter)
     for (size_t i = 0; rc == SNAPSHOT_OK && i < ARRAY_COUNT(tables); i++) {
         rc = put_table(exporter, tables[i], SLICE_EMPTY);
     }
-    return rc != SNAPSHOT_OK ? rc : exporter_flush(exporter);
+    return exporter->out.failed ? SNAPSHOT_ENOMEM : rc;
 }
 
 int consul_export(struct store *store, const char *directory, int fd, struct snapshot_meta *meta,
                   struct errmsg *err)
 {
-    struct exporter exporter = {.directory = directory, .fd = fd, .meta = meta, .err = err};
+    struct exporter exporter = {.meta = meta};
     int rc = errmsg_set(err, SNAPSHOT_EIO, "cannot export the state: read error or out of memory");
 
     if (store_read_begin(store, &exporter.txn) == STORE_OK) {
         rc = put_state(&exporter);
         store_read_end(&exporter.txn);
+    }
+    /* The disk may stall, so it is written only after the transaction has ended. */
+    if (rc == SNAPSHOT_OK) {
+        meta->bytes = exporter.out.size;
+        rc = archive_file_write(directory, fd, buffer_slice(&exporter.out), 0, err);
     }
     buffer_deinit(&exporter.json);
     buffer_deinit(&exporter.out);

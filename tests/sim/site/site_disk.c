@@ -188,7 +188,9 @@ WRAP(int, renameat, (int from_directory, const char *from, int to_directory, con
 
 WRAP(int, unlink, (const char *path))
 {
-    disk_await_thaw();
+    if (slice_starts_with(slice_from_text(path), slice_from_text(disk_host()->directory))) {
+        disk_await_thaw();
+    }
     return REAL(unlink)(path);
 }
 
@@ -236,16 +238,6 @@ WRAP(int, posix_fallocate, (int fd, off_t offset, off_t bytes))
     return ftruncate(fd, offset + bytes) != 0 ? errno : 0;
 }
 
-/* The agent uses fallocate only to reserve space beyond the end of a file. That matters only on a
- * small volume. */
-WRAP(int, fallocate, (int fd, int mode, off_t offset, off_t bytes))
-{
-    if (disk_refuses(fd, offset, (size_t)bytes)) {
-        return -1;
-    }
-    return disk_host()->disk_bytes == 0 ? 0 : REAL(fallocate)(fd, mode, offset, bytes);
-}
-
 static int disk_describe(struct statvfs *out)
 {
     const uint64_t bytes = disk_host()->disk_bytes;
@@ -269,63 +261,11 @@ WRAP(int, fstatvfs, (int fd, struct statvfs *out))
     return disk_describe(out);
 }
 
-/* --- LMDB. It is a shared library, so its own system calls cannot be replaced. --- */
-
-/* Returns whether the file `name` of `env` is in the data directory of the running agent. */
-static bool disk_holds(MDB_env *env, const char *name)
-{
-    const char *directory = "";
-    char path[PATH_MAX];
-    struct stat status;
-
-    (void)mdb_env_get_path(env, &directory);
-    (void)snprintf(path, sizeof(path), "%s/%s", directory, name);
-    return slice_starts_with(slice_from_text(path), slice_from_text(disk_host()->directory)) &&
-           lstat(path, &status) == 0 && S_ISREG(status.st_mode);
-}
-
-/* Every transaction writes to the lock file, which LMDB maps into memory. */
-static void disk_touch_lock(MDB_env *env)
-{
-    unsigned flags = 0;
-
-    if (disk_host()->disk_frozen && mdb_env_get_flags(env, &flags) == 0 &&
-        (flags & MDB_NOLOCK) == 0 && disk_holds(env, "lock.mdb")) {
-        disk_await_thaw();
-    }
-}
-
-WRAP(int, mdb_txn_begin, (MDB_env * env, MDB_txn *parent, unsigned flags, MDB_txn **out))
-{
-    disk_touch_lock(env);
-    const int rc = REAL(mdb_txn_begin)(env, parent, flags, out);
-
-    if (rc == 0 && parent == NULL && (flags & MDB_RDONLY) == 0) {
-        disk_host()->transaction = *out;
-    }
-    return rc;
-}
-
-WRAP(int, mdb_txn_renew, (MDB_txn * txn))
-{
-    disk_touch_lock(mdb_txn_env(txn));
-    return REAL(mdb_txn_renew)(txn);
-}
+/* --- the store, whose changes the checks examine --- */
 
 WRAP(int, mdb_txn_commit, (MDB_txn * txn))
 {
-    struct host *host = disk_host();
-    int fd;
-
-    if (txn == host->transaction && (host->disk_frozen || host->disk_bytes != 0) &&
-        mdb_env_get_fd(mdb_txn_env(txn), &fd) == 0 && disk_holds_fd(fd)) {
-        disk_await_thaw();
-        if (host->disk_bytes != 0 && disk_free_bytes() == 0) {
-            mdb_txn_abort(txn);
-            return ENOSPC;
-        }
-    }
-    host->committed = true;
+    disk_host()->committed = true;
     return REAL(mdb_txn_commit)(txn);
 }
 
@@ -354,12 +294,11 @@ WRAP(int, wal_open,
 }
 
 /* Shrinks the store of a client agent's DNS mirror, so that a run can fill it. That store is
- * recognized as the only kind that has no directory. */
-WRAP(int, store_open,
-     (const struct store_options *options, struct store **out, bool *wiped, struct errmsg *err))
+ * recognized as the only kind that has a limit. */
+WRAP(int, store_open, (const struct store_options *options, struct store **out, struct errmsg *err))
 {
     struct store_options small = *options;
 
-    small.bytes_max = options->dir == NULL ? MIRROR_BYTES : options->bytes_max;
-    return REAL(store_open)(&small, out, wiped, err);
+    small.bytes_max = options->unlimited ? options->bytes_max : MIRROR_BYTES;
+    return REAL(store_open)(&small, out, err);
 }

@@ -168,16 +168,9 @@ static void node_put_config(struct buffer *out, struct node *node)
 void node_run_agent(char *argument)
 {
     const struct host *host = process_current()->host;
-    struct buffer lock = {0};
     struct config *config;
     struct errmsg err;
 
-    /* Remove LMDB's lock file, so that the server creates a new one. A killed server ran in this
-     * same real process, and still has the old file mapped. */
-    buffer_append_text(&lock, host->directory);
-    buffer_append(&lock, "/state/lock.mdb", sizeof("/state/lock.mdb"));
-    (void)unlink(lock.data);
-    buffer_deinit(&lock);
     if (config_load(1, &argument, &config, &err) != 0) {
         fail("the configuration of %s is invalid: %s", host->name, err.text);
         return;
@@ -278,9 +271,7 @@ static void node_fail_transaction(struct store_txn *txn)
 {
     const struct node *node = node_current();
 
-    /* A submitted transaction belongs to the writer thread, and can no longer be aborted. */
-    if (node->host->commits_fail && node->replica != NULL && !txn->submitted &&
-        kernel_random(0, 1) == 0) {
+    if (node->host->commits_fail && node->replica != NULL && kernel_random(0, 1) == 0) {
         txn->failure = STORE_EFULL;
     }
 }
@@ -289,12 +280,6 @@ WRAP(int, store_applied_set, (struct store_txn * txn, uint64_t term, uint64_t in
 {
     node_fail_transaction(txn);
     return txn->failure != 0 ? txn->failure : REAL(store_applied_set)(txn, term, index);
-}
-
-WRAP(void, store_write_submit, (struct store_txn * txn))
-{
-    node_fail_transaction(txn);
-    REAL(store_write_submit)(txn);
 }
 
 WRAP(int, store_write_commit, (struct store_txn * txn))

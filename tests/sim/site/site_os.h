@@ -46,8 +46,7 @@ struct host {
     /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
      * and this host. */
     unsigned blocked[HOSTS_MAX];
-    const void *transaction; /* the latest write transaction that is not nested in another */
-    bool committed;          /* A store transaction has been committed during this step. */
+    bool committed; /* A store transaction has been committed during this step. */
     uint16_t last_port;
 };
 

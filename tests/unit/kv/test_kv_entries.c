@@ -380,8 +380,7 @@ static void a_full_store_releases_and_deletes(void **state)
     int count = 0;
 
     (void)state;
-    fixture_make_dir(&story.fixture);
-    fixture_open(&story.fixture, FIXTURE_BOOT, (size_t)1 << 20);
+    fixture_open(&story.fixture, (size_t)1 << 20);
     memset(session.bytes, 'S', sizeof(session.bytes));
     /* Write ever smaller values, until not even a few more bytes fit. */
     for (size_t size = sizeof(value); size > 0; size /= 4) {

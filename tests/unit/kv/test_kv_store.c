@@ -225,6 +225,10 @@ static void an_emptied_table_has_no_pages_left(void **state)
 
     (void)state;
     fixture_init(&fixture);
+    check_ok(store_write_begin(fixture.store, &txn));
+    check_ok(store_applied_set(&txn, 1, 1)); /* The store's own records keep one page. */
+    check_ok(store_write_commit(&txn));
+    store_changes_free(&txn);
     store_usage(fixture.store, &before);
     check_ok(store_write_begin(fixture.store, &txn));
     for (int i = 0; i < 500; i++) {
@@ -554,8 +558,7 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
     int rc;
 
     (void)state;
-    fixture_make_dir(&fixture);
-    fixture_open(&fixture, FIXTURE_BOOT, FULL_LIMIT_BYTES);
+    fixture_open(&fixture, FULL_LIMIT_BYTES);
     for (int round = 0; round < 3; round++) {
         while ((rc = full_put(&fixture, count, FULL_VALUE_BYTES)) == STORE_OK) {
             count++;
@@ -564,9 +567,8 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
         assert_true(count > FULL_LIMIT_BYTES / (3 * FULL_VALUE_BYTES));
         assert_int_equal(full_count(&fixture), count);
         store_usage(fixture.store, &usage);
-        assert_int_equal(usage.limit_bytes, FULL_LIMIT_BYTES);
-        assert_true(usage.used_bytes <= usage.limit_bytes);
-        assert_true(usage.used_bytes > usage.limit_bytes / 2);
+        assert_true(usage.used_bytes <= FULL_LIMIT_BYTES);
+        assert_true(usage.used_bytes > FULL_LIMIT_BYTES / 2);
 
         /* Although the store is full, an overwrite that needs no extra space succeeds. So do
          * deletions, along with their tombstones and index updates. */
@@ -588,65 +590,6 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
     fixture_deinit(&fixture);
 }
 
-/* An operator lowers the size limit below the current size. The store must still serve reads,
- * reject new data and allow deletions. */
-static void a_lowered_limit_refuses_and_can_be_emptied(void **state)
-{
-    enum { COUNT = 4000 };
-    struct fixture fixture;
-    struct store_txn txn;
-    char key[32];
-
-    (void)state;
-    fixture_make_dir(&fixture);
-    fixture_open(&fixture, FIXTURE_BOOT, 8 * FULL_LIMIT_BYTES);
-    check_ok(store_write_begin(fixture.store, &txn));
-    for (int i = 0; i < COUNT; i++) {
-        static char value[FULL_VALUE_BYTES];
-        (void)snprintf(key, sizeof(key), "key/%06d", i);
-        check_ok(store_put(&txn, STORE_KV, text(key), slice_from(value, sizeof(value))));
-    }
-    check_ok(store_write_commit(&txn));
-    store_close(fixture.store);
-
-    fixture_open(&fixture, FIXTURE_BOOT, FULL_LIMIT_BYTES / 2);
-    assert_false(fixture.wiped);
-    assert_int_equal(full_count(&fixture), COUNT);
-    check_rc(full_put(&fixture, COUNT, 1), STORE_EFULL);
-    for (int i = 0; i < COUNT; i++) {
-        (void)snprintf(key, sizeof(key), "key/%06d", i);
-        check_ok(store_write_begin(fixture.store, &txn));
-        check_ok(store_delete(&txn, STORE_KV, text(key)));
-        check_ok(store_write_commit(&txn));
-    }
-    check_ok(full_put(&fixture, COUNT, 1));
-    fixture_deinit(&fixture);
-}
-
-/* Every read transaction writes to LMDB's lock file. That file must not be on the store's disk,
- * because the write would block while the disk is stalled. */
-static void reads_write_to_no_file_on_disk(void **state)
-{
-    struct fixture fixture;
-    char line[4096];
-    bool data_mapped = false;
-
-    (void)state;
-    fixture_init(&fixture);
-    FILE *maps = fopen("/proc/self/maps", "re");
-
-    assert_non_null(maps);
-    while (fgets(line, sizeof(line), maps) != NULL) {
-        if (strstr(line, fixture.dir) != NULL) {
-            assert_non_null(strstr(line, " r--s "));
-            data_mapped = true;
-        }
-    }
-    assert_int_equal(fclose(maps), 0);
-    assert_true(data_mapped);
-    fixture_deinit(&fixture);
-}
-
 /* A full store must still accept writes to its bookkeeping tables, such as those for indexes,
  * tombstones and lock-delays. Deleting a key or ending a session writes to those tables, and would
  * otherwise be impossible. */
@@ -657,8 +600,7 @@ static void a_full_store_accepts_only_bookkeeping_writes(void **state)
     int count = 0;
 
     (void)state;
-    fixture_make_dir(&fixture);
-    fixture_open(&fixture, FIXTURE_BOOT, FULL_LIMIT_BYTES);
+    fixture_open(&fixture, FULL_LIMIT_BYTES);
     for (size_t size = FULL_VALUE_BYTES; size > 0; size /= 4) {
         while (full_put(&fixture, count, size) == STORE_OK) {
             count++;
@@ -685,8 +627,7 @@ static void a_failed_transaction_does_not_commit(void **state)
     int rc = STORE_OK;
 
     (void)state;
-    fixture_make_dir(&fixture);
-    fixture_open(&fixture, FIXTURE_BOOT, FULL_LIMIT_BYTES);
+    fixture_open(&fixture, FULL_LIMIT_BYTES);
     check_ok(store_write_begin(fixture.store, &txn));
     for (char letter = 'a'; rc == STORE_OK && letter <= 'z'; letter++) {
         rc = store_put(&txn, STORE_KV, slice_from(&letter, 1), slice_from(value, sizeof(value)));
@@ -779,62 +720,7 @@ static void readers_in_threads_see_whole_commits(void **state)
     fixture_deinit(&fixture);
 }
 
-/* --- opening --- */
-
-static void a_directory_that_cannot_be_created_is_reported(void **state)
-{
-    const struct store_options options = {.dir = "/proc/nothing/here"};
-    struct store *store = NULL;
-    struct errmsg err = {""};
-    bool wiped;
-
-    (void)state;
-    check_rc(store_open(&options, &store, &wiped, &err), STORE_EIO);
-    assert_non_null(strstr(err.text, "/proc/nothing/here"));
-    assert_null(store);
-    store_close(NULL);
-}
-
-static void a_store_in_use_is_refused(void **state)
-{
-    struct fixture fixture;
-    struct store *second = NULL;
-    struct errmsg err = {""};
-    bool wiped;
-
-    (void)state;
-    fixture_init(&fixture);
-    const struct store_options options = {.dir = fixture.dir, .boot_id = FIXTURE_BOOT};
-    check_rc(store_open(&options, &second, &wiped, &err), STORE_EIO);
-    assert_non_null(strstr(err.text, "in use"));
-    put_text(&fixture, "still", "works");
-    fixture_deinit(&fixture);
-}
-
-/* A data file that is not an LMDB database is wiped. The server then rebuilds the state from the
- * Raft log. */
-static void a_file_that_is_not_a_database_is_wiped(void **state)
-{
-    struct fixture fixture;
-    char path[128];
-
-    (void)state;
-    fixture_init(&fixture);
-    put_text(&fixture, "a", "1");
-    /* Close the store cleanly, so that only the damage to the data file can cause the wipe. */
-    store_close(fixture.store);
-    (void)snprintf(path, sizeof(path), "%s/data.mdb", fixture.dir);
-    FILE *file = fopen(path, "r+");
-    assert_non_null(file);
-    for (int i = 0; i < 8192; i++) {
-        (void)fputc('X', file);
-    }
-    assert_int_equal(fclose(file), 0);
-    fixture_open(&fixture, FIXTURE_BOOT, (size_t)64 << 20);
-    assert_true(fixture.wiped);
-    assert_int_equal(full_count(&fixture), 0);
-    fixture_deinit(&fixture);
-}
+/* --- savepoints, errors and memory --- */
 
 /* Savepoints let a multi-operation command be rolled back as a whole, without affecting the other
  * commands in its batch. */
@@ -900,30 +786,66 @@ static void every_error_has_its_text(void **state)
     assert_non_null(strstr(store_strerror(-99), "unknown"));
 }
 
-static void a_file_that_is_mostly_free_shrinks_at_the_next_open(void **state)
+/* Returns the number of the stores' files in memory that this process has mapped. */
+static int mapped_files(void)
 {
-    static char large[2 * STORE_AHEAD_BYTES];
-    struct store_usage usage;
+    FILE *maps = fopen("/proc/self/maps", "re");
+    char line[4096];
+    int count = 0;
+
+    assert_non_null(maps);
+    while (fgets(line, sizeof(line), maps) != NULL) {
+        count += strstr(line, "memfd:proconsul-store") != NULL;
+    }
+    assert_int_equal(fclose(maps), 0);
+    return count;
+}
+
+/* A reader keeps the old memory only while it reads, and not while its transaction is reset. */
+static void compacting_keeps_the_state_and_returns_free_pages(void **state)
+{
+    static char large[4 << 20];
     struct fixture fixture;
-    struct store_txn txn;
+    struct store_txn txn, busy, idle;
+    struct store_usage usage;
+    uint64_t before, after, term;
 
     (void)state;
     fixture_init(&fixture);
+    const int files = mapped_files();
+
     check_ok(store_write_begin(fixture.store, &txn));
     check_ok(store_put(&txn, STORE_KV, text("large"), slice_from(large, sizeof(large))));
+    check_ok(store_put(&txn, STORE_KV, slice_from(large, 1000), slice_from(large, 300000)));
+    check_ok(store_put(&txn, STORE_CLAIM, text("last"), text("table")));
+    check_ok(store_applied_set(&txn, 3, 7));
     check_ok(store_write_commit(&txn));
-    check_ok(full_put(&fixture, 1, 1));
     check_ok(store_write_begin(fixture.store, &txn));
     check_ok(store_delete(&txn, STORE_KV, text("large")));
     check_ok(store_write_commit(&txn));
-    for (int round = 0; round < 2; round++) {
-        store_close(fixture.store);
-        fixture_open(&fixture, FIXTURE_BOOT, 0);
-        store_usage(fixture.store, &usage);
-        assert_in_range(usage.file_bytes, 1, STORE_AHEAD_BYTES / 16);
-        assert_int_equal(full_count(&fixture), 1 + round);
-        check_ok(full_put(&fixture, 2, 1));
-    }
+    check_ok(store_read_begin(fixture.store, &busy));
+    check_ok(store_read_begin(fixture.store, &idle));
+    check_ok(store_checksum(&idle, &before));
+    store_read_reset(&idle);
+
+    check_ok(store_compact(fixture.store));
+    store_usage(fixture.store, &usage);
+    assert_in_range(usage.memory_bytes, 1, sizeof(large) / 2);
+    check_ok(store_checksum(&busy, &after));
+    assert_int_equal(after, before);
+    const uint64_t id = store_read_id(&busy);
+
+    assert_true(mapped_files() > files);
+    store_read_end(&busy);
+    assert_int_equal(mapped_files(), files);
+
+    check_ok(store_read_renew(&idle));
+    assert_int_not_equal(store_read_id(&idle), id);
+    check_ok(store_checksum(&idle, &after));
+    assert_int_equal(after, before);
+    check_ok(store_applied_get(&idle, &term, &after));
+    assert_int_equal(after, 7);
+    store_read_end(&idle);
     fixture_deinit(&fixture);
 }
 
@@ -944,8 +866,7 @@ static void cached_records_follow_every_kind_of_change(void **state)
     struct errmsg err;
 
     (void)state;
-    assert_int_equal(store_open(&(struct store_options){0}, &store, &(bool){false}, &err),
-                     STORE_OK);
+    assert_int_equal(store_open(&(struct store_options){0}, &store, &err), STORE_OK);
     assert_int_equal(store_write_begin(store, &txn), STORE_OK);
     expect_index(&txn, "a", 0);
     assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 1), STORE_OK);
@@ -980,8 +901,7 @@ static void a_repeated_index_has_its_last_value(void **state)
     struct errmsg err;
 
     (void)state;
-    assert_int_equal(store_open(&(struct store_options){0}, &store, &(bool){false}, &err),
-                     STORE_OK);
+    assert_int_equal(store_open(&(struct store_options){0}, &store, &err), STORE_OK);
     for (uint64_t way = 0; way < 6; way++) {
         const uint64_t last = 10 * way + 2;
 
@@ -1033,15 +953,10 @@ int main(int argc, char **argv)
         cmocka_unit_test(equal_states_have_equal_checksums),
         cmocka_unit_test(different_states_have_different_checksums),
         cmocka_unit_test(a_full_store_reads_and_can_be_emptied),
-        cmocka_unit_test(a_lowered_limit_refuses_and_can_be_emptied),
-        cmocka_unit_test(a_file_that_is_mostly_free_shrinks_at_the_next_open),
-        cmocka_unit_test(reads_write_to_no_file_on_disk),
+        cmocka_unit_test(compacting_keeps_the_state_and_returns_free_pages),
         cmocka_unit_test(a_full_store_accepts_only_bookkeeping_writes),
         cmocka_unit_test(a_failed_transaction_does_not_commit),
         cmocka_unit_test(readers_in_threads_see_whole_commits),
-        cmocka_unit_test(a_directory_that_cannot_be_created_is_reported),
-        cmocka_unit_test(a_store_in_use_is_refused),
-        cmocka_unit_test(a_file_that_is_not_a_database_is_wiped),
         cmocka_unit_test(a_savepoint_is_undone_or_kept_as_a_whole),
         cmocka_unit_test(a_repeated_index_has_its_last_value),
         cmocka_unit_test(every_error_has_its_text),

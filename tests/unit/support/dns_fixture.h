@@ -5,7 +5,6 @@
  * from text and prints responses as text. */
 
 #include <arpa/inet.h>
-#include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +33,6 @@ enum {
     } while (0)
 
 struct dns_fixture {
-    char dir[64];
     struct store *store;
     struct store_txn txn;
     uint64_t index;
@@ -43,16 +41,12 @@ struct dns_fixture {
 
 static inline void dns_fixture_open(struct dns_fixture *fixture)
 {
-    bool wiped;
     struct errmsg err = {""};
 
     memset(fixture, 0, sizeof(*fixture));
-    strcpy(fixture->dir, "/tmp/proconsul-dns-XXXXXX");
-    DNS_REQUIRE(mkdtemp(fixture->dir) != NULL);
-    const struct store_options options = {.dir = fixture->dir,
-                                          .bytes_max = DNS_FIXTURE_STORE_BYTES};
+    const struct store_options options = {.bytes_max = DNS_FIXTURE_STORE_BYTES};
 
-    DNS_REQUIRE(store_open(&options, &fixture->store, &wiped, &err) == 0);
+    DNS_REQUIRE(store_open(&options, &fixture->store, &err) == 0);
     fixture->config = (struct dns_config){
         .domain = "consul",
         .datacenter = "dc1",
@@ -64,19 +58,7 @@ static inline void dns_fixture_open(struct dns_fixture *fixture)
 
 static inline void dns_fixture_close(struct dns_fixture *fixture)
 {
-    char path[512];
-    struct dirent *entry;
-    DIR *dir;
-
     store_close(fixture->store);
-    dir = opendir(fixture->dir);
-    DNS_REQUIRE(dir != NULL);
-    while ((entry = readdir(dir)) != NULL) {
-        (void)snprintf(path, sizeof(path), "%s/%s", fixture->dir, entry->d_name);
-        (void)unlink(path);
-    }
-    (void)closedir(dir);
-    DNS_REQUIRE(rmdir(fixture->dir) == 0);
 }
 
 /* Describes a node, and optionally a service, to register. Fields that are NULL or 0 are omitted.

@@ -332,6 +332,18 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
     *out = (struct replica_freshness){.known_leader = replica->failure == REPLICA_OK};
 }
 
+bool replica_has_state(const struct replica *replica)
+{
+    (void)replica;
+    return true;
+}
+
+uint64_t replica_state_limit(const struct replica *replica)
+{
+    (void)replica;
+    return UINT32_MAX;
+}
+
 uint64_t replica_lag_ms(struct replica *replica)
 {
     return replica->failure == REPLICA_OK ? 0 : UINT64_MAX;
@@ -578,7 +590,6 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     static char datacenter[] = "dc1";
     static char node_name[] = "node1";
     struct errmsg err = {""};
-    bool wiped;
 
     /* Ignore SIGPIPE, as the server does. libuv may write to a client that has already
      * disconnected. */
@@ -589,11 +600,11 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
 
     assert(made != NULL);
     (void)made;
-    const struct store_options options = {.dir = fixture->dir, .bytes_max = 256U << 20};
+    const struct store_options options = {.bytes_max = 256U << 20};
     int rc = uv_loop_init(&fixture->loop);
 
     assert(rc == 0);
-    rc = store_open(&options, &fixture->server.store, &wiped, &err);
+    rc = store_open(&options, &fixture->server.store, &err);
     assert(rc == 0);
     rc = watch_table_new(&fixture->server.watches);
     assert(rc == 0);

@@ -1,7 +1,7 @@
 #ifndef TESTS_UNIT_SUPPORT_KV_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_KV_FIXTURE_H
 
-/* Fixture with a store in a temporary directory, a seeded random number generator, and assertions
+/* Fixture with a store, a seeded random number generator, and assertions
  * that print the store's error text. Include this file after cmocka.h. */
 
 #include <dirent.h>
@@ -13,12 +13,8 @@
 
 #include "kv/store.h"
 
-#define FIXTURE_BOOT "11111111-2222-3333-4444-555555555555"
-
 struct fixture {
-    char dir[64];
     struct store *store;
-    bool wiped; /* whether the last store_open wiped the store */
 };
 
 #define check_rc(expression, expected)                                                             \
@@ -31,45 +27,24 @@ struct fixture {
     } while (0)
 #define check_ok(expression) check_rc(expression, STORE_OK)
 
-static inline void fixture_open(struct fixture *fixture, const char *boot_id, size_t bytes_max)
+static inline void fixture_open(struct fixture *fixture, size_t bytes_max)
 {
-    const struct store_options options = {
-        .dir = fixture->dir, .bytes_max = bytes_max, .boot_id = boot_id};
+    const struct store_options options = {.bytes_max = bytes_max};
     struct errmsg err = {""};
 
-    if (store_open(&options, &fixture->store, &fixture->wiped, &err) != STORE_OK) {
+    if (store_open(&options, &fixture->store, &err) != STORE_OK) {
         fail_msg("open: %s", err.text);
     }
 }
 
-static inline void fixture_make_dir(struct fixture *fixture)
-{
-    *fixture = (struct fixture){.dir = "/tmp/proconsul-test-XXXXXX"};
-    assert_non_null(mkdtemp(fixture->dir));
-}
-
 static inline void fixture_init(struct fixture *fixture)
 {
-    fixture_make_dir(fixture);
-    fixture_open(fixture, FIXTURE_BOOT, (size_t)64 << 20);
-}
-
-static inline void fixture_remove_dir(const struct fixture *fixture)
-{
-    static const char *const names[] = {"data.mdb", "lock.mdb", "mark"};
-    char path[128];
-
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
-        (void)snprintf(path, sizeof(path), "%s/%s", fixture->dir, names[i]);
-        (void)unlink(path);
-    }
-    (void)rmdir(fixture->dir);
+    fixture_open(fixture, (size_t)64 << 20);
 }
 
 static inline void fixture_deinit(struct fixture *fixture)
 {
     store_close(fixture->store);
-    fixture_remove_dir(fixture);
 }
 
 /* Returns the next xorshift64* number. The sequence is the same on every machine. */

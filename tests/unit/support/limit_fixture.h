@@ -72,10 +72,9 @@ static inline void machine_commit(struct machine *machine)
 static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
 {
     const struct store_options options = {.bytes_max = (size_t)1 << 30, .unlimited = true};
-    bool wiped;
 
     *machine = (struct machine){0};
-    assert_int_equal(store_open(&options, &machine->store, &wiped, NULL), 0);
+    assert_int_equal(store_open(&options, &machine->store, NULL), 0);
     assert_int_equal(store_write_begin(machine->store, &machine->txn), 0);
     if (limit_bytes > 0) {
         command_encode_state_limit(&machine->command, FEATURE_LEVEL_0_5, limit_bytes);

@@ -39,7 +39,8 @@ static inline void snapshot_fixture_init(struct snapshot_fixture *fixture)
 {
     memset(fixture, 0, sizeof(*fixture));
     fixture_init(&fixture->store);
-    (void)snprintf(fixture->path, sizeof(fixture->path), "%s.snap", fixture->store.dir);
+    strcpy(fixture->path, "/tmp/proconsul-test-XXXXXX");
+    assert_non_null(mkdtemp(fixture->path));
     fixture->configuration.index = 1;
     fixture->configuration.count = 2;
     fixture->configuration.servers[0] = (struct raft_server){.id = 3, .voter = true};

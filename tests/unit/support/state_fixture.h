@@ -27,14 +27,13 @@ struct fixture {
 
 static inline void fixture_open(struct fixture *fixture)
 {
-    bool wiped;
     struct errmsg err = {""};
 
     memset(fixture, 0, sizeof(*fixture));
     strcpy(fixture->dir, "/tmp/proconsul-state-XXXXXX");
     assert_non_null(mkdtemp(fixture->dir));
-    const struct store_options options = {.dir = fixture->dir, .bytes_max = FIXTURE_STORE_BYTES};
-    if (store_open(&options, &fixture->store, &wiped, &err) != 0) {
+    const struct store_options options = {.bytes_max = FIXTURE_STORE_BYTES};
+    if (store_open(&options, &fixture->store, &err) != 0) {
         fail_msg("%s", err.text);
     }
 }

@@ -309,9 +309,8 @@ static struct store *store_in_memory(void)
     const struct store_options options = {.bytes_max = DNS_FIXTURE_STORE_BYTES};
     struct store *store;
     struct errmsg err;
-    bool wiped;
 
-    assert_int_equal(store_open(&options, &store, &wiped, &err), 0);
+    assert_int_equal(store_open(&options, &store, &err), 0);
     return store;
 }
 

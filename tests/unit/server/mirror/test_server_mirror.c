@@ -365,14 +365,13 @@ static void run_script(const char *story)
 
 static int setup(void **state)
 {
-    bool wiped;
 
     (void)state;
     memset(&world, 0, sizeof(world));
     check_output = SLICE_EMPTY;
     world.now_ms = 1000 * 1000;
-    assert_int_equal(
-        store_open(&(struct store_options){.bytes_max = 64 << 20}, &world.store, &wiped, NULL), 0);
+    assert_int_equal(store_open(&(struct store_options){.bytes_max = 64 << 20}, &world.store, NULL),
+                     0);
     start();
     return 0;
 }
@@ -738,12 +737,11 @@ static void saved_entries_wait_for_a_server(void **state)
 /* Restarts the mirror with an empty store that holds only 1 MiB. */
 static void start_small(void)
 {
-    bool wiped;
 
     mirror_free(world.mirror);
     store_close(world.store);
-    assert_int_equal(
-        store_open(&(struct store_options){.bytes_max = 1 << 20}, &world.store, &wiped, NULL), 0);
+    assert_int_equal(store_open(&(struct store_options){.bytes_max = 1 << 20}, &world.store, NULL),
+                     0);
     start();
 }
 
@@ -1033,13 +1031,13 @@ static void the_mirror_converges_to_the_catalog(void **state)
         uint64_t indexes[RANDOM_ENTRIES] = {0};
         uint64_t seen[RANDOM_ENTRIES] = {0};
         uint64_t seed = story == 0 ? RANDOM_STORY_OLD : story;
+        bool moved = true;
         struct store *store;
-        bool wiped, moved = true;
 
         (void)teardown(NULL);
         (void)setup(NULL);
-        assert_int_equal(
-            store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, &wiped, NULL), 0);
+        assert_int_equal(store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, NULL),
+                         0);
         for (unsigned i = 0; i < RANDOM_ENTRIES; i++) {
             mirror_want(world.mirror, world.now_ms, random_kind(i),
                         slice_from_text(random_names[i]));

@@ -190,13 +190,12 @@ static void start_mirror(void)
 static int setup(void **state)
 {
     const struct store_options options = {.bytes_max = 64 << 20};
-    bool wiped;
 
     (void)state;
     world = (struct world){.now_ms = 1000000, .index = 10, .caller.unrestricted = true};
     check_output = SLICE_EMPTY;
-    assert_int_equal(store_open(&options, &world.catalog, &wiped, NULL), 0);
-    assert_int_equal(store_open(&options, &world.store, &wiped, NULL), 0);
+    assert_int_equal(store_open(&options, &world.catalog, NULL), 0);
+    assert_int_equal(store_open(&options, &world.store, NULL), 0);
     assert_int_equal(watch_table_new(&world.watches), 0);
     world.feed = feed_new(world.watches, "dc1");
     restart_server();

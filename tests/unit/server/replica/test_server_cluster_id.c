@@ -96,7 +96,7 @@ static void wipe_state(struct cluster *cluster, int which)
 {
     char command[128];
 
-    (void)snprintf(command, sizeof(command), "rm -rf %s/state", cluster->dirs[which]);
+    (void)snprintf(command, sizeof(command), "rm %s/raft/applied-index", cluster->dirs[which]);
     assert_int_equal(system(command), 0);
 }
 

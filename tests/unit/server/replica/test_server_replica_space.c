@@ -203,7 +203,8 @@ static void fill_store(struct cluster *cluster, unsigned quarters)
     struct replica_space *space = &cluster->servers[0].replica->space;
 
     space->checked_ms = UINT64_MAX;
-    space->usage.disk_free_bytes = space->usage.disk_reserve_bytes / 4 * quarters;
+    space->volume.free_bytes =
+        replica_volume_unit_bytes(cluster->servers[0].replica) / 4 * quarters;
     space->store_full = space->low = true;
 }
 

@@ -152,34 +152,17 @@ static void alone_put(struct alone *alone, const char *key, struct write *write)
     buffer_deinit(&command);
 }
 
-/* Opens the store of a stopped server and returns its applied index. Sets `*found` if `key`
- * exists. */
-static uint64_t alone_applied(const struct alone *alone, const char *key, bool *found)
+/* Returns whether the running server has `key`. */
+static bool alone_has(const struct alone *alone, const char *key)
 {
-    char path[96], boot_id[64] = "";
-    const struct store_options options = {.dir = path, .bytes_max = 1 << 30, .boot_id = boot_id};
-    struct errmsg err = {""};
     struct kv_entry entry;
-    struct store *store;
     struct store_txn txn;
-    uint64_t term, index;
-    bool wiped;
 
-    /* Pass the kernel's current boot ID. With a different one, the store would assume a machine
-     * crash and wipe itself. */
-    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
-    assert_non_null(file);
-    assert_non_null(fgets(boot_id, sizeof(boot_id), file));
-    boot_id[strcspn(boot_id, "\n")] = 0;
-    (void)fclose(file);
-    (void)snprintf(path, sizeof(path), "%s/state", alone->dir);
-    assert_int_equal(store_open(&options, &store, &wiped, &err), 0);
-    assert_int_equal(store_read_begin(store, &txn), 0);
-    assert_int_equal(store_applied_get(&txn, &term, &index), 0);
-    *found = kv_get(&txn, slice_from_text(key), &entry) == STORE_OK;
+    assert_int_equal(store_read_begin(replica_store(alone->replica), &txn), 0);
+    const bool found = kv_get(&txn, slice_from_text(key), &entry) == STORE_OK;
+
     store_read_end(&txn);
-    store_close(store);
-    return index;
+    return found;
 }
 
 static void on_durable(void *context, uint64_t sequence)
@@ -277,7 +260,6 @@ static void a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade(
     struct buffer command = {0};
     struct write write;
     raft_index index = 0;
-    bool found;
 
     (void)state;
     alone_prepare(&alone);
@@ -300,8 +282,6 @@ static void a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade(
         assert_non_null(strstr(text, expected));
         assert_non_null(strstr(text, cases[i].expected_output));
         assert_non_null(strstr(text, "upgrade this server"));
-        assert_true(alone_applied(&alone, "before", &found) < index);
-        assert_true(found);
     }
 
     /* Simulate an upgrade that teaches the server the unknown command, by replacing that log entry
@@ -312,9 +292,9 @@ static void a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade(
     alone_start(&alone);
     alone_put(&alone, "later", &write);
     assert_string_equal(write.failure, "");
+    assert_true(alone_has(&alone, "before"));
+    assert_true(alone_has(&alone, "after"));
     alone_stop(&alone);
-    assert_true(alone_applied(&alone, "after", &found) > index);
-    assert_true(found);
     buffer_deinit(&command);
     alone_remove(&alone);
 }

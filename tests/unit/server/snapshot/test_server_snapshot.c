@@ -222,8 +222,7 @@ static void test_a_full_store_can_still_be_replaced(void **state)
     static char value[4000];
     int rc = STORE_OK;
 
-    fixture_make_dir(&other);
-    fixture_open(&other, FIXTURE_BOOT, (size_t)8 << 20);
+    fixture_open(&other, (size_t)8 << 20);
     check_ok(store_write_begin(other.store, &txn));
     for (uint32_t i = 0; rc == STORE_OK; i++) {
         rc = store_put(&txn, STORE_KV, slice_from((const char *)&i, sizeof(i)),

@@ -1,0 +1,149 @@
+"""Tests that a server rebuilds its state in memory at each start, and that it never answers from a
+state that is older than one that it has served."""
+import json
+import os
+import pathlib
+
+import dns.message
+import dns.query
+import pytest
+
+from cluster import DNS_PORT, Cluster, Server, wait_for
+from storage import store_mib
+
+SNAPSHOTS = {"raft_snapshot_threshold": 40, "raft_snapshot_interval": "100ms"}
+VALUE = os.urandom(500 * 1024)
+
+
+def register(server, address):
+    body = json.dumps({"Node": "db", "Address": address})
+    wait_for("the node", lambda: server.request("PUT", "/v1/catalog/register", body)[0] == 200, 60)
+
+
+def lookups(server):
+    """Returns the node's address according to DNS and to a stale read. None is a failure."""
+    query = dns.message.make_query("db.node.consul", "A")
+    response = dns.query.udp(query, server.address, timeout=30, port=DNS_PORT)
+    status, _, body = server.request("GET", "/v1/catalog/node/db?stale")
+    return (
+        None if response.rcode() == dns.rcode.SERVFAIL else str(response.answer[0][0]),
+        None if status == 500 else json.loads(body)["Node"]["Address"],
+    )
+
+
+def start(server):
+    server.start()
+    wait_for("the start", lambda: server.request("GET", "/v1/status/leader")[0] == 200, 60)
+
+
+def take_snapshot(server):
+    before = server.log().count("snapshot taken")
+    wait_for(
+        "a snapshot",
+        lambda: server.put("k", "v") and server.log().count("snapshot taken") > before,
+        60,
+    )
+
+
+@pytest.fixture(name="pair")
+def pair_with_an_old_snapshot():
+    """Two servers, of which the second is down. The first one's snapshot has a former address."""
+    with Cluster(2, {**SNAPSHOTS, "performance": {"rpc_hold_timeout": "500ms"}}) as cluster:
+        server, other = cluster.servers
+        register(server, "192.0.2.1")
+        take_snapshot(server)
+        register(server, "192.0.2.2")
+        other.kill()
+        yield server, other
+
+
+def test_only_a_clean_stop_lets_a_server_respond_without_a_leader(pair):
+    server, other = pair
+    server.stop()
+    start(server)
+    assert lookups(server) == ("192.0.2.2", "192.0.2.2")
+    # A clean stop does not make up for the crash before it.
+    for stop in (server.kill, server.stop):
+        stop()
+        start(server)
+        assert lookups(server) == (None, None)
+    other.start()
+    wait_for("the current state", lambda: lookups(server) == ("192.0.2.2", "192.0.2.2"), 60)
+
+
+@pytest.mark.parametrize("name", ["raft/applied-index", "state/data.mdb"])
+def test_a_damaged_or_outdated_record_of_the_stop_counts_as_a_crash(pair, name):
+    """The second file shows that version 0.5.0 has run since the stop."""
+    server, _ = pair
+    server.stop()
+    path = pathlib.Path(server.data_dir, name)
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(b"\1".ljust(16, b"\0"))
+    start(server)
+    assert lookups(server) == (None, None)
+    assert not path.exists()
+
+
+def test_memory_is_returned_after_a_large_delete():
+    with Cluster(1) as cluster:
+        server = cluster.wait_leader()
+        register(server, "192.0.2.1")
+        for number in range(60):
+            server.store("large/%d" % number, VALUE)
+        assert lookups(server) == ("192.0.2.1", "192.0.2.1") and store_mib(server) > 25
+        assert server.request("DELETE", "/v1/kv/large/?recurse")[0] == 200
+        wait_for("less memory", lambda: store_mib(server) < 3, 60)
+        register(server, "192.0.2.2")
+        assert lookups(server) == ("192.0.2.2", "192.0.2.2")
+
+
+class SmallServer(Server):
+    """A server that sees a cgroup limit of `memory_mib`, and a /dev/shm of 1 MiB."""
+
+    memory_mib = 1024
+
+    def command(self, path):
+        script = """mount -t tmpfs -o size=1m none /dev/shm && mount -t tmpfs none /sys/fs/cgroup &&
+            (cd /sys/fs/cgroup && mkdir memory &&
+             echo $0 | tee memory.max > memory/memory.limit_in_bytes) && exec "$@" """
+        return ["unshare", "-m", "sh", "-c", script, str(self.memory_mib << 20)] + super().command(
+            path
+        )
+
+
+@pytest.mark.parametrize("source", ["snapshot", "log"])
+def test_a_state_that_does_not_fit_is_refused_at_startup(source):
+    with Cluster(1, SNAPSHOTS, server_class=SmallServer) as cluster:
+        server = cluster.wait_leader()
+        for number in range(16):
+            server.store("large/%d" % number, VALUE)
+        if source == "snapshot":
+            take_snapshot(server)
+        server.stop()
+        server.memory_mib = 8
+        server.start()
+        assert server.process.wait(60) != 0
+        server.process = None
+        assert "Give this server more memory" in server.log()
+        server.memory_mib = 1024
+        start(server)
+        assert server.request("GET", "/v1/kv/large/15?raw&stale")[2] == VALUE
+        assert "rebuilding the state" not in server.log()
+
+
+def test_a_follower_that_runs_out_of_memory_says_so_and_stops_no_write():
+    with Cluster(3, server_class=SmallServer) as cluster:
+        cluster.wait_leader()
+        small, other, _ = cluster.servers
+        small.stop()
+        for number in range(16):
+            other.store("large/%d" % number, VALUE)
+        small.memory_mib = 8
+        small.start()
+        wait_for("the error", lambda: "Give this server more memory" in small.log(), 60)
+        register(other, "192.0.2.1")
+        wait_for("another server's data", lambda: "this server is behind, so" in small.log(), 60)
+        small.stop()
+        small.memory_mib = 1024
+        small.start()
+        cluster.wait_equal(60)

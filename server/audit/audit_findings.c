@@ -154,6 +154,10 @@ static const struct kind {
                          "DNS on %n answers from data that is more than 10 seconds old.",
                          "It may name a former primary. Check that host's connection to the "
                          "servers."},
+    [AUDIT_DNS_DROPPED] = {"dns-dropped", WARNING, REPORTED,
+                           "DNS on %n could not store an update within the last hour.",
+                           "Lookups of that name fail until it has been fetched again. The host's "
+                           "log has the name and the reason."},
     [AUDIT_DNS_TTL] = {"dns-ttl", WARNING, REPORTED, "DNS on %n lets resolvers cache %s.",
                        "They name the former primary for that long after a failover. Lower "
                        "dns_config.service_ttl for this service, and reload."},

@@ -107,7 +107,7 @@ void metrics_put_prometheus(struct metrics *metrics, struct buffer *out);
 void metrics_put_statsd(struct metrics *metrics, const char *tags, struct buffer *out);
 
 /* Returns the total number of events of a counter or sample, or the value of a gauge (NAN if it has
- * none). It is intended for tests. */
+ * none). */
 double metrics_value(struct metrics *metrics, int metric);
 
 #endif

@@ -41,6 +41,8 @@ METRIC(DNS_DOMAIN_QUERY, SAMPLE, "dns.domain_query", "node",
        "Milliseconds to answer a query in the Consul domain, excluding waits for recursors")
 METRIC(DNS_DROPPED, COUNTER, "dns.dropped", "", "DNS queries dropped without a response")
 METRIC(DNS_FORMERR, COUNTER, "dns.formerr", "", "DNS responses with the code FORMERR")
+METRIC(DNS_MIRROR_FAILURE_TIME, GAUGE, "dns.mirror_failure_time", "",
+       "Unix time at which the DNS mirror last dropped a name whose update it could not store")
 METRIC(DNS_NOERROR, COUNTER, "dns.noerror", "", "DNS responses with the code NOERROR")
 METRIC(DNS_NOTIMP, COUNTER, "dns.notimp", "", "DNS responses with the code NOTIMP")
 METRIC(DNS_NXDOMAIN, COUNTER, "dns.nxdomain", "", "DNS responses with the code NXDOMAIN")

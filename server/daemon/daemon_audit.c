@@ -96,6 +96,16 @@ static void inspect_registrations(const struct agent *agent, struct audit_findin
     }
 }
 
+static void inspect_mirror(struct metrics *metrics, struct audit_findings *findings)
+{
+    enum { REPORTED_S = 60 * 60 };
+
+    if (metrics_value(metrics, METRIC_DNS_MIRROR_FAILURE_TIME) + REPORTED_S >
+        (double)wall_now_ms() / 1000) {
+        audit_add(findings, AUDIT_DNS_DROPPED, host, "%s", "");
+    }
+}
+
 /* The most important findings come first, because a short report omits the last ones. */
 static void audit_inspect(void *context, struct audit_findings *findings)
 {
@@ -117,6 +127,7 @@ static void audit_inspect(void *context, struct audit_findings *findings)
     if (v1->backup != NULL) {
         inspect_backup(v1->backup, findings);
     }
+    inspect_mirror(daemon->metrics, findings);
     inspect_gossip(daemon, findings);
     inspect_loss(daemon, findings);
 }

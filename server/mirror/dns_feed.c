@@ -506,6 +506,7 @@ static int feed_start_mirror(struct dns_feed *feed, struct errmsg *err)
 {
     const struct mirror_options options = {
         .store = feed->store,
+        .metrics = feed->options.agent.metrics,
         .withhold_ms = dns_feed_withhold_ms(feed->options.agent.config),
         .silence_ms = feed->options.datacenter != NULL ? REMOTE_SILENCE_MS : 0,
         .context = feed,

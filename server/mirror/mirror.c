@@ -11,6 +11,8 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/base/metrics.h"
+#include "server/base/wall.h"
 #include "server/mirror/mirror_internal.h"
 
 enum {
@@ -326,6 +328,10 @@ bool entry_store(struct mirror *mirror, struct mirror_entry *entry, struct mirro
             "failed to update the DNS mirror from a server's response: name=%.*s error=\"%s\"",
             (int)entry->name_size, entry->name,
             err.text[0] != '\0' ? err.text : store_strerror(rc));
+        metrics_gauge(mirror->options.metrics, METRIC_DNS_MIRROR_FAILURE_TIME,
+                      (double)wall_now_ms() / 1000);
+        /* The old records could name a former primary for any length of time. */
+        (void)entry_empty(mirror, entry);
         return false;
     }
     mirror->updated |= entry->index == 0 || mirror->release_ms != 0;

@@ -79,6 +79,7 @@ struct mirror_fetch {
 
 struct mirror_options {
     struct store *store;
+    struct metrics *metrics; /* May be NULL. */
     /* How long after startup DNS must not use entries saved by an earlier run, unless a server has
      * confirmed them. Normally MIRROR_WITHHOLD_MS; 0 allows them at once. */
     uint64_t withhold_ms;

@@ -488,6 +488,10 @@ static void registration_keep_checks(struct response *response,
         if (catalog_check_decode(bytes, &check) &&
             (check.service_id.size == 0 ? of_node : of_service)) {
             check.output = check.notes = check.definition = SLICE_EMPTY;
+            /* The records of one node may spell its name in different cases. */
+            if (slice_equal_nocase(check.node, registration->node.name)) {
+                check.node = registration->node.name;
+            }
             buffer_clear(&record);
             catalog_check_encode(&record, &check);
             buffer_put_string(&response->scratch, buffer_slice(&record));

@@ -336,7 +336,9 @@ static void poll_apply(struct mirror *mirror, const struct feed_head *head, stru
         if (entry != NULL && (entry->state == ENTRY_LISTED || entry->state == ENTRY_FOLLOWED) &&
             !entry_apply(mirror, entry, &section, head->index)) {
             entry_set_state(mirror, entry, ENTRY_UNLISTED);
-            entry->due_ms = entry->stale_ms = now_ms + MIRROR_UNUSABLE_MS;
+            /* A complete copy may succeed where a list of changes has failed. */
+            entry->due_ms = now_ms + (section.type == FEED_CHANGES ? 0 : MIRROR_UNUSABLE_MS);
+            entry->stale_ms = now_ms + MIRROR_UNUSABLE_MS;
         }
     }
     subscription_void_digests(mirror);

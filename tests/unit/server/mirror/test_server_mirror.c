@@ -804,7 +804,7 @@ static void check_output_takes_no_space(void **state)
     assert_true(is_mirrored(0));
 }
 
-static void a_malformed_response_changes_nothing(void **state)
+static void a_malformed_response_drops_the_entry(void **state)
 {
     (void)state;
     run_script("want service web\n"
@@ -814,12 +814,12 @@ static void a_malformed_response_changes_nothing(void **state)
                "> ask service web index=10\n"
                "answer service web 11 n2@2.2.2.2/web garbage\n"
                "show service web\n"
-               "> service web: n1@1.1.1.1\n"
+               "> service web: unknown\n"
                "elapse 8\n"
-               "> ask service web\n"
+               "> ask service web of any server\n"
                "answer service web 11 n2@2.2.2.2/other\n"
                "show service web\n"
-               "> service web: n1@1.1.1.1\n");
+               "> service web: unknown\n");
 }
 
 /* When DNS may not serve stale data (allow_stale is false or max_stale is exceeded), it asks the
@@ -1109,7 +1109,7 @@ int main(int argc, char **argv)
         TEST(saved_entries_wait_for_a_server),
         TEST(a_full_store_evicts_the_least_recently_queried),
         TEST(check_output_takes_no_space),
-        TEST(a_malformed_response_changes_nothing),
+        TEST(a_malformed_response_drops_the_entry),
         TEST(the_leader_confirms_entries_on_request),
         TEST(reverse_lookups_are_fetched_in_one_request),
         TEST(an_id_prefix_follows_its_node),

@@ -11,6 +11,8 @@
 
 #include "kv/util/macros.h"
 #include "server/feed/subscription.h"
+#include "server/mirror/mirror_store.h"
+#include "server/state/command.h"
 #include "tests/unit/support/mirror_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -372,6 +374,56 @@ static void a_missed_response_is_repeated(void **state)
     assert_int_equal(healthy("db"), 0);
 }
 
+/* Regression test: the mirror kept its old records, and so named a former primary. */
+static void a_name_whose_update_is_invalid_is_dropped_and_fetched_again(void **state)
+{
+    struct call *call = &world.calls[0];
+
+    (void)state;
+    follow_web();
+    put("host7", "web", "critical");
+    assert_true(serve(call));
+    char *node = memmem(call->response.data, call->response.size, "host7", strlen("host7"));
+
+    assert_non_null(node);
+    node[1] = '\0'; /* This is not a valid name. */
+    deliver(call, MIRROR_RESPONDED);
+    assert_int_equal(healthy("web"), -1);
+    (void)settle();
+    assert_int_equal(healthy("web"), 199);
+}
+
+static void a_check_may_spell_its_node_in_another_case(void **state)
+{
+    struct catalog_registration registration = {
+        .node = {.name = SLICE_LITERAL("db1"), .address = SLICE_LITERAL("192.0.2.1")},
+        .has_service = true,
+        .service = {.id = SLICE_LITERAL("pg"), .name = SLICE_LITERAL("pg")}};
+    struct buffer checks = {0}, record = {0}, records = {0};
+    struct errmsg err;
+    bool exists;
+
+    (void)state;
+    add_check(&checks, &registration, "critical", false);
+    registration.checks = buffer_slice(&checks);
+    registration.node.name = SLICE_LITERAL("DB1");
+    command_encode_register(&record, &registration);
+    buffer_put_string(&records, buffer_slice(&record));
+    const struct mirror_update update = {.kind = DNS_MIRROR_SERVICE,
+                                         .name = SLICE_LITERAL("pg"),
+                                         .source = MIRROR_FROM_POLL,
+                                         .index = 1,
+                                         .records = buffer_slice(&records),
+                                         .removed = SLICE_EMPTY};
+
+    assert_int_equal(mirror_store_put(world.store, &update, &exists, &err), 0);
+    assert_true(exists);
+    assert_int_equal(healthy("pg"), 0);
+    buffer_deinit(&checks);
+    buffer_deinit(&record);
+    buffer_deinit(&records);
+}
+
 static void thousands_of_names_are_kept(void **state)
 {
     enum { COUNT = 3000 }; /* Their digests do not fit in one request. */
@@ -654,6 +706,8 @@ int main(int argc, char **argv)
         TEST(only_differences_are_sent),
         TEST(another_server_sends_only_the_names_that_differ),
         TEST(a_missed_response_is_repeated),
+        TEST(a_name_whose_update_is_invalid_is_dropped_and_fetched_again),
+        TEST(a_check_may_spell_its_node_in_another_case),
         TEST(thousands_of_names_are_kept),
         TEST(a_slow_mirror_gets_fresh_copies),
         TEST(addresses_follow_their_changes),

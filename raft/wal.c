@@ -228,6 +228,7 @@ int wal_open(const struct wal_options *options, struct wal **out, struct raft_st
     /* Read these before the writer thread starts and takes ownership of wal->writer. */
     const raft_term term = wal->writer.term;
     const raft_id vote = wal->writer.vote;
+    wal->shared.synced_end = wal->writer.end;
     if (rc == WAL_OK) {
         rc = wal_open_thread(wal, message);
     }

@@ -243,6 +243,15 @@ raft_index wal_first_within(struct wal *wal, raft_index last, uint64_t bytes);
  * with an explanation in `message` (WAL_ERROR_BYTES_MAX bytes). */
 int wal_trim(struct wal *wal, raft_index index, char *message);
 
+/* Reads the durable records from the disk, and verifies their checksums. Returns false if a segment
+ * is damaged, unreadable or missing, with an explanation in `message` (WAL_ERROR_BYTES_MAX bytes).
+ * The writer then stops using that segment, so that it can be trimmed. A segment is skipped if
+ * memory or file descriptors run out. Call this function on a worker thread. */
+bool wal_verify(struct wal *wal, char *message);
+/* Returns the index that wal_trim needs to drop all damage that wal_verify has found. Returns 0 if
+ * there is none, or if the writer has not left the damaged segment yet. Does no I/O. */
+raft_index wal_first_intact(struct wal *wal);
+
 /* Performs the writer's next task on a log without a writer thread (wal_options.stepped). A task is
  * one of these: deleting trimmed segments, preallocating the next segment, writing and syncing one
  * batch, or marking the last batch as synced. The callbacks run inside this call and must not call

@@ -263,6 +263,7 @@ struct wal_shared {
     struct wal_segments segments;
     uint64_t trim_from; /* ids of the segments that the writer must delete: trim_from..trim_to-1 */
     uint64_t trim_to;
+    uint64_t synced_end; /* offset up to which the last segment is synced */
     /* when the oldest write in the batch being written was queued; 0 if there is no batch */
     uint64_t current_us;
     struct wal_stats stats;
@@ -271,6 +272,7 @@ struct wal_shared {
     /* Counters that are read without the lock. */
     atomic_size_t pending_bytes;
     atomic_uint_fast64_t disk_bytes;
+    atomic_uint_fast64_t damaged_id; /* the last segment in which wal_verify found damage, or 0 */
 };
 
 /* A batch: the queued writes that the writer thread writes together and makes durable with one

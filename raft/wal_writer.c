@@ -285,6 +285,7 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
     }
     (void)pthread_mutex_lock(&wal->shared.lock);
     rc = wal_segments_add(&wal->shared.segments, segment);
+    wal->shared.synced_end = WAL_FIRST_OFFSET;
     (void)pthread_mutex_unlock(&wal->shared.lock);
     if (rc != WAL_OK) {
         wal_segment_free(segment);
@@ -631,6 +632,7 @@ static int wal_writer_store(struct wal *wal, struct wal_batch *batch)
     }
     (void)pthread_mutex_lock(&wal->shared.lock);
     wal_writer_index(wal, batch);
+    wal->shared.synced_end = writer->end + batch->bytes + WAL_RECORD_BYTES;
     (void)pthread_mutex_unlock(&wal->shared.lock);
     writer->end += batch->bytes + WAL_RECORD_BYTES;
     wal_writer_count(wal, batch);
@@ -789,6 +791,15 @@ static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_progres
     return wal_writer_mark(wal);
 }
 
+/* Returns true if the current segment is damaged, and the writer can move on to the spare. */
+static bool wal_writer_leaves_damage(const struct wal *wal)
+{
+    const struct wal_writer *writer = &wal->writer;
+
+    return writer->spare_fd >= 0 && writer->current.count == 0 &&
+           writer->segment->id == atomic_load(&wal->shared.damaged_id);
+}
+
 /* Performs the writer's most urgent task. */
 static int wal_writer_work(struct wal *wal, enum wal_progress *progress)
 {
@@ -805,6 +816,11 @@ static int wal_writer_work(struct wal *wal, enum wal_progress *progress)
     const uint64_t now_us = wal_now_us(wal);
     if (wal_writer_restock_due(wal, now_us)) {
         return wal_writer_restock(wal, now_us);
+    }
+    if (wal_writer_leaves_damage(wal)) {
+        int error;
+
+        return wal_writer_roll(wal, 0, writer->message, &error);
     }
     (void)pthread_mutex_lock(&shared->lock);
     if (writer->current.count == 0) {
@@ -868,7 +884,8 @@ static void wal_writer_sleep(struct wal *wal)
     bool due = false;
 
     (void)pthread_mutex_lock(&shared->lock);
-    while (!due && !shared->stop && shared->trim_from == shared->trim_to &&
+    while (!due && !shared->stop && !wal_writer_leaves_damage(wal) &&
+           shared->trim_from == shared->trim_to &&
            (wal->writer.stuck || shared->queue.head == NULL)) {
         if (due_us == UINT64_MAX) {
             (void)pthread_cond_wait(&shared->wake, &shared->lock);

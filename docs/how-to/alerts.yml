@@ -93,12 +93,24 @@ groups:
           summary: "{{ $labels.instance }} is running out of space in its data_dir."
           page: docs/how-to/servers.md#full-disks
       - alert: ProconsulStateLarge
-        expr: consul_state_bytes / consul_state_bytes_max > 0.5
+        expr: consul_state_logical_bytes / consul_state_bytes_max > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The data on {{ $labels.instance }} has reached half of limits.state_max_size."
           page: docs/how-to/servers.md#full-disks
+      - alert: ProconsulStateMismatch
+        expr: consul_state_mismatch == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The data on {{ $labels.instance }} has differed from that of other servers."
+          page: docs/how-to/recovery.md#damaged-data
+      - alert: ProconsulDamage
+        expr: consul_state_damage == 1 or time() - consul_dns_mirror_failure_time < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file, or could not store an update for DNS."
+          page: docs/how-to/recovery.md#damaged-data
       - alert: ProconsulStaleDNS
         expr: consul_dns_staleness > 10000
         for: 1m

@@ -62,6 +62,15 @@ static const struct kind {
                             "Check the kernel log and the storage of data_dir."},
     [AUDIT_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC, "%s is running out of space.",
                           "Free disk space, delete keys, or increase limits.state_max_size."},
+    [AUDIT_DISK_DAMAGE] =
+        {"disk-damage", WARNING, QUICK | PUBLIC,
+         "A snapshot or the Raft log on %n was damaged within the last hour.",
+         "The server replaces the file by itself. Check its log and the storage of data_dir."},
+    [AUDIT_STATE_MISMATCH] =
+        {"state-mismatch", CRITICAL, QUICK | PUBLIC,
+         "The data on %n differed from that of other servers within the last hour.",
+         "A server that differs from a majority fetches a new copy. Check its log and its "
+         "machine's memory."},
     [AUDIT_DISK_SLOW] = {"disk-slow", WARNING, QUICK | PUBLIC | BRIEF,
                          "Disk writes on %n are slow.",
                          "A sync takes more than 50 ms on average. Reduce other load on the disk, "

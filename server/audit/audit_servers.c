@@ -33,6 +33,12 @@ static void check_server(struct audit_findings *findings, const struct replica_v
     } else if (condition->sync_us > SLOW_SYNC_US) {
         audit_add(findings, AUDIT_DISK_SLOW, subject, "%s", "");
     }
+    if (server->damage) {
+        audit_add(findings, AUDIT_DISK_DAMAGE, subject, "%s", "");
+    }
+    if (server->mismatch) {
+        audit_add(findings, AUDIT_STATE_MISMATCH, subject, "%s", "");
+    }
     if (condition->short_of_space) {
         audit_add(findings, AUDIT_DISK_SPACE, subject, "%s", name);
     }

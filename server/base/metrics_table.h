@@ -229,6 +229,10 @@ METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
        "The cluster's feature level; servers can be downgraded in place until it rises")
 METRIC(SERVER_FIT, GAUGE, "server.fit", "",
        "1 while this server has a leader, is up to date and can write to its disk")
+METRIC(STATE_DAMAGE, GAUGE, "state.damage", "",
+       "1 for an hour after this server has found a damaged snapshot or Raft log")
+METRIC(STATE_MISMATCH, GAUGE, "state.mismatch", "",
+       "1 for an hour after this server's state has differed from that of other servers")
 METRIC(STATE_FULL, GAUGE, "state.full", "",
        "1 while committed writes cannot be applied because the state has no space")
 METRIC(STATE_SNAPSHOT_WAITING, GAUGE, "state.snapshot_waiting", "",

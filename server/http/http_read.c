@@ -629,7 +629,9 @@ static void read_end_wait(struct http_request *request, bool local)
     assert(private->phase == HTTP_PHASE_PARKED);
     http_read_unwatch(request);
     private->timed_out = true;
-    if (local || private->consistency == REPLICA_STALE) {
+    /* The store may have turned out to be wrong while the query waited. */
+    if ((local || private->consistency == REPLICA_STALE) &&
+        replica_has_state(conn->http->options.replica)) {
         private->phase = HTTP_PHASE_HANDLER;
         http_request_run(request, read_resume);
     } else {

@@ -251,6 +251,35 @@ bool message_get_vitals(struct slice payload, struct replica_condition *out)
     return reader_done(&reader) && slice_copy_text(version, out->version, sizeof(out->version));
 }
 
+void message_put_state_report(struct buffer *out, const struct message_state_report *report)
+{
+    buffer_put_u64(out, report->index);
+    buffer_put_u64(out, report->term);
+    buffer_put_u64(out, report->hash);
+    buffer_put_u64(out, report->wanted_index);
+    buffer_put_u64(out, report->limit_bytes);
+    buffer_put_u8(out, report->mismatch);
+    buffer_put_u8(out, report->damage);
+}
+
+bool message_get_state_report(struct slice payload, struct message_state_report *out)
+{
+    struct reader reader = reader_from(payload);
+    struct message_state_report report;
+
+    report.index = reader_u64(&reader);
+    report.term = reader_u64(&reader);
+    report.hash = reader_u64(&reader);
+    report.wanted_index = reader_u64(&reader);
+    report.limit_bytes = reader_u64(&reader);
+    report.mismatch = reader_u8(&reader) != 0;
+    report.damage = reader_u8(&reader) != 0;
+    if (!reader.failed) {
+        *out = report;
+    }
+    return !reader.failed;
+}
+
 void message_put_unreached(struct buffer *out, const struct message_unreached *unreached)
 {
     for (size_t i = 0; i < unreached->count; i++) {

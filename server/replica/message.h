@@ -65,6 +65,8 @@ enum message_type {
     /* The voters with which the sender cannot exchange messages. It is sent to the leader when it
      * changes, and as often as MESSAGE_PEER_STATUS. */
     MESSAGE_UNREACHED,
+    /* The sender's message_state_report. It is sent after each MESSAGE_VITALS. */
+    MESSAGE_STATE_REPORT,
 };
 
 enum {
@@ -225,5 +227,21 @@ bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,
 /* Decodes the next timer. timer->sender points into the reader's input. Returns false if no
  * complete timer is left. */
 bool message_next_timer(struct reader *reader, struct message_timer *timer);
+
+/* What a server reports about its copy of the state. Version 0.5.0 sends no such report. */
+struct message_state_report {
+    /* The hash of the state after the entry with this index and term. The index is 0 if the sender
+     * has no hash. */
+    raft_index index;
+    raft_term term;
+    uint64_t hash;
+    raft_index
+        wanted_index; /* The sender needs a snapshot with at least this index, unless it is 0. */
+    uint64_t limit_bytes;  /* The size limit that the sender would choose for the state. */
+    bool mismatch, damage; /* As in struct replica_vitals. */
+};
+void message_put_state_report(struct buffer *out, const struct message_state_report *report);
+/* Ignores further bytes, which a later version may add. Sets `*out` only if it returns true. */
+bool message_get_state_report(struct slice payload, struct message_state_report *out);
 
 #endif

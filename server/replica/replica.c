@@ -20,6 +20,7 @@
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_cluster.h"
+#include "server/replica/replica_compare.h"
 #include "server/replica/replica_disk.h"
 #include "server/replica/replica_early.h"
 #include "server/replica/replica_failure_report.h"
@@ -515,6 +516,7 @@ static void replica_end_iteration(struct replica *replica)
         replica_write_sweep(replica, now_ms);
         replica_read_sweep(replica, now_ms);
         replica_rebuild_sweep(replica);
+        replica_compare_sweep(replica, now_ms);
         replica_session_sweep(replica, now_ms);
         replica_bootstrap_consider(replica);
         replica_cluster_tick(replica);
@@ -648,6 +650,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_VITALS:
         replica_on_vitals(replica, from, payload);
+        break;
+    case MESSAGE_STATE_REPORT:
+        replica_on_state_report(replica, from, payload);
         break;
     case MESSAGE_UNREACHED:
         replica_on_unreached(replica, from, payload);

@@ -32,6 +32,9 @@ struct replica_limits {
     uint64_t snapshot_threshold;
     uint32_t snapshot_interval_ms; /* how often to check whether a snapshot is due */
     uint64_t trailing_logs; /* entries to keep in the log although a snapshot contains them */
+    /* the shortest interval for comparing the states and for verifying the files; 0 disables both
+     */
+    uint64_t check_interval_ms;
 };
 
 /* Options for replica_open. Everything they point to must outlive the replica. */
@@ -232,7 +235,7 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read);
  * up. */
 void replica_freshness(const struct replica *replica, struct replica_freshness *out);
 /* Returns whether the local store may be used. That is not the case after a crash, until this
- * server has caught up with a leader. */
+ * server has caught up with a leader, or while the store differs from the majority's. */
 bool replica_has_state(const struct replica *replica);
 /* Returns whether this server has applied everything that the leader has reported as committed,
  * including an entry of the leader's own term. Until then, the store may lack acknowledged writes,
@@ -390,6 +393,9 @@ struct replica_vitals {
     struct replica_peer peer;
     bool heard; /* this server has heard from the peer in the last few seconds */
     struct replica_condition condition; /* all zeros if the peer has not reported it */
+    /* within the last hour, its state has differed from the others', or it has found a damaged file
+     */
+    bool mismatch, damage;
 };
 /* Like replica_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */

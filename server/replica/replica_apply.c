@@ -17,6 +17,7 @@
 #include "kv/watch.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
+#include "server/replica/replica_compare.h"
 #include "server/replica/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_metrics.h"
@@ -56,7 +57,7 @@ enum {
 bool replica_apply_pending(const struct replica *replica)
 {
     return replica->apply_index > replica->apply.index && !replica->apply.stalled &&
-           !replica->apply.held;
+           !replica->apply.held && !replica->compare.differs;
 }
 
 /* Returns whether the local disk is too slow to wait for. */
@@ -218,6 +219,10 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         replica->apply.term = entry.term;
         *reached = index;
         bytes += entry.size;
+        if (replica_compare_wants(replica, &entry)) {
+            replica->apply.hash_index = index;
+            break;
+        }
         if (bytes + responses->size > REPLICA_ITERATION_APPLY_BYTES_MAX ||
             replica_apply_has_worked_enough(txn)) {
             break;
@@ -401,6 +406,9 @@ void replica_apply(struct replica *replica)
     replica_read_recheck(replica);
     replica_session_applied(replica);
     replica_read_tick(replica);
+    if (replica->apply.hash_index == replica->apply.index) {
+        replica_compare_start(replica);
+    }
     if (replica->options.data_dir == NULL && reached > REPLICA_ITERATION_APPLY_MAX) {
         char message[WAL_ERROR_BYTES_MAX];
 

@@ -40,6 +40,7 @@ struct replica_apply {
     uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
     raft_index slow_index; /* the last entry that needed too much work for the event loop */
+    raft_index hash_index; /* the last entry after which the state is to be hashed */
     struct replica_applying batch;
 };
 

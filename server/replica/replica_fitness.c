@@ -117,6 +117,9 @@ static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
     if (atomic_load(&replica->log.full) || replica->apply.failed) {
         return "it cannot write its Raft log or its state";
     }
+    if (replica->compare.differs) {
+        return "its state differs from that of the majority";
+    }
     if (replica_has_state(replica) && !state->outpaced && state->current_ms != 0 &&
         duration_since_ms(state->current_ms, now_ms) < limit_ms) {
         return NULL;

@@ -29,6 +29,7 @@
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_catch_up.h"
 #include "server/replica/replica_cluster.h"
+#include "server/replica/replica_compare.h"
 #include "server/replica/replica_disk.h"
 #include "server/replica/replica_early.h"
 #include "server/replica/replica_failure_report.h"
@@ -142,6 +143,7 @@ struct replica {
     struct replica_reads reads;                     /* replica_read.c */
     struct replica_apply apply;                     /* replica_apply.c */
     struct replica_rebuild rebuild;                 /* replica_rebuild.c */
+    struct replica_compare compare;                 /* replica_compare.c */
     struct replica_worker_job *worker_job;          /* replica_worker.c */
     struct replica_sessions sessions;               /* replica_session.c */
     struct replica_succession succession;           /* replica_succession.c */

@@ -10,6 +10,7 @@
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_volume.h"
 #include "server/replica/replica_write.h"
@@ -61,6 +62,7 @@ static void replica_metrics_contact(struct replica *replica, struct metrics *met
 void replica_metrics(struct replica *replica)
 {
     struct metrics *metrics = replica->options.metrics;
+    const struct message_state_report report = replica_state_report(replica);
     struct store_usage usage;
 
     metrics_gauge(metrics, METRIC_RAFT_APPLIED_INDEX, (double)replica->apply.index);
@@ -83,6 +85,8 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_STATE_BYTES_MAX, (double)replica_state_limit(replica));
     metrics_gauge(metrics, METRIC_STATE_DISK_FREE, (double)replica->space.volume.free_bytes);
     metrics_gauge(metrics, METRIC_STATE_DISK_RESERVE, (double)replica_volume_unit_bytes(replica));
+    metrics_gauge(metrics, METRIC_STATE_DAMAGE, report.damage);
+    metrics_gauge(metrics, METRIC_STATE_MISMATCH, report.mismatch);
     metrics_gauge(metrics, METRIC_STATE_FULL, replica->apply.failed ? 1 : 0);
     metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
                   (double)replica->snapshots.load_waits.bytes);

@@ -39,6 +39,17 @@ static struct replica_condition peer_status_condition(const struct replica *repl
                                       .disk_stalled = replica->disk.stalled};
 }
 
+struct message_state_report replica_state_report(const struct replica *replica)
+{
+    struct message_state_report report = replica->compare.own;
+
+    report.wanted_index = replica->compare.differs ? replica->apply.index : 0;
+    report.limit_bytes = replica_space_own_limit(replica);
+    report.mismatch = replica_now_ms(replica) < replica->compare.alarm_until_ms;
+    report.damage = replica_now_ms(replica) < replica->snapshots.alarm_until_ms;
+    return report;
+}
+
 static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_t type)
 {
     if (replica->scratch.failed) {
@@ -84,6 +95,7 @@ static void peer_status_send(struct replica *replica, raft_id to,
                              const struct message_peer_status *status)
 {
     const struct replica_condition condition = peer_status_condition(replica);
+    const struct message_state_report state = replica_state_report(replica);
 
     buffer_clear(&replica->scratch);
     message_put_peer_status(&replica->scratch, status);
@@ -91,6 +103,9 @@ static void peer_status_send(struct replica *replica, raft_id to,
     buffer_clear(&replica->scratch);
     message_put_vitals(&replica->scratch, &condition);
     peer_status_send_scratch(replica, to, MESSAGE_VITALS);
+    buffer_clear(&replica->scratch);
+    message_put_state_report(&replica->scratch, &state);
+    peer_status_send_scratch(replica, to, MESSAGE_STATE_REPORT);
     replica_primary_announce(replica);
     replica_acl_announce(replica, to);
     replica_feature_level_announce(replica, to);
@@ -223,6 +238,14 @@ void replica_on_vitals(struct replica *replica, raft_id from, struct slice paylo
     peer_status->has_vitals = message_get_vitals(payload, &peer_status->condition);
 }
 
+void replica_on_state_report(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_peer_status_of(replica, from) != NULL &&
+        !message_get_state_report(payload, &peer_status_slot(replica, from)->state)) {
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed report about a server's state");
+    }
+}
+
 void replica_on_unreached(struct replica *replica, raft_id from, struct slice payload)
 {
     if (replica_peer_status_of(replica, from) != NULL &&
@@ -278,6 +301,7 @@ bool replica_vitals_forget(struct replica *replica, raft_id id)
         peer_status_slot(replica, id)->knows_primary = false;
         peer_status_slot(replica, id)->accepted_level = 0;
         peer_status_slot(replica, id)->unreached.count = 0;
+        peer_status_slot(replica, id)->state = (struct message_state_report){0};
     }
     return had;
 }
@@ -295,16 +319,21 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
         (void)uuid_parse(slice_from_text(peers[i].id), &id);
         const struct replica_peer_status *peer_status =
             replica_peer_status_of(replica, peers_id(&id));
+        struct message_state_report state = {0};
 
         out[i] = (struct replica_vitals){.peer = peers[i]};
         if (peers_id(&id) == replica->id) {
             out[i].heard = true;
             out[i].condition = peer_status_condition(replica);
+            state = replica_state_report(replica);
         } else if (peer_status != NULL) {
             out[i].heard = peers[i].connected &&
                            replica_now_ms(replica) - peer_status->heard_ms < REPLICA_OUTAGE_MS;
             out[i].condition = peer_status->condition;
+            state = peer_status->state;
         }
+        out[i].mismatch = state.mismatch;
+        out[i].damage = state.damage;
     }
     return count;
 }

@@ -29,6 +29,7 @@ struct replica_peer_status {
     uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
     bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
     struct replica_condition condition;
+    struct message_state_report state; /* all zeros unless it was sent since the server connected */
     struct message_unreached unreached;
     /* The highest feature level that it accepts, or 0 if it has not said since it last connected.
      */
@@ -68,6 +69,10 @@ bool replica_peer_status_is_recent(const struct replica *replica,
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_STATE_REPORT from server `from`. */
+void replica_on_state_report(struct replica *replica, raft_id from, struct slice payload);
+/* Returns the report that this server sends. */
+struct message_state_report replica_state_report(const struct replica *replica);
 /* Handles a MESSAGE_UNREACHED from server `from`. */
 void replica_on_unreached(struct replica *replica, raft_id from, struct slice payload);
 /* Returns false if server `from` has reported that it cannot exchange messages with `to`. */
@@ -81,7 +86,7 @@ void replica_on_primary(struct replica *replica, raft_id from, struct slice payl
 void replica_on_feature_level(struct replica *replica, raft_id from, struct slice payload);
 /* Handles a MESSAGE_ACL from server `from`. */
 void replica_on_acl(struct replica *replica, raft_id from, struct slice payload);
-/* Sends this server's status to a server that has just connected. */
+/* Sends this server's status to server `id`, or to all servers if `id` is 0. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
 void replica_peer_status_tick(struct replica *replica, uint64_t now_ms);
 

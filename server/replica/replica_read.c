@@ -38,7 +38,7 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
 
 bool replica_has_state(const struct replica *replica)
 {
-    return replica->rebuild.phase == REBUILD_DONE;
+    return replica->rebuild.phase == REBUILD_DONE && !replica->compare.differs;
 }
 
 bool replica_is_caught_up(const struct replica *replica)
@@ -148,6 +148,7 @@ void replica_read(struct replica *replica, struct replica_read *read,
     const uint64_t renewal_ms = REPLICA_HEARTBEAT_MS / 2;
 
     if (consistency == REPLICA_DEFAULT && replica->role == RAFT_LEADER &&
+        !replica->compare.differs &&
         raft_lease_valid(replica->raft, replica_clock_ms(replica) + renewal_ms) &&
         raft_term_at(replica->raft, replica->apply.index) == replica->term &&
         replica->apply.index == raft_commit_index(replica->raft)) {
@@ -246,7 +247,7 @@ static bool read_serve(struct replica *replica)
     bool any = false;
     bool served = true;
 
-    while (served) {
+    while (served && !replica->compare.differs) {
         served = false;
         for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
              read = TAILQ_NEXT(read, entry)) {

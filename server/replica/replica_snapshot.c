@@ -14,6 +14,7 @@
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_bootstrap.h"
+#include "server/replica/replica_compare.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_read.h"
@@ -29,12 +30,13 @@ enum snapshot_step {
     SNAPSHOT_RECEIVE,
     SNAPSHOT_FINISH,
     SNAPSHOT_LOAD,
-    SNAPSHOT_COMPACT
+    SNAPSHOT_COMPACT,
+    SNAPSHOT_VERIFY
 };
 
 /* A slow snapshot operation that runs on a worker thread: writing a new snapshot, storing a
- * received chunk, verifying a received snapshot, loading one into the store, or compacting the
- * store. */
+ * received chunk, verifying a received snapshot, loading one into the store, compacting the store,
+ * or verifying the files. */
 struct replica_snapshot_work {
     uv_work_t request;
     struct replica *replica;
@@ -45,13 +47,22 @@ struct replica_snapshot_work {
     struct snapshot_writer *writer;
     struct snapshot_receive *receive;
     struct snapshot_meta meta;
+    struct snapshot_meta
+        unusable;       /* the snapshot to remove after a success, unless its index is 0 */
     struct buffer data; /* the received chunk, which belongs at `offset` in the file */
     uint64_t offset;
     uint64_t start_ms;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
+    bool log_damaged;
     int rc;
     struct errmsg err;
 };
+
+/* Returns false if the newest snapshot is damaged, or may have been taken from a wrong state. */
+static bool snapshot_is_usable(const struct replica *replica)
+{
+    return !replica->snapshots.damaged && !replica->compare.differs;
+}
 
 /* --- workers --- */
 
@@ -83,6 +94,22 @@ static int snapshot_store_chunk(struct replica_snapshot_work *work)
     return rc == SNAPSHOT_EINVAL ? SNAPSHOT_OK : rc;
 }
 
+/* Reads the Raft log and the newest snapshot from the disk. The log remembers its own damage. */
+static void snapshot_verify_files(struct replica_snapshot_work *work)
+{
+    char message[WAL_ERROR_BYTES_MAX];
+
+    work->log_damaged = !wal_verify(work->replica->wal, message);
+    if (work->log_damaged) {
+        log_write(LOG_ERROR, SNAPSHOT_LOG,
+                  "the Raft log is damaged, so a new snapshot replaces it; check the disk: %s",
+                  message);
+    }
+    if (work->meta.index > 0) {
+        work->rc = snapshot_verify(work->dir, &work->meta, &work->task, &work->err);
+    }
+}
+
 static void snapshot_on_work(uv_work_t *request)
 {
     struct replica_snapshot_work *work = request->data;
@@ -103,6 +130,14 @@ static void snapshot_on_work(uv_work_t *request)
     case SNAPSHOT_LOAD:
         work->rc = snapshot_load(work->dir, &work->meta, work->store, &work->task, &work->err);
         break;
+    case SNAPSHOT_VERIFY:
+        snapshot_verify_files(work);
+        break;
+    }
+    /* A new snapshot with the same index has taken the name of the unusable one. */
+    if (work->rc == SNAPSHOT_OK && work->unusable.index > 0 &&
+        work->unusable.index < work->meta.index) {
+        (void)snapshot_remove(work->dir, &work->unusable, &work->err); /* It only takes space. */
     }
 }
 
@@ -111,6 +146,7 @@ static void snapshot_received(struct replica *replica, struct replica_snapshot_w
 static void snapshot_finished(struct replica *replica, struct replica_snapshot_work *work);
 static void snapshot_loaded(struct replica *replica, struct replica_snapshot_work *work);
 static void snapshot_compacted(struct replica *replica, const struct replica_snapshot_work *work);
+static void snapshot_verified(struct replica *replica, const struct replica_snapshot_work *work);
 
 static void snapshot_on_worked(uv_work_t *request, int status)
 {
@@ -133,6 +169,9 @@ static void snapshot_on_worked(uv_work_t *request, int status)
             break;
         case SNAPSHOT_COMPACT:
             snapshot_compacted(replica, work);
+            break;
+        case SNAPSHOT_VERIFY:
+            snapshot_verified(replica, work);
             break;
         case SNAPSHOT_LOAD:
             snapshot_loaded(replica, work);
@@ -175,6 +214,9 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     work->receive = receive;
     if (meta != NULL) {
         work->meta = *meta;
+    }
+    if ((step == SNAPSHOT_TAKE || step == SNAPSHOT_FINISH) && !snapshot_is_usable(replica)) {
+        work->unusable = replica->snapshots.newest;
     }
     if (message != NULL) {
         work->offset = message->offset;
@@ -300,17 +342,21 @@ static void snapshot_trim_log(struct replica *replica)
 }
 
 /* Drops the oldest segments if the entries that the newest snapshot contains take more than their
- * share of the volume. This limit takes precedence over trailing_logs. */
+ * share of the volume, or if one of them is damaged. This takes precedence over trailing_logs. */
 static void snapshot_trim_for_space(struct replica *replica)
 {
     const raft_index newest = replica->snapshots.newest.index;
     /* A snapshot that was received but not installed is ahead of the applied entries. */
     const raft_index last = newest < replica->apply.index ? newest : replica->apply.index;
-    const raft_index first =
-        wal_first_within(replica->wal, last, replica_volume_share_bytes(replica));
+    const raft_index intact = wal_first_intact(replica->wal);
+    raft_index first = wal_first_within(replica->wal, last, replica_volume_share_bytes(replica));
     char message[WAL_ERROR_BYTES_MAX];
 
-    if (first > wal_first_index(replica->wal) &&
+    if (first < intact && intact <= last + 1) {
+        first = intact;
+    }
+    /* A damaged segment may hold no entry. */
+    if (first > 0 && (first > wal_first_index(replica->wal) || first == intact) &&
         raft_compact(replica->raft, first - 1) == RAFT_OK) {
         /* This fails only after a write error, which stops the server. */
         (void)wal_trim(replica->wal, first, message);
@@ -332,6 +378,7 @@ static void snapshot_taken(struct replica *replica, struct replica_snapshot_work
     }
     atomic_store(&replica->volume.snapshot_failed, false);
     replica->snapshots.newest = work->meta;
+    replica->snapshots.damaged = false;
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_PERSIST,
                     uv_hrtime() - work->start_ns);
     log_write(LOG_INFO, SNAPSHOT_LOG, "snapshot taken: index=%llu term=%llu bytes=%llu",
@@ -385,6 +432,18 @@ static bool snapshot_is_due(const struct replica *replica)
     return log_bytes >= newest->bytes / REPLICA_SNAPSHOT_PER_LOG;
 }
 
+/* Returns true if a snapshot of the current state would replace a damaged file on this server, or
+ * the state of another one. */
+static bool snapshot_repairs(const struct replica *replica)
+{
+    const raft_index newest = replica->snapshots.newest.index, applied = replica->apply.index;
+    const raft_index wanted = replica_compare_wanted_index(replica);
+    const raft_index intact = wal_first_intact(replica->wal);
+
+    return (replica->snapshots.damaged && newest <= applied) ||
+           (newest < wanted && wanted <= applied) || (newest + 1 < intact && intact <= applied + 1);
+}
+
 /* Returns true if the next attempt must wait for the snapshot interval, because the last one failed
  * only recently or another one would not fit. */
 static bool snapshot_backs_off(const struct replica *replica, uint64_t now_ms)
@@ -408,7 +467,8 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     } else if (snapshot_backs_off(replica, now_ms)) {
         return;
     }
-    if (!(interval_ended && snapshot_is_due(replica)) && !snapshot_is_urgent(replica, now_ms)) {
+    if (!(interval_ended && snapshot_is_due(replica)) && !snapshot_is_urgent(replica, now_ms) &&
+        !snapshot_repairs(replica)) {
         return;
     }
     configuration = raft_configuration_at(replica->raft, replica->apply.index);
@@ -424,6 +484,38 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     }
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_CREATE, uv_hrtime() - start_ns);
     snapshot_start(replica, SNAPSHOT_TAKE, writer, NULL, NULL, NULL);
+}
+
+/* --- verifying --- */
+
+/* The next start depends on the files, so damage must be found while the state can replace them. */
+static void snapshot_consider_verifying(struct replica *replica, uint64_t now_ms)
+{
+    const struct replica_snapshots *snapshots = &replica->snapshots;
+    const uint64_t bytes = wal_disk_bytes(replica->wal) + snapshots->newest.bytes;
+    const uint64_t interval_ms =
+        replica->options.limits.check_interval_ms * (1 + bytes / REPLICA_VERIFY_BYTES_PER_INTERVAL);
+
+    if (interval_ms != 0 && duration_since_ms(snapshots->verified_ms, now_ms) >= interval_ms &&
+        snapshots->work == NULL && snapshots->fetch.from == 0 && !replica->disk.stalled) {
+        snapshot_start(replica, SNAPSHOT_VERIFY, NULL, NULL, &snapshots->newest, NULL);
+    }
+}
+
+static void snapshot_verified(struct replica *replica, const struct replica_snapshot_work *work)
+{
+    struct replica_snapshots *snapshots = &replica->snapshots;
+
+    snapshots->verified_ms = replica_now_ms(replica);
+    snapshots->damaged = work->rc != SNAPSHOT_OK && work->rc != SNAPSHOT_ENOMEM;
+    if (snapshots->damaged) {
+        log_write(LOG_ERROR, SNAPSHOT_LOG,
+                  "the snapshot is damaged, so a new one replaces it; check the disk: %s",
+                  work->err.text);
+    }
+    if (snapshots->damaged || work->log_damaged) {
+        snapshots->alarm_until_ms = snapshots->verified_ms + REPLICA_ALARM_MS;
+    }
 }
 
 /* --- compacting --- */
@@ -532,7 +624,8 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
         return;
     }
     /* The peer repeats a request that gets no response. */
-    if (newest->index == 0 || replica->snapshots.send_count == RAFT_SERVERS_MAX) {
+    if (newest->index == 0 || !snapshot_is_usable(replica) ||
+        replica->snapshots.send_count == RAFT_SERVERS_MAX) {
         return;
     }
     struct snapshot_send *send = calloc(1, sizeof(*send));
@@ -604,7 +697,7 @@ void replica_snapshot_want(struct replica *replica, raft_id from, raft_index ind
         return;
     }
     if (now_ms >= replica->snapshots.fetch_log_ms) {
-        log_write(LOG_INFO, SNAPSHOT_LOG, "fetching a snapshot from the leader: index>=%llu",
+        log_write(LOG_INFO, SNAPSHOT_LOG, "fetching a snapshot from another server: index>=%llu",
                   (unsigned long long)index);
     }
     assert(replica->snapshots.fetch.receive == NULL);
@@ -675,7 +768,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
                                .snapshot = {.index = work->meta.index,
                                             .term = work->meta.term,
                                             .configuration = &work->meta.configuration}};
-    int rc;
+    int rc = RAFT_OK;
 
     assert(replica->snapshots.fetch.from == 0);
     assert(replica->snapshots.load_waits.index == 0);
@@ -684,14 +777,18 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
                   work->err.text);
         return;
     }
-    if (work->meta.index >
-        /* This server may have taken a newer snapshot in the meantime. */
-        replica->snapshots.newest.index) {
+    /* This server may have taken a newer snapshot in the meantime. */
+    if (work->meta.index >= replica->snapshots.newest.index) {
         replica->snapshots.newest = work->meta;
+        replica->snapshots.damaged = false;
         wal_snapshot_synced(replica->wal, work->meta.index, work->meta.term);
     }
-    if (!raft_snapshot_wanted(replica->raft, work->meta.index, work->meta.term) ||
-        work->meta.index <= replica->apply.index) {
+    /* A repair replaces only the state, and keeps the log. */
+    const bool repairs = replica->compare.differs && work->meta.index >= replica->apply.index &&
+                         work->meta.index <= replica->apply_index;
+
+    if (!repairs && (!raft_snapshot_wanted(replica->raft, work->meta.index, work->meta.term) ||
+                     work->meta.index <= replica->apply.index)) {
         /* Log replication has caught up during the fetch, so the snapshot need not be installed. */
         return;
     }
@@ -705,7 +802,9 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
      * is harmless, because the snapshot contains the same writes. */
     (void)replica_apply_flush(replica);
     replica_apply_hold(replica, true);
-    replica_step(replica, &event, &rc);
+    if (!repairs) {
+        replica_step(replica, &event, &rc);
+    }
     if (rc != RAFT_OK) {
         replica_apply_hold(replica, false);
         log_write(LOG_WARN, SNAPSHOT_LOG, "the snapshot is not needed any more: %s",
@@ -733,7 +832,7 @@ static void snapshot_load_later(struct replica *replica, const struct replica_sn
 static void snapshot_loaded(struct replica *replica, struct replica_snapshot_work *work)
 {
     assert(replica->apply.held);
-    assert(work->meta.index > replica->apply.index);
+    assert(work->meta.index >= replica->apply.index);
     assert(work->meta.index <= replica->apply_index);
     if (work->rc == SNAPSHOT_EFULL || work->rc == SNAPSHOT_ENOMEM) {
         snapshot_load_later(replica, work);
@@ -747,6 +846,7 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
     log_write(LOG_INFO, SNAPSHOT_LOG, "snapshot installed: index=%llu term=%llu",
               (unsigned long long)work->meta.index, (unsigned long long)work->meta.term);
     replica_apply_advance(replica, work->meta.index, work->meta.term);
+    replica_compare_replaced(replica);
     replica_session_replaced(replica);
     replica_apply_hold(replica, false);
     memset(&replica->snapshots.load_waits, 0, sizeof(replica->snapshots.load_waits));
@@ -782,12 +882,13 @@ void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
         replica->snapshots.work == NULL) {
         snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->snapshots.load_waits, NULL);
     }
-    if (!replica->apply.held) {
+    if (!replica->apply.held && snapshot_is_usable(replica)) {
         snapshot_trim_for_space(replica);
     }
-    if (replica->snapshots.work == NULL && !replica->apply.held) {
+    if (replica->snapshots.work == NULL && !replica->apply.held && !replica->compare.differs) {
         snapshot_consider(replica, now_ms);
     }
+    snapshot_consider_verifying(replica, now_ms);
 }
 
 /* Cancels the snapshot job and waits for all worker threads. The workers use the store, and the
@@ -816,6 +917,7 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err)
     if (data_dir == NULL) {
         return 0;
     }
+    replica->snapshots.verified_ms = replica_now_ms(replica);
     archive_clean(data_dir);
     (void)snprintf(path, sizeof(path), "%s/snapshots", data_dir);
     rc = snapshot_dir_open(path, &replica->snapshots.dir, err);

@@ -29,6 +29,9 @@ enum {
     REPLICA_COMPACT_BYTES_MAX = 512 * 1024 * 1024,
     /* The pages must stay free for this long, so that a burst of writes can reuse them. */
     REPLICA_COMPACT_DELAY_MS = 5000,
+    /* The interval between verifications grows by check_interval_ms for each such amount of files.
+     */
+    REPLICA_VERIFY_BYTES_PER_INTERVAL = 32 * 1024 * 1024,
 };
 
 /* Taking, receiving and installing snapshots. */
@@ -52,6 +55,9 @@ struct replica_snapshots {
         struct snapshot_receive *receive; /* NULL at first, and while a worker stores a chunk */
         uint64_t requested_ms;
     } fetch;
+    uint64_t verified_ms;    /* when the files were last verified, or the server started */
+    bool damaged;            /* the file of `newest` is damaged or missing */
+    uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
     uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
     uint64_t sent_ms;        /* when a chunk was last sent to another server, or 0 */

@@ -149,6 +149,11 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (replica->role == RAFT_LEADER && !replica_feature_level_permits(replica, command)) {
         return REPLICA_EUPGRADING;
     }
+    /* This server could not compute the result. A leader's own commands, such as the end of a
+     * session, may also rest on its wrong state. */
+    if (replica->compare.differs) {
+        return REPLICA_ENOLEADER;
+    }
     replica_space_check(replica, command.size);
     if (atomic_load(&replica->log.full)) {
         return REPLICA_ELOGFULL;
@@ -200,7 +205,7 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed proposal");
         return;
     }
-    if (replica->role != RAFT_LEADER) {
+    if (replica->role != RAFT_LEADER || replica->compare.differs) {
         write_respond_remote(replica, &batch, MESSAGE_NOT_LEADER, REPLICA_OK, 0, 0);
         return;
     }

@@ -105,7 +105,16 @@ static void server_on_nodes_changed(struct watch *watch)
 
 static struct replica_limits server_replica_limits(const struct config *config)
 {
-    return (struct replica_limits){.snapshot_threshold = config->reloadable.raft_snapshot_threshold,
+    enum { CHECK_MS_MIN = 5 * 1000, CHECK_MS_MAX = 60 * 1000 };
+    uint64_t check_ms = 2 * (uint64_t)config->reloadable.raft_snapshot_interval_ms;
+
+    if (check_ms < CHECK_MS_MIN) {
+        check_ms = CHECK_MS_MIN;
+    } else if (check_ms > CHECK_MS_MAX) {
+        check_ms = CHECK_MS_MAX;
+    }
+    return (struct replica_limits){.check_interval_ms = check_ms,
+                                   .snapshot_threshold = config->reloadable.raft_snapshot_threshold,
                                    .snapshot_interval_ms =
                                        config->reloadable.raft_snapshot_interval_ms,
                                    .trailing_logs = config->reloadable.raft_trailing_logs};

@@ -90,6 +90,8 @@ int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct 
  * unfinished file that a crashed writer left. Damaged snapshots are not removed. This function must
  * not be called while a snapshot is being written. Stops at the first I/O error. */
 int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err);
+/* Removes the snapshot that `meta` identifies, if it exists. Fails with SNAPSHOT_EIO. */
+int snapshot_remove(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct errmsg *err);
 
 /* --- Writing --- */
 
@@ -125,9 +127,9 @@ int snapshot_write(struct snapshot_dir *dir, struct store *store,
  * else may write to the store during the call. `task` may be NULL. */
 int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct store *store,
                   struct snapshot_task *task, struct errmsg *err);
-/* Verifies every byte of the snapshot that `meta` identifies. Fails with SNAPSHOT_ECORRUPT if the
- * file is damaged, SNAPSHOT_EFORMAT if its format is newer, or SNAPSHOT_ENOTFOUND if it is missing.
- * Worker thread only. `task` may be NULL. */
+/* Verifies every byte of the snapshot that `meta` identifies, bypassing the page cache. Fails with
+ * SNAPSHOT_ECORRUPT if the file is damaged, SNAPSHOT_EFORMAT if its format is newer, or
+ * SNAPSHOT_ENOTFOUND if it is missing. Worker thread only. `task` may be NULL. */
 int snapshot_verify(struct snapshot_dir *dir, const struct snapshot_meta *meta,
                     struct snapshot_task *task, struct errmsg *err);
 

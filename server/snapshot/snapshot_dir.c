@@ -333,9 +333,16 @@ static int snapshot_prune_visit(void *context, const char *name, struct errmsg *
                : SNAPSHOT_OK;
 }
 
-int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err)
+int snapshot_remove(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct errmsg *err)
 {
     char name[SNAPSHOT_NAME_BYTES_MAX];
+
+    snapshot_name(meta, SNAPSHOT_NAME_WHOLE, name);
+    return snapshot_dir_remove(dir, name, err);
+}
+
+int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err)
+{
     size_t count = 0;
 
     int rc = snapshot_dir_visit(dir, snapshot_prune_visit, dir, err);
@@ -348,8 +355,7 @@ int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err)
     }
     rc = snapshot_list(dir, list, SNAPSHOT_LIST_MAX, &count, err);
     for (size_t i = keep; rc == SNAPSHOT_OK && i < count; i++) {
-        snapshot_name(&list[i], SNAPSHOT_NAME_WHOLE, name);
-        rc = snapshot_dir_remove(dir, name, err);
+        rc = snapshot_remove(dir, &list[i], err);
     }
     free(list);
     return rc;

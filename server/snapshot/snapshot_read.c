@@ -3,6 +3,7 @@
  * the offset. */
 
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <string.h>
 
@@ -160,6 +161,10 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *di
     assert(strlen(name) < sizeof(reader->name));
     memcpy(reader->name, name, strlen(name) + 1);
     reader->fd = ops->open(ops->context, dir->fd, name, SNAPSHOT_OPEN_READ);
+    if (reader->fd == -EMFILE || reader->fd == -ENFILE) {
+        return errmsg_set(err, SNAPSHOT_ENOMEM, "%s/%s: open: %s", dir->path, name,
+                          strerror(-reader->fd));
+    }
     if (reader->fd < 0) {
         return errmsg_set(err, reader->fd == -ENOENT ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
                           "%s/%s: open: %s", dir->path, name, strerror(-reader->fd));
@@ -363,6 +368,9 @@ int snapshot_verify(struct snapshot_dir *dir, const struct snapshot_meta *meta,
     int rc = snapshot_reader_open_meta(&reader, dir, meta, task, err);
 
     if (rc == SNAPSHOT_OK) {
+        if (dir->ops == &snapshot_ops_default) {
+            (void)posix_fadvise(reader.fd, 0, 0, POSIX_FADV_DONTNEED); /* It is only advice. */
+        }
         rc = snapshot_reader_drain(&reader);
         snapshot_reader_close(&reader);
     }

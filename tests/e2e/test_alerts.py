@@ -9,6 +9,7 @@ import urllib.request
 
 from cluster import ROOT, Cluster, blocks, wait_for
 from patroni_records import Member
+from test_damage import TEXT, flip, flip_in_memory
 from test_disk import SmallDisk, build_shim, shimmed  # noqa: F401, a fixture
 from test_tls import CertificateAuthority
 
@@ -62,6 +63,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         3,
         **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]),
         **ca.files("server"),
+        raft_snapshot_interval="2s",
         limits={"state_max_size": 100 << 20},
         ports={"serf_wan": 8302}
     )
@@ -118,6 +120,11 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         )
         assert two.reload()[0] == 200
         fire("Certificate BackupOverdue")
+        two.store("marked", TEXT)
+        cluster.wait_equal(60)
+        flip_in_memory(two)
+        flip(next(pathlib.Path(three.data_dir).glob("raft/*.wal")))
+        fire("StateMismatch Damage")
         for number in range(104):
             one.store("large/%d" % number, "v" * 512000)
         fire("StateLarge")

@@ -3,6 +3,7 @@ release in one cluster."""
 import json
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import uuid
@@ -13,6 +14,9 @@ import dns.query
 import pytest
 
 from cluster import BINARY, DNS_PORT, ROOT, SERVER_PORT, Cluster, Server, wait_for
+from patroni_records import Member
+from test_damage import TEXT, flip_in_memory
+from test_rebuild import take_snapshot
 
 pytestmark = pytest.mark.deep
 
@@ -456,6 +460,29 @@ def test_each_version_installs_the_snapshots_of_the_other(former):
         return_late(first, BINARY)
         restart(second, BINARY)
         return_late(last, former)
+
+
+@pytest.mark.deep
+def test_servers_that_rebuild_in_different_ways_have_the_same_hash(former):
+    """One server loads a snapshot of the last release, and two replay the whole log. The damage at
+    the end is repaired only if the hashes of the first two servers are equal."""
+    often = {"raft_snapshot_interval": "100ms"}
+    with Cluster(3, {**CALM, **often}, binary=former) as cluster:
+        cluster.wait_members()
+        first, second, last = cluster.servers
+        restart(first, former, raft_snapshot_threshold=20)
+        Member(first, "pg", 1, "primary").lead()
+        assert accepts_unusual_writes(first)
+        first.store("key", TEXT)
+        take_snapshot(first)
+        for server in cluster.servers:
+            restart(server, BINARY)
+        wait_raised(cluster.servers)
+        assert "loading the state" in recent_log(first) and "loading the state" not in second.log()
+        assert "differ" not in last.log()
+        flip_in_memory(last)
+        wait_for("the repair", lambda: "snapshot installed" in recent_log(last), 60)
+        assert not re.search("differ|malformed", first.log() + second.log())
 
 
 def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):

@@ -193,8 +193,8 @@ struct config {
      * those apply instead. */
     struct autopilot_config autopilot;
     uint64_t session_ttl_min_ns; /* the shortest TTL that a session may have; default 10 s */
-    /* limits.state_max_size, a Proconsul extension: the maximum logical size of the state; default
-     * 16 GiB */
+    /* limits.state_max_size, a Proconsul extension: the maximum logical size of the state; 0 if it
+     * follows from the memory and the volumes */
     uint64_t state_bytes_max;
     char *pid_file;             /* NULL if not set */
     char *log_file;             /* NULL if not set */

@@ -191,7 +191,7 @@ const struct config_key config_keys[] = {
     {"limits.http_max_request_body_size", CONFIG_INT, CONFIG_IGNORED,
      "this limit is fixed; see docs/reference/limits.md"},
     {"limits.state_max_size", CONFIG_INT, CONFIG_HONOURED, FIELD(state_bytes_max),
-     .initial = INT64_C(16) << 30, RANGE(1 << 20, INT64_C(1) << 46)},
+     RANGE(1 << 20, INT64_C(1) << 46)},
     {"limits.txn_max_req_len", CONFIG_INT, CONFIG_HONOURED, FIELD(reloadable.txn_request_bytes_max),
      .initial = KV_VALUE_BYTES_MAX_DEFAULT, RANGE(1, CONFIG_KV_VALUE_BYTES_LIMIT), .reloads = true,
      .reported = "TxnMaxReqLen"},

@@ -51,7 +51,7 @@ struct replica_options {
     /* If a write to the leader's Raft log is still not on disk after this long, the leader
      * transfers leadership to another server. 0 disables the check. */
     uint32_t disk_stall_timeout_ms;
-    uint64_t state_bytes_max;          /* size limit of the store */
+    uint64_t state_bytes_max;          /* size limit of the state; 0 derives one */
     struct autopilot_config autopilot; /* initial settings for a new cluster */
     struct replica_limits limits;
     /* whether this server records events in the journal, the cluster's event history */

@@ -490,7 +490,7 @@ void replica_feature_level_start(struct replica *replica, struct buffer *out)
     /* A server of version 0.5.0 applies the rules of level 4 until a level is stored, so this
      * command must precede all writes of clients. */
     if (level > replica->feature_level.cluster || !replica->feature_level.stored) {
-        command_encode_state_limit(out, level, replica_space_own_limit(replica));
+        command_encode_state_limit(out, level, replica_space_new_limit(replica));
     }
 }
 
@@ -504,31 +504,17 @@ static void level_on_proposed(void *context, enum replica_error error,
     (void)result;
     assert(replica->feature_level.proposing);
     replica->feature_level.proposing = false;
+    replica_space_read_state(replica);
 }
 
-/* Proposes `level` together with this server's size limit for the state. */
+/* Proposes `level` together with any new size limit for the state. */
 static void level_propose(struct replica *replica, enum feature_level level)
 {
     buffer_clear(&replica->command);
-    command_encode_state_limit(&replica->command, level, replica_space_own_limit(replica));
+    command_encode_state_limit(&replica->command, level, replica_space_new_limit(replica));
     if (!replica->command.failed) {
         replica->feature_level.proposing = true;
         replica_propose(replica, buffer_slice(&replica->command), level_on_proposed, replica);
-    }
-}
-
-/* Makes this leader's limits.state_max_size the limit of the cluster. */
-static void level_sweep_state_limit(struct replica *replica)
-{
-    struct replica_feature_levels *levels = &replica->feature_level;
-
-    if (levels->limit_term == replica->term || !replica_space_read_state(replica)) {
-        return;
-    }
-    if (replica->space.state.limit_bytes == replica_space_own_limit(replica)) {
-        levels->limit_term = replica->term;
-    } else {
-        level_propose(replica, levels->cluster);
     }
 }
 
@@ -541,7 +527,9 @@ void replica_feature_level_sweep(struct replica *replica)
         levels->proposing) {
         return;
     }
-    level_sweep_state_limit(replica);
+    if (replica_space_new_limit(replica) != 0) {
+        level_propose(replica, level);
+    }
     if (level >= FEATURE_LEVEL_MAX || levels->proposing) {
         return;
     }

@@ -14,7 +14,6 @@ struct replica_feature_levels {
     /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
     enum feature_level cluster;
     bool stored; /* The store has a level. That is not so for the first entries of a log. */
-    raft_term limit_term; /* the last term in which this leader found its size limit in the state */
     bool proposing;
     /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
     struct raft_configuration configuration; /* the last one that was searched for removals */

@@ -24,6 +24,7 @@
 #include "server/replica/replica_rebuild.h"
 #include "server/replica/replica_recover.h"
 #include "server/replica/replica_snapshot.h"
+#include "server/replica/replica_space.h"
 #include "server/replica/replica_volume.h"
 
 /* The store may take this many quarters of the memory. A write that needs more fails with an error,
@@ -287,6 +288,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         return rc;
     }
     replica_volume_check_state(replica);
+    replica_space_check(replica, 0);
     log_write(LOG_INFO, REPLICA_LOG,
               "log opened: first_index=%llu last_index=%llu term=%llu applied_index=%llu",
               (unsigned long long)state.first_index, (unsigned long long)state.last_index,

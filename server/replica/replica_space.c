@@ -14,6 +14,7 @@
 #include "server/base/log.h"
 #include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_volume.h"
 
 /* A leader that is out of space keeps trying to transfer leadership, and doubles the delay after
@@ -27,13 +28,73 @@ enum { SPACE_REPORT_WAIT_MS = 3 * REPLICA_SWEEP_MS };
 /* The state counts as large once ordinary writes have used all but this fraction of their space. */
 enum { SPACE_LARGE_DIVISOR = 10 };
 
+enum {
+    /* By default, the state may take this fraction of the memory and of the volume. A restore needs
+     * several copies of it in both, and LMDB's pages can be half empty. */
+    SPACE_LIMIT_DIVISOR = 8,
+    /* A default limit that falls leaves room for this fraction of the state, and for this size. */
+    SPACE_ROOM_DIVISOR = 4,
+    SPACE_ROOM_BYTES = 1024 * 1024,
+    /* A smaller change of the default is ignored. The size of a ZFS volume changes all the time. */
+    SPACE_CHANGE_DIVISOR = 16,
+};
+
+static uint64_t space_lower(uint64_t a, uint64_t b)
+{
+    return a < b ? a : b;
+}
+
 /* --- the replicated limit --- */
 
 uint64_t replica_space_own_limit(const struct replica *replica)
 {
-    const uint64_t configured = replica->options.state_bytes_max;
+    if (replica->options.state_bytes_max != 0) {
+        return replica->options.state_bytes_max;
+    }
+    return space_lower(replica->memory_bytes, replica->space.volume.size_bytes) /
+           SPACE_LIMIT_DIVISOR;
+}
 
-    return configured != 0 ? configured : replica->memory_bytes / 8;
+/* Returns the lowest limit of all servers. One that has reported none counts with `assumed`. */
+static uint64_t space_lowest_limit(const struct replica *replica, uint64_t assumed)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    uint64_t lowest = replica_space_own_limit(replica);
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
+
+        if (peer != NULL && peer->state.limit_bytes != 0) {
+            lowest = space_lower(lowest, peer->state.limit_bytes);
+        } else if (id != replica->id) {
+            lowest = space_lower(lowest, assumed);
+        }
+    }
+    return lowest;
+}
+
+uint64_t replica_space_new_limit(const struct replica *replica)
+{
+    const struct state_size *state = &replica->space.state;
+    const uint64_t configured = replica->options.state_bytes_max, current = state->limit_bytes;
+
+    if (configured != 0) {
+        return configured == current ? 0 : configured;
+    }
+    /* The size must be recent. A new leader may still have much of its log to apply. */
+    if (replica->space.state_term != replica->term) {
+        return 0;
+    }
+    const uint64_t ceiling = current != 0 ? current : UINT64_MAX;
+    const uint64_t needed = state->bytes + state->bytes / SPACE_ROOM_DIVISOR + SPACE_ROOM_BYTES;
+    const uint64_t margin = current / SPACE_CHANGE_DIVISOR;
+    uint64_t limit = space_lowest_limit(replica, ceiling);
+
+    if (limit < ceiling && limit < needed) {
+        limit = space_lower(needed, ceiling);
+    }
+    return limit < current - margin || limit > current + margin ? limit : 0;
 }
 
 uint64_t replica_state_limit(const struct replica *replica)
@@ -43,20 +104,20 @@ uint64_t replica_state_limit(const struct replica *replica)
     return limit_bytes != 0 ? limit_bytes : replica_space_own_limit(replica);
 }
 
-bool replica_space_read_state(struct replica *replica)
+void replica_space_read_state(struct replica *replica)
 {
     struct replica_space *space = &replica->space;
     struct state_size state;
     struct store_txn txn;
 
     if (store_read_begin(replica->store, &txn) != STORE_OK) {
-        return false;
+        return;
     }
     const int rc = state_size_get(&txn, &state);
 
     store_read_end(&txn);
     if (rc != STORE_OK) {
-        return false;
+        return;
     }
     const uint64_t usable = state_reserve_start(state.limit_bytes);
     const bool large = state.bytes > usable - usable / SPACE_LARGE_DIVISOR;
@@ -70,10 +131,15 @@ bool replica_space_read_state(struct replica *replica)
                   (unsigned long long)state.bytes, (unsigned long long)state.limit_bytes);
     }
     space->state = state;
-    atomic_store(&replica->volume.state_bytes, state.bytes);
+    /* The logical size omits the journal, which the last snapshot includes. */
+    const uint64_t snapshot_bytes =
+        space_lower(replica->snapshots.newest.bytes, space->usage.used_bytes);
+
+    atomic_store(&replica->volume.state_bytes,
+                 state.bytes > snapshot_bytes ? state.bytes : snapshot_bytes);
     space->state_index = replica->apply.index;
+    space->state_term = replica->apply.term;
     space->state_large = large;
-    return true;
 }
 
 /* --- this server --- */
@@ -87,9 +153,10 @@ bool replica_space_spares(struct replica *replica, struct slice command)
 {
     struct store_txn txn;
 
-    /* Patroni may use the first half of the disk's reserve. */
-    if (replica->space.volume.free_bytes < replica_volume_unit_bytes(replica) / 2 ||
-        store_read_begin(replica->store, &txn) != STORE_OK) {
+    if (command_type_of(command) == COMMAND_ACL) {
+        return true;
+    }
+    if (store_read_begin(replica->store, &txn) != STORE_OK) {
         return false;
     }
     const bool serves = command_serves_patroni(&txn, command);
@@ -117,9 +184,9 @@ void replica_space_check(struct replica *replica, size_t bytes)
     space->volume = replica_volume_measure(replica);
     store_usage(replica->store, &usage);
     space->usage = usage;
-    full = space->volume.free_bytes < unit_bytes;
-    space->low = space->volume.free_bytes < 2 * unit_bytes;
-    assert(!full || space->low);
+    /* The size limit normally prevents this, unless it is too high or the volume is shared. */
+    full = space->volume.free_bytes < unit_bytes || !replica_volume_fits_state(replica);
+    space->low = full || space->volume.free_bytes < 2 * unit_bytes;
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
                   full ? "the store is almost full, so this server refuses writes while it is the "
@@ -242,9 +309,11 @@ void replica_space_tick(struct replica *replica, uint64_t now_ms)
 
     replica_space_check(replica, 0);
     replica_space_report_change(replica);
-    /* A read would commit the open transaction early. After an error, the next tick tries again. */
-    if (space->state_index != replica->apply.index && !replica->apply.batch.open) {
-        (void)replica_space_read_state(replica);
+    /* A read must not commit the open transaction early. After an error, the next tick tries again.
+     */
+    if (space->state_index != replica->apply.index &&
+        (!replica->apply.batch.open || now_ms >= replica->apply.batch.due_ms)) {
+        replica_space_read_state(replica);
     }
     if (!space_is_full(replica)) {
         if (space->retry_ms < now_ms + SPACE_REPORT_WAIT_MS) {

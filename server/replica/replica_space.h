@@ -13,9 +13,6 @@ enum {
        refuses writes that add data. The free space is measured this many times while writes of that
        size are accepted. */
     REPLICA_CHECKS_PER_RESERVE = 16,
-    /* The free space for the store is measured again as soon as this many bytes of writes have been
-     * accepted since the last measurement. */
-    REPLICA_UNCHECKED_BYTES = 4 * 1024 * 1024,
 };
 
 struct replica_space {
@@ -26,9 +23,9 @@ struct replica_space {
     struct volume volume;     /* the volume of the log at checked_ms */
     struct state_size state;  /* the replicated size and limit, as of entry state_index */
     raft_index state_index;
+    raft_term state_term;
     bool state_large; /* the state is close to its replicated limit */
-    /* The leader refuses writes that add data, because its disk is almost full. Below feature level
-     * 5, it also does so close to its own limits.state_max_size. */
+    /* The leader refuses writes that add data, because its disk is almost full. */
     bool store_full;
     bool low;       /* free space is below twice the space reserved for deletions */
     bool announced; /* this server has told the other servers that it is short of disk space */
@@ -50,10 +47,12 @@ void replica_space_grown(struct replica *replica, int64_t bytes);
 /* Returns whether the leader may append `command`, which adds data, while space.store_full is
  * set. */
 bool replica_space_spares(struct replica *replica, struct slice command);
-/* Updates space.state from the store. Returns false if the store cannot be read. */
-bool replica_space_read_state(struct replica *replica);
-/* Returns this server's limits.state_max_size in bytes. */
+/* Updates space.state from the store, unless that cannot be read. */
+void replica_space_read_state(struct replica *replica);
+/* Returns this server's limits.state_max_size, or the size that its memory and volume allow. */
 uint64_t replica_space_own_limit(const struct replica *replica);
+/* Returns the size limit in bytes that this leader should write to the log, or 0 to keep it. */
+uint64_t replica_space_new_limit(const struct replica *replica);
 /* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);
 void replica_space_forget(struct replica *replica, raft_id id);

@@ -139,6 +139,17 @@ bool replica_volume_fits_snapshot(const struct replica *replica, uint64_t log_by
            log_bytes + atomic_load(&replica->volume.state_bytes);
 }
 
+bool replica_volume_fits_state(const struct replica *replica)
+{
+    const uint64_t state_bytes = atomic_load(&replica->volume.state_bytes);
+    const uint64_t growth_bytes = volume_subtract(state_bytes, replica->snapshots.newest.bytes);
+    /* The log reaches a quarter of the state before a snapshot starts, and grows until it ends. */
+    const uint64_t log_bytes =
+        VOLUME_LOG_UNITS * replica_volume_unit_bytes(replica) + state_bytes / 2;
+
+    return replica_volume_fits_snapshot(replica, log_bytes + growth_bytes);
+}
+
 struct wal_allowance replica_volume_on_allocate(void *context, uint64_t log_bytes)
 {
     struct replica *replica = context;

@@ -14,7 +14,7 @@ struct replica_volume {
     atomic_uint_fast64_t unit_bytes; /* see kv/util/volume.h */
     /* the size of the log plus the free space, at the last measurement; UINT64_MAX if unknown */
     atomic_uint_fast64_t capacity_bytes;
-    atomic_uint_fast64_t state_bytes; /* logical size of the state; set by replica_space.c */
+    atomic_uint_fast64_t state_bytes; /* expected size of a snapshot; set by replica_space.c */
     atomic_bool snapshot_failed;      /* the last attempt to take a snapshot failed */
 };
 
@@ -31,6 +31,8 @@ struct volume replica_volume_measure(struct replica *replica);
 bool replica_volume_is_short(const struct replica *replica);
 /* Returns true if the volume has space for another snapshot beside a log of `log_bytes`. */
 bool replica_volume_fits_snapshot(const struct replica *replica, uint64_t log_bytes);
+/* Returns true if a trimmed log leaves space for a snapshot of the state, and for its successor. */
+bool replica_volume_fits_state(const struct replica *replica);
 /* The callback for wal_options.on_allocate, with the replica as `context`. */
 struct wal_allowance replica_volume_on_allocate(void *context, uint64_t log_bytes);
 

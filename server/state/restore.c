@@ -9,6 +9,7 @@
 #include "server/patroni/rules/claim.h"
 #include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
+#include "server/state/feature_level.h"
 #include "server/state/restore_internal.h"
 #include "server/state/state_limit.h"
 
@@ -134,6 +135,7 @@ struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
     bool done;
+    uint64_t bytes; /* See restore_staged_bytes. It is stored only if it is not 0. */
 };
 
 static int head_get(struct store_txn *txn, struct restore_head *out)
@@ -150,6 +152,7 @@ static int head_get(struct store_txn *txn, struct restore_head *out)
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
     out->done = reader_u8(&reader) != 0;
+    out->bytes = reader_done(&reader) ? 0 : reader_u64(&reader);
     if (!reader_done(&reader)) {
         return STORE_ECORRUPT;
     }
@@ -165,6 +168,9 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_put_u64(&record, head->stamp.term);
     buffer_put_u64(&record, head->stamp.now_ms);
     buffer_put_u8(&record, head->done ? 1 : 0);
+    if (head->bytes > 0) {
+        buffer_put_u64(&record, head->bytes);
+    }
     const int rc = record.failed ? STORE_ENOMEM
                                  : store_put(txn, STORE_STAGED, SLICE_EMPTY, buffer_slice(&record));
 
@@ -214,8 +220,10 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
     if (rc != 0 || head.done) {
         return rc;
     }
-    head.stamp = stamp;
-    rc = head_put(txn, &head);
+    const int64_t growth_before = txn->growth_bytes;
+    enum feature_level level;
+
+    rc = feature_level_get(txn, &level);
     while (rc == 0 && !reader_done(&reader)) {
         const struct slice staged = reader_string(&reader);
         const struct slice value = reader_string(&reader);
@@ -223,7 +231,23 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
         assert(!reader.failed); /* Guaranteed by restore_records_valid. */
         rc = store_put(txn, STORE_STAGED, staged, value);
     }
-    return rc;
+    if (rc != 0) {
+        return rc;
+    }
+    head.stamp = stamp;
+    if (level >= FEATURE_LEVEL_0_6) {
+        head.bytes += (uint64_t)(txn->growth_bytes - growth_before);
+    }
+    return head_put(txn, &head);
+}
+
+int restore_staged_bytes(struct store_txn *txn, uint64_t *bytes)
+{
+    struct restore_head head = {.bytes = 0};
+    const int rc = head_get(txn, &head);
+
+    *bytes = head.bytes;
+    return store_ignore_missing(rc);
 }
 
 int restore_abort(struct store_txn *txn, const struct uuid *id)
@@ -474,7 +498,7 @@ static int origin_add_tags(struct store_txn *txn, struct slice record, uint64_t 
 
 /* Refuses an import that would exceed the size limit of the state. Staging has counted all records
  * against the limit, but not the copy of its service's tags that each check gets. */
-static int origin_fits(struct store_txn *txn, struct errmsg *err)
+static int origin_fits(struct store_txn *txn, uint64_t staged_bytes, struct errmsg *err)
 {
     const char prefix[1] = {(char)STORE_CHECK};
     struct store_scan scan;
@@ -485,6 +509,9 @@ static int origin_fits(struct store_txn *txn, struct errmsg *err)
     if (rc != STORE_OK || size.limit_bytes == 0 ||
         (rc = store_scan_begin(&scan, txn, STORE_STAGED, slice_from(prefix, 1))) != STORE_OK) {
         return rc;
+    }
+    if (staged_bytes > 0) {
+        size.bytes = staged_bytes;
     }
     while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
         rc = origin_add_tags(txn, value, &size.bytes);
@@ -659,7 +686,7 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     if (rc != 0 || head.done) {
         return rc;
     }
-    rc = origin->index > 0 ? origin_fits(txn, err) : 0;
+    rc = origin->index > 0 ? origin_fits(txn, head.bytes, err) : 0;
     if (rc == 0) {
         rc = staged_check(txn, sum, err);
     }
@@ -681,7 +708,10 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     if (rc == 0) {
         rc = store_table_clear(txn, STORE_STAGED);
     }
-    head.stamp = stamp;
-    head.done = true;
+    /* Tombstones and derived records may have taken the new state beyond its limit. */
+    if (rc == 0 && head.bytes > 0) {
+        rc = state_reserve_renew(txn);
+    }
+    head = (struct restore_head){.id = *id, .stamp = stamp, .done = true};
     return rc != 0 ? rc : head_put(txn, &head);
 }

@@ -108,6 +108,9 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
 /* Discards the staged records if they belong to the restore `id`, or to any restore if `id` is
  * NULL. Returns 0 or a store error. */
 int restore_abort(struct store_txn *txn, const struct uuid *id);
+/* Gets the logical size of the records that were staged from feature level 6. They count against
+ * the size limit apart from the state that they will replace. Returns 0 or a store error. */
+int restore_staged_bytes(struct store_txn *txn, uint64_t *bytes);
 /* Discards a restore that has been idle for RESTORE_IDLE_MS. Returns 0 or a store error. */
 int restore_reap(struct store_txn *txn, struct session_stamp stamp);
 

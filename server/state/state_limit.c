@@ -9,6 +9,7 @@
 #include "kv/util/macros.h"
 #include "server/patroni/keys/patroni.h"
 #include "server/state/command_internal.h"
+#include "server/state/feature_level.h"
 
 #define STATE_LIMIT_KEY SLICE_LITERAL("state-limit")
 
@@ -59,6 +60,14 @@ int state_limit_set(struct store_txn *txn, uint64_t limit_bytes)
     return rc != STORE_OK ? rc
                           : store_put(txn, STORE_SETTING, STATE_LIMIT_KEY,
                                       slice_from((const char *)value, sizeof(value)));
+}
+
+int state_reserve_renew(struct store_txn *txn)
+{
+    struct state_size size;
+    const int rc = state_size_get(txn, &size);
+
+    return rc != STORE_OK || size.limit_bytes == 0 ? rc : state_limit_set(txn, size.limit_bytes);
 }
 
 /* --- Patroni's writes (patroni/dcs/consul.py) --- */
@@ -178,6 +187,66 @@ bool command_serves_patroni(struct store_txn *txn, struct slice bytes)
            serves_patroni(txn, bytes, &command, &serves) == STORE_OK && serves;
 }
 
+/* --- the allowance of a Patroni cluster --- */
+
+/* Sets `*within` to whether the records whose keys start with `prefix` and `suffix` stay within
+ * `max`, in which each record counts as one operation. */
+static int records_within(struct store_txn *txn, enum store_table table, struct slice prefix,
+                          struct slice suffix, struct store_work max, bool *within)
+{
+    struct buffer start = {0};
+    struct store_scan scan = {0};
+    struct store_work sum = {0};
+    struct slice key, value;
+
+    buffer_append_slice(&start, prefix);
+    buffer_append_slice(&start, suffix);
+    int rc =
+        start.failed ? STORE_ENOMEM : store_scan_begin(&scan, txn, table, buffer_slice(&start));
+
+    *within = true;
+    while (rc == STORE_OK && *within && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        sum.operations++;
+        sum.bytes += key.size + value.size + STORE_RECORD_OVERHEAD_BYTES;
+        *within = sum.operations <= max.operations && sum.bytes <= max.bytes;
+    }
+    store_scan_end(&scan);
+    buffer_deinit(&start);
+    return store_ignore_missing(rc);
+}
+
+/* Sets `*fits` to whether a command that serves Patroni has kept its cluster's allowance. */
+static int allowance_fits(struct store_txn *txn, struct slice bytes, const struct command *command,
+                          uint64_t reserve_bytes, bool *fits)
+{
+    const struct store_work locks = {.operations = STATE_SESSION_LOCKS_MAX, .bytes = UINT64_MAX};
+    struct store_work keys = {.operations = UINT64_MAX,
+                              .bytes = reserve_bytes / STATE_CLUSTER_DIVISOR};
+    const bool small = command_unwrap(bytes).size <= STATE_CLUSTER_COMMAND_BYTES_MAX;
+    struct slice prefix = SLICE_EMPTY, member;
+
+    if (command->type != COMMAND_KV) {
+        *fits = small || command->type == COMMAND_REGISTER;
+        return STORE_OK;
+    }
+    if (keys.bytes > STATE_CLUSTER_BYTES_MAX) {
+        keys.bytes = STATE_CLUSTER_BYTES_MAX;
+    }
+    if (!patroni_member_key_next(command->kv.key, &prefix, &member) &&
+        !patroni_plain_key(command->kv.key, &prefix)) {
+        (void)patroni_leader_key(command->kv.key, &prefix); /* No other kind of key is left. */
+    }
+    const int rc = records_within(txn, STORE_KV, prefix,
+                                  small ? PATRONI_MEMBERS : SLICE_LITERAL("/"), keys, fits);
+
+    if (rc != STORE_OK || !*fits || command->kv.verb != COMMAND_KV_LOCK) {
+        return rc;
+    }
+    return records_within(txn, STORE_SESSION_KEY,
+                          slice_from((const char *)command->kv.session.bytes, UUID_BYTES),
+                          SLICE_EMPTY, locks, fits);
+}
+
 /* --- deciding whether a command fits --- */
 
 static int count_records(struct store_txn *txn, uint64_t *total)
@@ -216,20 +285,43 @@ int state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
     const uint64_t limit = growth->before.limit_bytes;
     const uint64_t start = state_reserve_start(limit);
     const uint64_t reserve_from = growth->before.reserve_from_bytes;
-    uint64_t bytes = 0, records = 0;
+    const uint64_t reserve = limit - start;
+    uint64_t bytes = 0, staged = 0, records = 0;
+    enum feature_level level;
     int rc = store_size_get(txn, &bytes);
 
     assert(growth->near_limit);
-    *fits = bytes <= growth->before.bytes || bytes <= start;
-    if (rc != STORE_OK || *fits || bytes > reserve_from + (limit - start)) {
+    if (rc != STORE_OK || (rc = restore_staged_bytes(txn, &staged)) != STORE_OK ||
+        (rc = feature_level_get(txn, &level)) != STORE_OK) {
         return rc;
     }
+    if (level >= FEATURE_LEVEL_0_6 && command->type == COMMAND_RESTORE) {
+        /* A staged record has one more byte, and a backup of a full state must fit. */
+        *fits = staged - staged / STORE_RECORD_OVERHEAD_BYTES <= reserve_from + reserve;
+        return STORE_OK;
+    }
+    *fits = bytes <= growth->before.bytes || bytes - staged <= start;
+    bytes -= staged;
+    if (*fits || bytes > reserve_from + reserve) {
+        return STORE_OK;
+    }
+    if (level >= FEATURE_LEVEL_0_6 && command->type == COMMAND_ACL) {
+        *fits = bytes <= reserve_from + reserve / 4 * 3;
+        return STORE_OK;
+    }
     /* A check must be able to fail, and a policy to be tightened, in a full store. */
-    if (bytes <= reserve_from + (limit - start) / 2 &&
+    if (bytes <= reserve_from + reserve / 2 &&
         (command->type == COMMAND_REGISTER || command->type == COMMAND_ACL ||
          command->type == COMMAND_COORDINATES)) {
         rc = count_records(txn, &records);
         *fits = records <= growth->records;
     }
-    return rc != STORE_OK || *fits ? rc : serves_patroni(txn, growth->command, command, fits);
+    if (rc != STORE_OK || *fits) {
+        return rc;
+    }
+    rc = serves_patroni(txn, growth->command, command, fits);
+    if (rc != STORE_OK || !*fits || level < FEATURE_LEVEL_0_6) {
+        return rc;
+    }
+    return allowance_fits(txn, growth->command, command, reserve, fits);
 }

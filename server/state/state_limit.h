@@ -1,13 +1,15 @@
 #ifndef SERVER_STATE_STATE_LIMIT_H
 #define SERVER_STATE_STATE_LIMIT_H
 
-/* The size limit of the replicated state. The leader writes its limits.state_max_size into the log,
+/* The size limit of the replicated state. The leader writes it into the log,
  * and every server compares it with the logical size (store_size_get). All servers therefore refuse
  * the same commands. A restore does not change the limit.
  *
  * A command that does not enlarge the state is never refused. Neither is one for which
  * command_grows is false. The last part of the limit is a reserve. Its first half is open to
  * updates of existing catalog and ACL records, and all of it to Patroni (command_serves_patroni).
+ * From feature level 6, three quarters of it are open to all ACL changes, each Patroni cluster has
+ * an allowance, and the records of a restore count apart from the state that they will replace.
  *
  * These rules must not change without a new feature level. */
 
@@ -20,6 +22,14 @@ enum {
     STATE_RESERVE_BYTES_MAX = 32 * 1024 * 1024,
     /* Maximum size of a command that may use Patroni's part of the reserve. */
     STATE_PATRONI_COMMAND_BYTES_MAX = 64 * 1024,
+    /* A Patroni cluster whose keys take more than this fraction of the reserve, or this size, */
+    STATE_CLUSTER_DIVISOR = 4,
+    STATE_CLUSTER_BYTES_MAX = 1024 * 1024,
+    /* may use the reserve only for commands of this size, which suffice for a failover, */
+    STATE_CLUSTER_COMMAND_BYTES_MAX = 2 * 1024,
+    /* and only while its member keys alone stay within that allowance. A session may use the
+     * reserve for this many locks: a member key and a leader key. */
+    STATE_SESSION_LOCKS_MAX = 2,
     /* A client's command enlarges the state by at most this multiple of its size, */
     STATE_GROWTH_FACTOR = 128,
     /* plus this many bytes. Each operation of a transaction counts as a command. */
@@ -43,6 +53,8 @@ uint64_t state_reserve_start(uint64_t limit_bytes);
 /* Stores the limit, which must not be 0. The first call reads the whole state. Returns 0 or a store
  * error. */
 int state_limit_set(struct store_txn *txn, uint64_t limit_bytes);
+/* Moves the reserve to the current size, if that is higher. Returns 0 or a store error. */
+int state_reserve_renew(struct store_txn *txn);
 
 /* The state before a command, for deciding whether the command fits. */
 struct state_growth {

@@ -396,16 +396,13 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
                    restore_on_proposed, snapshot);
 }
 
-/* Returns whether the store has enough space for the restore. For a short time, the store must hold
- * the current state plus two copies of the new state. */
+/* Returns false if the disk has no space for the new state in the log and in a snapshot. The state
+ * machine enforces the size limit. */
 static bool restore_fits(const struct snapshot_request *snapshot)
 {
-    struct store_usage usage;
-    const uint64_t bytes = 2 * archive_meta(snapshot->archive)->bytes;
+    const uint64_t bytes = archive_meta(snapshot->archive)->bytes;
 
-    store_usage(snapshot->v1->store, &usage);
-    return usage.used_bytes + bytes <= replica_state_limit(snapshot->v1->replica) &&
-           bytes <= volume_measure(snapshot->v1->spool_dir).free_bytes;
+    return 2 * bytes <= volume_measure(snapshot->v1->spool_dir).free_bytes;
 }
 
 /* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.
@@ -493,7 +490,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
     } else if (!restore_fits(snapshot)) {
         snapshot_reply_error(snapshot,
                              "not enough space to store the snapshot's state alongside the current "
-                             "state. Free disk space or raise limits.state_max_size");
+                             "state. Free disk space");
     } else {
         if (snapshot->v1->config->auto_encrypt.allow_tls) {
             snapshot->import.archive.origin.agent_cas = archive_agent_cas(snapshot->archive);

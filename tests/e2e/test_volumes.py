@@ -4,8 +4,11 @@ import contextlib
 import os
 import re
 
+import pytest
+
 from cluster import Cluster, wait_for
-from test_disk import STEADY, SmallDisk, create_session
+from patroni_records import Member
+from test_disk import STEADY, SmallDisk, create_session, gauge_of, write_until_refused
 
 VALUE = os.urandom(512 * 1024)
 
@@ -124,3 +127,52 @@ def test_a_volume_that_is_too_small_is_reported_at_startup():
         server.start()
         cluster.wait_leader()  # A server that has state starts and votes in any case.
         assert re.search(r"it has 80 MiB, but this server needs at least 13\d MiB", server.log())
+
+
+@pytest.mark.parametrize("limits", [{}, {"state_max_size": 1 << 30}], ids=["default", "too high"])
+@pytest.mark.deep
+def test_patroni_and_deletes_go_on_after_a_client_has_filled_the_volume(limits):
+    """Regression test: no snapshot fitted any more, so the log filled up and refused everything."""
+    with cluster_on(64) as (cluster, _):
+        cluster.extra = {**STEADY, "limits": limits}
+        cluster.start()
+        server = cluster.wait_leader()
+        Member(server, "pg", 1, "primary").lead()
+        wait_for("the limit", lambda: gauge_of(server, "state.logical_bytes"), 60)
+        assert (
+            write_until_refused(server, b"no space left for the state", VALUE[:50000], 2000) > 100
+        )
+        for _ in range(1000):
+            server.store("service/pg/status", os.urandom(60000))
+        assert server.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200
+        server.store("key", VALUE)
+
+
+def test_a_full_state_can_be_saved_and_restored():
+    with cluster_on(64) as (cluster, _):
+        cluster.start()
+        server = cluster.wait_leader()
+        wait_for("the limit", lambda: gauge_of(server, "state.logical_bytes"), 60)
+        overwrite(server, 30)
+        write_until_refused(server, b"no space left for the state", VALUE[:50000], 2000)
+        for _ in range(3):
+            status, _, archive = server.request("GET", "/v1/snapshot", timeout=60)
+            assert status == 200, archive
+            assert server.request("PUT", "/v1/snapshot", archive, timeout=60)[::2] == (200, b"")
+
+
+def test_the_default_limit_follows_the_smallest_volume_but_stays_above_the_state():
+    with cluster_on(256, 512) as (cluster, (disk, _)):
+        cluster.start()
+        large = cluster.servers[1]
+
+        def limit_mib():
+            return (gauge_of(large, "state.bytes_max") or 0) / 2**20
+
+        wait_for("an eighth of the smaller volume", lambda: limit_mib() == 32, 60)
+        for number in range(24):
+            large.store("key/%d" % number, VALUE)
+        disk.resize(80)
+        wait_for("a limit just above the state", lambda: 14 < limit_mib() < 17, 60)
+        disk.resize(1024)
+        wait_for("an eighth of the other volume", lambda: limit_mib() == 64, 60)

@@ -196,15 +196,13 @@ static void the_leader_stays_if_all_disks_are_full_and_resumes_writes_later(void
     cluster_free(cluster);
 }
 
-/* Simulates that the store's disk on server 0 has only `quarters` fourths of its reserve left. The
+/* Simulates that the disk of server 0 has only its reserve left. The
  * server does not measure again, because its last measurement seems to be in the future. */
-static void fill_store(struct cluster *cluster, unsigned quarters)
+static void fill_store(struct cluster *cluster)
 {
     struct replica_space *space = &cluster->servers[0].replica->space;
 
     space->checked_ms = UINT64_MAX;
-    space->volume.free_bytes =
-        replica_volume_unit_bytes(cluster->servers[0].replica) / 4 * quarters;
     space->store_full = space->low = true;
 }
 
@@ -223,7 +221,7 @@ static bool accepts_lock(struct cluster *cluster, const char *key)
     return strstr(cluster->write_failure, "no space left") == NULL;
 }
 
-static void patroni_may_use_half_of_the_reserve_on_the_disk(void **state)
+static void patroni_may_use_the_reserve_on_the_disk(void **state)
 {
     struct cluster *cluster = cluster_new(1);
 
@@ -231,11 +229,9 @@ static void patroni_may_use_half_of_the_reserve_on_the_disk(void **state)
     cluster_put(cluster, 0, "k", "1");
     cluster_written(cluster);
     (void)replica_feature_level(cluster->servers[0].replica);
-    fill_store(cluster, 3);
+    fill_store(cluster);
     assert_false(accepts_lock(cluster, "other"));
     assert_true(accepts_lock(cluster, "service/pg/leader"));
-    fill_store(cluster, 1);
-    assert_false(accepts_lock(cluster, "service/pg/leader"));
     cluster_free(cluster);
 }
 
@@ -263,7 +259,7 @@ static void a_full_leader_evaluates_each_forwarded_write_separately(void **state
     (void)state;
     cluster_put(cluster, cluster_leader(cluster), key, "1");
     cluster_written(cluster);
-    fill_store(cluster, 0);
+    fill_store(cluster);
     cluster->plan.expect = 3; /* Keep the next server from bootstrapping its own cluster. */
     /* Add a follower. Its store has free space, but it is a non-voter, so the leader cannot
      * transfer leadership to it. */
@@ -420,7 +416,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_leader_without_space_hands_over_to_a_server_that_has_it),
         cmocka_unit_test(a_peers_space_status_is_corrected_after_a_reconnect),
         cmocka_unit_test(the_leader_stays_if_all_disks_are_full_and_resumes_writes_later),
-        cmocka_unit_test(patroni_may_use_half_of_the_reserve_on_the_disk),
+        cmocka_unit_test(patroni_may_use_the_reserve_on_the_disk),
         cmocka_unit_test(a_full_leader_evaluates_each_forwarded_write_separately),
         cmocka_unit_test(a_follower_that_lost_its_log_is_not_a_transfer_target),
         cmocka_unit_test(a_snapshot_that_cannot_be_received_is_logged_once),

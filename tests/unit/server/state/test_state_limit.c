@@ -302,6 +302,53 @@ static void an_import_counts_the_copies_of_tags(void **state)
     machine_close(&machine);
 }
 
+static void open_full_at_level_6(struct machine *machine)
+{
+    machine_open(machine, SMALL_LIMIT);
+    command_encode_feature_level(&machine->command, FEATURE_LEVEL_0_6);
+    assert_true(machine_apply(machine) && add_checks(machine, passing, 0, 1));
+    assert_true(put(machine, text("service/pg/history"), SMALL_LIMIT / 8));
+    fill(machine);
+}
+
+static void one_cluster_cannot_use_up_the_reserve(void **state)
+{
+    struct machine machine;
+    size_t session = 10;
+
+    (void)state;
+    open_full_at_level_6(&machine);
+    while (
+        patroni_joins(&machine, session, "bad-a", numbered("service/bad/members/", session).data)) {
+        session++;
+    }
+    assert_true(session > 20);
+    assert_false(put(&machine, text("service/bad/history"), 5000));
+    assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/bad/1/leader"), text("a"), 10));
+    assert_false(write_key(&machine, COMMAND_KV_LOCK, text("service/bad/2/leader"), text("a"), 10));
+
+    /* This cluster's history exceeds its allowance, which must not prevent a failover. */
+    assert_true(patroni_joins(&machine, 1, "pg-a", "service/pg/members/a"));
+    assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/pg/leader"), text("a"), 1));
+    assert_true(put(&machine, text("service/pg/sync"), 1000));
+    assert_false(put(&machine, text("service/pg/status"), 5000));
+    machine_close(&machine);
+}
+
+static void a_restore_counts_apart_from_a_full_state(void **state)
+{
+    struct machine machine;
+
+    (void)state;
+    open_full_at_level_6(&machine);
+    assert_false(import_checks(&machine, 20));
+    /* The records of that attempt are still staged, and take nothing from the reserve. */
+    assert_true(patroni_joins(&machine, 1, "new-a", "service/new/members/a"));
+    assert_true(put(&machine, text("service/new/history"), 31000));
+    assert_true(import_checks(&machine, 7));
+    machine_close(&machine);
+}
+
 /* --- limits on single commands --- */
 
 static void the_copies_of_tags_are_limited(void **state)
@@ -549,6 +596,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(patroni_registers_on_another_node_in_a_full_state),
         cmocka_unit_test(a_limit_below_the_size_leaves_a_reserve),
         cmocka_unit_test(the_first_limit_counts_the_existing_records),
+        cmocka_unit_test(one_cluster_cannot_use_up_the_reserve),
+        cmocka_unit_test(a_restore_counts_apart_from_a_full_state),
         cmocka_unit_test(an_import_counts_the_copies_of_tags),
         cmocka_unit_test(the_copies_of_tags_are_limited),
         cmocka_unit_test(a_session_rewrites_a_limited_number_of_checks),

@@ -55,7 +55,8 @@ static int open_store(struct replica *replica, struct errmsg *err)
 static struct wal_options open_log_options(struct replica *replica, char *path)
 {
     const char *data_dir = replica->options.data_dir;
-    struct wal_options options = {.cache_bytes = REPLICA_LOG_CACHE_BYTES,
+    struct wal_options options = {.segment_bytes = REPLICA_SEGMENT_BYTES,
+                                  .cache_bytes = REPLICA_LOG_CACHE_BYTES,
                                   .context = replica,
                                   .on_durable = replica_on_durable,
                                   .on_failed = replica_on_log_failed,
@@ -98,7 +99,9 @@ static int open_reset_log(struct replica *replica, struct raft_state *state, str
     char message[WAL_ERROR_BYTES_MAX];
     struct wal_options options = open_log_options(replica, path);
 
-    options.segment_bytes = (size_t)replica_volume_unit_bytes(replica);
+    if (options.segment_bytes > replica_volume_unit_bytes(replica)) {
+        options.segment_bytes = (size_t)replica_volume_unit_bytes(replica);
+    }
     log_write(LOG_INFO, REPLICA_LOG,
               "resetting the Raft log to start after the snapshot: index=%llu",
               (unsigned long long)newest->index);

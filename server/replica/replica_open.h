@@ -12,6 +12,9 @@ enum {
     /* A follower whose connection to the leader breaks waits a random time of up to this long
      * before it starts an election, so that the followers do not split the vote. */
     REPLICA_LOST_SPREAD_MS = 25,
+    /* The size of a log segment, unless the volume is small. An empty log takes two of them.
+     * Starting one costs several syncs, so much smaller ones would slow down a busy server. */
+    REPLICA_SEGMENT_BYTES = 12 * 1024 * 1024,
     REPLICA_LOG_CACHE_BYTES = 2 * 1024 * 1024, /* recent entries kept in memory for followers */
     /* Target size of the entries in one append request. */
     REPLICA_APPEND_BYTES_MAX = 128 * 1024,

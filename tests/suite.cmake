@@ -115,6 +115,7 @@ proconsul_simulation(sim_site_checkpoints deep site_sim --fault checkpoints --se
 proconsul_simulation(sim_site_election deep site_sim --fault election --seeds 6)
 proconsul_simulation(sim_site_slow deep site_sim --fault slow --seeds 6)
 proconsul_simulation(sim_site_lag deep site_sim --fault lag --seeds 2)
+proconsul_simulation(sim_site_power deep site_sim --fault power --seeds 6)
 proconsul_simulation(sim_site_stall deep site_sim --fault stall --seeds 6)
 proconsul_simulation(sim_site_frozen deep site_sim --fault frozen --seeds 4)
 proconsul_simulation(sim_site_star deep site_sim --fault star --seeds 4)

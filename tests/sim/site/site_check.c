@@ -730,6 +730,32 @@ static bool read_state(const struct node *server, uint64_t *index, uint64_t *che
     return true;
 }
 
+/* Checks that a server never offers a state that is older than one that it has offered before. */
+static void check_progress(const struct node *server)
+{
+    static struct {
+        unsigned generation;
+        uint64_t index;
+    } offered[HOSTS_MAX];
+    const unsigned which = server->host->index;
+    struct store_txn txn;
+    uint64_t term, index = 0;
+
+    if (!node_runs(server) || server->replica == NULL || !replica_has_state(server->replica) ||
+        store_read_begin(replica_store(server->replica), &txn) != STORE_OK) {
+        return;
+    }
+    (void)store_applied_get(&txn, &term, &index); /* A failure leaves the index at 0. */
+    store_read_end(&txn);
+    if (offered[which].generation == server->generation && index < offered[which].index &&
+        check_exceeds(CHECK_STATE, 1)) {
+        fail("state: %s has gone back from index %" PRIu64 " to %" PRIu64, server->host->name,
+             offered[which].index, index);
+    }
+    offered[which].generation = server->generation;
+    offered[which].index = index;
+}
+
 void check_states(void)
 {
     uint64_t indexes[HOSTS_MAX] = {0}, checksums[HOSTS_MAX] = {0};
@@ -762,6 +788,7 @@ static void check_tick(void *context)
     find_contacts();
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
         check_catalog(node);
+        check_progress(node);
         check_response(node, NAME_MASTER);
         check_response(node, NAME_REPLICA);
         if (queries) {

@@ -1,6 +1,5 @@
 /* The disks of the site simulator. Files are real and live in /dev/shm, but the time that a sync
- * takes and the free space are simulated. Written data is never lost; tests/sim/sim_disk.c covers
- * that. */
+ * takes and the free space are simulated. site_power.c makes a power failure lose data. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -107,6 +106,7 @@ bool disk_refuses(int fd, off_t offset, size_t bytes)
     }
     disk_await_thaw();
     if (!disk_host()->disk_full && !disk_lacks_space(fd, (uint64_t)offset + bytes)) {
+        power_before_write(disk_host(), fd, offset, bytes);
         return false;
     }
     errno = ENOSPC;
@@ -119,7 +119,11 @@ bool disk_refuses(int fd, off_t offset, size_t bytes)
 static bool disk_refuses_overwrite(int fd, off_t offset, size_t bytes)
 {
     disk_await_thaw();
-    return !disk_host()->disk_full && disk_refuses(fd, offset, bytes);
+    if (disk_host()->disk_full) {
+        power_before_write(disk_host(), fd, offset, bytes);
+        return false;
+    }
+    return disk_refuses(fd, offset, bytes);
 }
 
 WRAP(ssize_t, pwrite, (int fd, const void *data, size_t bytes, off_t offset))
@@ -202,7 +206,7 @@ WRAP(int, unlinkat, (int directory, const char *path, int flags))
     return REAL(unlinkat)(directory, path, flags);
 }
 
-static int disk_sync(void)
+static int disk_sync(int fd)
 {
     const struct host *host = disk_host();
     const uint64_t slow = host->sync_time;
@@ -212,19 +216,18 @@ static int disk_sync(void)
     while (disk_delay(host) == NEVER || (host->sync_time != 0 && now + 50 * MS <= slow_until)) {
         thread_sleep(50 * MS);
     }
+    power_synced(host, fd);
     return 0;
 }
 
 WRAP(int, fsync, (int fd))
 {
-    (void)fd;
-    return disk_sync();
+    return disk_sync(fd);
 }
 
 WRAP(int, fdatasync, (int fd))
 {
-    (void)fd;
-    return disk_sync();
+    return disk_sync(fd);
 }
 
 WRAP(int, posix_fallocate, (int fd, off_t offset, off_t bytes))

@@ -191,6 +191,27 @@ static void fault_restart(void)
     outage(nodes, NULL, pick_duration());
 }
 
+/* Cuts the power of one server or of all at once. Their disks hang first, so that they have writes
+ * to lose. A single server has then applied entries that its log lacks. */
+static void fault_power(void)
+{
+    const bool all = one_in(2);
+    struct node *first = all ? site.nodes : &site.nodes[pick(0, site.server_count - 1)];
+    const struct node *end = all ? site.databases : first + 1;
+
+    endure(pick(5 * SECOND, 15 * SECOND));
+    for (struct node *node = first; node < end; node++) {
+        node->host->disk_hangs = true;
+    }
+    endure(pick(100 * MS, 5 * SECOND));
+    for (struct node *node = first; node < end; node++) {
+        node_kill(node, true);
+        node->host->disk_hangs = false;
+        kernel_at(now + pick(SECOND, 20 * SECOND), restart, node);
+    }
+    thread_sleep(20 * SECOND + MS);
+}
+
 /* Takes down the primary's host together with some other nodes. The other nodes return soon, but
  * the primary's host stays down for a long time. */
 static void fault_blackout(void)
@@ -877,7 +898,7 @@ static struct fault server_faults[] = {
     {"commit", fault_commit, KIND_ALONE},   {"move", fault_move, KIND_ALONE},
     {"reuse", fault_reuse, KIND_ALONE},     {"suspend", fault_suspend, KIND_ALONE},
     {"replace", fault_replace, KIND_ALONE}, {"fence", fault_fence, KIND_ALONE},
-    {"lag", fault_lag, KIND_ALONE},
+    {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last two run only if they are selected. */
@@ -939,7 +960,8 @@ void fault_prepare(void)
         site.rule = true;
         site.setup = SETUP_AGENTS;
     }
-    site.snapshots = fault != NULL && fault->inject == fault_commit;
+    site.snapshots =
+        fault != NULL && (fault->inject == fault_commit || fault->inject == fault_power);
     if (fault != NULL && fault->inject == fault_small) {
         site.disk_bytes = (uint64_t)64 * MIB << (site.seed + 2) % 3; /* Seed 1 is the quickest. */
     }

@@ -230,6 +230,9 @@ void node_kill(struct node *node, bool power)
     node->wanted = false;
     node->host->off |= power;
     process_kill(node->agent);
+    if (power) {
+        power_fail(node->host);
+    }
     if (power && node->patroni != NULL) {
         process_kill(node->patroni->process);
     }
@@ -326,6 +329,13 @@ WRAP(void, log_output, (const struct log_event *event))
 {
     trace("    %s [%s] %s: %s", process_current()->host->name, log_level_name(event->level),
           event->module, event->text);
+    /* No fault changes a state or a synced file, so these would be false alarms. */
+    if ((strstr(event->text, "state differs") != NULL ||
+         strstr(event->text, "states differ") != NULL ||
+         strstr(event->text, "is damaged, so") != NULL) &&
+        check_exceeds(CHECK_STATE, 1)) {
+        fail("state: %s reports: %s", process_current()->host->name, event->text);
+    }
 }
 
 WRAP(void, log_tap_set, (log_tap tap, void *context, enum log_level level))

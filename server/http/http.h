@@ -558,6 +558,8 @@ enum http_read_flags {
     /* Omit X-Consul-Index and the leader headers from a 404, unless the client accepts gzip. This
      * imitates a quirk of Consul on some endpoints. */
     HTTP_READ_BARE_404 = 1 << 5,
+    /* The response does not depend on the store, so a stale read works without a usable one. */
+    HTTP_READ_STATELESS = 1 << 6,
 };
 
 struct http_read_spec {

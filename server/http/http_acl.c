@@ -442,12 +442,16 @@ static void dispatch_now(struct http_request *request)
 
 /* --- on a server: checking with the leader --- */
 
-/* Returns true if the request must be served even without a leader. */
+/* Returns true if the request must be served even without a leader. While the store is being
+ * rebuilt, that applies only to what an operator needs to diagnose the outage. */
 static bool leader_is_optional(const struct http_request *request)
 {
+    const bool diagnoses = request->method == HTTP_METHOD_GET &&
+                           request->private->route->resource == RESOURCE_OPERATOR;
+
     return http_is_local(request->path) ||
            (http_has_param(request, "stale") &&
-            replica_has_state(request->conn->http->options.replica));
+            (diagnoses || replica_has_state(request->conn->http->options.replica)));
 }
 
 /* Returns true if the request locks a Patroni member key with a session that this server does not
@@ -479,7 +483,7 @@ static bool leader_is_needed(const struct http_request *request)
     struct replica_freshness freshness;
 
     /* A store that is being rebuilt may still have a token that was deleted. */
-    if (!http_is_local(request->path) && !replica_has_state(request->conn->http->options.replica)) {
+    if (!replica_has_state(request->conn->http->options.replica) && !leader_is_optional(request)) {
         return true;
     }
     if (request->caller.permissions != NULL &&

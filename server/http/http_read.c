@@ -721,6 +721,13 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
     metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
     private->phase = HTTP_PHASE_READ;
+    if ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == REPLICA_STALE) {
+        struct replica_freshness freshness;
+
+        replica_freshness(request->conn->http->options.replica, &freshness);
+        read_on_fresh(request, REPLICA_OK, &freshness);
+        return;
+    }
     replica_read(request->conn->http->options.replica, &private->wait.read, private->consistency,
                  read_on_fresh, request);
 }

@@ -291,6 +291,9 @@ static int replica_apply_end(struct replica *replica, int rc)
     applying->open = false;
     if (rc == STORE_OK && replica->apply.index > applying->index) {
         replica_space_grown(replica, applying->txn.growth_bytes - (int64_t)applying->bytes);
+        if ((applying->txn.tables_written & 1 << STORE_ACL) != 0) {
+            replica->apply.acl_index = replica->apply.index;
+        }
         /* The transaction remembers a failure, which the commit then reports. */
         (void)store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
         rc = store_write_commit(&applying->txn);

@@ -41,6 +41,7 @@ struct replica_apply {
     uint64_t retry_ms;
     raft_index slow_index; /* the last entry that needed too much work for the event loop */
     raft_index hash_index; /* the last entry after which the state is to be hashed */
+    raft_index acl_index;  /* the end of the last transaction that changed ACL records */
     struct replica_applying batch;
 };
 

@@ -422,9 +422,12 @@ static bool snapshot_is_due(const struct replica *replica)
     const struct snapshot_meta *newest = &replica->snapshots.newest;
     const uint64_t log_bytes = wal_disk_bytes(replica->wal);
     const bool large = log_bytes > snapshot_trailing_bytes(replica) + REPLICA_LOG_GROWTH_BYTES_MAX;
+    /* After a crash, an operator's token is looked up in the snapshot until there is a leader. */
+    const bool tokens_changed = replica->apply.acl_index > newest->index;
 
     if (replica->apply.index <
-        newest->index + (large ? 1 : replica->options.limits.snapshot_threshold)) {
+        newest->index +
+            (large || tokens_changed ? 1 : replica->options.limits.snapshot_threshold)) {
         return false;
     }
     /* Do not rewrite a large state just to trim a small log. Otherwise the cost per write would

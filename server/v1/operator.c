@@ -98,7 +98,8 @@ static int raft_run_configuration(struct http_request *request, struct store_txn
 
 static void raft_get_configuration(struct http_request *request)
 {
-    const struct http_read_spec spec = {.run = raft_run_configuration};
+    const struct http_read_spec spec = {.run = raft_run_configuration,
+                                        .flags = HTTP_READ_STATELESS};
 
     http_read_start(request, &spec);
 }

@@ -3,6 +3,7 @@ state that is older than one that it has served."""
 import json
 import os
 import pathlib
+import uuid
 
 import dns.message
 import dns.query
@@ -82,6 +83,48 @@ def test_a_damaged_or_outdated_record_of_the_stop_counts_as_a_crash(pair, name):
     start(server)
     assert lookups(server) == (None, None)
     assert not path.exists()
+
+
+def test_an_operator_can_diagnose_a_crashed_server_without_a_quorum():
+    acl = {
+        "enabled": True,
+        "default_policy": "deny",
+        "tokens": {"initial_management": str(uuid.uuid4())},
+    }
+    with Cluster(2, {"acl": acl, "raft_snapshot_interval": "2s"}) as cluster:
+        server, other = cluster.servers
+        server.store("k", "v")
+        snapshots = pathlib.Path(server.data_dir, "snapshots")
+        wait_for(
+            "a snapshot with the token",
+            lambda: any(
+                cluster.token.encode() in path.read_bytes() for path in snapshots.glob("*.snapshot")
+            ),
+            60,
+        )
+        other.kill()
+        server.kill()
+        start(server)
+        assert len(server.get_json("/v1/status/peers")) == 2
+        assert len(server.get_json("/v1/operator/raft/configuration?stale")["Servers"]) == 2
+        assert b"no-leader" in server.request("GET", "/v1/operator/doctor?stale&quick")[2]
+        assert server.get_json("/v1/agent/self")
+
+
+def test_an_agent_keeps_its_result_while_the_only_server_is_not_current():
+    with Cluster(2, {**SNAPSHOTS, "performance": {"rpc_hold_timeout": "500ms"}}) as cluster:
+        server, other = cluster.servers
+        agent = cluster.start_agent()
+        register(server, "192.0.2.1")
+        take_snapshot(server)
+        register(server, "192.0.2.2")
+        wait_for("the agent", lambda: lookups(agent) == ("192.0.2.2", "192.0.2.2"), 60)
+        other.kill()
+        server.kill()
+        start(server)
+        wait_for("the connection", lambda: agent.get_json("/v1/status/peers"), 60)
+        for _ in range(4):
+            assert lookups(agent) == ("192.0.2.2", None)
 
 
 def test_memory_is_returned_after_a_large_delete():

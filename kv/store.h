@@ -132,8 +132,8 @@ struct store_options {
     /* If true, there is no reserve, and writes fail only when all pages together, including the
      * free ones, would exceed `bytes_max`. */
     bool unlimited;
-    /* Opening LMDB needs a temporary directory for a moment. It is created here if neither
-     * /dev/shm nor /tmp is writable. May be NULL, and must outlive the store. */
+    /* Opening LMDB needs a temporary directory for a moment. It is created here if neither /dev/shm
+     * nor /tmp is writable. May be NULL, and must outlive the store. */
     const char *fallback_dir;
 };
 
@@ -205,8 +205,8 @@ struct store_txn {
  * keep it short, because it prevents LMDB from reusing pages. Returns STORE_ENOMEM if memory or
  * reader slots run out. */
 int store_read_begin(struct store *store, struct store_txn *txn);
-/* Releases a read transaction's snapshot but keeps its cursors for store_read_renew. Slices
- * read earlier become invalid. */
+/* Releases a read transaction's snapshot but keeps its cursors for store_read_renew. Slices read
+ * earlier become invalid. */
 void store_read_reset(struct store_txn *txn);
 /* Restarts a read transaction after store_read_reset, on the last committed state. Returns 0 or a
  * store error. */
@@ -411,8 +411,8 @@ void store_load_abort(struct store_load *load);
  * On failure, returns a store error and changes nothing. */
 int store_compact(struct store *store);
 
-/* Computes a checksum of all tables except STORE_META. Equal states have
- * equal checksums on every server. Returns 0 or a store error. */
+/* Computes a checksum of all tables except STORE_META. Equal states have equal checksums on every
+ * server. Returns 0 or a store error. */
 int store_checksum(struct store_txn *txn, uint64_t *checksum);
 
 #endif

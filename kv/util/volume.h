@@ -4,8 +4,8 @@
 /* The size of a volume, and the unit in which a server reserves space on it.
  *
  * Every reservation is a fixed multiple of the unit: a log segment, and the free space that is kept
- * for deletes. All of them therefore shrink together on a small volume (docs/reference/limits.md).
- */
+ * for deletes. All of them therefore shrink together on a small volume
+ * (docs/reference/limits.md). */
 
 #include <stdint.h>
 

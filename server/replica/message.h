@@ -235,8 +235,8 @@ struct message_state_report {
     raft_index index;
     raft_term term;
     uint64_t hash;
-    raft_index
-        wanted_index; /* The sender needs a snapshot with at least this index, unless it is 0. */
+    /* The sender needs a snapshot with at least this index, unless it is 0. */
+    raft_index wanted_index;
     uint64_t limit_bytes;  /* The size limit that the sender would choose for the state. */
     bool mismatch, damage; /* As in struct replica_vitals. */
 };

@@ -32,8 +32,8 @@ struct replica_limits {
     uint64_t snapshot_threshold;
     uint32_t snapshot_interval_ms; /* how often to check whether a snapshot is due */
     uint64_t trailing_logs; /* entries to keep in the log although a snapshot contains them */
-    /* the shortest interval for comparing the states and for verifying the files; 0 disables both
-     */
+    /* the shortest interval for comparing the states and for verifying the files; 0 disables
+     * both */
     uint64_t check_interval_ms;
 };
 
@@ -393,8 +393,8 @@ struct replica_vitals {
     struct replica_peer peer;
     bool heard; /* this server has heard from the peer in the last few seconds */
     struct replica_condition condition; /* all zeros if the peer has not reported it */
-    /* within the last hour, its state has differed from the others', or it has found a damaged file
-     */
+    /* within the last hour, its state has differed from the others', or it has found a damaged
+     * file */
     bool mismatch, damage;
 };
 /* Like replica_peers, but adds each server's last reported condition. It uses only local data, so

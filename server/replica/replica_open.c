@@ -179,8 +179,8 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
 }
 
 /* Fills in the parts of the Raft core's initial `state` that the log cannot supply. The commit
- * index comes from the store. A Raft configuration
- * that is no longer in the log comes from the newest snapshot. */
+ * index comes from the store. A Raft configuration that is no longer in the log comes from the
+ * newest snapshot. */
 static void open_complete_state(const struct replica *replica, struct raft_state *state)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;

@@ -47,8 +47,8 @@ struct replica_snapshot_work {
     struct snapshot_writer *writer;
     struct snapshot_receive *receive;
     struct snapshot_meta meta;
-    struct snapshot_meta
-        unusable;       /* the snapshot to remove after a success, unless its index is 0 */
+    /* the snapshot to remove after a success, unless its index is 0 */
+    struct snapshot_meta unusable;
     struct buffer data; /* the received chunk, which belongs at `offset` in the file */
     uint64_t offset;
     uint64_t start_ms;

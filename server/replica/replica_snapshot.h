@@ -29,8 +29,8 @@ enum {
     REPLICA_COMPACT_BYTES_MAX = 512 * 1024 * 1024,
     /* The pages must stay free for this long, so that a burst of writes can reuse them. */
     REPLICA_COMPACT_DELAY_MS = 5000,
-    /* The interval between verifications grows by check_interval_ms for each such amount of files.
-     */
+    /* The interval between verifications grows by check_interval_ms for each such amount of
+     * files. */
     REPLICA_VERIFY_BYTES_PER_INTERVAL = 32 * 1024 * 1024,
 };
 

@@ -309,8 +309,8 @@ void replica_space_tick(struct replica *replica, uint64_t now_ms)
 
     replica_space_check(replica, 0);
     replica_space_report_change(replica);
-    /* A read must not commit the open transaction early. After an error, the next tick tries again.
-     */
+    /* A read must not commit the open transaction early. After an error, the next tick tries
+     * again. */
     if (space->state_index != replica->apply.index &&
         (!replica->apply.batch.open || now_ms >= replica->apply.batch.due_ms)) {
         replica_space_read_state(replica);

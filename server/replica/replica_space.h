@@ -9,9 +9,8 @@
 #include "server/state/state_limit.h"
 
 enum {
-    /* Once the volume has less than one unit of free space, the leader
-       refuses writes that add data. The free space is measured this many times while writes of that
-       size are accepted. */
+    /* Once the volume has less than one unit of free space, the leader refuses writes that add
+     * data. The free space is measured this many times while writes of that size are accepted. */
     REPLICA_CHECKS_PER_RESERVE = 16,
 };
 

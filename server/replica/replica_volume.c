@@ -28,7 +28,7 @@ enum {
     /* The least space that a file system of that size offers after its own overhead. */
     VOLUME_USABLE_MIB_MIN = 48,
     /* A volume must be this many times as large as the data. The data exists up to five times: in a
-       backup that is being restored, in the log, and in three snapshot files. */
+     * backup that is being restored, in the log, and in three snapshot files. */
     VOLUME_STATE_FACTOR = 8,
     VOLUME_STATE_COPIES = 5,
     /* The log's volume is short of space with fewer units of free space than this. */

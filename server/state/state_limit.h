@@ -1,9 +1,9 @@
 #ifndef SERVER_STATE_STATE_LIMIT_H
 #define SERVER_STATE_STATE_LIMIT_H
 
-/* The size limit of the replicated state. The leader writes it into the log,
- * and every server compares it with the logical size (store_size_get). All servers therefore refuse
- * the same commands. A restore does not change the limit.
+/* The size limit of the replicated state. The leader writes it into the log, and every server
+ * compares it with the logical size (store_size_get). All servers therefore refuse the same
+ * commands. A restore does not change the limit.
  *
  * A command that does not enlarge the state is never refused. Neither is one for which
  * command_grows is false. The last part of the limit is a reserve. Its first half is open to

@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_KV_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_KV_FIXTURE_H
 
-/* Fixture with a store, a seeded random number generator, and assertions
- * that print the store's error text. Include this file after cmocka.h. */
+/* Fixture with a store, a seeded random number generator, and assertions that print the store's
+ * error text. Include this file after cmocka.h. */
 
 #include <dirent.h>
 #include <stdint.h>

@@ -196,8 +196,8 @@ static void the_leader_stays_if_all_disks_are_full_and_resumes_writes_later(void
     cluster_free(cluster);
 }
 
-/* Simulates that the disk of server 0 has only its reserve left. The
- * server does not measure again, because its last measurement seems to be in the future. */
+/* Simulates that the disk of server 0 has only its reserve left. The server does not measure again,
+ * because its last measurement seems to be in the future. */
 static void fill_store(struct cluster *cluster)
 {
     struct replica_space *space = &cluster->servers[0].replica->space;

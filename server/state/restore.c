@@ -16,7 +16,7 @@
 enum {
     /* A write invalidates a scan of the same table, so a restore first copies records to memory, in
      * batches of this many bytes, and then writes. */
-    RESTORE_BATCH_BYTES = 1024 * 1024,
+    RESTORE_BATCH_BYTES = 64 * 1024,
     RESTORE_SERVICE_INDEX_PREFIX_BYTES = sizeof("service.") - 1,
 };
 
@@ -135,7 +135,9 @@ struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
     bool done;
-    uint64_t bytes; /* See restore_staged_bytes. It is stored only if it is not 0. */
+    uint64_t bytes; /* See restore_staged_bytes. */
+    struct restore_sum
+        sum; /* Of all added chunks. Both fields are stored only if `bytes` is not 0. */
 };
 
 static int head_get(struct store_txn *txn, struct restore_head *out)
@@ -152,7 +154,11 @@ static int head_get(struct store_txn *txn, struct restore_head *out)
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
     out->done = reader_u8(&reader) != 0;
-    out->bytes = reader_done(&reader) ? 0 : reader_u64(&reader);
+    const bool counted = !reader_done(&reader);
+
+    out->bytes = counted ? reader_u64(&reader) : 0;
+    out->sum.records = counted ? reader_u64(&reader) : 0;
+    out->sum.hash = counted ? reader_u64(&reader) : 0;
     if (!reader_done(&reader)) {
         return STORE_ECORRUPT;
     }
@@ -170,6 +176,8 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_put_u8(&record, head->done ? 1 : 0);
     if (head->bytes > 0) {
         buffer_put_u64(&record, head->bytes);
+        buffer_put_u64(&record, head->sum.records);
+        buffer_put_u64(&record, head->sum.hash);
     }
     const int rc = record.failed ? STORE_ENOMEM
                                  : store_put(txn, STORE_STAGED, SLICE_EMPTY, buffer_slice(&record));
@@ -229,6 +237,8 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
         const struct slice value = reader_string(&reader);
 
         assert(!reader.failed); /* Guaranteed by restore_records_valid. */
+        restore_sum_add(&head.sum, (enum store_table)(unsigned char)staged.data[0],
+                        slice_from(staged.data + 1, staged.size - 1), value);
         rc = store_put(txn, STORE_STAGED, staged, value);
     }
     if (rc != 0) {
@@ -326,6 +336,8 @@ static int walk_batch(struct restore_walk *walk)
            (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
         buffer_put_string(&walk->batch, key);
         buffer_put_string(&walk->batch, value);
+    }
+    if (rc == STORE_OK) {
         buffer_clear(&walk->from);
         buffer_append_slice(&walk->from, key);
         /* The key plus a NUL is the smallest key after this one, so the next batch starts there. */
@@ -378,10 +390,13 @@ static int staged_fits(struct store_txn *txn, enum store_table table, struct sli
     return rc;
 }
 
-static int staged_check(struct store_txn *txn, const struct restore_sum *expected,
-                        struct errmsg *err)
+/* Verifies the staged records. Hashing them blocks the server, so the sum of the chunks that were
+ * `added` is used if it matches. It does not match if a chunk was sent twice. */
+static int staged_check(struct store_txn *txn, const struct restore_sum *added,
+                        const struct restore_sum *expected, struct errmsg *err)
 {
-    struct restore_sum sum = {0};
+    const bool hashed = added->records == expected->records && added->hash == expected->hash;
+    struct restore_sum sum = {.hash = hashed ? added->hash : 0};
     struct restore_walk walk;
     struct slice staged;
     struct slice value;
@@ -401,7 +416,11 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
             rc = STORE_ECORRUPT;
             break;
         }
-        restore_sum_add(&sum, table, key, value);
+        if (hashed) {
+            sum.records++;
+        } else {
+            restore_sum_add(&sum, table, key, value);
+        }
         rc = staged_fits(txn, table, key, value, err);
         if (rc != STORE_OK) {
             break;
@@ -688,7 +707,7 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     }
     rc = origin->index > 0 ? origin_fits(txn, head.bytes, err) : 0;
     if (rc == 0) {
-        rc = staged_check(txn, sum, err);
+        rc = staged_check(txn, &head.sum, sum, err);
     }
     if (rc == 0 && origin->index > 0) {
         rc = origin_apply(txn, origin, &index);

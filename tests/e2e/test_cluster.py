@@ -39,7 +39,6 @@ class Writer(threading.Thread):
                 if server.put(key, str(number), timeout=10) is True:
                     self.acknowledged[key] = number
             except Exception:  # Any failure means that the write was not acknowledged.
-                del error
                 self.failures += 1
                 # The outcome is unknown, so stop checking this key until a later write to it is
                 # acknowledged.

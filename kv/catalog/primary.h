@@ -64,8 +64,9 @@ enum primary_flag {
     PRIMARY_OUTDATED = 512,
     /* The instance's node was removed, and the instance was moved to a substitute node. */
     PRIMARY_MOVED = 1024,
-    /* The Raft leader has found that the holder's port accepts connections, while the agent on its
-     * node does not respond. The instance gets PRIMARY_KEPT as soon as the node fails. */
+    /* A Raft leader of version 0.5.0 has found that the holder's port accepts connections. The
+     * instance gets PRIMARY_KEPT as soon as its node fails. Later leaders only clear this flag,
+     * because a demoted server accepts connections too. */
     PRIMARY_ACCEPTING = 2048,
     /* The node's agent is to ask for primaries to probe. This flag is sent but never stored. */
     PRIMARY_PROBES = 4096,

@@ -2,7 +2,7 @@
  * its leader lock (docs/reference/primary-name.md). This file has the parts of that feature that
  * cannot be computed from the replicated state alone. The leader turns the feature on once every
  * server has the option set. It also decides whether a lock holder whose node has failed stays in
- * DNS, which it does while it still renews its session or accepts connections. Every server logs
+ * DNS, which it does while it still renews its session. Every server logs
  * the outcomes and exports them as metrics. */
 
 #include "server/replica/replica_primary.h"
@@ -10,12 +10,10 @@
 #include <assert.h>
 #include <stdio.h>
 
-#include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
-#include "server/net/port_watch.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
 
@@ -26,13 +24,6 @@
 enum { PRIMARY_TICK_MS = 200 };
 /* How often the leader checks whether the remembered ties of removed nodes have expired. */
 enum { PRIMARY_EXPIRY_MS = 10 * 60 * 1000 };
-enum {
-    /* A probed holder is kept until its port has accepted no connection for this long. */
-    PRIMARY_SILENT_MS = 1500,
-    /* The probe starts this long before the last renewal stops keeping the holder. */
-    PRIMARY_PROBE_AHEAD_MS = 2000,
-    POSTGRESQL_PORT = 5432,
-};
 
 /* --- agreeing on the rule --- */
 
@@ -98,7 +89,7 @@ static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
 {
     const struct session_renewal *last =
         session_timers_last_renewal(replica->sessions.timers, &tie->session);
-    /* A flag that the probe has caused says nothing about renewals. */
+    /* A leader of version 0.5.0 also kept a holder for its open port, without any renewal. */
     const bool kept = (tie->flags & (PRIMARY_KEPT | PRIMARY_ACCEPTING)) == PRIMARY_KEPT;
     struct session session;
     uint64_t offset;
@@ -124,98 +115,17 @@ static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
            (kept || last->index + offset >= failed_index);
 }
 
-/* Returns the probe of an instance, and starts it if necessary. Returns NULL if that fails. */
-static struct port_watch *primary_probe(struct replica *replica, const struct primary_tie *tie)
-{
-    struct replica_primary *primary = &replica->primary;
-    /* Patroni registers port 0 if its connect_address has none. */
-    const uint32_t port = tie->port != 0 ? tie->port : POSTGRESQL_PORT;
-    const uint64_t id = hash_step(
-        hash_slice(hash_bytes(HASH_INITIAL, tie->session.bytes, UUID_BYTES), tie->address), port);
-    char host[PRIMARY_ADDRESS_BYTES_MAX + 1];
-    size_t at = 0;
-
-    while (at < primary->probe_count && primary->probes[at].id != id) {
-        at++;
-    }
-    if (at == primary->probe_count) {
-        if (at == REPLICA_HOLDER_PROBES_MAX || port > UINT16_MAX ||
-            !slice_copy_text(tie->address, host, sizeof(host))) {
-            return NULL;
-        }
-        primary->probes[primary->probe_count++] = (struct replica_holder_probe){
-            .id = id,
-            .watch = port_watch_start(replica->options.loop, host, &(uint16_t){(uint16_t)port}, 1)};
-    }
-    primary->probes[at].used = true;
-    return primary->probes[at].watch;
-}
-
-/* Ends the probes that have not been used since the previous call. */
-static void primary_end_probes(struct replica_primary *primary)
-{
-    size_t count = 0;
-
-    for (size_t i = 0; i < primary->probe_count; i++) {
-        if (primary->probes[i].used) {
-            primary->probes[i].used = false;
-            primary->probes[count++] = primary->probes[i];
-        } else {
-            port_watch_stop(primary->probes[i].watch);
-        }
-    }
-    primary->probe_count = count;
-}
-
 void replica_primary_stop(struct replica *replica)
 {
-    primary_end_probes(&replica->primary);
     if (replica->primary.observer.on_change != NULL) {
         watch_table_ignore(replica->options.watches, &replica->primary.observer);
         replica->primary.observer.on_change = NULL;
     }
 }
 
-/* Returns whether the instance is a holder's whose agent does not respond, but whose port accepts
- * connections. Gossip finds an agent silent some seconds before it declares the node failed. The
- * probe starts then, so that the name is never missing. */
-static bool primary_holder_accepts(struct replica *replica, const struct primary_tie *tie,
-                                   bool failed)
-{
-    if ((tie->flags & PRIMARY_HOLDER) == 0) {
-        return false;
-    }
-    const struct member *member = membership_find_name(replica->membership, tie->node);
-    const bool silent = member != NULL && (member->silent || member->status == MEMBER_FAILED);
-    const bool accepted = (tie->flags & PRIMARY_ACCEPTING) != 0;
-    /* A node that gossip does not know has no agent, unless this server has started since. */
-    const bool probes = silent || (failed && (member != NULL || accepted));
-    const struct port_watch *watch = probes ? primary_probe(replica, tie) : NULL;
-    const struct port_watch_state state = port_watch_state(watch);
-
-    /* A new leader leaves the flag as it is until its own probe has a result. */
-    return accepted
-               ? watch != NULL && state.silent_ms < PRIMARY_SILENT_MS
-               : state.accepted_ago_ms < PRIMARY_SILENT_MS && state.silent_ms < PRIMARY_SILENT_MS;
-}
-
-/* Returns whether a member does not respond, but has not been declared failed yet. The state shows
- * nothing of that. */
-static bool primary_sees_silence(const struct replica *replica)
-{
-    for (size_t i = 0; i < membership_count(replica->membership); i++) {
-        const struct member *member = membership_at(replica->membership, i);
-
-        if (member->silent && member->status == MEMBER_ALIVE) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* Finds the lock holders whose nodes have failed. Such a holder should have the flag PRIMARY_KEPT,
- * which keeps it in DNS, exactly while it still renews its session or accepts connections. Appends
- * a command to `commands` for each holder whose flags must change. */
+ * which keeps it in DNS, exactly while it still renews its session. Appends a command to
+ * `commands` for each holder whose flags must change. */
 static void primary_find_keeps(struct replica *replica, struct store_txn *txn, uint64_t now_ms,
                                struct buffer *commands)
 {
@@ -227,8 +137,7 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
 
     assert(replica->sessions.timers_term == replica->term); /* The timers hold the renewals. */
     assert(replica->primary.proposals == 0);
-    if ((replica->primary.none_failed && !primary_sees_silence(replica)) ||
-        primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
+    if (replica->primary.none_failed || primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
         return;
     }
     while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
@@ -239,21 +148,16 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
                                               &check) == STORE_OK &&
                             catalog_check_is_critical(&check);
         const uint64_t index = failed ? check.modify_index : 0;
-        /* A holder that its renewals keep is not probed, because that may go on for months. */
         const struct primary_keep keep = {
             .node = tie.node,
             .service_id = tie.service_id,
             .session = tie.session,
             .check_index = index,
-            .kept = primary_holder_lives(replica, txn, &tie, index, now_ms),
-            .accepting =
-                !primary_holder_lives(replica, txn, &tie, index, now_ms + PRIMARY_PROBE_AHEAD_MS) &&
-                primary_holder_accepts(replica, &tie, failed)};
-        const bool named = keep.kept || (keep.accepting && failed);
+            .kept = primary_holder_lives(replica, txn, &tie, index, now_ms)};
+        const bool accepting = (tie.flags & PRIMARY_ACCEPTING) != 0; /* The command clears it. */
 
-        troubled |= failed || (tie.flags & PRIMARY_ACCEPTING) != 0;
-        if (named != ((tie.flags & PRIMARY_KEPT) != 0) ||
-            keep.accepting != ((tie.flags & PRIMARY_ACCEPTING) != 0)) {
+        troubled |= failed || accepting;
+        if (accepting || keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
             buffer_clear(&replica->command);
             command_encode_primary_keep(&replica->command, &keep);
             buffer_put_string(commands, buffer_slice(&replica->command));
@@ -261,8 +165,7 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
         }
     }
     primary_scan_end(&scan);
-    replica->primary.none_failed =
-        rc == STORE_ENOTFOUND && !troubled && replica->primary.probe_count == 0;
+    replica->primary.none_failed = rc == STORE_ENOTFOUND && !troubled;
 }
 
 /* Appends a command to `commands` if the remembered ties of removed nodes need the time. */
@@ -303,7 +206,6 @@ void replica_primary_tick(struct replica *replica, uint64_t now_ms)
     bool on;
 
     if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
-        primary_end_probes(&replica->primary);
         return;
     }
     if (replica->primary.proposals > 0 || now_ms < replica->primary.next_ms) {
@@ -326,7 +228,6 @@ void replica_primary_tick(struct replica *replica, uint64_t now_ms)
         primary_find_expiry(replica, &txn, now_ms, &commands);
     }
     store_read_end(&txn);
-    primary_end_probes(&replica->primary);
     for (struct reader it = reader_from(buffer_slice(&commands));
          !commands.failed && !reader_done(&it);) {
         replica->primary.proposals++;
@@ -348,10 +249,9 @@ void replica_primary_report(enum journal_kind kind, const struct primary_tie *ti
                                                "because another member holds the lock"},
         [JOURNAL_PRIMARY_ADMITTED] = {LOG_INFO,
                                       "no longer omitting an instance from the primary's name"},
-        [JOURNAL_PRIMARY_KEPT] =
-            {LOG_WARN,
-             "keeping an instance in DNS although its node "
-             "has failed, because its member still renews its session or accepts connections"},
+        [JOURNAL_PRIMARY_KEPT] = {LOG_WARN,
+                                  "keeping an instance in DNS although its node "
+                                  "has failed, because its member still renews its session"},
         [JOURNAL_PRIMARY_REMOVED] = {LOG_INFO, "an instance that was omitted from the primary's "
                                                "name has been deregistered"},
         [JOURNAL_FORMER_SILENT] = {LOG_WARN, "a former primary has not reported its demotion; "

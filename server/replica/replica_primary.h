@@ -11,16 +11,6 @@
  * another member holds the leader lock. This is the most omitted instances that get a gauge of
  * their own. */
 enum { REPLICA_OMITTED_SERIES_MAX = 64 };
-/* The most lock holders that the leader probes at once because their agents do not respond. */
-enum { REPLICA_HOLDER_PROBES_MAX = 128 };
-
-struct port_watch;
-
-struct replica_holder_probe {
-    uint64_t id; /* a hash of the instance's session, address and port */
-    struct port_watch *watch;
-    bool used; /* The current tick needs the probe. */
-};
 
 struct replica_primary {
     uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
@@ -35,8 +25,6 @@ struct replica_primary {
         int metric;
     } series[REPLICA_OMITTED_SERIES_MAX];
     size_t series_count;
-    struct replica_holder_probe probes[REPLICA_HOLDER_PROBES_MAX];
-    size_t probe_count;
 };
 
 /* Starts following the changes of the state. */
@@ -46,9 +34,9 @@ void replica_primary_start(struct replica *replica);
 void replica_primary_announce(struct replica *replica);
 /* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
  * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
- * which it does while it still renews its session or accepts connections. */
+ * which it does while it still renews its session. */
 void replica_primary_tick(struct replica *replica, uint64_t now_ms);
-/* Ends the probes of lock holders, and undoes replica_primary_start. It may be called again. */
+/* Undoes replica_primary_start. It may be called again. */
 void replica_primary_stop(struct replica *replica);
 /* Logs that primary_follows_lock has omitted a service instance from the primary's DNS name,
  * readmitted it, or kept it although its node has failed. `kind` says which, and `tie` names the

@@ -62,7 +62,7 @@ export const ruling = (cluster, instance) =>
     ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
     : instance.Kept &&
       "Kept in DNS although its node is marked as failed, " +
-        "because it still renews its session or accepts connections.";
+        "because it still renews its session.";
 
 /** Returns [severity, description, advice] for each problem of the clusters, the most severe
  * first. */

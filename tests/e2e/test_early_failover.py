@@ -271,10 +271,10 @@ def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
         pg.expect("forbidden").die()
 
 
-def test_a_primary_keeps_its_name_while_only_its_agent_is_down(cluster):
+def test_an_open_port_does_not_keep_the_name_of_a_primary_without_an_agent(cluster):
+    """Patroni restarts PostgreSQL read-only in this situation, so the port proves nothing."""
     server, agent = cluster.servers[0], cluster.agents[0]
-    pg, gone = (Patroni(cluster, scope, {"ttl": 30}) for scope in ("serving", "gone"))
-    gone.die()
+    pg = Patroni(cluster, "serving", {"ttl": 30})
 
     def named(scope):
         query = dns.message.make_query("primary.%s.service.consul" % scope, "A")
@@ -285,19 +285,8 @@ def test_a_primary_keeps_its_name_while_only_its_agent_is_down(cluster):
         "/v1/acl/token/00000000-0000-0000-0000-000000000002",
         {"Policies": [{"ID": grant(server, READ_CATALOG)[1]}]},
     )
-    wait_for("both names", lambda: named("serving") and named("gone"), 60)
+    wait_for("the name", lambda: named("serving"), 60)
     put(agent, "/v1/session/renew/" + pg.sessions[0])
-    assert pg.postgres.connections == 0
     agent.kill()
-
-    def has_failed():
-        failed = not named("gone")
-        assert named("serving"), "the primary was disturbed: it has lost its name"
-        return failed
-
-    wait_for("the node to fail", has_failed, 60)
-    entries = server.get_json("/v1/operator/journal?service=serving")
-    assert [entry["Cause"] for entry in entries if entry["Kind"] == "primary-kept"] == ["port-open"]
-    assert pg.api.connections == 0
-    pg.die()  # The renewal before the failure does not keep the name.
     wait_for("the name to go", lambda: not named("serving"), 60)
+    assert pg.is_locked() and pg.postgres.connections == pg.api.connections == 0

@@ -99,7 +99,7 @@ MODULES = (
     (
         "server/agent",
         "agent.h",
-        BASE + " server/net server/state server/json server/config server/check",
+        BASE + " server/net server/state server/json server/config server/check server/patroni/keys",
     ),
     (
         "server/http",

@@ -120,11 +120,12 @@ bool agent_is_synced(const struct agent *agent);
  * service, `ties` has the service ID as written by buffer_put_string, and the enum primary_flag
  * bits as a u32. Returns false and changes nothing if the list is malformed or memory runs out.
  *
- * A tied service's checks run at once, and then repeatedly until they pass, when the service is
- * registered with a new role tag. If the tie is declared in the service's metadata, they do so
- * instead when the Patroni member becomes a running leader. A service is exempt from
- * DeregisterCriticalServiceAfter while its Patroni member key is locked. */
+ * The agent then applies rules B and D of docs/reference/primary-name.md to these services. */
 bool agent_set_ties(struct agent *agent, struct slice ties);
+
+/* Returns the TLS context of HTTPS checks, which is valid until agent_free. Returns NULL while the
+ * context is being loaded, which the first call starts, and if loading has failed. */
+struct tls_context *agent_check_tls(struct agent *agent);
 
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
  * the leader then removes the node from the catalog. */

@@ -134,6 +134,7 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
     if (agent->store != NULL && !service->from_config) {
         agent_store_remove(agent->store, AGENT_STORE_SERVICES, id);
     }
+    agent_promotion_stop(service);
     service->deleted = true;
     service->role = 0;
     agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);

@@ -119,6 +119,10 @@ static bool agent_check_hurries(const struct agent_check *check)
 static void agent_check_apply_result(struct agent_check *check, enum probe_status status,
                                      struct slice output)
 {
+    if (agent_promotion_replaces(check) ||
+        (status == PROBE_PASSING && agent_primary_is_early(check, output))) {
+        return;
+    }
     if (status != PROBE_PASSING && agent_check_hurries(check)) {
         /* The check is being repeated quickly because its Patroni member has a new role. Ignore the
          * failure, since the member may still be changing roles. */
@@ -223,7 +227,7 @@ static struct slice agent_check_server_name(const struct agent_check *check)
                                                                : slice_from_text(own);
 }
 
-static void agent_check_probe(struct agent_check *check)
+struct probe_spec agent_check_probe_spec(const struct agent_check *check)
 {
     const uint64_t timeout_ms = agent_ms_from_ns(check->spec.timeout_ns);
     struct probe_spec spec = {
@@ -234,13 +238,20 @@ static void agent_check_probe(struct agent_check *check)
         .output_bytes_max = agent_check_output_bytes_max(check),
         .disable_redirects = check->spec.disable_redirects,
         .tls = check->agent->own_tls != NULL ? *check->agent->own_tls : check->agent->tls,
-        .on_tls_needed = check->needs_tls ? NULL : agent_check_on_tls_needed,
         .tls_skip_verify = check->spec.tls_skip_verify,
         .tls_server_name = agent_check_server_name(check),
     };
 
-    assert(check->probe == NULL);
     agent_check_set_target(check, &spec);
+    return spec;
+}
+
+static void agent_check_probe(struct agent_check *check)
+{
+    struct probe_spec spec = agent_check_probe_spec(check);
+
+    assert(check->probe == NULL);
+    spec.on_tls_needed = check->needs_tls ? NULL : agent_check_on_tls_needed;
     if ((spec.use_tls || check->needs_tls) && !agent_tls_prepare(check->agent)) {
         agent_check_schedule(check, AGENT_TLS_MS);
         return;

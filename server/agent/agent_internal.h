@@ -153,6 +153,15 @@ struct agent_service {
      * cluster before this time, its checks run at short intervals until they pass or this time is
      * reached. */
     uint64_t role_until_ms;
+    /* The member has recently taken the lock, and is assumed to be read-only until this time unless
+     * Patroni reports otherwise. */
+    uint64_t promoting_until_ms;
+
+    /* agent_promotion.c */
+    struct agent_promotion *promotion; /* NULL unless the agent is watching a promotion */
+    /* While `record` has the primary's tags ahead of Patroni, this is the encoded record that
+     * Patroni has registered. It is empty otherwise. */
+    struct buffer registered;
 };
 
 struct agent_check {
@@ -465,6 +474,8 @@ void agent_check_run_now(struct agent_check *check);
  * reaches `until_ms`. Meanwhile, other results leave its status unchanged. Has no effect on other
  * types of check. */
 void agent_check_hurry(struct agent_check *check, uint64_t until_ms);
+/* Returns the request that a check over the network makes. It borrows from the check. */
+struct probe_spec agent_check_probe_spec(const struct agent_check *check);
 /* Stops a check. It can be started again later. */
 void agent_check_stop(struct agent_check *check);
 /* Sets the check's status and output, and logs a change of status. */
@@ -479,12 +490,29 @@ void agent_reap(struct agent *agent);
 /* --- agent_primary.c --- */
 
 /* Call this after a service has been registered together with its checks. It records the service's
- * last tag, which is where Patroni puts the member's role. If a client has changed that role and
- * the service belongs to a Patroni cluster, its checks run at short intervals until they pass. */
+ * last tag, which is where Patroni puts the member's role. If the service belongs to a Patroni
+ * cluster, its checks run at short intervals until they pass, unless they pass already in the same
+ * role. */
 void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client);
 /* Returns whether the service belongs to a Patroni member that is still running, that is, whose
  * member key is locked. Such a service is not deregistered for being critical. */
 bool agent_primary_keeps(const struct agent *agent, struct slice service_id);
+/* Returns whether a run of `check` that has passed with this output must leave its status as it is,
+ * because it would name a PostgreSQL server as the primary that may still be read-only. */
+bool agent_primary_is_early(const struct agent_check *check, struct slice output);
+
+/* --- agent_promotion.c --- */
+
+/* Starts to watch the promotion of the member that has just taken the leader lock. `declared` means
+ * that the service's metadata ties it. Does nothing if a watch is running, if the service has no
+ * suitable HTTP check, or if memory runs out. */
+void agent_promotion_start(struct agent *agent, struct agent_service *service, bool declared);
+/* Ends the watch, if there is one, and restores the tags that Patroni has registered. */
+void agent_promotion_abandon(struct agent_service *service);
+/* Ends the watch, if there is one, because the service is being replaced or removed. */
+void agent_promotion_stop(struct agent_service *service);
+/* Returns whether the watch of a promotion sets the check's status instead of its own runs. */
+bool agent_promotion_replaces(const struct agent_check *check);
 
 /* --- agent_tls.c --- */
 

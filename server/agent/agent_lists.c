@@ -112,6 +112,7 @@ static bool agent_list_grow(void **list, size_t count, size_t *capacity)
 
 static void agent_service_destroy(struct agent_service *service)
 {
+    agent_promotion_stop(service);
     buffer_deinit(&service->encoded);
     agent_token_reset(&service->sync);
     json_decref(service->definition);

@@ -5,6 +5,7 @@
 #include "kv/catalog/primary.h"
 #include "kv/util/hash.h"
 #include "server/agent/agent_internal.h"
+#include "server/patroni/keys/patroni_api.h"
 
 /* Looks up a service in `ties`, the encoded list of services that are linked to a Patroni cluster.
  * Returns true if it is there, and then sets `*flags` to its enum primary_flag bits. */
@@ -22,6 +23,14 @@ static bool ties_find(struct slice ties, struct slice service_id, unsigned *flag
         }
     }
     return false;
+}
+
+/* Returns the enum primary_flag bits of a service, which are 0 if it is not tied. */
+static unsigned tie_flags(const struct agent *agent, struct slice service_id)
+{
+    unsigned flags = 0;
+
+    return ties_find(buffer_slice(&agent->ties), service_id, &flags) ? flags : 0;
 }
 
 static bool ties_valid(struct slice ties)
@@ -68,6 +77,22 @@ static void service_follow_role(struct agent *agent, struct agent_service *servi
     }
 }
 
+/* Watches the member's promotion from the moment at which it takes the lock. Normally, Patroni's
+ * next registration ends the watch. That never comes for a declared service, and may go to another
+ * agent for a remote one, so the member key must tell the end. */
+static void service_follow_lock(struct agent *agent, struct agent_service *service)
+{
+    const unsigned flags = tie_flags(agent, slice_from_text(service->id));
+    const bool over =
+        (flags & PRIMARY_LEADING) != 0 && (flags & (PRIMARY_DECLARED | PRIMARY_REMOTE)) != 0;
+
+    if ((flags & PRIMARY_HOLDER) != 0 && !over) {
+        agent_promotion_start(agent, service, (flags & PRIMARY_DECLARED) != 0);
+    } else {
+        agent_promotion_abandon(service);
+    }
+}
+
 void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client)
 {
     struct reader it = strings_begin(service->record.tags);
@@ -82,30 +107,51 @@ void agent_primary_registered(struct agent *agent, struct agent_service *service
     if (by_client && role != service->role) {
         service->role_until_ms = uv_now(agent->loop) + AGENT_HURRY_MS_MAX;
     }
+    /* A restarted Patroni registers the same role, but the check has failed in its absence. */
+    if (by_client && (tie_flags(agent, slice_from_text(service->id)) &
+                      (PRIMARY_TAGGED | PRIMARY_REPLICA)) != 0) {
+        service_hurry(agent, service, uv_now(agent->loop) + AGENT_HURRY_MS_MAX, false);
+    }
     service->role = role;
     service_follow_role(agent, service);
+    service_follow_lock(agent, service);
 }
 
 bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
 {
-    unsigned flags = 0;
-
-    return ties_find(buffer_slice(&agent->ties), service_id, &flags) &&
-           (flags & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
+    return (tie_flags(agent, service_id) & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
 }
 
-/* Returns true if the service's metadata links it to a Patroni cluster, and `ties` says that its
- * member holds the leader key and is running as the leader. */
-static bool ties_lead(struct slice ties, const struct agent_service *service)
+bool agent_primary_is_early(const struct agent_check *check, struct slice output)
 {
-    const unsigned both = PRIMARY_DECLARED | PRIMARY_LEADING;
+    const unsigned flags = tie_flags(check->agent, check->spec.service_id);
+
+    if ((flags & PRIMARY_DECLARED) == 0 || (flags & PRIMARY_LEADING) != 0 ||
+        check->status == PROBE_PASSING) {
+        return false;
+    }
+    const struct agent_service *service = agent_service_find(check->agent, check->spec.service_id);
+    const struct slice body = probe_output_body(output);
+
+    /* Patroni's /primary passes from the moment of the lock. A check without the body, such as a
+     * script, waits for the member key, but not for long, because that key may never change. */
+    if (service != NULL && uv_now(check->agent->loop) < service->promoting_until_ms) {
+        return !patroni_api_is_promoted(body);
+    }
+    return patroni_api_is_replica(body);
+}
+
+/* Returns true if `ties` gives the service all of the `wanted` flags. */
+static bool ties_have(struct slice ties, const struct agent_service *service, unsigned wanted)
+{
     unsigned flags = 0;
 
-    return ties_find(ties, slice_from_text(service->id), &flags) && (flags & both) == both;
+    return ties_find(ties, slice_from_text(service->id), &flags) && (flags & wanted) == wanted;
 }
 
 bool agent_set_ties(struct agent *agent, struct slice ties)
 {
+    const unsigned leads = PRIMARY_DECLARED | PRIMARY_LEADING;
     struct buffer before = agent->ties, after = {0};
 
     buffer_append_slice(&after, ties);
@@ -118,10 +164,14 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
         struct agent_service *service = agent->services[i];
 
         service_follow_role(agent, service);
-        /* Run the checks early only once the member reports that it is running as the leader.
-         * Holding the leader lock is not enough: Patroni's health check passes as soon as the
-         * member has the lock, while PostgreSQL is still read-only. */
-        if (ties_lead(ties, service) && !ties_lead(buffer_slice(&before), service)) {
+        service_follow_lock(agent, service);
+        if (ties_have(ties, service, PRIMARY_HOLDER) &&
+            !ties_have(buffer_slice(&before), service, PRIMARY_HOLDER)) {
+            service->promoting_until_ms = uv_now(agent->loop) + AGENT_HURRY_MS_MAX;
+        }
+        /* The member key is the only evidence of a promotion for a check that does not get the body
+         * of Patroni's response, such as a script. */
+        if (ties_have(ties, service, leads) && !ties_have(buffer_slice(&before), service, leads)) {
             service_hurry(agent, service, uv_now(agent->loop) + AGENT_HURRY_MS_MAX, false);
         }
     }

@@ -322,6 +322,7 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     if (service == NULL) {
         goto fail;
     }
+    agent_promotion_stop(service);
     agent_token_reset(&service->sync);
     json_decref(service->definition);
     service->definition = definition;

@@ -27,6 +27,11 @@ void agent_tags_confirmed(struct agent *agent, struct agent_service *service)
 {
     const bool changed = service->unconfirmed;
 
+    /* The catalog has tags that Patroni has not registered yet. They must not be adopted after a
+     * restart of the agent, because the promotion may have been abandoned by then. */
+    if (service->registered.size > 0) {
+        return;
+    }
     service->unconfirmed = false;
     if (changed && service->record.enable_tag_override) {
         agent_service_keep(agent, service);

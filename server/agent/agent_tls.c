@@ -57,6 +57,14 @@ bool agent_tls_prepare(struct agent *agent)
     return false;
 }
 
+struct tls_context *agent_check_tls(struct agent *agent)
+{
+    if (agent->own_tls != NULL) {
+        return *agent->own_tls;
+    }
+    return agent_tls_prepare(agent) ? agent->tls : NULL;
+}
+
 void agent_tls_free(struct agent *agent)
 {
     if (agent->tls_work != NULL) {

@@ -14,6 +14,7 @@
 #include "server/net/http_response.h"
 
 #define PROBE_MAGIC 0x50524F42u
+#define PROBE_BODY_MARK " Output: "
 
 enum {
     /* An HTTP check stops reading after this many bytes and treats the response as complete. */
@@ -205,11 +206,19 @@ static void probe_on_response(struct probe *probe)
     probe_url_put_masked(&probe->output, buffer_slice(&probe->url));
     buffer_printf(&probe->output, ": %u ", code);
     buffer_append_slice(&probe->output, http_response_reason(&probe->response));
-    buffer_append_text(&probe->output, " Output: ");
+    buffer_append_text(&probe->output, PROBE_BODY_MARK);
     buffer_append_slice(&probe->output, http_response_body(&probe->response));
     probe_finish(probe, code >= 200 && code < 300 ? PROBE_PASSING
                         : code == 429             ? PROBE_WARNING
                                                   : PROBE_CRITICAL);
+}
+
+struct slice probe_output_body(struct slice output)
+{
+    while (output.size > 0 && !slice_take_prefix(&output, SLICE_LITERAL(PROBE_BODY_MARK))) {
+        output = slice_from(output.data + 1, output.size - 1);
+    }
+    return output;
 }
 
 static struct probe *probe_of(void *context)

@@ -69,6 +69,9 @@ typedef void (*probe_done)(void *context, enum probe_status status, struct slice
  * critical, except that a UDP check passes without a response. Returns NULL if memory runs out. */
 struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_done done,
                           void *context);
+/* Returns the response body in the output of an HTTP check, or an empty slice if there was no
+ * response. The result borrows from `output`. */
+struct slice probe_output_body(struct slice output);
 /* Stops a probe without calling `done`. The probe is freed when libuv has closed its handles, so
  * the event loop must keep running. */
 void probe_cancel(struct probe *probe);

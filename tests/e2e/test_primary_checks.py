@@ -9,6 +9,7 @@ import time
 import pytest
 
 from cluster import PATIENT, Cluster, wait_for
+from patroni_api import Port
 
 pytestmark = pytest.mark.default
 
@@ -107,6 +108,95 @@ def test_a_declared_service_is_checked_when_its_member_leads(agent, check):
     assert not passes(agent, scope)
     write("members/db1", member("primary"))
     wait_for("the check", lambda: passes(agent, scope), 30)
+
+
+class Candidate:
+    """A replica whose REST API responds as Patroni's does: the status of /primary follows the lock,
+    and the body follows PostgreSQL. With `declared`, its service is the primary's from the start.
+    """
+
+    def __init__(self, agent, scope, interval=NEVER, declared=False):
+        self.agent, self.scope = agent, scope
+        self.locked = self.promoted = False
+        self.api = Port("127.0.0.1", self.respond)
+        self.write = start_member(agent, scope)
+        self.write("members/db1", member("replica"))
+        url = "http://127.0.0.1:%d/%s" % (self.api.number, "primary" if declared else "replica")
+        service = {"Name": scope, "Address": "10.0.0.1", "Port": 5432}
+        service["Check"] = {"HTTP": url, "Interval": interval}
+        if declared:
+            meta = {"patroni-leader-key": "service/%s/leader" % scope, "patroni-member": "db1"}
+            service.update(Tags=["master"], Meta=meta)
+        else:
+            service.update(ID=scope + "/db1", Tags=["site", "replica"], EnableTagOverride=True)
+        put(agent, "/v1/agent/service/register", service)
+
+    def respond(self, path):
+        passing = self.locked if path == "/primary" else not self.promoted
+        body = {"role": "replica", "xlog": {"replayed_location": 1}}
+        if self.promoted:
+            body = {"role": "primary", "xlog": {"location": 1}}
+        return 200 if passing else 503, body
+
+    def lock(self):
+        self.locked = True
+        self.write("leader", "db1")
+
+    def tags(self):
+        """Returns the tags under which the member is named."""
+        found = self.agent.get_json("/v1/health/service/%s?passing" % self.scope)
+        return " ".join(found[0]["Service"]["Tags"]) if found else ""
+
+    def expect(self, tags):
+        wait_for("the tags %r" % tags, lambda: self.tags() == tags, 60)
+
+    def keeps(self, tags, path, requests):
+        """Asserts that the tags stay until the REST API has had more requests for `path`."""
+        count = self.api.paths.count(path) + requests
+        wait_for(path, lambda: self.tags() != tags or self.api.paths.count(path) >= count, 60)
+        assert self.tags() == tags
+
+
+def test_the_holder_is_named_from_its_promotion_until_that_is_abandoned(agent):
+    candidate = Candidate(agent, "promoted-" + agent.name, "1s")
+    candidate.expect("site replica")
+    assert "/primary" not in candidate.api.paths
+    candidate.lock()
+    candidate.keeps("site replica", "/primary", 3)
+    candidate.promoted = True
+    candidate.expect("site primary master")
+    candidate.keeps("site primary master", "/replica", 2)  # The registered check fails now.
+    candidate.promoted = False
+    candidate.expect("site replica")
+    candidate.promoted = True
+    candidate.expect("site primary master")
+    agent.request("DELETE", "/v1/kv/service/%s/leader" % candidate.scope)
+    candidate.expect("")
+    candidate.promoted = False
+    candidate.expect("site replica")
+
+
+def test_the_tags_of_a_promotion_do_not_outlast_the_agent(cluster):
+    """EnableTagOverride must not make the agent adopt its own tags from the catalog."""
+    agent = cluster.start_agent({"leave_on_terminate": False})
+    wait_for("the node", lambda: cluster.servers[0].get_json("/v1/catalog/node/" + agent.name), 60)
+    candidate = Candidate(agent, "restarted")
+    candidate.promoted = True
+    candidate.lock()
+    candidate.expect("site primary master")
+    agent.stop()
+    candidate.promoted = False
+    agent.start()
+    candidate.expect("site replica")
+
+
+@pytest.mark.parametrize("interval, requests", [(NEVER, 3), ("1s", 25)])
+def test_a_declared_service_is_named_at_its_promotion_and_not_before(agent, interval, requests):
+    candidate = Candidate(agent, "slow-%s-%s" % (agent.name, interval), interval, declared=True)
+    candidate.lock()
+    candidate.keeps("", "/primary", requests)
+    candidate.promoted = True
+    candidate.expect("master")
 
 
 def test_a_client_agent_can_disable_the_rule_for_itself(cluster, check):

@@ -5,6 +5,7 @@
 #include <jansson.h>
 
 #include "server/patroni/keys/patroni.h"
+#include "server/patroni/keys/patroni_api.h"
 #include "server/patroni/keys/patroni_json.h"
 #include "server/patroni/rules/early.h"
 
@@ -40,6 +41,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct early_record record;
 
     fuzz_json(input);
+    (void)patroni_api_is_promoted(input);
+    (void)patroni_api_is_replica(input);
+    (void)patroni_api_is_fenced(input, patroni_json_text(patroni_json_get(input, "a")));
     (void)early_record_decode(input, &record);
     for (struct reader it = reader_from(input); early_report_next(&it, &report);) {
         assert(it.at <= it.end);

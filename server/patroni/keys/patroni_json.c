@@ -217,6 +217,21 @@ uint64_t patroni_json_number(struct slice value)
     return number;
 }
 
+bool patroni_json_next(struct slice *rest, struct slice *element)
+{
+    if (!take_token(rest, '[') && !take(rest, ',')) {
+        return false;
+    }
+    skip_space(rest);
+    const struct slice from = *rest;
+
+    if (!take_value(rest)) {
+        return false;
+    }
+    *element = slice_from(from.data, from.size - rest->size);
+    return true;
+}
+
 struct slice patroni_json_text(struct slice value)
 {
     return take(&value, '"') && slice_take_suffix(&value, SLICE_LITERAL("\"")) &&

@@ -33,6 +33,9 @@ struct slice patroni_json_get_nocase(struct slice object, const char *name);
 /* Like patroni_json_get, but stops reading at the first member with this name. `object` may
  * therefore be cut off after that member. */
 struct slice patroni_json_get_first(struct slice object, const char *name);
+/* Takes the next element of the array `*rest`, which a lookup has returned, and advances `*rest`.
+ * Returns false at the end, or if the value is not an array. */
+bool patroni_json_next(struct slice *rest, struct slice *element);
 /* Returns the whole part of a decimal number, with or without quotes. Returns 0 if `value` is
  * anything else, has a sign or an exponent, or exceeds 64 bits. */
 uint64_t patroni_json_number(struct slice value);

@@ -151,14 +151,15 @@ static void the_tie_may_follow_the_registration(void **state)
     assert_true(runs_soon(check));
 }
 
-/* Only the registration of a new role makes a check run early; acquiring Patroni's leader lock does
- * not. At the time of the acquisition, the registered check still tests for the replica role. It
- * would fail, and the primary's check that replaces it would inherit the critical status. */
+/* Only the registration of a new role makes a passing check run early; acquiring Patroni's leader
+ * lock does not. At the time of the acquisition, the registered check still tests for the replica
+ * role. It would fail, and the primary's check that replaces it would inherit the critical status.
+ */
 static void only_a_new_role_starts_a_check(void **state)
 {
     (void)state;
     tie(SERVICE_ID, PRIMARY_LIVE);
-    struct agent_check *check = register_role("replica", "critical");
+    struct agent_check *check = register_role("replica", "passing");
 
     assert_true(runs_soon(check));
     (void)register_role("replica", "critical");
@@ -170,6 +171,20 @@ static void only_a_new_role_starts_a_check(void **state)
     assert_true(agent_set_ties(fixture->agent, SLICE_EMPTY));
     (void)register_role("primary", "critical");
     assert_false(runs_soon(check));
+}
+
+/* The check fails while Patroni restarts, and Patroni then registers the same role again. */
+static void the_same_role_is_checked_at_once_unless_it_passes(void **state)
+{
+    (void)state;
+    tie(SERVICE_ID, PRIMARY_TAGGED);
+    (void)register_role("primary", "critical");
+    struct agent_check *check = register_role("primary", "critical");
+
+    assert_int_equal(listen(socket_fd, 8), 0);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_PASSING);
+    assert_false(runs_soon(register_role("primary", "critical")));
 }
 
 static void a_declared_service_is_checked_once_its_member_leads(void **state)
@@ -187,6 +202,26 @@ static void a_declared_service_is_checked_once_its_member_leads(void **state)
     run_once(check);
     tie(SERVICE_ID, holds | PRIMARY_LEADING | PRIMARY_KEPT);
     assert_false(runs_soon(check));
+}
+
+/* A TCP check cannot show the promotion, and the member key may never report it. */
+static void a_declared_service_waits_for_the_promotion_for_a_limited_time(void **state)
+{
+    (void)state;
+    struct agent_check *check = register_role("master", "warning");
+    struct agent_service *service = agent_service_find(fixture->agent, SERVICE_ID);
+
+    assert_int_equal(listen(socket_fd, 8), 0);
+    tie(SERVICE_ID, PRIMARY_DECLARED | PRIMARY_HOLDER);
+    assert_int_equal(service->promoting_until_ms, uv_now(&fixture->http.loop) + AGENT_HURRY_MS_MAX);
+    service->promoting_until_ms = UINT64_MAX;
+    agent_check_run_now(check);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_WARNING);
+    service->promoting_until_ms = 0;
+    agent_check_run_now(check);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_PASSING);
 }
 
 /* Pretends that `check` has been critical for longer than DeregisterCriticalServiceAfter, and
@@ -224,7 +259,9 @@ int main(int argc, char **argv)
         TEST(the_inherited_status_lasts_until_the_deadline),
         TEST(the_tie_may_follow_the_registration),
         TEST(only_a_new_role_starts_a_check),
+        TEST(the_same_role_is_checked_at_once_unless_it_passes),
         TEST(a_declared_service_is_checked_once_its_member_leads),
+        TEST(a_declared_service_waits_for_the_promotion_for_a_limited_time),
         TEST(a_running_member_stays_registered),
     };
 

@@ -76,10 +76,15 @@ MODULES = (
     ),
     ("server/check", "probe.h script.h", BASE + " server/net"),
     (
+        "server/patroni/probe",
+        "early_probe.h",
+        BASE + " server/net server/check server/patroni/keys server/patroni/rules",
+    ),
+    (
         "server/replica",
         "replica.h",
         BASE + " raft session server/net server/patroni/keys server/patroni/rules server/state"
-        " server/snapshot server/gossip",
+        " server/snapshot server/gossip server/patroni/probe",
     ),
     (
         "server/reconcile",
@@ -99,7 +104,8 @@ MODULES = (
     (
         "server/agent",
         "agent.h",
-        BASE + " server/net server/state server/json server/config server/check server/patroni/keys",
+        BASE
+        + " server/net server/state server/json server/config server/check server/patroni/keys",
     ),
     (
         "server/http",
@@ -132,7 +138,7 @@ MODULES = (
         "server/sync",
         "*",
         BASE + " server/state server/config/config.h server/forward server/replica server/agent"
-        " server/net/http_writer.h server/net/port_watch.h server/patroni/rules/early.h"
+        " server/net/http_writer.h server/patroni/probe"
         " server/acl_replication/acl_lookup.h",
     ),
     (

@@ -68,8 +68,9 @@ enum primary_flag {
      * instance gets PRIMARY_KEPT as soon as its node fails. Later leaders only clear this flag,
      * because a demoted server accepts connections too. */
     PRIMARY_ACCEPTING = 2048,
-    /* The node's agent is to ask for primaries to probe. This flag is sent but never stored. */
-    PRIMARY_PROBES = 4096,
+    /* The node's agent is to ask for primaries to probe. This flag is sent but never stored.
+     * Agents of version 0.5.0 react to the value 4096 instead, and use another encoding. */
+    PRIMARY_PROBES = 8192,
 };
 
 /* A tie: the link between a service instance and the leader key of its Patroni cluster. Its slices

@@ -43,8 +43,9 @@ struct port_watch {
     size_t rounds;
     uint64_t tick_ms;
     bool first_accepts; /* The first port has accepted a connection since the last round began. */
-    bool rests;         /* The next tick starts no round. */
-    bool silent;        /* No port has accepted a connection since `silent_since_ms`. */
+    bool skips;         /* The next tick starts no round, unless the host is silent. */
+    bool rests;
+    bool silent; /* No port has accepted a connection since `silent_since_ms`. */
     uint64_t silent_since_ms;
     bool accepted; /* A port last accepted a connection at `accepted_ms`. */
     uint64_t accepted_ms;
@@ -79,6 +80,28 @@ static bool error_is_remote(int status)
            status == UV_ENETUNREACH || status == UV_ETIMEDOUT;
 }
 
+static void watch_note_accepted(struct port_watch *watch)
+{
+    watch->accepted = true;
+    watch->accepted_ms = uv_now(watch->loop);
+    watch->silent = false;
+}
+
+/* Returns true if the attempt leads to this host itself. */
+static bool attempt_is_local(const struct attempt *attempt)
+{
+    union resolve_address own = {0};
+    socklen_t size = sizeof(own);
+
+    if (getsockname(stream_descriptor(&attempt->stream), &own.any, &size) != 0) {
+        return false;
+    }
+    if (own.any.sa_family == AF_INET6) {
+        return IN6_ARE_ADDR_EQUAL(&own.v6.sin6_addr, &attempt->address.v6.sin6_addr);
+    }
+    return own.v4.sin_addr.s_addr == attempt->address.v4.sin_addr.s_addr;
+}
+
 static void attempt_on_connect(struct stream *stream, int status)
 {
     struct attempt *attempt = stream->context;
@@ -88,8 +111,7 @@ static void attempt_on_connect(struct stream *stream, int status)
         attempt->port->reached = true;
         attempt->port->address = attempt->address;
         watch->first_accepts |= attempt->port == &watch->ports[0];
-        watch->accepted = true;
-        watch->accepted_ms = uv_now(watch->loop);
+        watch_note_accepted(watch);
     }
     watch->silent = watch->silent && error_is_remote(status);
     attempt_close(attempt);
@@ -129,14 +151,14 @@ static void watch_start_round(struct port_watch *watch)
 {
     const bool all = !watch->first_accepts;
 
-    if (!watch->silent) {
+    if (!watch->silent && !watch->rests) {
         watch->silent = true;
         watch->silent_since_ms = uv_now(watch->loop);
     }
-    watch->first_accepts = false;
-    watch->rests = true;
+    watch->first_accepts = watch->first_accepts && watch->rests;
+    watch->skips = true;
     for (size_t i = 0; i < watch->port_count; i++) {
-        if (i == 0 || all || !watch->ports[i].reached) {
+        if (!watch->ports[i].reached || (!watch->rests && (i == 0 || all))) {
             attempt_start(watch, &watch->ports[i]);
         }
     }
@@ -169,8 +191,14 @@ static void watch_on_tick(uv_timer_t *timer)
         next = LIST_NEXT(attempt, entry);
         /* Timers run before the loop polls its sockets, so after a stall, an attempt may have
          * succeeded unnoticed. The comparison with the previous tick gives it one more poll. */
-        if (duration_since_ms(attempt->start_ms, watch->tick_ms) >=
-            PORT_WATCH_INTERVAL_MS - PORT_WATCH_RETRY_MS) {
+        const uint64_t waited_ms = duration_since_ms(attempt->start_ms, watch->tick_ms);
+
+        /* A host refuses its own connection to a closed port at once. If the attempt hangs, a full
+         * backlog or a packet filter is in the way, and existing connections still work. */
+        if (waited_ms > 0 && attempt->port->reached && attempt_is_local(attempt)) {
+            watch_note_accepted(watch);
+        }
+        if (waited_ms >= PORT_WATCH_ATTEMPT_MS) {
             attempt_close(attempt);
         }
     }
@@ -180,8 +208,9 @@ static void watch_on_tick(uv_timer_t *timer)
         watch->lookup = resolve_start(watch->loop, watch->host, watch->ports[0].number,
                                       watch_on_resolved, watch);
     }
-    if (watch->first_accepts && watch->rests) {
-        watch->rests = false;
+    static_assert(PORT_WATCH_INTERVAL_MS == 2 * PORT_WATCH_RETRY_MS, "one tick is skipped");
+    if (watch->skips && !watch->silent) {
+        watch->skips = false;
     } else if (watch->address_count > 0) {
         watch_start_round(watch);
     }
@@ -212,13 +241,20 @@ struct port_watch *port_watch_start(uv_loop_t *loop, const char *host, const uin
     return watch;
 }
 
+void port_watch_rest(struct port_watch *watch, bool rests)
+{
+    if (watch->rests && !rests) {
+        watch->skips = false;
+        (void)uv_timer_start(&watch->timer, watch_on_tick, 0,
+                             PORT_WATCH_RETRY_MS); /* Cannot fail. */
+    }
+    watch->rests = rests;
+    watch->silent = watch->silent && !rests;
+}
+
 struct port_watch_state port_watch_state(const struct port_watch *watch)
 {
     struct port_watch_state state = {.accepted_ago_ms = UINT64_MAX};
-
-    if (watch == NULL) {
-        return state;
-    }
     const uint64_t now_ms = uv_now(watch->loop);
 
     state.reached = watch_has_reached(watch);

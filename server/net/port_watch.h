@@ -15,11 +15,12 @@
 
 enum {
     PORT_WATCH_PORTS_MAX = 2,
-    /* The interval between attempts while the first port accepts them, and their timeout. */
-    PORT_WATCH_INTERVAL_MS = 500,
-    PORT_WATCH_RETRY_MS = 250, /* the interval while it does not */
+    PORT_WATCH_INTERVAL_MS = 1000, /* the interval between attempts while a port accepts them */
+    PORT_WATCH_RETRY_MS = 500,     /* the interval while none does */
+    /* Attempts overlap and last this long, so that a slow link does not look like silence. */
+    PORT_WATCH_ATTEMPT_MS = 5000,
     /* If the watch has not run for this long, its process was paused. */
-    PORT_WATCH_PAUSE_MS = 1000,
+    PORT_WATCH_PAUSE_MS = 1200,
 };
 
 struct port_watch;
@@ -27,7 +28,8 @@ struct port_watch;
 struct port_watch_state {
     bool reached; /* Each port has accepted a connection at least once. */
     /* The time since the first attempt after the last accepted one. It starts again after a pause
-     * of this process and after a local error, such as a lack of file descriptors. */
+     * of this process and after a local error, such as a lack of file descriptors. It is 0 while
+     * the watch rests. */
     uint32_t silent_ms;
     uint64_t accepted_ago_ms; /* the time since the last accepted attempt, or UINT64_MAX */
 };
@@ -37,7 +39,10 @@ struct port_watch_state {
  * out. */
 struct port_watch *port_watch_start(uv_loop_t *loop, const char *host, const uint16_t *ports,
                                     size_t count);
-/* Returns what the watch has found so far. For NULL, the host has not been reached. */
+/* Makes the watch rest or continue. A watch that rests tries only the ports that it has never
+ * reached. A new watch does not rest. */
+void port_watch_rest(struct port_watch *watch, bool rests);
+/* Returns what the watch has found so far. */
 struct port_watch_state port_watch_state(const struct port_watch *watch);
 /* Ends a watch. The event loop frees its memory in the next iteration. Accepts NULL. */
 void port_watch_stop(struct port_watch *watch);

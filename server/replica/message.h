@@ -56,8 +56,9 @@ enum message_type {
     /* Some of the session timers of a leader that has stepped down, for its successor
      * (replica_succession.c). It has no response. */
     MESSAGE_TIMERS,
-    /* The leader's request for a MESSAGE_PROBE_REPORT, with a u64 stamp (replica_probe.c). It is
-     * sent only while a Patroni cluster has turned early failover on. */
+    /* The leader's request for a MESSAGE_PROBE_REPORT, with a u64 stamp (replica_probe.c) and
+     * the u64 ID of each primary that the leader reaches. It is sent only while a Patroni cluster
+     * has turned early failover on. */
     MESSAGE_PROBE_POLL,
     /* The stamp, one byte that says whether the sender has allow_early_failover set, and a list of
      * struct early_report. */

@@ -74,6 +74,9 @@ struct replica_options {
     /* Called every 100 to 350 ms, when the event loop is awake anyway. Periodic work that runs here
      * needs no timer, and so causes no wake-ups on an idle server. May be NULL. */
     void (*on_sweep)(void *context);
+    /* Returns the TLS context with which early failover reaches Patroni's REST API, or NULL if
+     * there is none yet. The context must stay valid until replica_stop. */
+    struct tls_context *(*check_tls)(void *context);
     /* Called when another server reports that the set of gossip members that it cannot reach has
      * changed. May be NULL. */
     void (*on_failure_report)(void *context);
@@ -280,8 +283,9 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
 
 /* Takes the report of the agent on `node` about the primaries that it probes, and appends the
  * response to `out`. A report is a u64 stamp from the previous response, or 0, and a list of struct
- * early_report. A response is a new stamp and a list of struct early_target. Anything that is
- * malformed, outdated or not this agent's concern is ignored. All arguments are borrowed. */
+ * early_report. A response is a new stamp and a list of struct early_target, each followed by a
+ * byte with enum early_duty bits. Anything that is malformed, outdated or not this agent's concern
+ * is ignored. All arguments are borrowed. */
 void replica_exchange_probes(struct replica *replica, struct slice node, struct slice report,
                              struct buffer *out);
 /* Returns true if a Patroni cluster has turned early failover on. */

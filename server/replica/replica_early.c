@@ -113,19 +113,22 @@ static void early_gather(struct replica *replica, const struct replica_probed *c
         .armed = record->phase == EARLY_PHASE_ARMED && record->target_id == plan->target.id,
         .delay_ms = plan->delay_ms,
         .leading_ms = duration_since_ms(replica->early.since_ms, now_ms),
-        .unrenewed_ms = last == NULL ? UINT64_MAX : duration_since_ms(last->at_ms, now_ms)};
+        .alive_ago_ms = replica_probe_view(replica, cluster, replica->id).alive_ago_ms};
+    if (last != NULL && duration_since_ms(last->at_ms, now_ms) < evidence->alive_ago_ms) {
+        evidence->alive_ago_ms = (uint32_t)duration_since_ms(last->at_ms, now_ms);
+    }
     for (size_t i = 0; i < configuration->count; i++, evidence->count++) {
         const struct raft_server *server = &configuration->servers[i];
 
-        evidence->probers[i] = replica_probe_view(replica, cluster, server->id);
+        evidence->probers[i].report = replica_probe_view(replica, cluster, server->id);
         evidence->probers[i].role = server->voter ? EARLY_ROLE_VOTER : EARLY_ROLE_NONVOTER;
         early_server_name(replica, server->id, out->names[i]);
     }
     for (size_t i = 0; i < plan->standby_count; i++, evidence->count++) {
         struct early_prober *prober = &evidence->probers[evidence->count];
 
-        *prober = replica_probe_view(replica, cluster,
-                                     early_prober_of(slice_from_text(plan->standbys[i])));
+        prober->report = replica_probe_view(replica, cluster,
+                                            early_prober_of(slice_from_text(plan->standbys[i])));
         prober->role = EARLY_ROLE_STANDBY;
         memcpy(out->names[evidence->count], plan->standbys[i], sizeof(plan->standbys[i]));
     }
@@ -162,8 +165,10 @@ static void early_propose_record(struct replica *replica, const struct early_rec
 /* Appends the comma-separated names of the probers that have confirmed the failure. */
 static void early_put_reporters(struct buffer *out, const struct named_evidence *gathered)
 {
-    for (size_t i = 0; i < gathered->evidence.count; i++) {
-        bool skip = !early_prober_is_present(&gathered->evidence.probers[i]);
+    const struct early_evidence *evidence = &gathered->evidence;
+
+    for (size_t i = 0; i < evidence->count; i++) {
+        bool skip = !early_prober_confirms(evidence, &evidence->probers[i]);
 
         for (size_t earlier = 0; earlier < i; earlier++) {
             skip |= strcmp(gathered->names[earlier], gathered->names[i]) == 0;
@@ -199,7 +204,7 @@ static void early_propose_end(struct replica *replica, const struct replica_prob
                              &(struct early_end){.leader_key = cluster->leader_key,
                                                  .term = replica->term,
                                                  .target_id = plan->target.id,
-                                                 .sync_index = plan->sync_index,
+                                                 .written_index = plan->written_index,
                                                  .delay_ms = plan->delay_ms,
                                                  .standby = slice_from_text(standby)});
     assert(replica->early.ending_count < EARLY_CLUSTERS_MAX);
@@ -210,20 +215,13 @@ static void early_propose_end(struct replica *replica, const struct replica_prob
 
 /* Returns true if the state still permits the end. The command tests this again, but a command that
  * is bound to fail would delay renewals and log a false alarm. */
-static bool early_end_is_possible(struct replica *replica, struct store_txn *txn,
-                                  const struct replica_probed *cluster)
+static bool early_end_is_possible(struct store_txn *txn, const struct replica_probed *cluster)
 {
     struct early_plan plan;
-    bool namesake = true;
 
-    if (early_inspect(txn, cluster->leader_key, &plan) != STORE_OK || plan.reason != EARLY_READY ||
-        plan.target.id != cluster->plan.target.id) {
-        return false;
-    }
-    if (early_has_namesake(txn, &plan.session, &namesake) != STORE_OK || namesake) {
-        replica->early.next_ms = replica_now_ms(replica) + EARLY_RETRY_MS; /* The scan is slow. */
-    }
-    return !namesake;
+    return early_inspect(txn, cluster->leader_key, &plan) == STORE_OK &&
+           plan.reason == EARLY_READY && plan.target.id == cluster->plan.target.id &&
+           plan.written_index == cluster->plan.written_index;
 }
 
 static void early_evaluate(struct replica *replica, struct store_txn *txn,
@@ -240,12 +238,14 @@ static void early_evaluate(struct replica *replica, struct store_txn *txn,
         after.phase = early_permitted_phase(replica, &before, name);
         after.detail = slice_from_text(name);
     }
-    if (after.phase == EARLY_PHASE_IDLE && cluster->watch != NULL) {
+    if (after.phase == EARLY_PHASE_IDLE && cluster->retaken_until_ms != 0) {
+        after.phase = EARLY_PHASE_RETAKEN;
+    } else if (after.phase == EARLY_PHASE_IDLE && cluster->probe != NULL) {
         early_gather(replica, cluster, &before, &gathered);
         const struct early_decision decision = early_decide(&gathered.evidence);
         const char *prober = gathered.names[decision.prober];
 
-        if (decision.ends && early_end_is_possible(replica, txn, cluster)) {
+        if (decision.ends && early_end_is_possible(txn, cluster)) {
             early_propose_end(replica, cluster, &gathered, prober);
         }
         after.phase = decision.phase;

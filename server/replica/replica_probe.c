@@ -1,6 +1,9 @@
 /* Probes the primaries of the clusters that have turned early failover on, and carries the reports
  * to the leader.
  *
+ * While the leader reaches a primary, its polls call that primary "calm", and the other probers
+ * rest. They connect whenever they have not heard this recently.
+ *
  * A report that was delayed must not count as current, and clocks cannot be compared. Each report
  * therefore returns a "stamp" that its receiver has sent before: a reading of the receiver's own
  * clock. The report is treated as being as old as that stamp. */
@@ -17,6 +20,8 @@
 
 enum {
     PROBE_REFRESH_MS = 500, /* how often the clusters are read from a store that has changed */
+    PROBE_ALARM_MS = 200,   /* A primary is not calm once the leader has waited this long for it. */
+    PROBE_CALM_MS = 1000,   /* for how long a poll lets the probers rest */
     /* For how long after the loss of the leader key the reads of other replicas are delayed.
      * Patroni gives each request 3.3 s by default. */
     PROBE_HOLD_MS = 3000,
@@ -58,7 +63,7 @@ static void cluster_remove(struct replica *replica, struct replica_probed *clust
     replica->probes.count--;
     /* Another cluster may have been waiting for the space. */
     replica->probes.changed |= replica->probes.count == EARLY_CLUSTERS_MAX - 1;
-    port_watch_stop(cluster->watch);
+    early_probe_stop(cluster->probe);
     free(cluster);
 }
 
@@ -74,11 +79,31 @@ static void cluster_see_leader(struct replica *replica, struct store_txn *txn,
     cluster->had_leader = has_leader;
 }
 
+/* A primary that has lost the lock may take it again while a standby is still acting on the free
+ * lock. That standby does not read the "sync" key again, and neither does the primary test the lock
+ * again in that cycle. The new lock therefore lasts as long as a session does without a renewal
+ * (tests/model/early_failover.pml). */
+static void cluster_see_lock(struct replica_probed *cluster, uint64_t now_ms)
+{
+    const struct early_plan *plan = &cluster->plan;
+
+    if (plan->reason != EARLY_READY || plan->lock_index == cluster->lock_index) {
+        return;
+    }
+    cluster->retaken_until_ms = 0;
+    if (plan->holder == cluster->holder) {
+        cluster->retaken_until_ms = now_ms + 2 * plan->session_ttl_ms;
+    }
+    cluster->holder = plan->holder;
+    cluster->lock_index = plan->lock_index;
+}
+
 /* Reads a cluster's keys and record, and starts or ends its probe. */
 static void cluster_refresh(struct replica *replica, struct store_txn *txn,
                             struct replica_probed *cluster)
 {
     const uint64_t before = cluster->plan.target.id;
+    const uint64_t written_index = cluster->plan.written_index;
     const struct early_target *target = &cluster->plan.target;
     struct early_record record;
 
@@ -88,17 +113,23 @@ static void cluster_refresh(struct replica *replica, struct store_txn *txn,
     if (early_inspect(txn, cluster->leader_key, &cluster->plan) != STORE_OK) {
         cluster->plan.reason = EARLY_BAD_CONFIG;
     }
+    cluster_see_lock(cluster, replica_now_ms(replica));
     const bool probes = cluster->plan.reason == EARLY_READY && early_is_allowed(cluster->phase) &&
-                        replica->options.allow_early_failover;
+                        replica->options.allow_early_failover && cluster->retaken_until_ms == 0;
 
     if (!probes || target->id != before) {
-        port_watch_stop(cluster->watch);
-        cluster->watch = NULL;
+        early_probe_stop(cluster->probe);
+        cluster->probe = NULL;
         memset(cluster->reports, 0, sizeof(cluster->reports));
+    } else if (cluster->plan.written_index != written_index && replica->role == RAFT_LEADER) {
+        cluster->alive_ms = replica_now_ms(replica); /* A follower may apply a write much later. */
     }
-    if (probes && cluster->watch == NULL) {
-        cluster->watch =
-            port_watch_start(replica->options.loop, target->host, target->ports, EARLY_PORTS);
+    if (probes && cluster->probe == NULL) {
+        const struct early_probe_options options = {.loop = replica->options.loop,
+                                                    .tls = replica->options.check_tls,
+                                                    .context = replica->options.context};
+
+        cluster->probe = early_probe_start(&options, target);
     }
     cluster_see_leader(replica, txn, cluster);
 }
@@ -232,30 +263,48 @@ static bool cluster_has_standby(const struct replica_probed *cluster, uint64_t p
     return false;
 }
 
+static uint64_t own_agent(const struct replica *replica)
+{
+    return early_prober_of(slice_from_text(replica->options.self.name));
+}
+
+/* Returns the enum early_duty bits for the agent `prober`. */
+static unsigned cluster_duties(const struct replica *replica, const struct replica_probed *cluster,
+                               uint64_t prober)
+{
+    unsigned duties = 0;
+
+    if (replica_now_ms(replica) >= cluster->calm_until_ms) {
+        duties |= EARLY_DUTY_CONNECT;
+    }
+    if (cluster_has_standby(cluster, prober)) {
+        duties |= EARLY_DUTY_OBSERVE;
+    }
+    return duties;
+}
+
 /* Stores a report, unless a later one of the same prober is known. */
 static void cluster_store(struct replica_probed *cluster, const struct early_report *report,
                           uint64_t at_ms)
 {
     struct replica_probe_report *slot = &cluster->reports[0];
 
-    for (size_t i = 1; i < EARLY_PROBERS_MAX && slot->prober != report->prober; i++) {
+    for (size_t i = 1; i < EARLY_PROBERS_MAX && slot->report.prober != report->prober; i++) {
         struct replica_probe_report *other = &cluster->reports[i];
 
-        slot = other->prober == report->prober || other->at_ms < slot->at_ms ? other : slot;
+        slot = other->report.prober == report->prober || other->at_ms < slot->at_ms ? other : slot;
     }
     if (at_ms >= slot->at_ms) {
-        *slot = (struct replica_probe_report){.prober = report->prober,
-                                              .at_ms = at_ms,
-                                              .reached = report->reached,
-                                              .silent_ms = report->silent_ms};
+        *slot = (struct replica_probe_report){.report = *report, .at_ms = at_ms};
     }
 }
 
 /* Stores the reports in `it`, which `sender` made after `stamp_ms`. A server may also pass on those
- * of the standbys' agents. */
+ * of the standbys' agents. The primary's own agent can only report a sign of life. */
 static void probe_receive(struct replica *replica, struct reader *it, uint64_t stamp_ms,
                           uint64_t sender, bool from_server)
 {
+    const uint64_t now_ms = replica_now_ms(replica);
     struct early_report report;
     struct replica_probed *cluster;
 
@@ -266,7 +315,7 @@ static void probe_receive(struct replica *replica, struct reader *it, uint64_t s
 
         TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
         {
-            if (cluster->watch == NULL || cluster->plan.target.id != report.target_id ||
+            if (cluster->probe == NULL || cluster->plan.target.id != report.target_id ||
                 report.age_ms >= stamp_ms) {
                 continue;
             }
@@ -275,61 +324,78 @@ static void probe_receive(struct replica *replica, struct reader *it, uint64_t s
             if (from_server ? own || standby : own && standby) {
                 cluster_store(cluster, &report, stamp_ms - report.age_ms);
             }
+            /* An objection must not look older than it is, so its age counts from its arrival. */
+            if (own && (from_server || standby || sender == cluster->plan.holder) &&
+                report.alive_ago_ms < now_ms &&
+                report.alive_ago_ms < early_ago_ms(cluster->alive_ms, now_ms)) {
+                cluster->alive_ms = now_ms - report.alive_ago_ms;
+            }
         }
     }
 }
 
-struct early_prober replica_probe_view(const struct replica *replica,
+struct early_report replica_probe_view(const struct replica *replica,
                                        const struct replica_probed *cluster, uint64_t prober)
 {
-    if (prober == replica->id ||
-        prober == early_prober_of(slice_from_text(replica->options.self.name))) {
-        const struct port_watch_state state = port_watch_state(cluster->watch);
+    const uint64_t now_ms = replica_now_ms(replica);
+    struct early_report report = {.age_ms = EARLY_NEVER};
 
-        return (struct early_prober){.reached = state.reached, .silent_ms = state.silent_ms};
+    if (prober == replica->id || prober == own_agent(replica)) {
+        report = early_probe_report(cluster->probe, prober);
+        if (early_ago_ms(cluster->alive_ms, now_ms) < report.alive_ago_ms) {
+            report.alive_ago_ms = early_ago_ms(cluster->alive_ms, now_ms);
+        }
+        return report;
     }
     for (size_t i = 0; i < EARLY_PROBERS_MAX; i++) {
-        const struct replica_probe_report *report = &cluster->reports[i];
-
-        if (report->prober == prober && report->at_ms != 0) {
-            return (struct early_prober){
-                .age_ms = duration_since_ms(report->at_ms, replica_now_ms(replica)),
-                .reached = report->reached,
-                .silent_ms = report->silent_ms};
+        if (cluster->reports[i].report.prober == prober) {
+            report = cluster->reports[i].report;
+            report.age_ms = early_ago_ms(cluster->reports[i].at_ms, now_ms);
         }
     }
-    return (struct early_prober){.age_ms = UINT64_MAX};
+    return report;
 }
 
 static void report_put(struct replica *replica, const struct replica_probed *cluster,
                        uint64_t prober)
 {
-    const struct early_prober view = replica_probe_view(replica, cluster, prober);
+    const struct early_report report = replica_probe_view(replica, cluster, prober);
 
-    if (early_prober_is_present(&view)) {
-        early_report_put(&replica->scratch,
-                         &(struct early_report){.target_id = cluster->plan.target.id,
-                                                .prober = prober,
-                                                .reached = view.reached,
-                                                .silent_ms = view.silent_ms,
-                                                .age_ms = (uint32_t)view.age_ms});
+    if (report.age_ms <= EARLY_ABSENT_MS) {
+        early_report_put(&replica->scratch, &report);
     }
+}
+
+/* Lets the probers of a cluster rest if its primary is in the leader's list of `calm` ones. */
+static void cluster_follow_poll(const struct replica *replica, struct replica_probed *cluster,
+                                struct reader calm)
+{
+    cluster->calm_until_ms = 0;
+    for (size_t i = 0; i < EARLY_CLUSTERS_MAX && !calm.failed; i++) {
+        if (reader_u64(&calm) == cluster->plan.target.id) {
+            cluster->calm_until_ms = replica_now_ms(replica) + PROBE_CALM_MS;
+        }
+    }
+    early_probe_assign(cluster->probe, cluster_duties(replica, cluster, own_agent(replica)));
 }
 
 void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice payload)
 {
-    const struct replica_probed *cluster;
+    struct reader it = reader_from(payload);
+    const uint64_t stamp = reader_u64(&it);
+    struct replica_probed *cluster;
 
-    if (payload.size != sizeof(uint64_t)) {
+    if (it.failed) {
         return;
     }
     (void)replica_clock_ms(replica); /* The ages must include a pause of this process. */
     buffer_clear(&replica->scratch);
-    buffer_append_slice(&replica->scratch, payload);
+    buffer_put_u64(&replica->scratch, stamp);
     buffer_put_u8(&replica->scratch, replica->options.allow_early_failover);
     TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
     {
-        if (cluster->watch != NULL) {
+        if (cluster->probe != NULL) {
+            cluster_follow_poll(replica, cluster, it);
             report_put(replica, cluster, replica->id);
             for (size_t i = 0; i < cluster->plan.standby_count; i++) {
                 report_put(replica, cluster,
@@ -386,8 +452,10 @@ void replica_exchange_probes(struct replica *replica, struct slice node, struct 
     buffer_put_u64(out, stamp_now(replica));
     TAILQ_FOREACH(cluster, &replica->probes.clusters, entry)
     {
-        if (cluster->watch != NULL && cluster_has_standby(cluster, prober)) {
+        if (cluster->probe != NULL &&
+            (cluster_has_standby(cluster, prober) || prober == cluster->plan.holder)) {
             early_target_put(out, &cluster->plan.target);
+            buffer_put_u8(out, (uint8_t)cluster_duties(replica, cluster, prober));
         }
     }
 }
@@ -434,6 +502,34 @@ uint64_t replica_read_hold_ms(struct replica *replica, struct slice node, struct
 
 /* --- life cycle --- */
 
+/* Assigns this server's own duties. The leader also appends the primary to `poll` if it is calm. */
+static void cluster_tick(struct replica *replica, struct replica_probed *cluster,
+                         struct buffer *poll)
+{
+    const uint64_t now_ms = replica_now_ms(replica);
+
+    if (cluster->retaken_until_ms != 0 && now_ms >= cluster->retaken_until_ms) {
+        cluster->retaken_until_ms = 0;
+        replica->probes.refreshed_index = 0; /* The next refresh starts the probe. */
+    }
+    if (cluster->probe == NULL) {
+        return;
+    }
+    unsigned duties = cluster_duties(replica, cluster, own_agent(replica));
+
+    if (replica->role == RAFT_LEADER) {
+        const struct early_report own = early_probe_report(cluster->probe, replica->id);
+
+        duties |= EARLY_DUTY_CONNECT;
+        cluster->calm_until_ms = 0;
+        if (own.silent_ms < PROBE_ALARM_MS && own.alive_ago_ms < EARLY_CURRENT_MS) {
+            cluster->calm_until_ms = now_ms + PROBE_CALM_MS;
+            buffer_put_u64(poll, own.target_id);
+        }
+    }
+    early_probe_assign(cluster->probe, duties);
+}
+
 void replica_probe_tick(struct replica *replica, uint64_t now_ms)
 {
     struct replica_probes *probes = &replica->probes;
@@ -446,15 +542,16 @@ void replica_probe_tick(struct replica *replica, uint64_t now_ms)
         probe_refresh(replica);
     }
     bool polls = false;
-    const struct replica_probed *cluster;
+    struct replica_probed *cluster;
 
+    buffer_clear(&replica->scratch);
+    buffer_put_u64(&replica->scratch, stamp_now(replica));
     TAILQ_FOREACH(cluster, &probes->clusters, entry)
     {
         polls |= cluster->plan.delay_ms > 0;
+        cluster_tick(replica, cluster, &replica->scratch);
     }
     if (polls && replica->role == RAFT_LEADER) {
-        buffer_clear(&replica->scratch);
-        buffer_put_u64(&replica->scratch, stamp_now(replica));
         peers_send_all(replica->peers, MESSAGE_PROBE_POLL, buffer_slice(&replica->scratch));
     }
 }

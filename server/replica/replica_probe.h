@@ -2,21 +2,19 @@
 #define SERVER_REPLICA_REPLICA_PROBE_H
 
 /* Every server's part of early failover: it probes the primaries, collects the reports of the
- * standbys' agents, and passes both to the leader. replica_early.h has the leader's part. */
+ * databases' agents, and passes both to the leader. replica_early.h has the leader's part. */
 
 #include <sys/queue.h>
 
 #include "kv/watch.h"
-#include "server/net/port_watch.h"
+#include "server/patroni/probe/early_probe.h"
 #include "server/replica/early_decision.h"
 #include "server/replica/replica.h"
 
 /* The latest report of another prober. */
 struct replica_probe_report {
-    uint64_t prober;
+    struct early_report report;
     uint64_t at_ms; /* The report was true at this time or later. 0 marks a free slot. */
-    bool reached;
-    uint32_t silent_ms;
 };
 
 /* A Patroni cluster that has turned early failover on. */
@@ -24,9 +22,15 @@ struct replica_probed {
     TAILQ_ENTRY(replica_probed) entry;
     bool listed; /* The current refresh has found the cluster. */
     struct early_plan plan;
-    enum early_phase phase;   /* from the cluster's record */
-    struct port_watch *watch; /* NULL unless the primary is being probed */
+    enum early_phase phase;    /* from the cluster's record */
+    struct early_probe *probe; /* NULL unless the primary is being probed */
     struct replica_probe_report reports[EARLY_PROBERS_MAX];
+    uint64_t alive_ms;      /* the last sign of life in a report or in the keys, or 0 */
+    uint64_t calm_until_ms; /* The leader reaches the primary, so the other probers may rest. */
+    /* The last plan's `holder` and `lock_index`. If the same primary takes the lock again, it is
+     * not probed before `retaken_until_ms`, which is 0 otherwise. */
+    uint64_t holder, lock_index;
+    uint64_t retaken_until_ms;
     /* Whether the leader key existed when it was last read, and when it was first missed. */
     bool had_leader;
     uint64_t lost_leader_ms;
@@ -66,8 +70,9 @@ void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice p
 /* Handles a MESSAGE_PROBE_REPORT. */
 void replica_on_probe_report(struct replica *replica, raft_id from, struct slice payload);
 /* Returns the latest report of `prober` on the cluster's primary. `prober` may be this server or
- * its agent. The result's `role` is not set. */
-struct early_prober replica_probe_view(const struct replica *replica,
+ * its agent. Their report includes the signs of life that others have reported. cluster->probe must
+ * be set. */
+struct early_report replica_probe_view(const struct replica *replica,
                                        const struct replica_probed *cluster, uint64_t prober);
 /* Returns what server `id` has said about its setting within EARLY_ABSENT_MS, or NULL. */
 const struct replica_probe_setting *replica_probe_setting_of(const struct replica *replica,

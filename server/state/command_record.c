@@ -204,7 +204,8 @@ void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms)
 
 void command_encode_early_record(struct buffer *out, const struct early_record *record)
 {
-    encode_header_at(out, COMMAND_EARLY_RECORD, FEATURE_LEVEL_0_5);
+    encode_header_at(out, COMMAND_EARLY_RECORD,
+                     record->phase > EARLY_PHASE_ARMED ? FEATURE_LEVEL_0_6 : FEATURE_LEVEL_0_5);
     early_record_encode(out, record);
 }
 
@@ -214,7 +215,7 @@ void command_encode_early_end(struct buffer *out, const struct early_end *end)
     buffer_put_string(out, end->leader_key);
     buffer_put_u64(out, end->term);
     buffer_put_u64(out, end->target_id);
-    buffer_put_u64(out, end->sync_index);
+    buffer_put_u64(out, end->written_index);
     buffer_put_u32(out, end->delay_ms);
     buffer_put_string(out, end->standby);
 }
@@ -524,7 +525,7 @@ static bool decode_early_end(struct reader *reader, struct early_end *out)
     out->leader_key = reader_string(reader);
     out->term = reader_u64(reader);
     out->target_id = reader_u64(reader);
-    out->sync_index = reader_u64(reader);
+    out->written_index = reader_u64(reader);
     out->delay_ms = reader_u32(reader);
     out->standby = reader_string(reader);
     return reader_done(reader) && out->leader_key.size <= PRIMARY_KEY_BYTES_MAX;

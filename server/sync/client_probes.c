@@ -21,21 +21,24 @@ static void probes_replace(struct client_probes *probes, struct reader *targets)
     size_t count = 0;
 
     while (count < EARLY_CLUSTERS_MAX && early_target_next(targets, &target)) {
-        struct port_watch *watch = NULL;
+        struct client_probe next = {.target_id = target.id, .duties = reader_u8(targets)};
 
-        for (size_t i = 0; i < probes->count && watch == NULL; i++) {
+        for (size_t i = 0; i < probes->count && next.probe == NULL; i++) {
             if (probes->probes[i].target_id == target.id) {
-                watch = probes->probes[i].watch;
-                probes->probes[i].watch = NULL;
+                next.probe = probes->probes[i].probe;
+                probes->probes[i].probe = NULL;
             }
         }
-        if (watch == NULL) {
-            watch = port_watch_start(probes->loop, target.host, target.ports, EARLY_PORTS);
+        if (next.probe == NULL) {
+            next.probe = early_probe_start(&probes->options, &target);
         }
-        kept[count++] = (struct client_probe){.target_id = target.id, .watch = watch};
+        if (next.probe != NULL) {
+            early_probe_assign(next.probe, next.duties);
+            kept[count++] = next;
+        }
     }
     for (size_t i = 0; i < probes->count; i++) {
-        port_watch_stop(probes->probes[i].watch);
+        early_probe_stop(probes->probes[i].probe);
     }
     memcpy(probes->probes, kept, count * sizeof(kept[0]));
     probes->count = count;
@@ -46,9 +49,9 @@ static void probes_schedule(struct client_probes *probes)
     uint64_t pause_ms = probes->count == 0 ? REPORT_IDLE_MS : REPORT_NORMAL_MS;
 
     for (size_t i = 0; i < probes->count; i++) {
-        const struct port_watch_state state = port_watch_state(probes->probes[i].watch);
+        const struct early_report report = early_probe_report(probes->probes[i].probe, 0);
 
-        if (state.reached && state.silent_ms > PORT_WATCH_INTERVAL_MS) {
+        if (report.reached && report.silent_ms > REPORT_NORMAL_MS) {
             pause_ms = REPORT_URGENT_MS;
         }
     }
@@ -60,12 +63,18 @@ static void probes_on_response(void *context, const struct upstream_response *re
     struct client_probes *probes = context;
 
     probes->call = NULL;
-    /* The probes continue after a failure, because a new one could not reach a dead primary. */
     if (response->status == 200) {
         struct reader it = reader_from(response->body);
 
         probes->stamp = reader_u64(&it);
         probes_replace(probes, &it);
+    } else {
+        /* The primary may have failed together with the server. The probes are kept, because a new
+         * one could not reach a dead primary. */
+        for (size_t i = 0; i < probes->count; i++) {
+            early_probe_assign(probes->probes[i].probe,
+                               probes->probes[i].duties | EARLY_DUTY_CONNECT);
+        }
     }
     probes_schedule(probes);
 }
@@ -78,12 +87,9 @@ static void probes_on_timer(uv_timer_t *timer)
 
     buffer_put_u64(&body, probes->stamp);
     for (size_t i = 0; i < probes->count; i++) {
-        const struct port_watch_state state = port_watch_state(probes->probes[i].watch);
+        const struct early_report report = early_probe_report(probes->probes[i].probe, prober);
 
-        early_report_put(&body, &(struct early_report){.target_id = probes->probes[i].target_id,
-                                                       .prober = prober,
-                                                       .reached = state.reached,
-                                                       .silent_ms = state.silent_ms});
+        early_report_put(&body, &report);
     }
     const struct upstream_request request = {
         .method = "PUT",
@@ -101,10 +107,17 @@ static void probes_on_timer(uv_timer_t *timer)
     buffer_deinit(&body);
 }
 
-void client_probes_start(struct client_probes *probes, uv_loop_t *loop, struct upstream *upstream,
-                         const struct config *config)
+static struct tls_context *probes_tls(void *agent)
 {
-    *probes = (struct client_probes){.loop = loop, .upstream = upstream, .config = config};
+    return agent_check_tls(agent);
+}
+
+void client_probes_start(struct client_probes *probes, uv_loop_t *loop, struct agent *agent,
+                         struct upstream *upstream, const struct config *config)
+{
+    *probes = (struct client_probes){.options = {.loop = loop, .tls = probes_tls, .context = agent},
+                                     .upstream = upstream,
+                                     .config = config};
     (void)uv_timer_init(loop, &probes->timer); /* Cannot fail. */
     probes->timer.data = probes;
 }
@@ -133,9 +146,9 @@ void client_probes_follow(struct client_probes *probes, struct slice ties)
 
 void client_probes_stop(struct client_probes *probes)
 {
-    if (probes->loop != NULL) {
+    if (probes->options.loop != NULL) {
         client_probes_follow(probes, SLICE_EMPTY);
         uv_close((uv_handle_t *)&probes->timer, NULL);
-        probes->loop = NULL;
+        probes->options.loop = NULL;
     }
 }

@@ -1,25 +1,27 @@
 #ifndef SERVER_SYNC_CLIENT_PROBES_H
 #define SERVER_SYNC_CLIENT_PROBES_H
 
-/* A client agent's part of early failover (docs/reference/early-failover.md). The agent of a
- * synchronous standby probes the primary, and reports the result to its server. Each response lists
- * the primaries to probe. The agent sends nothing unless one of its ties has PRIMARY_PROBES. */
+/* A client agent's part of early failover (docs/reference/early-failover.md). The agents of a
+ * primary and of its synchronous standbys probe that primary, and report the result to their
+ * server. Each response lists the primaries to probe. An agent sends nothing unless one of its ties
+ * has PRIMARY_PROBES. */
 
 #include <uv.h>
 
+#include "server/agent/agent.h"
 #include "server/config/config.h"
 #include "server/forward/upstream.h"
-#include "server/net/port_watch.h"
-#include "server/patroni/rules/early.h"
+#include "server/patroni/probe/early_probe.h"
 
 struct client_probe {
     uint64_t target_id;
-    struct port_watch *watch;
+    unsigned duties; /* enum early_duty bits */
+    struct early_probe *probe;
 };
 
 /* A zeroed struct means that client_probes_start has not been called. */
 struct client_probes {
-    uv_loop_t *loop;
+    struct early_probe_options options;
     struct upstream *upstream;
     const struct config *config;
     uv_timer_t timer;
@@ -31,8 +33,8 @@ struct client_probes {
 };
 
 /* Prepares `probes`, which must not move. All arguments are borrowed until client_probes_stop. */
-void client_probes_start(struct client_probes *probes, uv_loop_t *loop, struct upstream *upstream,
-                         const struct config *config);
+void client_probes_start(struct client_probes *probes, uv_loop_t *loop, struct agent *agent,
+                         struct upstream *upstream, const struct config *config);
 /* Starts or ends the reports, according to the node's `ties` in the encoding of agent_set_ties. */
 void client_probes_follow(struct client_probes *probes, struct slice ties);
 /* Ends all probes. Call it before the upstream is freed. `probes` must stay valid until the event

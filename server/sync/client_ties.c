@@ -42,7 +42,7 @@ void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *
                                                    .on_response = ties_on_response};
 
     *ties = (struct client_ties){.agent = agent, .config = config};
-    client_probes_start(&ties->probes, loop, upstream, config);
+    client_probes_start(&ties->probes, loop, agent, upstream, config);
     blocking_query_start(&ties->query, &options);
 }
 

@@ -1,11 +1,10 @@
 """Tests early failover on three servers and three client agents. The tests write what Patroni
-writes, and listen on its ports. tests/unit/server/state/test_patroni_early.c has the conditions in
-the keys, and test_server_early_decision.c the rules for the probes."""
+writes, and listen on its ports. tests/unit/server/patroni/rules/test_patroni_early.c has the
+conditions in the keys, and test_server_early_decision.c the rules for the probes."""
 import concurrent.futures
-import contextlib
 import json
-import socket
-import threading
+import ssl
+import subprocess
 import time
 
 import dns.message
@@ -15,6 +14,7 @@ import pytest
 from browser import Browser
 from cluster import DNS_PORT, PATIENT, Cluster, wait_for
 from doctor import finds
+from patroni_api import Port
 from test_primary_name import ACL, MASTER, READ_CATALOG, grant, put, wait_rule
 
 pytestmark = pytest.mark.default
@@ -23,43 +23,20 @@ DELAY = 3
 ON = {"synchronous_mode": True, "proconsul": {"early_failover": DELAY}}
 
 
-class Port:
-    """A listening port that records who connects, and what they send."""
-
-    def __init__(self, address):
-        self.socket, self.connections, self.received = (
-            socket.create_server((address, 0), backlog=128),
-            0,
-            b"",
-        )
-        self.number = self.socket.getsockname()[1]
-        threading.Thread(target=self.serve, daemon=True).start()
-
-    def serve(self):
-        with contextlib.suppress(OSError):
-            while True:
-                with self.socket.accept()[0] as connection, contextlib.suppress(OSError):
-                    self.connections += 1
-                    self.received += connection.recv(1)
-
-    def close(self):
-        with contextlib.suppress(OSError):
-            self.socket.shutdown(socket.SHUT_RDWR)
-        self.socket.close()
-
-
 class Patroni:
     """A cluster with the primary m0, the synchronous standby m1 and the replica m2, each with its
     own agent."""
 
-    def __init__(self, cluster, scope, config=None, agents=None, api_works=True):
+    def __init__(self, cluster, scope, config=None, agents=None, api_works=True, tls=None):
         self.agents, self.server, self.scope, self.prefix = (
             agents or cluster.agents[:3],
             cluster.servers[0],
             scope,
             "service/%s/" % scope,
         )
-        self.postgres, self.api = Port(self.agents[0].address), Port(self.agents[0].address)
+        self.sync_state = "sync"
+        self.postgres = Port(self.agents[0].address)
+        self.api = Port(self.agents[0].address, self.respond, tls)
         if not api_works:
             self.api.close()
         self.sessions = [
@@ -70,8 +47,12 @@ class Patroni:
         self.server.put(self.prefix + "sync", json.dumps({"leader": "m0", "sync_standby": "m1"}))
         self.configure(config or ON)
 
+    def respond(self, _path):
+        return 200, {"replication": [{"application_name": "m1", "sync_state": self.sync_state}]}
+
     def join(self, number, role):
         agent = self.agents[number]
+        scheme = "https" if self.api.tls else "http"
         session = put(
             agent,
             "/v1/session/create",
@@ -101,7 +82,8 @@ class Patroni:
                     "conn_url": "postgres://%s:%d/postgres" % (agent.address, self.postgres.number),
                     "role": role,
                     "state": "running",
-                    "api_url": "http://%s:%d/patroni" % (agent.address, self.api.number),
+                    "api_url": "%s://%s:%d/patroni" % (scheme, agent.address, self.api.number),
+                    "version": "4.0.6",
                 }
             ),
             "?acquire=" + session,
@@ -129,7 +111,10 @@ class Patroni:
         return self.status()["State"]
 
     def expect(self, state="armed"):
-        wait_for("%s to be %s" % (self.scope, state), lambda: self.state() == state, 60)
+        try:
+            wait_for("%s to be %s" % (self.scope, state), lambda: self.state() == state, 60)
+        finally:
+            print(self.scope, self.status())
         return self
 
     def die(self):
@@ -145,7 +130,7 @@ class Patroni:
         )
 
 
-@pytest.fixture(name="cluster", scope="module")
+@pytest.fixture(name="site", scope="module")
 def start_cluster():
     settings = {
         **PATIENT,
@@ -165,37 +150,61 @@ def start_cluster():
         yield cluster
 
 
+@pytest.fixture(name="cluster")
+def use_cluster(site):
+    """Ends a test's probes afterwards, because the next test may get the same port numbers."""
+    yield site
+    assert site.servers[0].request("DELETE", "/v1/kv/service/?recurse")[0] == 200
+
+
 def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(cluster):
     off = Patroni(cluster, "off", {"synchronous_mode": True})
     asynchronous = Patroni(cluster, "async", {**ON, "synchronous_mode": False})
-    firewalled = Patroni(cluster, "firewalled", api_works=False)
     armed = [
         Patroni(cluster, scope)
-        for scope in ("dead", "patroni-runs", "postgres-runs", "renews", "restarted")
+        for scope in (
+            "dead",
+            "patroni-runs",
+            "postgres-runs",
+            "renews",
+            "writes",
+            "restarted",
+            "unfenced",
+        )
     ]
-    dead, patroni_runs, postgres_runs, renews, restarted = (one.expect() for one in armed)
+    # This comes last, so that no other primary gets the number of its closed port.
+    firewalled = Patroni(cluster, "firewalled", api_works=False)
+    dead, patroni_runs, postgres_runs, renews, writes, restarted, unfenced = (
+        one.expect() for one in armed
+    )
     assert (off.state(), asynchronous.state(), dead.status()["DelayMillis"]) == (
         "off",
         "asynchronous",
         3000,
     )
+    unfenced.sync_state = "async"
+    unfenced.expect("not-fenced")
     firewalled.expect("unreached")
     finds(dead.server, "early-failover-armed early-failover-not-armed", exactly=False)
     sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
     assert off.postgres.connections == off.api.connections == asynchronous.postgres.connections == 0
 
+    # Only a session on the primary's own node shows that its Patroni has restarted.
+    put(dead.agents[2], "/v1/session/create", {"Name": "dead-m0", "Checks": []})
+    restarted.die()
     put(restarted.agents[0], "/v1/session/create", {"Name": "restarted-m0", "Checks": []})
     patroni_runs.postgres.close()
     postgres_runs.api.close()
-    for one in (off, asynchronous, firewalled, renews, restarted):
+    for one in (off, asynchronous, firewalled, renews, writes, unfenced):
         one.die()
 
     def renew():
         put(renews.agents[0], "/v1/session/renew/" + renews.sessions[0])
+        writes.agents[0].put("service/writes/status", json.dumps({"optime": time.time_ns()}))
 
     # The other primaries fail a second earlier, so their locks would end first.
-    seen = postgres_runs.postgres.connections
-    wait_for("more probes", lambda: renew() or postgres_runs.postgres.connections >= seen + 8, 60)
+    seen = len(dead.api.paths)
+    wait_for("more probes", lambda: renew() or len(dead.api.paths) >= seen + 2, 60)
     died = time.monotonic()
     dead.die()
     dead.wait_end(renew)
@@ -203,7 +212,8 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     assert [
         one.scope for one in armed + [off, asynchronous, firewalled] if not one.is_locked()
     ] == ["dead"]
-    assert dead.postgres.received == dead.api.received == b""
+    assert not dead.postgres.paths and set(dead.api.paths) == {"/patroni"}
+    postgres_runs.expect("not-fenced")  # It has outlived the last observation.
 
     # The old primary's delayed attempt to drop its standby fails.
     after = dead.server.get_json("/v1/kv/service/dead/sync")[0]
@@ -217,11 +227,8 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
         for entry in dead.server.get_json("/v1/operator/journal?key=service/dead/leader")
         if entry["Kind"] == "lock-lost"
     ]
-    assert (lost["Cause"], lost["Witnesses"].split(", ")[-1], lost["Witnesses"].count(",")) == (
-        "early-failover",
-        "agent-101",
-        3,
-    )
+    *servers, standby = lost["Witnesses"].split(", ")
+    assert (lost["Cause"], standby) == ("early-failover", "agent-101") and len(servers) >= 2
     assert lost["Detail"] == "ports %d and %d of %s accepted no connection for 3 s" % (
         dead.postgres.number,
         dead.api.number,
@@ -230,6 +237,28 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     assert lost["Detail"] in " ".join(
         dead.server.cli("explain", "service/dead/leader").stdout.split()
     )
+
+    # The standby may still be acting on the free lock when the old primary takes it again.
+    dead.sessions[0] = dead.join(0, "primary")
+    dead.lead(0)
+    dead.expect("lock-retaken")
+
+
+def test_a_healthy_primary_with_tls_gets_few_connections(cluster, tmp_path):
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=db -keyout key -out cert"
+    subprocess.run(command.split(), cwd=tmp_path, capture_output=True, check=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+    pg = Patroni(cluster, "calm", tls=tls).expect()
+
+    def connections_during_two_observations():
+        before, seen = pg.postgres.connections + pg.api.connections, len(pg.api.paths)
+        wait_for("two observations", lambda: len(pg.api.paths) >= seen + 2, 60)
+        return pg.postgres.connections + pg.api.connections - before
+
+    # A pause of the leader wakes the other probers, so a busy machine may need several tries.
+    wait_for("the probers to rest", lambda: connections_during_two_observations() <= 4, 60)
+    pg.die()
 
 
 def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(cluster):

@@ -17,10 +17,11 @@ enum {
     /* The range of the delay that a cluster may configure. */
     EARLY_DELAY_MS_MIN = 3 * 1000,
     EARLY_DELAY_MS_MAX = 600 * 1000,
-    EARLY_CLUSTERS_MAX = 128,   /* Further clusters wait for the TTL. This bounds the probes. */
-    EARLY_STANDBYS_MAX = 8,     /* A cluster with more synchronous standbys waits for the TTL. */
-    EARLY_NAME_BYTES_MAX = 255, /* A standby on a node with a longer name is no successor. */
-    EARLY_PORTS = 2,            /* PostgreSQL and Patroni's REST API, in that order. */
+    EARLY_CLUSTERS_MAX = 128,    /* Further clusters wait for the TTL. This bounds the probes. */
+    EARLY_STANDBYS_MAX = 8,      /* A cluster with more synchronous standbys waits for the TTL. */
+    EARLY_LIST_BYTES_MAX = 1023, /* So does one whose "sync" key has a longer list of them. */
+    EARLY_NAME_BYTES_MAX = 255,  /* A standby on a node with a longer name is no successor. */
+    EARLY_PORTS = 2,             /* PostgreSQL and Patroni's REST API, in that order. */
 };
 
 /* Why a cluster's lock cannot end early. If several reasons apply, the first one is reported. */
@@ -43,22 +44,28 @@ enum early_reason {
     EARLY_NO_SYNC,
     EARLY_NO_SUCCESSOR,
     EARLY_NO_AGENT,
+    EARLY_UPGRADING, /* The conditions of version 0.5.0 hold, but the feature level is below 6. */
+    EARLY_OLD_PATRONI,
     /* Only early_status reports the remaining reasons. */
-    EARLY_UPGRADING, /* Unused, but records store the numbers of the following reasons. */
     EARLY_FORBIDDEN,
     EARLY_PENDING,
     EARLY_NO_RESPONSE,
     EARLY_UNREACHED,
+    EARLY_UNFENCED,
+    EARLY_RETAKEN,
     EARLY_REASONS
 };
 
-/* The ports of a primary. */
+/* What a prober needs to know about a primary. */
 struct early_target {
-    /* Identifies the session, the host and the ports. It is never 0. Agents receive this number
-     * instead of the session's ID. */
+    /* Identifies the session, the host and the ports, the member's newest session, and the versions
+     * of the keys "sync" and "config". All evidence refers to this number, so a change of any of
+     * these voids it. It is never 0. */
     uint64_t id;
     char host[PRIMARY_ADDRESS_BYTES_MAX + 1];
     uint16_t ports[EARLY_PORTS];
+    bool https;                              /* The REST API uses TLS. */
+    char standbys[EARLY_LIST_BYTES_MAX + 1]; /* the list in the "sync" key */
 };
 
 /* What a cluster's keys say about early failover. The fields after `delay_ms` are valid only with
@@ -68,7 +75,10 @@ struct early_plan {
     uint32_t delay_ms; /* 0 unless the configuration has a valid delay */
     struct early_target target;
     struct uuid session;
-    uint64_t sync_index; /* the ModifyIndex of the "sync" key */
+    uint64_t session_ttl_ms;
+    uint64_t lock_index;    /* the CreateIndex of the leader key */
+    uint64_t written_index; /* the highest ModifyIndex of the keys that the primary writes */
+    uint64_t holder;        /* early_prober_of the node of the primary's instance */
     /* The nodes of the synchronous standbys that may be promoted. There is at least one. */
     size_t standby_count;
     char standbys[EARLY_STANDBYS_MAX][EARLY_NAME_BYTES_MAX + 1];
@@ -79,9 +89,6 @@ struct early_plan {
 int early_is_wanted(struct store_txn *txn, struct slice leader_key, bool *wanted);
 /* Tests the conditions in the keys of the cluster with this leader key, and fills `*out`. */
 int early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out);
-/* Sets `*namesake` if another session has the name of `session`, as it does after Patroni has
- * restarted. Reads all sessions. */
-int early_has_namesake(struct store_txn *txn, const struct uuid *session, bool *namesake);
 /* Sets `*waits` if the cluster has no leader key, and the members on `node` can only wait for a
  * synchronous standby to take it. That requires strict synchronous mode. */
 int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node,
@@ -98,6 +105,9 @@ enum early_phase {
     EARLY_PHASE_SILENT,    /* The prober `detail` does not report. */
     EARLY_PHASE_UNREACHED, /* The prober `detail` has not reached the primary. */
     EARLY_PHASE_ARMED,
+    /* The remaining phases need FEATURE_LEVEL_0_6. */
+    EARLY_PHASE_UNFENCED, /* The standby's agent `detail` has not observed the fence. */
+    EARLY_PHASE_RETAKEN,  /* The primary has recently lost the lock and taken it again. */
     EARLY_PHASES
 };
 
@@ -145,7 +155,7 @@ struct early_end {
     struct slice leader_key;
     uint64_t term; /* Only the leader of this term has seen that the session was not renewed. */
     uint64_t target_id;
-    uint64_t sync_index;
+    uint64_t written_index;
     uint32_t delay_ms;
     struct slice standby; /* the node of a successor that could not reach the primary */
 };
@@ -160,6 +170,20 @@ int early_end_apply(const struct primary_write *write, uint64_t term, const stru
 
 /* --- what the probers exchange --- */
 
+/* What a prober is asked to do. Without any duty, it only makes sure that it reaches each port. */
+enum early_duty {
+    EARLY_DUTY_CONNECT = 1, /* Keep connecting to the ports. */
+    EARLY_DUTY_OBSERVE = 2, /* Keep asking the REST API whether the primary is fenced. */
+};
+
+#define EARLY_NEVER UINT32_MAX /* the age of something that has not happened */
+
+/* Returns the age of an event at `at_ms`, or EARLY_NEVER if that time is 0 or too long ago. */
+static inline uint32_t early_ago_ms(uint64_t at_ms, uint64_t now_ms)
+{
+    return at_ms == 0 || now_ms - at_ms > EARLY_NEVER ? EARLY_NEVER : (uint32_t)(now_ms - at_ms);
+}
+
 /* One prober's view of a primary. */
 struct early_report {
     uint64_t target_id;
@@ -167,7 +191,9 @@ struct early_report {
     bool reached;    /* Each port has accepted a connection from this prober at least once. */
     /* For how long no port has accepted a connection, although the prober has kept trying. */
     uint32_t silent_ms;
-    uint32_t age_ms; /* how long ago the other fields were true */
+    uint32_t alive_ago_ms;  /* the age of the last sign of life that the prober knows of */
+    uint32_t fenced_ago_ms; /* the age of its observation that the primary is fenced */
+    uint32_t age_ms;        /* how long ago the other fields were true */
 };
 
 /* Returns the number that identifies the agent of `node` as a prober. */

@@ -3,7 +3,10 @@
 
 #include "server/patroni/rules/early.h"
 
+#include "kv/util/decimal.h"
 #include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "server/patroni/keys/patroni_api.h"
 #include "server/patroni/keys/patroni_json.h"
 #include "server/patroni/keys/patroni_read.h"
 #include "server/patroni/rules/primary_internal.h"
@@ -19,7 +22,8 @@ struct keys {
     struct slice leader_key, prefix;
     struct kv_entry config, sync, failover, leader;
     enum feature_level level;
-    int error; /* the first store error other than STORE_ENOTFOUND */
+    struct session session; /* the lock's session, once inspect_primary has found it */
+    int error;              /* the first store error other than STORE_ENOTFOUND */
 };
 
 /* Returns true if a lookup has succeeded, and saves any real error. */
@@ -106,18 +110,36 @@ static enum early_reason inspect_delay(struct slice config, uint32_t *delay_ms)
     return EARLY_READY;
 }
 
+/* Returns true unless the configuration lets commits succeed without a standby. Patroni writes each
+ * of these sections to postgresql.conf. Those of a replica are still in effect just after its
+ * promotion. */
+static bool commits_wait(const struct keys *keys)
+{
+    static const char *const sections[] = {"parameters", "parameters_primary", "parameters_replica",
+                                           "parameters_standby_leader", "recovery_conf"};
+    const struct slice postgresql = patroni_json_get(keys->config.value, "postgresql");
+    const size_t count = keys->level < FEATURE_LEVEL_0_6 ? 1 : ARRAY_COUNT(sections);
+
+    for (size_t i = 0; i < count; i++) {
+        const struct slice section = patroni_json_get(postgresql, sections[i]);
+
+        if (!is_unset_or(patroni_json_get_nocase(section, "synchronous_commit"),
+                         PATRONI_JSON_YES " remote_write remote_apply")) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static enum early_reason inspect_settings(const struct keys *keys)
 {
     const struct slice config = keys->config.value;
     const enum patroni_sync_mode mode = patroni_sync_mode(config);
-    const struct slice parameters =
-        patroni_json_get(patroni_json_get(config, "postgresql"), "parameters");
 
     if (mode != PATRONI_SYNC_ON) {
         return mode == PATRONI_SYNC_QUORUM ? EARLY_QUORUM : EARLY_ASYNCHRONOUS;
     }
-    if (!is_unset_or(patroni_json_get_nocase(parameters, "synchronous_commit"),
-                     PATRONI_JSON_YES " remote_write remote_apply")) {
+    if (!commits_wait(keys)) {
         return EARLY_LOCAL_COMMIT;
     }
     if (!is_unset_or(patroni_json_get(config, "pause"), PATRONI_JSON_NO)) {
@@ -167,8 +189,9 @@ static uint64_t target_id(const struct early_target *target, const struct uuid *
 /* Finds the address of the holder's instance. Only that address may be probed, because the right
  * to write a member key alone must not make the servers connect to arbitrary hosts. */
 static enum early_reason inspect_target(struct keys *keys, struct slice member,
-                                        struct early_target *target)
+                                        struct early_plan *plan)
 {
+    struct early_target *target = &plan->target;
     const unsigned both = PRIMARY_HOLDER | PRIMARY_LIVE;
     enum early_reason reason = EARLY_UNTIED;
     struct primary_scan scan;
@@ -184,6 +207,7 @@ static enum early_reason inspect_target(struct keys *keys, struct slice member,
                                 url_port(member, "api_url", tie.address, &target->ports[1]) &&
                                 slice_copy_text(tie.address, target->host, sizeof(target->host));
 
+            plan->holder = early_prober_of(tie.node);
             reason = usable ? EARLY_READY : EARLY_ADDRESS;
         }
     }
@@ -216,9 +240,12 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
     if (!is_unset_or(patroni_json_get(member.value, "pause"), PATRONI_JSON_NO)) {
         return EARLY_PAUSED;
     }
-    const enum early_reason reason = inspect_target(keys, member.value, &plan->target);
+    const enum early_reason reason = inspect_target(keys, member.value, plan);
 
+    keys->session = session;
     plan->session = session.id;
+    plan->session_ttl_ms = session.ttl_ms;
+    plan->lock_index = keys->leader.create_index;
     plan->target.id = target_id(&plan->target, &session.id);
     return reason;
 }
@@ -228,15 +255,12 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
 /* Returns true if the "sync" key lists `member` as a standby. Patroni ignores case there. */
 static bool sync_lists(struct slice standbys, struct slice member)
 {
-    while (standbys.size > 0) {
-        const char *comma = memchr(standbys.data, ',', standbys.size);
-        const size_t size = comma == NULL ? standbys.size : (size_t)(comma - standbys.data);
-        const size_t skip = size + (comma != NULL);
+    struct slice standby;
 
-        if (slice_equal_nocase(slice_from(standbys.data, size), member)) {
+    while (patroni_standby_next(&standbys, &standby)) {
+        if (slice_equal_nocase(standby, member)) {
             return true;
         }
-        standbys = slice_from(standbys.data + skip, standbys.size - skip);
     }
     return false;
 }
@@ -323,8 +347,116 @@ static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *
                                                sizeof(plan->standbys[0]));
     }
     primary_scan_end(&scan);
-    plan->sync_index = keys->sync.modify_index;
+    plan->written_index = keys->sync.modify_index;
     return plan->standby_count > 0 ? EARLY_READY : reason;
+}
+
+/* --- the evidence --- */
+
+static uint64_t index_max(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
+
+/* Returns true for Patroni 4.0.6 and later. Versions before 3.1.2 drop synchronous_standby_names
+ * when Patroni restarts. Versions before 4.0.6 can leave a replica in that setting which is not
+ * connected. No observation shows that replica, but it could acknowledge commits later. */
+static bool patroni_keeps_fence(struct slice member)
+{
+    static const uint64_t minimum[] = {4, 0, 6};
+    struct slice version = patroni_json_text(patroni_json_get(member, "version"));
+    uint64_t number;
+
+    for (size_t i = 0; i < ARRAY_COUNT(minimum); i++) {
+        if ((i > 0 && !slice_take_prefix(&version, SLICE_LITERAL("."))) ||
+            !decimal_take(&version, UINT32_MAX, &number)) {
+            return false;
+        }
+        if (number != minimum[i]) {
+            return number > minimum[i];
+        }
+    }
+    return true;
+}
+
+/* Returns the highest CreateIndex of the other sessions that have the name of the lock's session,
+ * or 0. Patroni creates one when it restarts. A session on another node may belong to anyone, and
+ * counts only in the commands of version 0.5.0. */
+static uint64_t namesake_index(struct keys *keys)
+{
+    struct session_scan scan;
+    struct session other;
+    uint64_t index = 0;
+    const int rc = keys->level < FEATURE_LEVEL_0_6
+                       ? session_scan_begin(&scan, keys->txn)
+                       : session_scan_begin_node(&scan, keys->txn, keys->session.node);
+
+    if (!found(keys, rc)) {
+        return 0;
+    }
+    while (found(keys, session_scan_next(&scan, &other))) {
+        if (slice_equal(other.name, keys->session.name) &&
+            !uuid_equal(&other.id, &keys->session.id)) {
+            index = index_max(index, other.create_index);
+        }
+    }
+    session_scan_end(&scan);
+    return index;
+}
+
+/* Completes the plan with what the observation of the fence and the signs of life depend on. */
+static enum early_reason inspect_evidence(struct keys *keys, struct early_plan *plan)
+{
+    struct early_target *target = &plan->target;
+    struct kv_entry member;
+
+    if (keys->level < FEATURE_LEVEL_0_6) {
+        return EARLY_UPGRADING;
+    }
+    if (!found(keys, patroni_get(keys->txn, keys->prefix, PATRONI_MEMBERS, keys->leader.value,
+                                 &member)) ||
+        !patroni_keeps_fence(member.value)) {
+        return EARLY_OLD_PATRONI;
+    }
+    if (!slice_copy_text(sync_text(keys, "sync_standby"), target->standbys,
+                         sizeof(target->standbys))) {
+        return EARLY_NO_SYNC;
+    }
+    target->https = slice_starts_with(patroni_json_text(patroni_json_get(member.value, "api_url")),
+                                      SLICE_LITERAL("https:"));
+    target->id = hash_step(target->id, target->https);
+    target->id = hash_step(target->id, keys->config.modify_index);
+    target->id = hash_step(target->id, keys->sync.modify_index);
+    target->id = hash_step(target->id, index_max(keys->session.create_index, namesake_index(keys)));
+    target->id |= UINT64_C(1) << 63;
+
+    plan->written_index = index_max(plan->written_index, member.modify_index);
+    plan->written_index = index_max(plan->written_index, keys->leader.modify_index);
+    plan->written_index =
+        index_max(plan->written_index, keys_get(keys, PATRONI_STATUS).modify_index);
+    return EARLY_READY;
+}
+
+static void inspect_all(struct keys *keys, struct store_txn *txn, struct slice leader_key,
+                        struct early_plan *out)
+{
+    *out = (struct early_plan){.reason = EARLY_OFF};
+    if (keys_begin(keys, txn, leader_key)) {
+        out->reason = inspect_delay(keys->config.value, &out->delay_ms);
+    }
+    if (out->reason == EARLY_READY) {
+        keys_read_rest(keys);
+        out->reason = inspect_settings(keys);
+    }
+    if (out->reason == EARLY_READY) {
+        out->reason = inspect_primary(keys, out);
+    }
+    if (out->reason == EARLY_READY) {
+        out->reason = inspect_standbys(keys, out);
+    }
+    if (out->reason == EARLY_READY) {
+        out->reason = inspect_evidence(keys, out);
+    }
 }
 
 int early_is_wanted(struct store_txn *txn, struct slice leader_key, bool *wanted)
@@ -339,16 +471,7 @@ int early_inspect(struct store_txn *txn, struct slice leader_key, struct early_p
 {
     struct keys keys;
 
-    *out = (struct early_plan){.reason = EARLY_OFF};
-    if (keys_begin(&keys, txn, leader_key)) {
-        out->reason = inspect_delay(keys.config.value, &out->delay_ms);
-    }
-    if (out->reason == EARLY_READY) {
-        keys_read_rest(&keys);
-        out->reason = inspect_settings(&keys);
-    }
-    out->reason = out->reason != EARLY_READY ? out->reason : inspect_primary(&keys, out);
-    out->reason = out->reason != EARLY_READY ? out->reason : inspect_standbys(&keys, out);
+    inspect_all(&keys, txn, leader_key, out);
     return keys.error;
 }
 
@@ -387,48 +510,32 @@ int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slic
     return keys.error;
 }
 
-int early_has_namesake(struct store_txn *txn, const struct uuid *session, bool *namesake)
-{
-    struct session own, other;
-    struct session_scan scan;
-    int rc = session_get(txn, session, &own);
-
-    *namesake = false;
-    rc = rc != STORE_OK ? rc : session_scan_begin(&scan, txn);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (!*namesake && (rc = session_scan_next(&scan, &other)) == STORE_OK) {
-        *namesake = slice_equal(other.name, own.name) && !uuid_equal(&other.id, session);
-    }
-    session_scan_end(&scan);
-    return store_ignore_missing(rc);
-}
-
 int early_end_apply(const struct primary_write *write, uint64_t term, const struct early_end *end,
                     struct uuid *session)
 {
     struct early_record record;
     struct early_plan plan;
     struct patroni_key sync;
-    struct slice prefix;
-    bool namesake = true;
-    int rc = early_inspect(write->txn, end->leader_key, &plan);
+    struct keys keys;
 
     *session = (struct uuid){{0}};
-    rc = rc != STORE_OK ? rc : early_record_get(write->txn, end->leader_key, &record);
-    if (rc != STORE_OK || term != end->term || plan.reason != EARLY_READY ||
-        record.phase != EARLY_PHASE_ARMED || record.target_id != end->target_id ||
-        plan.target.id != end->target_id || plan.sync_index != end->sync_index ||
-        plan.delay_ms != end->delay_ms || !plan_has_standby(&plan, end->standby) ||
-        !patroni_leader_key(end->leader_key, &prefix)) {
-        return rc;
+    inspect_all(&keys, write->txn, end->leader_key, &plan);
+    /* Below feature level 6, the command comes from a leader of version 0.5.0. */
+    const bool ready = plan.reason == EARLY_READY ||
+                       (plan.reason == EARLY_UPGRADING && namesake_index(&keys) == 0);
+
+    if (keys.error != STORE_OK || !ready) {
+        return keys.error;
     }
-    rc = early_has_namesake(write->txn, &plan.session, &namesake);
-    if (rc != STORE_OK || namesake) {
+    const int rc = early_record_get(write->txn, end->leader_key, &record);
+
+    if (rc != STORE_OK || term != end->term || record.phase != EARLY_PHASE_ARMED ||
+        record.target_id != end->target_id || plan.target.id != end->target_id ||
+        plan.written_index != end->written_index || plan.delay_ms != end->delay_ms ||
+        !plan_has_standby(&plan, end->standby)) {
         return rc;
     }
     *session = plan.session;
     return kv_touch(write->txn, write->index,
-                    patroni_key(&sync, prefix, PATRONI_SYNC, SLICE_EMPTY));
+                    patroni_key(&sync, keys.prefix, PATRONI_SYNC, SLICE_EMPTY));
 }

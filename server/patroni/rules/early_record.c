@@ -91,7 +91,7 @@ int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsi
 {
     struct early_record record;
     const int rc = early_record_get(txn, tie->leader_key, &record);
-    const bool probes = record.phase > EARLY_PHASE_IDLE && (tie->flags & PRIMARY_HOLDER) == 0;
+    const bool probes = record.phase > EARLY_PHASE_IDLE;
 
     *flags = tie->flags | (probes ? PRIMARY_PROBES : 0);
     return rc;
@@ -111,6 +111,10 @@ static enum early_reason record_reason(const struct early_record *record,
         return current ? EARLY_NO_RESPONSE : EARLY_PENDING;
     case EARLY_PHASE_UNREACHED:
         return current ? EARLY_UNREACHED : EARLY_PENDING;
+    case EARLY_PHASE_UNFENCED:
+        return current ? EARLY_UNFENCED : EARLY_PENDING;
+    case EARLY_PHASE_RETAKEN:
+        return EARLY_RETAKEN;
     case EARLY_PHASE_ARMED:
         return current ? EARLY_READY : EARLY_PENDING;
     case EARLY_PHASE_NONE:
@@ -154,6 +158,8 @@ void early_report_put(struct buffer *out, const struct early_report *report)
     buffer_put_u64(out, report->prober);
     buffer_put_u8(out, report->reached);
     buffer_put_u32(out, report->silent_ms);
+    buffer_put_u32(out, report->alive_ago_ms);
+    buffer_put_u32(out, report->fenced_ago_ms);
     buffer_put_u32(out, report->age_ms);
 }
 
@@ -166,6 +172,8 @@ bool early_report_next(struct reader *reader, struct early_report *out)
     out->prober = reader_u64(reader);
     out->reached = reader_u8(reader) == 1;
     out->silent_ms = reader_u32(reader);
+    out->alive_ago_ms = reader_u32(reader);
+    out->fenced_ago_ms = reader_u32(reader);
     out->age_ms = reader_u32(reader);
     return !reader->failed;
 }
@@ -177,6 +185,8 @@ void early_target_put(struct buffer *out, const struct early_target *target)
     for (size_t i = 0; i < EARLY_PORTS; i++) {
         buffer_put_u32(out, target->ports[i]);
     }
+    buffer_put_u8(out, target->https);
+    buffer_put_string(out, slice_from_text(target->standbys));
 }
 
 bool early_target_next(struct reader *reader, struct early_target *out)
@@ -192,5 +202,7 @@ bool early_target_next(struct reader *reader, struct early_target *out)
         reader->failed |= port == 0 || port > UINT16_MAX;
         out->ports[i] = (uint16_t)port;
     }
+    out->https = reader_u8(reader) == 1;
+    reader->failed |= !slice_copy_text(reader_string(reader), out->standbys, sizeof(out->standbys));
     return !reader->failed;
 }

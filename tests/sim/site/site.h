@@ -158,7 +158,8 @@ void node_terminate(struct node *node);
 int http_call(const struct host *host, const char *method, const char *target, struct slice body,
               uint64_t timeout, struct buffer *response);
 /* Serves HTTP on `port` forever. `status_for` maps the text of a request to a status. */
-void http_serve(uint16_t port, int (*status_for)(void *context, struct slice request),
+void http_serve(uint16_t port,
+                int (*status_for)(void *context, struct slice request, struct buffer *body),
                 void *context);
 
 /* --- site_patroni.c --- */
@@ -173,6 +174,8 @@ void patroni_main(void *context);
 void sync_start(void);
 /* The body of the thread that accepts connections on PostgreSQL's port. */
 void sync_serve(void *context);
+/* Appends the response of the REST API to GET /patroni. */
+void sync_describe(const struct node *node, struct buffer *body);
 /* Reads the sync key. Returns false if the request fails. */
 bool sync_read(const struct node *node, struct buffer *response);
 /* Returns whether a replica that has found the leader lock free may take it. */

@@ -101,7 +101,8 @@ int http_call(const struct host *host, const char *method, const char *target, s
     return status;
 }
 
-void http_serve(uint16_t port, int (*status_for)(void *context, struct slice request),
+void http_serve(uint16_t port,
+                int (*status_for)(void *context, struct slice request, struct buffer *body),
                 void *context)
 {
     const struct sockaddr_in address = net_address(process_current()->host, port);
@@ -117,11 +118,13 @@ void http_serve(uint16_t port, int (*status_for)(void *context, struct slice req
         /* The request arrives in a single read. If the socket is readable again, the client has
          * given up and closed the connection, so do not respond. */
         if (size > 0 && !await_input(fd, now)) {
-            const int status = status_for(context, slice_from(text, (size_t)size));
+            struct buffer body = {0};
+            const int status = status_for(context, slice_from(text, (size_t)size), &body);
 
             (void)snprintf(text, sizeof(text),
-                           "HTTP/1.1 %d -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
-                           status);
+                           "HTTP/1.1 %d -\r\nConnection: close\r\nContent-Length: %zu\r\n\r\n%.*s",
+                           status, body.size, (int)body.size, body.size > 0 ? body.data : "");
+            buffer_deinit(&body);
             (void)net_write(fd, slice_from_text(text));
         }
         net_close(fd);

@@ -18,8 +18,12 @@ enum { TEXT_BYTES = 512 };
  * its earlier sessions, or another member. */
 enum owner { OWNER_NOBODY, OWNER_SESSION, OWNER_FORMER_SESSION, OWNER_OTHER };
 
-static int patroni_on_check(void *context, struct slice request)
+static int patroni_on_check(void *context, struct slice request, struct buffer *body)
 {
+    if (slice_starts_with(request, SLICE_LITERAL("GET /patroni"))) {
+        sync_describe(&site.nodes[process_current()->host->index], body);
+        return 200;
+    }
     struct patroni *patroni = context;
     const enum role requested =
         slice_starts_with(request, SLICE_LITERAL("GET /primary")) ? ROLE_PRIMARY : ROLE_REPLICA;
@@ -207,7 +211,7 @@ static void patroni_touch_member(const struct node *node, struct buffer *respons
     (void)snprintf(key, sizeof(key), "service/" SCOPE "/members/%s", node->host->name);
     (void)snprintf(value, sizeof(value),
                    "{\"conn_url\":\"postgres://%s:5432/postgres\",\"state\":\"running\","
-                   "\"api_url\":\"http://%s:%d/patroni\",\"role\":\"%s\"}",
+                   "\"api_url\":\"http://%s:%d/patroni\",\"role\":\"%s\",\"version\":\"4.0.6\"}",
                    node->host->address, node->host->address, PORT_REST,
                    node->patroni->role == ROLE_PRIMARY ? "primary" : "replica");
     if (!patroni_read_owner(node, key, &owner, response)) {

@@ -119,8 +119,9 @@ static void sync_tick(void *context)
     kernel_at(now + TICK, sync_tick, context);
 }
 
-static int postgresql_on_request(void *context, struct slice request)
+static int postgresql_on_request(void *context, struct slice request, struct buffer *body)
 {
+    (void)body;
     (void)context;
     (void)request;
     fail("durable: a probe has sent data to PostgreSQL");
@@ -133,6 +134,18 @@ void sync_serve(void *context)
 }
 
 /* --- Patroni --- */
+
+void sync_describe(const struct node *node, struct buffer *body)
+{
+    const struct node *standby = database_of(node)->required;
+
+    buffer_append_text(body, "{\"replication\":[");
+    if (standby != NULL && streams(standby, node)) {
+        buffer_printf(body, "{\"application_name\":\"%s\",\"sync_state\":\"sync\"}",
+                      standby->host->name);
+    }
+    buffer_append_text(body, "]}");
+}
 
 /* The key's Flags repeat the members, so that the value need not be decoded. They also count the
  * writes, so that each one changes the key's index. */
@@ -230,7 +243,8 @@ void sync_lead(const struct node *node, struct buffer *response)
 
     /* A standby leaves the key before it leaves the primary's settings, and enters it afterwards.
      */
-    if (database->required != NULL && !streams(database->required, node)) {
+    if (database->required != NULL &&
+        (!streams(database->required, node) || delayed.state == DELAY_WANTED)) {
         if (sync_write(node, NULL, response)) {
             database->required = NULL;
         }
@@ -324,19 +338,18 @@ static void cut(const struct node *node, unsigned others)
     site.partitioned = others != 0;
 }
 
-/* The primary loses its replicas. It is cut off while its write to the sync key is in transit, and
+/* The primary drops its standby. It is cut off while its write to the sync key is in transit, and
  * that write arrives after the standby has decided to take the lock. */
-static void delay_write(const struct node *primary, unsigned replicas)
+static void delay_write(const struct node *primary)
 {
     struct buffer response = {0};
 
     delayed.state = DELAY_WANTED;
-    cut(primary, replicas);
     while (delayed.state != DELAY_IN_TRANSIT) {
         thread_sleep(TICK);
     }
     cut(primary, ~0U);
-    await_end(2 * SECOND);
+    await_end(3 * SECOND);
     for (const uint64_t end = now + DELAY; !delayed.overtaken && now < end;) {
         thread_sleep(TICK);
     }
@@ -353,18 +366,17 @@ void fault_fence(void)
     static const char config[] = "{\"synchronous_mode\":true,\"proconsul\":{\"early_failover\":5}}";
     static unsigned episode;
     const unsigned servers = (1U << site.server_count) - 1;
-    const unsigned replicas = ((1U << DATABASES) - 1) << site.server_count;
 
     (void)http_call(site.applications->host, "PUT", "/v1/kv/service/" SCOPE "/config",
                     slice_from_text(config), site.patroni.retry_timeout, NULL);
-    await_reason(EARLY_READY, 20 * SECOND, "the rule has not been armed");
+    await_reason(EARLY_READY, 50 * SECOND, "the rule has not been armed");
     thread_sleep(random_from(&site.random, 0, site.patroni.loop_wait));
     struct node *primary = &site.nodes[promoted->host->index], *leader = check_leader();
 
     /* Three consecutive seeds cover all cases. */
     switch ((2 * (site.seed - 1) + episode++) % 6) {
     case 0:
-        delay_write(primary, replicas);
+        delay_write(primary);
         break;
     case 1:
         cut(primary, servers);
@@ -376,7 +388,7 @@ void fault_fence(void)
         break;
     case 3:
         node_kill(primary, true);
-        await_end(2 * SECOND);
+        await_end(3 * SECOND);
         break;
     case 4:
         node_kill(primary, true);

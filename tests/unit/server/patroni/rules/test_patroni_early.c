@@ -4,6 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "kv/util/macros.h"
+#include "server/patroni/keys/patroni_api.h"
 #include "server/patroni/keys/patroni_json.h"
 #include "server/state/command.h"
 #include "tests/unit/support/unit.h"
@@ -15,6 +16,8 @@
 #define COMMIT(value) CONFIG(",'postgresql':{'parameters':{" value "}}")
 #define PRIMARY(api, more)                                                                         \
     "{'conn_url':'postgres://a:5432/p','api_url':'" api "','state':'running'," more "}"
+#define VERSION(text) PRIMARY("http://a:8008/patroni", "'role':'primary','version':'" text "'")
+#define LOCAL_IN(section) CONFIG(",'postgresql':{'" section "':{'synchronous_commit':'local'}}")
 #define REPLICA(host, more)                                                                        \
     "{'conn_url':'postgres://" host ":5432/p','role':'replica','state':'running'" more "}"
 
@@ -47,6 +50,8 @@ static const struct {
     {"config", COMMIT("'synchronous_commit':'remote_apply'"), EARLY_READY},
     {"config", COMMIT("'synchronous_commit':'local'"), EARLY_LOCAL_COMMIT},
     {"config", COMMIT("'Synchronous_Commit':false"), EARLY_LOCAL_COMMIT},
+    {"config", LOCAL_IN("parameters_primary"), EARLY_LOCAL_COMMIT},
+    {"config", LOCAL_IN("recovery_conf"), EARLY_LOCAL_COMMIT},
     {"config", CONFIG(",'pause':false,'standby_cluster':null,'primary_race_backoff':0"),
      EARLY_READY},
     {"config", CONFIG(",'pause':true"), EARLY_PAUSED},
@@ -61,6 +66,13 @@ static const struct {
     {"members/a", PRIMARY("http://elsewhere:8008/", "'role':'master'"), EARLY_ADDRESS},
     {"members/a", PRIMARY("http://a:73544/", "'role':'master'"), EARLY_ADDRESS},
     {"members/a", "{'conn_url':'postgres://x/p','role':'master','state':'running'}", EARLY_UNTIED},
+    {"members/a", VERSION(""), EARLY_OLD_PATRONI},
+    {"members/a", VERSION("3.3.9"), EARLY_OLD_PATRONI},
+    {"members/a", VERSION("4.0"), EARLY_OLD_PATRONI},
+    {"members/a", VERSION("4.0.5"), EARLY_OLD_PATRONI},
+    {"members/a", VERSION("4.0.10"), EARLY_READY},
+    {"members/a", VERSION("4.1.0"), EARLY_READY},
+    {"members/a", VERSION("10.0.0"), EARLY_READY},
     {"sync", "{'leader':'a','sync_standby':null}", EARLY_NO_SYNC},
     {"sync", "{'leader':'c','sync_standby':'b'}", EARLY_NO_SYNC},
     {"sync", "{'leader':'a','sync_standby':'b,c','quorum':1}", EARLY_NO_SYNC},
@@ -93,14 +105,22 @@ static bool run_apply(struct run *run)
     return result.ok;
 }
 
-/* Writes a key. If `member` is not 0, that member's session locks it. */
-static void run_put(struct run *run, const char *suffix, const char *value, char member)
+/* Returns a copy of `value` with double quotes, which the caller frees. */
+static char *json_of(const char *value)
 {
-    char key[64], *json = strdup(value);
+    char *json = strdup(value);
 
     for (char *at = strchr(json, '\''); at != NULL; at = strchr(at, '\'')) {
         *at = '"';
     }
+    return json;
+}
+
+/* Writes a key. If `member` is not 0, that member's session locks it. */
+static void run_put(struct run *run, const char *suffix, const char *value, char member)
+{
+    char key[64], *json = json_of(value);
+
     (void)snprintf(key, sizeof(key), "%s/%s", run->prefix, suffix);
     command_encode_kv(&run->command, member != 0 ? COMMAND_KV_LOCK : COMMAND_KV_SET, text(key),
                       text(json), 0, 0, &(struct uuid){{(uint8_t)member}});
@@ -108,14 +128,14 @@ static void run_put(struct run *run, const char *suffix, const char *value, char
     free(json);
 }
 
-static void run_session(struct run *run, char id, const char *member)
+static void run_session(struct run *run, char id, const char *member, const char *node)
 {
     char name[8];
 
     (void)snprintf(name, sizeof(name), "pg-%s", member);
     command_encode_session_create(&run->command, &(struct session){.id = {{(uint8_t)id}},
                                                                    .name = text(name),
-                                                                   .node = text(member),
+                                                                   .node = text(node),
                                                                    .ttl = text("15s"),
                                                                    .ttl_ms = 15000,
                                                                    .behavior = SESSION_DELETE});
@@ -134,22 +154,22 @@ static void run_join(struct run *run, const char *name, const char *value)
                                 .has_service = true,
                                 .service = {.id = text(id), .name = text("pg"), .port = 5432}});
     assert_true(run_apply(run));
-    run_session(run, name[0], name);
+    run_session(run, name[0], name, name);
     (void)snprintf(id, sizeof(id), "members/%s", name);
     run_put(run, id, value, name[0]);
 }
 
 /* Creates a cluster with the primary a, the synchronous standby b and the replica c. */
-static void run_begin(struct run *run, const char *prefix)
+static void run_begin(struct run *run, const char *prefix, enum feature_level level)
 {
     *run = (struct run){.prefix = prefix};
     fixture_open(&run->fixture);
     fixture_begin(&run->fixture);
-    command_encode_feature_level(&run->command, FEATURE_LEVEL_0_5);
+    command_encode_feature_level(&run->command, level);
     assert_true(run_apply(run));
     command_encode_primary_switch(&run->command, true);
     assert_true(run_apply(run));
-    run_join(run, "a", PRIMARY("http://a:8008/patroni", "'role':'primary'"));
+    run_join(run, "a", VERSION("4.0.6"));
     run_join(run, "b", REPLICA("b", ""));
     run_join(run, "c", REPLICA("c", ""));
     run_put(run, "leader", "a", 'a');
@@ -184,13 +204,13 @@ static struct early_end run_arm(struct run *run)
 {
     const struct early_plan plan = run_inspect(run, LEADER_KEY);
 
-    assert_int_equal(plan.reason, EARLY_READY);
+    assert_true(plan.reason == EARLY_READY || plan.reason == EARLY_UPGRADING);
     run_record(run, EARLY_PHASE_ARMED, plan.target.id);
     return (struct early_end){.leader_key = LEADER_KEY,
                               .term = 1,
                               .target_id = plan.target.id,
-                              .sync_index = plan.sync_index,
-                              .delay_ms = 5000,
+                              .written_index = plan.written_index,
+                              .delay_ms = plan.delay_ms,
                               .standby = SLICE_LITERAL("b")};
 }
 
@@ -216,15 +236,14 @@ static void the_command_tests_every_condition_again(void **state)
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct run run;
 
-        run_begin(&run, "service/pg");
+        run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
         struct early_end end = run_arm(&run);
 
         run_put(&run, cases[i].key, cases[i].value, 0);
         const struct early_plan plan = run_inspect(&run, LEADER_KEY);
 
         if (plan.reason == EARLY_READY) {
-            end.sync_index = plan.sync_index;
-            end.delay_ms = plan.delay_ms;
+            end = run_arm(&run);
         }
         if (plan.reason != cases[i].reason ||
             run_ends(&run, &end) != (plan.reason == EARLY_READY)) {
@@ -239,13 +258,13 @@ static void an_outdated_decision_has_no_effect(void **state)
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg");
+    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
     const struct early_end end = run_arm(&run);
     struct early_end others[] = {end, end, end, end, end};
 
     others[0].term++;
     others[1].target_id++;
-    others[2].sync_index--;
+    others[2].written_index--;
     others[3].delay_ms--;
     others[4].standby = SLICE_LITERAL("c");
     for (size_t i = 0; i < ARRAY_COUNT(others); i++) {
@@ -258,7 +277,8 @@ static void an_outdated_decision_has_no_effect(void **state)
         primary_rebuild(&(struct primary_write){.txn = &run.fixture.txn, .index = run.index}), 0);
     assert_false(run_ends(&run, &end)); /* A restore disarms the rule. */
     (void)run_arm(&run);
-    run_session(&run, 'x', "a");
+    run_session(&run, 'y', "a", "c"); /* Anyone can use that name on another node. */
+    run_session(&run, 'x', "a", "a");
     assert_false(run_ends(&run, &end)); /* Patroni has restarted. */
     command_encode_session_destroy(&run.command, &(struct uuid){{'x'}}, SLICE_EMPTY);
     assert_true(run_apply(&run));
@@ -266,12 +286,86 @@ static void an_outdated_decision_has_no_effect(void **state)
     run_end(&run);
 }
 
+static void a_write_after_the_decision_voids_it(void **state)
+{
+    static const char *const writes[][2] = {
+        {"config", CONFIG(",'ttl':40")},
+        {"sync", "{'leader':'a','sync_standby':'b,c'}"},
+        {"members/a", VERSION("4.0.7")},
+        {"status", "{'optime':1}"},
+    };
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    for (size_t i = 0; i < ARRAY_COUNT(writes); i++) {
+        const struct early_end end = run_arm(&run);
+
+        run_put(&run, writes[i][0], writes[i][1], 0);
+        assert_false(run_ends(&run, &end));
+    }
+    run_end(&run);
+}
+
+/* During an upgrade, the servers of both versions must apply the command alike. */
+static void the_conditions_of_the_previous_version_apply_at_its_level(void **state)
+{
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg", FEATURE_LEVEL_0_5);
+    const struct early_end end = run_arm(&run);
+
+    run_put(&run, "members/a", VERSION("3.0.2"), 0);
+    run_put(&run, "config", LOCAL_IN("recovery_conf"), 0);
+    assert_int_equal(run_inspect(&run, LEADER_KEY).reason, EARLY_UPGRADING);
+    run_session(&run, 'x', "a", "c");
+    assert_false(run_ends(&run, &end));
+    command_encode_session_destroy(&run.command, &(struct uuid){{'x'}}, SLICE_EMPTY);
+    assert_true(run_apply(&run));
+    assert_true(run_ends(&run, &end));
+    run_end(&run);
+}
+
+#define ROW(name, state) "{'application_name': '" name "', 'sync_state': '" state "'}"
+#define ROWS(rows) "{'replication': [" rows "]}"
+
+static void the_fence_is_read_from_the_rest_api(void **state)
+{
+    static const struct {
+        const char *body, *standbys;
+        bool fenced;
+    } responses[] = {
+        {ROWS(ROW("c", "async") " , " ROW("B", "sync")), "b", true},
+        {ROWS(ROW("b", "sync") "," ROW("c", "sync")), "b,c", true},
+        {ROWS(ROW("b", "sync") "," ROW("c", "async")), "b,c", false},
+        {ROWS(ROW("b", "sync") "," ROW("c", "potential")), "b", false},
+        {ROWS(ROW("b", "quorum")), "b", false},
+        {ROWS(ROW("bb", "sync")), "b", false},
+        {ROWS(ROW("b", "sync")), "", false},
+        {ROWS(""), "b", false},
+        {"{'replication':[" ROW("b", "sync") "],'pause':true}", "b", false},
+        {"{'replication':[" ROW("b", "sync"), "b", false},
+        {"{'state':'stopped'}", "b", false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(responses); i++) {
+        char *body = json_of(responses[i].body);
+
+        if (patroni_api_is_fenced(text(body), text(responses[i].standbys)) != responses[i].fenced) {
+            fail_msg("%s with the standbys %s", body, responses[i].standbys);
+        }
+        free(body);
+    }
+}
+
 static void a_citus_group_waits_for_the_ttl(void **state)
 {
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg/1");
+    run_begin(&run, "service/pg/1", FEATURE_LEVEL_0_6);
     assert_int_equal(run_inspect(&run, text("service/pg/1/leader")).reason, EARLY_CITUS);
     run_end(&run);
 }
@@ -289,7 +383,7 @@ static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **sta
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg");
+    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
     run_put(&run, "config", CONFIG(",'synchronous_mode_strict':true"), 0);
     assert_false(run_waits(&run, "c"));
     const struct early_end end = run_arm(&run);
@@ -326,6 +420,9 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_command_tests_every_condition_again),
         cmocka_unit_test(an_outdated_decision_has_no_effect),
+        cmocka_unit_test(a_write_after_the_decision_voids_it),
+        cmocka_unit_test(the_conditions_of_the_previous_version_apply_at_its_level),
+        cmocka_unit_test(the_fence_is_read_from_the_rest_api),
         cmocka_unit_test(a_citus_group_waits_for_the_ttl),
         cmocka_unit_test(only_a_replica_that_cannot_lead_waits_for_the_next_holder),
         cmocka_unit_test(json_is_nested_to_a_limit),

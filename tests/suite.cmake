@@ -143,6 +143,7 @@ proconsul_gossip_simulation(gossip_pool system pool 100 0 0)
 proconsul_gossip_simulation(gossip_stories system stories 1 100)
 
 proconsul_test(model_early_failover default COST 20 COMMAND sh tests/model/check.sh)
+proconsul_test(model_early_failover_variants deep COST 20 COMMAND sh tests/model/check.sh all)
 proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants/run
                                              ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)
 

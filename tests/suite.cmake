@@ -270,7 +270,7 @@ proconsul_test(arm64_unit release uncounted NEEDS build_arm64 COMMAND ${arm64} u
 proconsul_test(static_e2e release uncounted sockets NEEDS build_dist
                COMMAND sh tests/release/static_e2e.sh)
 proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
-               --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,sync-write-in-flight)
+               --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
 set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)
 proconsul_test(consul_secondary release uncounted sockets
                COMMAND sh -uc [[DC2_BINARY=$CONSUL_BINARY "$@"]] sh ${datacenters})

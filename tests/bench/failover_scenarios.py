@@ -80,6 +80,14 @@ def servers_unreachable(site):
     site.old.filter()
 
 
+def new_connections_fail(site):
+    """Existing connections work, as with a full table of tracked connections."""
+    site.begin_fault()
+    site.old.filter("tcp dport { 5432, 8008 } tcp flags syn drop")
+    site.sleep_until(25)
+    site.old.filter()
+
+
 def cut_for(seconds):
     def fault(site):
         host_cut(site)
@@ -121,8 +129,8 @@ def partly_healed(site):
 
 
 def sync_write_in_flight(site):
-    """The primary loses both replicas, and is cut off while it writes this to the sync key. The
-    write arrives after the session has ended."""
+    """The primary drops its standby, and is cut off while it writes this to the sync key. The
+    write arrives after the session has ended, and the replicas stay out of reach."""
 
     def write_was_attempted():
         with site.old.inside():
@@ -133,8 +141,9 @@ def sync_write_in_flight(site):
     no_replicas = "ip saddr { %s, %s } drop" % (site.standby.address, site.other.address)
     # This matches "PUT /v1/kv/service/db/sync". Patroni retries the rejected request.
     sync_write = "tcp dport 8500 @ih,0,32 0x%s @ih,176,32 0x%s" % (b"PUT ".hex(), b"sync".hex())
-    site.old.filter(no_replicas, sync_write + " counter reject with tcp reset")
-    site.old.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+    site.old.filter(sync_write + " counter reject with tcp reset")
+    for host in (site.other, site.standby):
+        host.set_tags(nosync=True)
     require("a write to the sync key", write_was_attempted)
     host_cut(site)
     if not poll(site.session_ended, 10):
@@ -163,6 +172,7 @@ SCENARIOS = {
     "postgres-crashes": Scenario(postgres_crashes, STAYS, 20),
     "agent-dies": Scenario(agent_dies, STAYS, 20),
     "failsafe-no-servers": Scenario(servers_unreachable, STAYS, 20, FAILSAFE),
+    "new-connections-fail": Scenario(new_connections_fail, STAYS, 30),
     "cut-3s": Scenario(cut_for(3), STAYS, 15),
     "cut-8s": Scenario(cut_for(8), SAFE, 25),
     "cut-8s-async": Scenario(cut_for(8), STAYS, 20, ASYNC),

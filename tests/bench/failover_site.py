@@ -1,10 +1,11 @@
-"""A site with real Patroni for tests/bench/early-failover, and the clients that observe it.
+"""A site with real Patroni for early-failover and application-pause, and clients that observe it.
 
 The site has three servers, three database hosts with an agent each, and an application host. It
 must be created in private network, mount and PID namespaces. It never cleans up, because its
 processes and files disappear with those namespaces."""
 import base64
 import collections
+import concurrent.futures
 import contextlib
 import glob
 import http.client
@@ -16,13 +17,16 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 
 import psycopg2
 
+import machine  # adds tests/e2e to sys.path
 import network
 from network import run
+from recent_patroni import recent_patroni
 
 PG_BIN = max(glob.glob("/usr/lib/postgresql/*/bin"), default="")
 PREFIX = "/v1/kv/service/db/"
@@ -82,11 +86,62 @@ def create_template(directory):
     )
 
 
+def launch(job, template, logs):
+    """Returns the job's results, of which some are missing if it failed."""
+    with tempfile.TemporaryDirectory() as directory:
+        job = job | {
+            "template": template,
+            "directory": directory,
+            "logs": "%s/%s-%s" % (logs or directory, job["name"], os.path.basename(directory)),
+        }
+        # The shell is process 1. It reaps killed PostgreSQL processes, whose IDs would block a
+        # restart.
+        done = subprocess.run(
+            [
+                "unshare",
+                "--net",
+                "--ipc",
+                "--pid",
+                "--mount-proc",
+                "--kill-child",
+                "sh",
+                "-c",
+                '"$@"; exit $?',
+                "sh",
+                sys.executable,
+                sys.argv[0],
+                "--inside",
+                json.dumps(job),
+            ],
+            stdout=subprocess.PIPE,
+            check=False,
+        )
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def launch_all(jobs, options):
+    """Runs the calling script with --inside for each job, in new namespaces. Returns a list for
+    each job, with the JSON values that it has printed."""
+    if os.geteuid() != 0:
+        raise machine.CannotMeasure("namespaces need root: run the script as root")
+    with recent_patroni(), tempfile.TemporaryDirectory() as template:
+        code = "from patroni.version import __version__; print(__version__)"
+        version = machine.first_line([sys.executable, "-c", code])
+        if not version[0].isdigit() or not PG_BIN:
+            raise machine.CannotMeasure("install the packages patroni and postgresql")
+        machine.progress("Patroni " + version)
+        create_template(template)
+        with concurrent.futures.ThreadPoolExecutor(options.parallel) as pool:
+            return list(pool.map(lambda job: launch(job, template, options.logs), jobs))
+
+
 class Host:
     def __init__(self, site, name, address):
         self.site, self.name, self.address = site, name, address
         self.directory = os.path.join(site.directory, name)
-        self.agent = None
+        self.agent = self.patroni = None
+        # These are added to the agent's configuration, and to Patroni's section "postgresql".
+        self.agent_settings, self.postgresql_settings = {}, {}
         run("ip", "netns", "add", name)
         run("ip", "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", name)
         run("ip", "link", "set", name, "master", "br0", "up")
@@ -98,16 +153,22 @@ class Host:
     def inside(self):
         return network.inside(self.name)
 
-    def spawn(self, kind, config, *command):
-        path = os.path.join(self.directory, kind + ".json")
+    def write(self, name, text):
+        path = os.path.join(self.directory, name)
         with open(path, "w", encoding="utf-8") as file:
-            json.dump(config, file)
+            file.write(text)
+        return path
+
+    def spawn(self, kind, config, *command):
+        return self.start(kind, *command, self.write(kind + ".json", json.dumps(config)))
+
+    def start(self, kind, *command, user="nobody"):
         with self.inside(), open("%s/%s-%s.log" % (self.site.logs, self.name, kind), "ab") as log:
             return subprocess.Popen(
-                [*command, path],
+                command,
                 stdout=log,
                 stderr=log,
-                user="nobody",
+                user=user,
                 group="nogroup",
                 cwd=self.directory,
                 start_new_session=True,
@@ -121,6 +182,7 @@ class Host:
             "disable_update_check": True,
             "retry_join": SERVERS,
             "retry_interval": "1s",
+            **self.agent_settings,
         }
         if self.address in SERVERS:
             config.update(
@@ -139,7 +201,7 @@ class Host:
 
     def start_patroni(self, tags=None):
         user = {"username": "postgres"}
-        self.spawn(
+        self.patroni = self.spawn(
             "patroni",
             {
                 "scope": "db",
@@ -157,6 +219,7 @@ class Host:
                     "data_dir": self.directory + "/pg",
                     "bin_dir": PG_BIN,
                     "pgpass": self.directory + "/pgpass",
+                    **self.postgresql_settings,
                     "use_pg_rewind": True,
                     "authentication": {"superuser": user, "replication": user},
                     "pg_hba": [
@@ -174,6 +237,12 @@ class Host:
             "-m",
             "patroni",
         )
+
+    def set_tags(self, **tags):
+        with open(self.directory + "/patroni.json", encoding="utf-8") as file:
+            config = json.load(file)
+        self.write("patroni.json", json.dumps(config | {"tags": tags}))
+        self.patroni.send_signal(signal.SIGHUP)
 
     def processes(self, kinds):
         namespace = os.stat("/run/netns/" + self.name).st_ino
@@ -291,6 +360,9 @@ class Site:
         self.standby, self.other = sorted(
             self.databases[1:], key=lambda host: host.name not in self.standbys()
         )
+
+    def start_application(self):
+        """Starts a writer that uses the primary's name, and records the keys and that name."""
         spawn_thread(self.write, "app", self.connect_by_name, 0.05)
         self.watch("lock", lambda: self.key("leader") or "free")
         self.watch("sync", lambda: "+".join(self.standbys()) or "nobody")

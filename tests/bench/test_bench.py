@@ -11,6 +11,7 @@ sys.path.insert(0, HERE)
 import loads  # noqa: E402
 import failover_scenarios  # noqa: E402
 import naming  # noqa: E402
+import pause_clients  # noqa: E402
 import report  # noqa: E402
 from cluster import BINARY  # noqa: E402  (loads extends sys.path)
 
@@ -214,6 +215,17 @@ def test_the_early_failover_benchmark_loads():
     assert "--deaths" in subprocess.check_output(
         [sys.executable, os.path.join(HERE, "early-failover"), "--help"], text=True, timeout=120
     )
+
+
+def test_the_application_pause_benchmark_uses_the_recipe_of_the_guides():
+    assert "--previous" in subprocess.check_output(
+        [sys.executable, os.path.join(HERE, "application-pause"), "--help"], text=True, timeout=120
+    )
+    for page in ("tutorial/patroni.md", "how-to/dns-forwarding.md"):
+        with open(os.path.join(HERE, "..", "..", "docs", page), encoding="utf-8") as file:
+            assert (
+                "".join("%s = %s\n" % one for one in pause_clients.PGBOUNCER.items()) in file.read()
+            )
 
 
 def test_the_primary_name_benchmark_loads():

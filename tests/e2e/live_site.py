@@ -6,6 +6,7 @@ errors while an agent restarts."""
 import concurrent.futures
 import contextlib
 import json
+import os
 import pathlib
 import re
 import shutil
@@ -121,6 +122,7 @@ class Host(test_guides.Host):
         )
         env = {
             "PATH": "%s/bin:/usr/sbin:/usr/bin:/sbin:/bin" % self.directory,
+            "PYTHONPATH": os.environ.get("PYTHONPATH", ""),  # See recent_patroni.py.
             "LC_ALL": "C.UTF-8",
             "HOME": str(self.directory),
             "CONSUL_HTTP_TOKEN": self.cluster.operator if token is None else token,

@@ -2,12 +2,21 @@
 from the state that the previous one has left. See tests/e2e/live_site.py."""
 import re
 
+import pytest
+
 from cluster import wait_for
-from live_site import guide
-from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
+from live_site import Site, guide
+from recent_patroni import recent_patroni
 
 PAGE = "early-failover"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
+
+
+@pytest.fixture(name="site", scope="module")
+def deploy_site():
+    with recent_patroni(), Site() as site:
+        site.deploy()
+        yield site
 
 
 def wait_state(site, state):

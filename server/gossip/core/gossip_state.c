@@ -414,8 +414,16 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     }
     const bool joined = member->state > STATE_SUSPECT;
     const bool updated = moved || !slice_equal(claimed.meta, member->shown.meta);
+    const bool replaced =
+        !joined && !slice_equal(gossip_tag(&claimed, "id"), gossip_tag(&member->shown, "id"));
     if (!member_update(member, &claimed)) {
         return;
+    }
+    if (replaced) {
+        /* A rebuilt host starts with a low incarnation, so the record of its predecessor can
+         * overwrite its own. A suspect message makes it announce itself with a higher one. */
+        const struct message about = gossip_message_about(member);
+        gossip_ping_with(gossip, &about, &claimed.address, ++gossip->number);
     }
     const bool leaving = member->state == STATE_UNKNOWN && member->shown.status == GOSSIP_LEAVING;
     const bool was_failed = member->shown.status == GOSSIP_FAILED;

@@ -1098,6 +1098,23 @@ static void test_coordinates_converge_to_the_distance(void **state)
     story_deinit(&story);
 }
 
+/* Regression test: the agents of a lost cluster gave a rebuilt server the record of another one's
+ * predecessor. The two servers then refused each other until the next push/pull. */
+static void a_live_member_whose_id_changes_is_asked_to_confirm(void **state)
+{
+    struct story story;
+
+    (void)state;
+    story_init(&story);
+    hear_alive(&story, "a", 2, 1, "dc1", "id-new");
+    forget(&story);
+    hear_alive(&story, "a", 2, 5, "dc1", "id-old");
+    expect(&story, ">2 suspect:a/5 ping:a\nupdated a\n");
+    hear_alive(&story, "a", 2, 6, "dc1", "id-old");
+    expect(&story, "");
+    story_deinit(&story);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -1130,6 +1147,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_joining_member_does_not_broadcast_a_large_pool),
         cmocka_unit_test(test_a_member_that_changes_its_cluster_forgets_everything),
         cmocka_unit_test(test_coordinates_converge_to_the_distance),
+        cmocka_unit_test(a_live_member_whose_id_changes_is_asked_to_confirm),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -187,7 +187,7 @@ struct config {
     /* performance.rpc_hold_timeout: how long a request may wait for a leader; default 7 s */
     uint32_t rpc_hold_timeout_ms;
     /* performance.disk_stall_timeout, a Proconsul extension. If a sync of the Raft log takes longer
-     * than this, the leader transfers leadership to another server. 0 disables the transfer. */
+     * than this, the disk counts as stalled. 0 disables the check. */
     uint32_t disk_stall_timeout_ms;
     /* The autopilot settings for a new cluster. Once the cluster has stored autopilot settings,
      * those apply instead. */

@@ -48,8 +48,8 @@ struct replica_options {
     uint32_t bootstrap_expect;    /* servers needed to form a new cluster; 0 to only join one */
     uint32_t raft_multiplier;     /* lengthens the timeouts of Raft and autopilot; at least 1 */
     uint32_t rpc_hold_timeout_ms; /* how long requests wait for a leader */
-    /* If a write to the leader's Raft log is still not on disk after this long, the leader
-     * transfers leadership to another server. 0 disables the check. */
+    /* If a write to the Raft log is still not on disk after this long, the disk counts as stalled.
+     * 0 disables the check. */
     uint32_t disk_stall_timeout_ms;
     uint64_t state_bytes_max;          /* size limit of the state; 0 derives one */
     struct autopilot_config autopilot; /* initial settings for a new cluster */

@@ -1,9 +1,8 @@
 /* Monitors the disk that holds the Raft log, and the progress of commits.
  *
- * A leader with a hung disk still hears from its followers, keeps its lease, and can commit using
- * their logs alone. But if one of three servers then goes down, nothing is committed until the disk
- * recovers (hashicorp/consul#22064). Such a leader therefore hands over while the others can still
- * elect a successor. */
+ * A leader with a hung disk still serves reads and renewals, and commits through the logs of its
+ * followers. It cannot vote, so a transfer that fails may leave the cluster without a leader. Such
+ * a leader therefore stays for as long as it can do its work. */
 
 #include "server/replica/replica_disk.h"
 
@@ -131,7 +130,10 @@ void replica_disk_tick(struct replica *replica, uint64_t now_ms)
         log_write(LOG_ERROR, REPLICA_LOG,
                   "the disk of the Raft log has not responded for %" PRIu64 "ms", age_ms);
     }
-    if (replica->role == RAFT_LEADER) {
+    /* Entries that wait for the disk stay in memory, and writes stop at their limit. */
+    if (replica->role == RAFT_LEADER &&
+        (!replica->fitness.fit ||
+         wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX / 2)) {
         disk_hand_over(replica, now_ms);
     }
 }

@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import threading
-import time
 
 import pytest
 
@@ -94,27 +93,31 @@ def test_a_server_whose_sync_fails_stops_and_recovers(shim):
         cluster.wait_equal(60)
 
 
-def test_a_leader_whose_disk_hangs_hands_over(shim):
+def test_a_leader_whose_disk_hangs_hands_over_only_before_writes_would_stop(shim):
     # Use long Raft timeouts, so that only the disk causes a leader change, not a busy machine.
     with shimmed(
         shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}
     ) as cluster:
         leader = cluster.wait_leader()
+        wait_final_level(cluster)
         assert leader.put("k", "1")
         leader.disk("stall")
         others = others_of(cluster, leader)
         wait_for("a write through another server", lambda: others[0].put("k", "2"), 60)
+        wait_for("the report of the stall", lambda: "has not responded for" in leader.log(), 60)
+        for number in range(20):
+            assert others[0].put("k", str(number))
+        assert "transferring leadership" not in leader.log()
 
         def another_is_named():
-            others[0].put("k", "3")
+            for _ in range(8):
+                others[0].put("k", "3" * 500_000)
             reported = others[0].leader()
             return reported and leader.address not in reported
 
         wait_for("another leader", another_is_named, 60)
-        assert "has not responded for" in leader.log()
         assert "transferring leadership because the disk" in leader.log()
         assert leader.alive()
-        wait_for("a read through the former leader", lambda: leader.get_json("/v1/kv/k"), 60)
         leader.disk(None)
         cluster.wait_leader(60)
         cluster.wait_equal(60)
@@ -158,22 +161,6 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
         stuck.disk(None)
         other.start()
         wait_for("the recovery message", lambda: "can serve requests again" in stuck.log(), 60)
-
-
-def test_a_leader_whose_disk_hangs_stays_leader_if_so_configured(shim):
-    with shimmed(
-        shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "0s"}
-    ) as cluster:
-        leader = cluster.wait_leader()
-        leader.disk("stall")
-        others = others_of(cluster, leader)
-        deadline = time.monotonic() + 3
-        while time.monotonic() < deadline:
-            others[0].put("k", "v")  # The two followers form the quorum.
-            time.sleep(0.1)
-        assert leader.address in others[0].leader()
-        leader.disk(None)
-        cluster.wait_equal(60)
 
 
 def test_writes_are_refused_when_the_disk_hangs_and_nobody_can_take_over(shim):

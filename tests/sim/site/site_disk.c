@@ -283,6 +283,11 @@ WRAP(int, flock, (int fd, int operation))
     return 0;
 }
 
+WRAP(size_t, wal_pending_bytes, (const struct wal *wal))
+{
+    return REAL(wal_pending_bytes)(wal) + disk_host()->log_backlog_bytes;
+}
+
 /* Opens the Raft log with small segments. The log then soon needs a new segment, so that a full
  * disk affects it within one run. A small volume tests the sizes that the agent chooses. */
 WRAP(int, wal_open,

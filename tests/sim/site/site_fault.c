@@ -730,14 +730,17 @@ static void fault_frozen(void)
     stall_together(true);
 }
 
-/* Cuts links between the followers, and then stalls the leader's disk. The leader may hand over
- * only to a follower that still reaches a majority. */
+/* Cuts links between the followers, and then stalls the leader's disk under a large backlog. The
+ * leader may hand over only to a follower that still reaches a majority. */
 static void fault_star(void)
 {
     const struct node *leader = check_leader();
     const bool all = one_in(2);
 
-    for (size_t a = 0; leader != NULL && a < site.server_count; a++) {
+    if (leader == NULL) {
+        return;
+    }
+    for (size_t a = 0; a < site.server_count; a++) {
         for (size_t b = 0; b < a; b++) {
             if (&hosts[a] != leader->host && &hosts[b] != leader->host && (all || !one_in(3))) {
                 trace("%s is cut off from %s", hosts[a].name, hosts[b].name);
@@ -747,7 +750,9 @@ static void fault_star(void)
         }
     }
     thread_sleep(pick(5 * SECOND, 20 * SECOND));
-    stall(leader == NULL ? 0 : node_bit(leader), one_in(2), pick(20 * SECOND, 45 * SECOND));
+    leader->host->log_backlog_bytes = (size_t)64 * MIB;
+    stall(node_bit(leader), one_in(2), pick(20 * SECOND, 45 * SECOND));
+    leader->host->log_backlog_bytes = 0;
     trace("the partition ends");
     block(0, 0);
 }

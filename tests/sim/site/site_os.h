@@ -37,12 +37,13 @@ struct host {
     unsigned index;
     bool off; /* The host has no power, so it does not even reset connections. */
     bool disk_full;
-    bool disk_hangs;     /* Syncs block. */
-    bool disk_frozen;    /* Syncs and all other writes block. */
-    uint64_t sync_time;  /* If not 0, each sync takes up to this long. */
-    uint64_t disk_bytes; /* If not 0, the size of a small volume that holds `directory`. */
-    char directory[64];  /* the agent's data directory */
-    bool commits_fail;   /* The store cannot commit, although the disk reports free space. */
+    bool disk_hangs;          /* Syncs block. */
+    bool disk_frozen;         /* Syncs and all other writes block. */
+    uint64_t sync_time;       /* If not 0, each sync takes up to this long. */
+    uint64_t disk_bytes;      /* If not 0, the size of a small volume that holds `directory`. */
+    char directory[64];       /* the agent's data directory */
+    size_t log_backlog_bytes; /* These bytes seem to wait for the disk, besides the real ones. */
+    bool commits_fail;        /* The store cannot commit, although the disk reports free space. */
     /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
      * and this host. */
     unsigned blocked[HOSTS_MAX];

@@ -50,6 +50,7 @@ static void raft_options_assert(const struct raft_options *options)
     assert(options->heartbeat_ms > 0);
     assert(options->heartbeat_ms < options->election_ms);
     assert(options->idle_heartbeat_ms < options->election_ms);
+    assert(options->disk_test_ms < options->election_ms);
     /* A deposed leader must stop serving before voters may elect another one. */
     assert(options->lease_ms < options->election_ms);
     assert(options->lease_guard_ms == 0 || options->lease_guard_ms > options->lease_ms);
@@ -140,6 +141,9 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     if (raft->options.idle_heartbeat_ms < options->heartbeat_ms) {
         raft->options.idle_heartbeat_ms = options->heartbeat_ms;
     }
+    if (raft->options.quorum_ms < options->election_ms) {
+        raft->options.quorum_ms = options->election_ms;
+    }
     if (raft->options.lost_spread_ms == 0) {
         raft->options.lost_spread_ms = options->election_ms / 20 + 1;
     }
@@ -148,6 +152,7 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     raft->role = RAFT_FOLLOWER;
     raft->contact_ms = RAFT_NEVER_MS;
     raft->voted_ms = RAFT_NEVER_MS;
+    raft->disk_test_due_ms = RAFT_NEVER_MS;
 
     raft->entry_capacity = RAFT_ENTRIES_INITIAL;
     raft->entries = calloc(raft->entry_capacity, sizeof(*raft->entries));
@@ -208,6 +213,7 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
         raft->acked_index = 0;
         raft->leader_round = 0;
         raft->ack_due = false;
+        raft->disk_test_due_ms = RAFT_NEVER_MS;
     }
     raft->term = term;
     raft->vote = vote;
@@ -562,6 +568,8 @@ static void raft_timers(struct raft *raft)
         } else {
             raft_transfer_timer(raft);
         }
+    } else if (raft->now_ms >= raft->disk_test_due_ms) {
+        raft_disk_test(raft);
     } else if (raft->now_ms >= raft->election_due_ms) {
         raft_election_timeout(raft);
     }
@@ -586,6 +594,9 @@ static void raft_flush(struct raft *raft)
 
 static uint64_t raft_deadline_ms(const struct raft *raft)
 {
+    if (raft->disk_test_due_ms != RAFT_NEVER_MS) {
+        return raft->disk_test_due_ms; /* It always precedes the election. */
+    }
     if (raft->role != RAFT_LEADER) {
         return raft->election_due_ms;
     }
@@ -605,6 +616,9 @@ static void raft_step_begin(struct raft *raft, uint64_t now_ms)
 {
     assert(now_ms >= raft->now_ms);
 
+    if (raft->role == RAFT_LEADER && now_ms > raft->deadline_ms) {
+        raft_check_quorum_postpone(raft, now_ms - raft->deadline_ms);
+    }
     raft->now_ms = now_ms;
     raft->hard_state_changed = false;
     raft->truncate_from = 0;
@@ -632,6 +646,7 @@ static void raft_step_end(struct raft *raft, struct raft_update *update)
     assert(raft->role == RAFT_CANDIDATE || raft->role == RAFT_PRE_CANDIDATE ||
            !raft->votes_requested);
 
+    raft->deadline_ms = raft_deadline_ms(raft);
     *update = (struct raft_update){
         .sequence = raft_write_add(raft),
         .hard_state_changed = raft->hard_state_changed,
@@ -654,7 +669,7 @@ static void raft_step_end(struct raft *raft, struct raft_update *update)
         .configuration_changed = raft->configuration_changed,
         .snapshot_from = raft->snapshot_from,
         .snapshot_index = raft->snapshot_index,
-        .deadline_ms = raft_deadline_ms(raft),
+        .deadline_ms = raft->deadline_ms,
     };
 }
 

@@ -299,6 +299,12 @@ struct raft_options {
     uint64_t seed;         /* seed for the random election timeouts */
     uint32_t election_ms;  /* election timeouts are drawn from [election_ms, 2 * election_ms) */
     uint32_t heartbeat_ms; /* interval between heartbeats */
+    /* The leader steps down if no quorum has responded for this long, or for election_ms if that is
+     * longer. The time by which a tick is late does not count, because the process was paused. */
+    uint32_t quorum_ms;
+    /* A follower whose leader has been silent for this long tests its disk (raft_election.c). The
+     * time must be below election_ms. 0 disables the test. */
+    uint32_t disk_test_ms;
     /* The longer interval that applies while all followers respond within heartbeat_ms. The lease
      * then expires between heartbeats, and the next read waits for one round trip. 0 selects
      * heartbeat_ms. */

@@ -6,7 +6,11 @@
  *   therefore cannot rise until a majority has finished with the current one.
  * - A candidate whose timer expires keeps counting the votes of its term while it asks for
  *   pre-votes. To Raft, that is the same as a longer timeout.
- * - A server whose vote took long to store backs off (raft_election_back_off). */
+ * - A server whose vote took long to store backs off (raft_election_back_off).
+ *
+ * A snapshot of virtual machines pauses the leader and freezes the disks. An election would then
+ * depose the leader, and could not finish until the thaw. A follower whose leader falls silent
+ * therefore tests its disk, and helps to raise the term only once that write is durable. */
 
 #include "raft/raft_internal.h"
 
@@ -69,6 +73,23 @@ static bool raft_may_campaign(const struct raft *raft)
 static bool raft_storing_vote(const struct raft *raft)
 {
     return raft->vote_requests_due || raft->vote_response_to != 0;
+}
+
+/* Returns true if the disk must complete a write before this server may help to raise the term. */
+static bool raft_awaits_disk(const struct raft *raft)
+{
+    return raft_storing_vote(raft) || raft->testing_disk || raft->disk_test_due_ms != RAFT_NEVER_MS;
+}
+
+void raft_disk_test(struct raft *raft)
+{
+    assert(raft->role == RAFT_FOLLOWER);
+
+    /* If the test is late, this server was paused. That time is not the leader's silence. */
+    raft->election_due_ms += raft->now_ms - raft->disk_test_due_ms;
+    raft->disk_test_due_ms = RAFT_NEVER_MS;
+    raft->testing_disk = true;
+    raft->hard_state_changed = true;
 }
 
 /* Returns true if `votes` has a majority of the voters. */
@@ -150,7 +171,7 @@ void raft_election_timeout(struct raft *raft)
 {
     assert(raft->now_ms >= raft->election_due_ms);
 
-    if (raft_storing_vote(raft)) {
+    if (raft_awaits_disk(raft)) {
         raft->leader = 0;
         raft_election_timer_start(raft);
         return;
@@ -194,6 +215,9 @@ void raft_leader_heard(struct raft *raft)
     raft->contact_ms = raft->now_ms;
     raft->refuse_until_ms = raft->now_ms + raft->options.election_ms;
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
+    if (raft->options.disk_test_ms != 0) {
+        raft->disk_test_due_ms = raft->now_ms + raft->options.disk_test_ms;
+    }
 }
 
 uint32_t raft_lease_guard_ms(uint32_t lease_ms)
@@ -249,6 +273,8 @@ void raft_leader_lost(struct raft *raft, raft_id peer)
         return;
     }
     raft->leader_lost = true;
+    /* A leader that is only paused keeps its connections. */
+    raft->disk_test_due_ms = RAFT_NEVER_MS;
     raft->hurry_until_ms = raft->now_ms + raft->options.election_ms;
     uint64_t due_ms = raft_lease_guarded_until_ms(raft);
     if (due_ms < raft->now_ms) {
@@ -281,7 +307,7 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     }
     /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&
-                         !raft_storing_vote(raft) && raft_up_to_date(raft, message);
+                         !raft_awaits_disk(raft) && raft_up_to_date(raft, message);
     struct raft_message *response = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
 
     response->granted = granted;
@@ -432,6 +458,7 @@ void raft_election_flush(struct raft *raft)
     if (!raft_hard_state_durable(raft)) {
         return;
     }
+    raft->testing_disk = false;
     if (raft_storing_vote(raft) && raft->voted_ms <= raft->now_ms) {
         raft_election_back_off(raft);
     }

@@ -130,6 +130,7 @@ struct raft {
     struct raft_options options;
     uint64_t random;
     uint64_t now_ms;
+    uint64_t deadline_ms; /* raft_update.deadline_ms of the last step */
 
     /* Persistent state, including writes that are not durable yet. */
     raft_term term;
@@ -164,7 +165,10 @@ struct raft {
     uint64_t election_timeout_ms;
     uint64_t election_due_ms;
     uint64_t refuse_until_ms; /* refuse votes until this time, to protect a leader's lease */
-    bool leader_lost;         /* the connection to the last known leader was lost */
+    /* when to test the disk if the leader stays silent, or RAFT_NEVER_MS */
+    uint64_t disk_test_due_ms;
+    bool testing_disk; /* The write of that test is not durable yet. */
+    bool leader_lost;  /* the connection to the last known leader was lost */
     /* Until this time, failed elections are retried quickly rather than after a full timeout. It is
      * set when the connection to the leader is lost. */
     uint64_t hurry_until_ms;
@@ -196,7 +200,8 @@ struct raft {
     raft_index *inflight_pool;
     raft_index own_term_index; /* index of the no-op entry that began this leader's term */
     /* When this server became leader or the configuration last changed. The leader steps down if no
-     * quorum responds for election_ms, but that time never counts from before this moment. */
+     * quorum responds for quorum_ms, but that time never counts from before this moment. A pause
+     * advances it. */
     uint64_t quorum_since_ms;
     uint64_t heartbeat_sent_ms; /* when all peers were last sent a request that needs a response */
     uint64_t heartbeat_round;   /* the round of those requests; 0 before the first in a term */
@@ -269,6 +274,8 @@ void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snap
 
 void raft_election_timer_start(struct raft *raft);
 void raft_election_timeout(struct raft *raft);
+/* Stores the unchanged term and vote again, to find out whether the disk responds. */
+void raft_disk_test(struct raft *raft);
 /* Becomes a follower of `leader` (0 if unknown) in `term`, which is the current or a later term. */
 void raft_become_follower(struct raft *raft, raft_term term, raft_id leader);
 /* Records that a message from the current leader arrived. */
@@ -329,6 +336,8 @@ void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t
 /* Implements check-quorum: returns the time at which the leader must step down unless it gets
  * further responses from a quorum. Returns RAFT_NEVER_MS if the leader is the only voter. */
 uint64_t raft_check_quorum_due_ms(const struct raft *raft);
+/* Postpones that time, because this leader has not run for `pause_ms`. The lease is unaffected. */
+void raft_check_quorum_postpone(struct raft *raft, uint64_t pause_ms);
 void raft_read(struct raft *raft, uint64_t token, bool quorum);
 /* Completes the waiting reads that are now safe to serve. */
 void raft_reads_release(struct raft *raft);

@@ -13,7 +13,7 @@
  *   guard to allow for clock drift. Only a leadership transfer bypasses the voters' refusal, so a
  *   leader that starts one gives up its lease (raft_transfer.c).
  * - Check-quorum (6.2): the leader steps down if a quorum has acknowledged no round that started
- *   within election_ms, because another server may be leading. */
+ *   within quorum_ms, because another server may be leading. */
 
 #include "raft/raft_internal.h"
 
@@ -109,9 +109,9 @@ uint64_t raft_check_quorum_due_ms(const struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* The leader steps down election_ms after the start of the newest round that a quorum has
+    /* The leader steps down quorum_ms after the start of the newest round that a quorum has
      * acknowledged. The time never counts from before quorum_since_ms, so that voters get a full
-     * election_ms to respond after an election or a configuration change. */
+     * quorum_ms to respond after an election or a configuration change. */
     const uint64_t sent =
         raft_round_quorum_sent(raft, RAFT_NEVER_MS - 1, raft->quorum_since_ms + 1);
     if (sent == RAFT_NEVER_MS) {
@@ -119,7 +119,16 @@ uint64_t raft_check_quorum_due_ms(const struct raft *raft)
     }
     assert(sent > 0);
     const uint64_t newest_ms = sent - 1 > raft->quorum_since_ms ? sent - 1 : raft->quorum_since_ms;
-    return newest_ms + raft->options.election_ms;
+    return newest_ms + raft->options.quorum_ms;
+}
+
+void raft_check_quorum_postpone(struct raft *raft, uint64_t pause_ms)
+{
+    const uint64_t due_ms = raft_check_quorum_due_ms(raft);
+
+    if (due_ms != RAFT_NEVER_MS) {
+        raft->quorum_since_ms = due_ms - raft->options.quorum_ms + pause_ms;
+    }
 }
 
 static void raft_read_complete(struct raft *raft, uint64_t token, int status)

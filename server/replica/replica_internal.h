@@ -65,6 +65,9 @@
  * may therefore have different values. */
 enum {
     REPLICA_ELECTION_MS = 1000, /* election timeout; multiplied by raft_multiplier, as in Consul */
+    /* The leader waits at least this long for a majority before it steps down. Consul's default
+     * is 2.5 s. The followers need not wait for this, so it does not delay an election. */
+    REPLICA_QUORUM_MS = 3000,
     /* The interval between the leader's heartbeats, and the duration of the lease during which the
      * leader serves reads without contacting a quorum. Both are short to make failover fast: a
      * voter that has lost its leader must wait for the lease to expire before it votes for a new

@@ -204,6 +204,8 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
         .id = replica->id,
         .election_ms = REPLICA_ELECTION_MS * multiplier,
         .heartbeat_ms = REPLICA_HEARTBEAT_MS,
+        .quorum_ms = REPLICA_QUORUM_MS,
+        .disk_test_ms = REPLICA_ELECTION_MS * multiplier / 2,
         .idle_heartbeat_ms = REPLICA_IDLE_HEARTBEAT_MS,
         .lease_ms = REPLICA_LEASE_MS,
         .lease_guard_ms = raft_lease_guard_ms(REPLICA_LEASE_MS * multiplier),

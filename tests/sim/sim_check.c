@@ -222,10 +222,16 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
                 update->hard_state_changed ||
                     (update->term == server->term && update->vote == server->vote),
                 "term or vote changed and is not written");
+    /* A step is late if the server was paused. That time does not count as silence. */
+    if (event->now_ms > server->deadline_ms + 1) {
+        sim->nodes[node].quorum_since_ms = sim_clock_shows(&server->clock, sim->now_ms);
+    }
     if (event->type == RAFT_EVENT_MESSAGE && event->message->type == RAFT_PRE_VOTE_REQUEST) {
         /* A pre-vote request must not change the receiver's term or vote. The exception is a sole
          * voter, which may time out and vote for itself in the same step. */
-        sim_require(sim, !update->hard_state_changed || update->vote == server->id,
+        sim_require(sim,
+                    (update->term == server->term && update->vote == server->vote) ||
+                        update->vote == server->id,
                     "a pre-vote changes term or vote");
     }
     if (update->truncate_from != 0) {

@@ -425,6 +425,7 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
                                    .lease_ms = parameters->lease_ms,
                                    .lease_guard_ms = parameters->lease_guard_ms,
                                    .lost_spread_ms = parameters->lost_spread_ms,
+                                   .disk_test_ms = parameters->election_ms / 2,
                                    .append_bytes_max = parameters->batch_max * sizeof(uint64_t),
                                    .inflight_max = parameters->inflight_max,
                                    .uncommitted_max = parameters->uncommitted_max,

@@ -481,6 +481,64 @@ static void test_voters_grant_a_transfer_vote_despite_the_lease(void **state)
     core_deinit(&core);
 }
 
+/* --- pauses --- */
+
+static void a_paused_leader_loses_its_lease_but_not_its_leadership(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init_leader(&core, &(struct core_start){.servers = 3, .term = 1, .log = {1}});
+    core_tick(&core, 10 * CORE_ELECTION_MS);
+    assert_int_equal(core.update.role, RAFT_LEADER);
+    assert_false(raft_lease_valid(core.raft, core.now_ms));
+    const uint64_t resumed_ms = core.now_ms;
+
+    while (core.update.role == RAFT_LEADER) {
+        core_deadline(&core);
+        assert_true(core.now_ms <= resumed_ms + CORE_ELECTION_MS);
+    }
+    core_deinit(&core);
+}
+
+static bool grants_pre_vote_for_term_2(struct core *core)
+{
+    core_receive(
+        core,
+        (struct raft_message){
+            .type = RAFT_PRE_VOTE_REQUEST, .from = 3, .term = 2, .last_index = 1, .last_term = 1});
+    return core_sent(core, RAFT_PRE_VOTE_RESPONSE, 3)->granted;
+}
+
+/* Regression test: followers with frozen disks deposed a paused leader, and could elect nobody. */
+static void only_a_follower_whose_disk_responds_replaces_a_silent_leader(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init(&core,
+              &(struct core_start){
+                  .servers = 3, .term = 1, .log = {1}, .disk_test_ms = CORE_ELECTION_MS / 2});
+    core_append(&core, (struct raft_message){.from = 2, .term = 1, .prev_index = 1, .prev_term = 1},
+                NULL);
+    core.now_ms += 10 * CORE_ELECTION_MS; /* This server is paused as well. */
+    assert_false(grants_pre_vote_for_term_2(&core));
+    assert_int_equal(core.update.leader, 2);
+    assert_true(core.update.deadline_ms >= core.now_ms + CORE_ELECTION_MS / 2);
+    const uint64_t test = core.update.sequence;
+
+    for (int i = 0; i < 5; i++) {
+        core_deadline(&core);
+        assert_int_equal(core.update.role, RAFT_FOLLOWER);
+        assert_false(grants_pre_vote_for_term_2(&core));
+    }
+    core_persist(&core, test);
+    assert_true(grants_pre_vote_for_term_2(&core));
+    core_deadline(&core);
+    assert_int_equal(core.update.role, RAFT_PRE_CANDIDATE);
+    core_deinit(&core);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -504,6 +562,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_stale_or_foreign_request_to_take_over_is_ignored),
         cmocka_unit_test(test_a_server_without_a_vote_does_not_take_over),
         cmocka_unit_test(test_voters_grant_a_transfer_vote_despite_the_lease),
+        cmocka_unit_test(a_paused_leader_loses_its_lease_but_not_its_leadership),
+        cmocka_unit_test(only_a_follower_whose_disk_responds_replaces_a_silent_leader),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -233,7 +233,9 @@ static void test_a_self_removed_server_campaigns_until_its_removal_commits(void 
     core_init_leader(&core, &(struct core_start){.servers = 2, .term = 1, .log = {1}});
     take_out(&core, 1);
     core_persist(&core, core.update.sequence);
-    core_tick(&core, 2 * CORE_ELECTION_MS);
+    for (int ms = 0; ms < CORE_ELECTION_MS; ms++) {
+        core_tick(&core, 1);
+    }
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
     core_tick(&core, 2 * CORE_ELECTION_MS);
     assert_int_equal(core.update.role, RAFT_PRE_CANDIDATE);

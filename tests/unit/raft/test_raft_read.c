@@ -164,7 +164,7 @@ static void test_reads_fail_when_leadership_is_lost_or_absent(void **state)
 }
 
 /* A leader that was paused for several election timeouts may receive a read before it processes any
- * timer. It must step down and reject the read. */
+ * timer. The read must wait for a quorum, and fail if there is a new leader. */
 static void test_paused_leader_serves_no_reads(void **state)
 {
     struct core core;
@@ -173,6 +173,9 @@ static void test_paused_leader_serves_no_reads(void **state)
     core_init_leader(&core, &three);
     core.now_ms += 10 * CORE_ELECTION_MS;
     core_read(&core, 1, false);
+    assert_int_equal(core.update.read_count, 0);
+    core_receive(&core, (struct raft_message){
+                            .type = RAFT_APPEND_RESPONSE, .from = 2, .term = core.update.term + 1});
     expect_response(&core, 1, RAFT_ENOTLEADER, 0);
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
     core_deinit(&core);

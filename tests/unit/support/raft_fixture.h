@@ -41,6 +41,7 @@ struct core_start {
     raft_index commit_index;
     uint64_t seed;
     uint32_t idle_heartbeat_ms;
+    uint32_t disk_test_ms;
 };
 
 static inline struct raft_configuration core_configuration(size_t servers)
@@ -102,6 +103,7 @@ static inline void core_init(struct core *core, const struct core_start *start)
             runs[state.run_count++] = (struct raft_term_run){state.last_index, term};
         }
     }
+    options.disk_test_ms = start->disk_test_ms;
     options.idle_heartbeat_ms = start->idle_heartbeat_ms;
     assert_int_equal(raft_new(&options, &state, core->now_ms, &core->raft), RAFT_OK);
 }

@@ -546,6 +546,7 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
         raft_read(raft, event->read_token, event->read_quorum);
         break;
     case RAFT_EVENT_PEER_LOST:
+        raft_peer_lost(raft, event->peer);
         raft_leader_lost(raft, event->peer);
         break;
     case RAFT_EVENT_TRANSFER:

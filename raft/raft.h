@@ -169,7 +169,10 @@ struct raft_message {
     /* Append responses. If `granted` is true, the follower's log is durable and equals the leader's
      * log up to match_index. Otherwise match_index is the prev_index that did not match. The leader
      * should then retry at or before hint_index. hint_term is the term of the follower's entry at
-     * hint_index. */
+     * hint_index.
+     * Append requests: match_index is the highest index that the follower has acknowledged to this
+     * leader. A follower with a shorter log has lost entries, and its caller must keep it out of
+     * elections until it has caught up. */
     raft_index match_index;
     raft_index hint_index;
     raft_term hint_term;
@@ -193,16 +196,17 @@ enum raft_event_type {
      * take over.
      *
      * Promote a server only when its match_index (see raft_progress) is near the end of the log.
-     * Never reuse the id of a server that lost its disk, because it has forgotten its votes. */
+     * A server that lost its disk must not vote under its old id until it has caught up. */
     RAFT_EVENT_PROPOSE,
     /* Requests a read. Uses `read_token` and `read_quorum`. On a server that is not the leader,
      * update->reads reports RAFT_ENOTLEADER. Error: RAFT_EBUSY. */
     RAFT_EVENT_READ,
     /* The connection to `peer` was reset, refused or closed unexpectedly, which suggests that the
-     * peer's process has died. If `peer` is the known leader, this server does not wait for
-     * election_ms, but starts an election as soon as lease_guard_ms allows. Any later message from
-     * the leader cancels the early election. The caller must therefore deliver the messages already
-     * received on the connection before this event. Repeated or mistaken events are harmless. */
+     * peer's process has died. It may return with an older disk, so a leader stops counting its
+     * acknowledgements. If `peer` is the known leader, this server does not wait for election_ms,
+     * but starts an election as soon as lease_guard_ms allows. Any later message from the leader
+     * cancels the early election. The caller must therefore deliver the messages already received
+     * on the connection before this event. Repeated or mistaken events are harmless. */
     RAFT_EVENT_PEER_LOST,
     /* Transfers leadership to the voter `peer`. If `peer` is 0, the core chooses among the voters
      * that respond, need no snapshot and are not in `avoid`. It prefers the longest log, and then

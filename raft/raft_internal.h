@@ -98,7 +98,9 @@ struct raft_peer {
     bool voter;
     enum raft_peer_state state;
     raft_index match_index; /* the peer's log is durable and matches the leader's up to here */
-    raft_index next_index;  /* first entry of the next request */
+    raft_index
+        acked_index;       /* the highest match_index in this term, including earlier connections */
+    raft_index next_index; /* first entry of the next request */
     raft_index sent_commit_index; /* commit index in the last request sent */
     /* In RAFT_PEER_PROBE: the append request that tests for a match has been sent. Until the
      * response arrives, heartbeats repeat the test without entries. */
@@ -295,6 +297,8 @@ void raft_election_flush(struct raft *raft);
 void raft_become_leader(struct raft *raft);
 /* Updates the leader's peers after a configuration change. */
 void raft_peers_update(struct raft *raft);
+/* Makes the leader find out again which entries server `id` has. The commit index stays. */
+void raft_peer_lost(struct raft *raft, raft_id id);
 /* Updates the leader's peers after its log was compacted. */
 void raft_peers_compacted(struct raft *raft);
 /* Makes this server a follower of the sender of an append or snapshot request. If the request is

@@ -338,6 +338,16 @@ static void raft_peer_probe_at(struct raft_peer *peer, raft_index next_index)
     peer->inflight_count = 0;
 }
 
+void raft_peer_lost(struct raft *raft, raft_id id)
+{
+    struct raft_peer *peer = raft_peer_find(raft, id);
+
+    if (raft->role == RAFT_LEADER && peer != NULL) {
+        peer->match_index = 0;
+        raft_peer_probe_at(peer, raft->log.last_index + 1);
+    }
+}
+
 void raft_peers_compacted(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
@@ -357,6 +367,9 @@ static void raft_peer_granted(struct raft *raft, struct raft_peer *peer, raft_in
 {
     if (match_index > peer->match_index) {
         peer->match_index = match_index;
+    }
+    if (match_index > peer->acked_index) {
+        peer->acked_index = match_index;
     }
     if (!raft_peer_in_reach(raft, peer)) {
         /* The entries after the acknowledged index have been compacted away, so replication cannot
@@ -486,6 +499,7 @@ static void raft_peer_send(struct raft *raft, struct raft_peer *peer, raft_index
     message->prev_index = peer->next_index - 1;
     message->prev_term = raft_log_term_at(&raft->log, message->prev_index);
     message->commit_index = raft->commit_index;
+    message->match_index = peer->acked_index;
     message->entry_count = (size_t)(end_index + 1 - peer->next_index);
     message->round = raft_round_now(raft);
     peer->sent_commit_index = raft->commit_index;

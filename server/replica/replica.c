@@ -722,9 +722,10 @@ static void replica_on_peer_down(void *context, raft_id id)
         if (replica_vitals_forget(replica, id)) {
             replica_journal_peer_lost(replica, id);
         }
-        /* Tell the Raft core that the peer is lost, which can trigger an early election. This is
-         * done only if our outgoing link is down. A dead peer would close both links, so the loss
-         * of only the incoming link proves nothing. */
+    }
+    /* On a follower, the event can trigger an early election. A dead leader would close both links,
+     * so the loss of only the incoming link is no reason for that. */
+    if (replica->role == RAFT_LEADER || !peers_is_up(replica->peers, id)) {
         replica_step(replica, &event, &rc);
     }
 }

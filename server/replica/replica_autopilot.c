@@ -11,7 +11,6 @@
 #include <time.h>
 
 #include "kv/util/units.h"
-#include "server/base/duration.h"
 #include "server/replica/replica_bootstrap.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_membership.h"
@@ -91,7 +90,8 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
     bool alive;
 
     autopilot_progress(replica, watched->id, now_ms, &progress);
-    healthy = autopilot_is_healthy(replica, member, &progress);
+    healthy = autopilot_is_healthy(replica, member, &progress) &&
+              (peer_status == NULL || !peer_status->status.catching_up);
     if (first || healthy != watched->healthy) {
         watched->healthy = healthy;
         watched->stable_ms = now_ms;
@@ -103,14 +103,6 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
         watched->dead_ms = 0;
     } else if (watched->dead_ms == 0) {
         watched->dead_ms = now_ms;
-    }
-    if (peer_status == NULL || !peer_status->status.catching_up) {
-        /* The server is not known to be catching up from an empty log. It counts as `caught_up`
-         * only if it has reported so itself, not if it has sent no status yet. */
-        watched->caught_up = watched->caught_up || peer_status != NULL;
-        watched->catching_up_ms = 0;
-    } else if (watched->catching_up_ms == 0) {
-        watched->catching_up_ms = now_ms;
     }
 }
 
@@ -183,39 +175,12 @@ raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_
         const struct replica_watched *watched = &replica->autopilot.servers[i];
         const struct raft_server *server = autopilot_server(replica, watched->id);
 
-        if (server != NULL && !server->voter && watched->healthy && watched->catching_up_ms == 0 &&
+        if (server != NULL && !server->voter && watched->healthy &&
             autopilot_stable(replica, watched->stable_ms, now_ms)) {
             return watched->id;
         }
     }
     return 0;
-}
-
-/* Returns whether to remove a server because it lost its log and came back with its old ID. Such a
- * server has forgotten its votes and the entries that it acknowledged, so it must rejoin as a new
- * server. It is removed only if a majority of the other voters is healthy. */
-static bool autopilot_is_wiped(const struct replica *replica, const struct replica_watched *watched,
-                               bool voter, uint64_t now_ms)
-{
-    size_t others = 0;
-    size_t healthy = 0;
-
-    if ((!voter && !watched->caught_up) || watched->catching_up_ms == 0 ||
-        duration_since_ms(watched->catching_up_ms, now_ms) <
-            replica_extended_ms(replica, REPLICA_WIPED_MS) ||
-        watched->id == replica->id) {
-        return false;
-    }
-    for (size_t i = 0; i < replica->autopilot.count; i++) {
-        const struct replica_watched *other = &replica->autopilot.servers[i];
-        const struct raft_server *server = autopilot_server(replica, other->id);
-
-        if (server != NULL && server->voter && other != watched) {
-            others++;
-            healthy += other->healthy ? 1 : 0;
-        }
-    }
-    return healthy > others / 2;
 }
 
 /* Returns whether the dead voters may be removed. They must be a minority, and at least min_quorum
@@ -251,9 +216,6 @@ raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms
         assert(watched->id != replica->id || watched->dead_ms == 0);
         if (server == NULL) {
             continue;
-        }
-        if (autopilot_is_wiped(replica, watched, server->voter, now_ms)) {
-            return watched->id;
         }
         if (watched->dead_ms != 0 && replica->autopilot.config.cleanup_dead_servers &&
             autopilot_stable(replica, watched->dead_ms, now_ms) &&

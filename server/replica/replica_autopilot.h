@@ -9,25 +9,17 @@
 enum {
     REPLICA_AUTOPILOT_MS = 500, /* interval between autopilot's health checks */
     /* Autopilot considers a server dead if it has not responded to the leader for this long and
-     * gossip does not report it as alive. replica_extended_ms applies to this time and the next. */
+     * gossip does not report it as alive. replica_extended_ms applies to this time. */
     REPLICA_DEAD_MS = 5 * 1000,
-    /* A server in the Raft configuration that reports for this long that it is catching up from an
-     * empty log is assumed to have lost its log. Autopilot then removes it, so that it rejoins as a
-     * new server. A non-voter that has never caught up is exempt. */
-    REPLICA_WIPED_MS = 10 * 1000,
 };
 
 /* The health history that the leader keeps for one server in the configuration. */
 struct replica_watched {
     raft_id id;
     bool healthy;
-    /* the server has reported at least once that it is not catching up from an empty log */
-    bool caught_up;
     uint64_t stable_ms; /* when `healthy` last changed; stable_s is the same in Unix time */
     int64_t stable_s;
     uint64_t dead_ms; /* when the server was first found dead; 0 if it is alive */
-    /* since when the server has been catching up from an empty log; 0 if it is not */
-    uint64_t catching_up_ms;
 };
 
 /* The leader's view of the servers' health. */

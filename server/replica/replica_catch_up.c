@@ -1,9 +1,10 @@
-/* Prevents a server that started with an empty log from voting until it has caught up.
+/* Prevents a server that may have lost log entries from voting until it has caught up.
  *
- * Such a server may have lost its log and restarted with its old ID. It has then forgotten its
- * votes and the entries that it acknowledged, although other servers may have relied on both. The
- * server therefore receives, acknowledges and applies entries, but neither grants nor requests
- * votes.
+ * This applies to a server that starts with an empty log, and to one that lacks an entry that it
+ * has acknowledged to the leader, as after a revert to a snapshot of its machine. Such a server has
+ * forgotten its votes and the entries that it acknowledged, although other servers may have relied
+ * on both. The server therefore receives, acknowledges and applies entries, but neither grants nor
+ * requests votes.
  *
  * The server has caught up when it holds two things: a committed entry of the current leader's
  * term, and all entries that were committed when it first heard from that leader. These include
@@ -113,7 +114,7 @@ static void catch_up_remove(const struct replica *replica)
     if (replica->options.data_dir == NULL) {
         return;
     }
-    if (replica->raft != NULL && replica->apply.index > 0) {
+    if (replica->raft != NULL && (replica->apply.index > 0 || file_queue_busy(replica->files))) {
         file_queue_remove(replica->files, replica->options.data_dir, CATCH_UP_FILE);
         return;
     }
@@ -273,6 +274,21 @@ bool replica_catch_up_sends(const struct replica *replica, const struct raft_mes
            (message->type != RAFT_PRE_VOTE_REQUEST && message->type != RAFT_VOTE_REQUEST);
 }
 
+static void catch_up_begin_again(struct replica *replica, raft_index acknowledged)
+{
+    log_write(
+        LOG_WARN, REPLICA_LOG,
+        "this server has lost entries of its Raft log, probably because its disk was restored "
+        "from a snapshot; it does not vote until it has caught up: last_index=%" PRIu64
+        " acknowledged=%" PRIu64,
+        raft_last_index(replica->raft), acknowledged);
+    replica->catch_up = (struct replica_catch_up){.active = true};
+    if (replica->options.data_dir != NULL) {
+        file_queue_replace(replica->files, replica->options.data_dir, CATCH_UP_FILE,
+                           slice_from_text(catch_up_text), NULL);
+    }
+}
+
 void replica_catch_up_heard(struct replica *replica, const struct raft_message *message)
 {
     /* Only committed entries that are on this server's disk count. */
@@ -285,15 +301,20 @@ void replica_catch_up_heard(struct replica *replica, const struct raft_message *
         replica->catch_up.voted = false;
         catch_up_remove(replica);
     }
-    if (!replica->catch_up.active || message->type != RAFT_APPEND_REQUEST ||
-        message->term != raft_term_now(replica->raft)) {
+    if (message->type != RAFT_APPEND_REQUEST || message->term != raft_term_now(replica->raft)) {
+        return;
+    }
+    if (!replica->catch_up.active && message->match_index > raft_last_index(replica->raft)) {
+        catch_up_begin_again(replica, message->match_index);
+    }
+    if (!replica->catch_up.active) {
         return;
     }
     if (replica->catch_up.term != message->term) {
         replica->catch_up.term = message->term;
         replica->catch_up.index = message->commit_index;
     }
-    if (index >= replica->catch_up.index &&
+    if (index >= replica->catch_up.index && durable_index >= message->match_index &&
         raft_term_at(replica->raft, index) == replica->catch_up.term) {
         log_write(LOG_INFO, REPLICA_LOG, "caught up with the cluster: index=%llu term=%llu",
                   (unsigned long long)index, (unsigned long long)replica->catch_up.term);

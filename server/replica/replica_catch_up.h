@@ -1,7 +1,7 @@
 #ifndef SERVER_REPLICA_REPLICA_CATCH_UP_H
 #define SERVER_REPLICA_REPLICA_CATCH_UP_H
 
-/* Prevents a server that started with an empty log from voting until it has caught up. */
+/* Prevents a server that may have lost log entries from voting until it has caught up. */
 
 #include "raft/raft.h"
 #include "server/replica/replica.h"
@@ -12,7 +12,7 @@ enum {
     CATCH_UP_CHOSEN_MAX = 8,
 };
 
-/* State of the catch-up phase of a server that started with an empty log. While
+/* State of the catch-up phase. While
  * `active` is set, the server does not vote, because it may have lost a log and forgotten earlier
  * votes. */
 struct replica_catch_up {
@@ -30,14 +30,14 @@ struct replica_catch_up {
 
 int replica_catch_up_open(struct replica *replica, const struct raft_state *state,
                           struct errmsg *err);
-/* These functions keep a server out of elections while it is catching up from an empty log.
+/* These functions keep a server out of elections while it is catching up.
  * replica_catch_up_accepts returns whether a received message may be passed to the Raft core.
  * replica_catch_up_sends returns whether a message from the core may be sent to another server. */
 bool replica_catch_up_accepts(struct replica *replica, const struct raft_message *message);
 bool replica_catch_up_sends(const struct replica *replica, const struct raft_message *message);
 /* Records on disk that this server chose server `id` to bootstrap the cluster. */
 void replica_catch_up_chose(struct replica *replica, raft_id id);
-/* Checks whether this server, if it started with an empty log, has now caught up with the leader
+/* Checks whether this server has lost entries, or has now caught up with the leader
  * and may vote. Call it after the Raft core has accepted `message`. */
 void replica_catch_up_heard(struct replica *replica, const struct raft_message *message);
 /* Ends the catch-up phase of a server that started with an empty log, so that the server may

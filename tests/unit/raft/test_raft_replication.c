@@ -560,6 +560,35 @@ static void test_follower_that_owes_a_response_gets_a_heartbeat_after_entries(vo
     core_deinit(&core);
 }
 
+/* The follower may return with an older disk. */
+static void acknowledgements_end_with_their_connection(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init_leader(&core, &(struct core_start){.servers = 3, .term = 1, .log = {1}});
+    core_propose(&core, 1);
+    const uint64_t sequence = core.update.sequence;
+
+    core_acknowledge(&core, 2, 3, 1);
+    core_step(&core, &(struct raft_event){.type = RAFT_EVENT_PEER_LOST, .peer = 3});
+    core_step(&core, &(struct raft_event){.type = RAFT_EVENT_PEER_LOST, .peer = 2});
+    assert_int_equal(core_sent(&core, RAFT_APPEND_REQUEST, 2)->match_index, 3);
+    core_persist(&core, sequence);
+    assert_int_equal(core.update.commit_index, 2);
+
+    core_receive(&core, (struct raft_message){.type = RAFT_APPEND_RESPONSE,
+                                              .from = 2,
+                                              .term = 2,
+                                              .match_index = 3,
+                                              .hint_index = 1,
+                                              .hint_term = 1});
+    assert_int_equal(core_sent(&core, RAFT_APPEND_REQUEST, 2)->prev_index, 1);
+    core_acknowledge(&core, 2, 3, 1);
+    assert_int_equal(core.update.commit_index, 3);
+    core_deinit(&core);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -586,6 +615,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_malformed_configuration_is_refused),
         cmocka_unit_test(test_small_requests_fill_the_window_by_size),
         cmocka_unit_test(test_follower_that_owes_a_response_gets_a_heartbeat_after_entries),
+        cmocka_unit_test(acknowledgements_end_with_their_connection),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -103,36 +103,58 @@ static bool target_has_acknowledged(struct cluster *cluster)
            progress.match_index == raft_last_index(cluster->servers[leader].replica->raft);
 }
 
-/* The server that was leader when the test wiped a follower, and (in wiped_term) its term at that
- * time. */
-static int wiped_under;
-static raft_term wiped_term;
-
-static bool target_is_out_or_another_leads(struct cluster *cluster)
-{
-    const int leader = leader_of(cluster);
-
-    return target_is_out(cluster) ||
-           (leader >= 0 &&
-            (leader != wiped_under || cluster->servers[leader].replica->term != wiped_term));
-}
-
-/* A follower loses its log but keeps its node ID. The leader assumes that the follower still has
- * the entries that it once acknowledged, so it must remove the follower and add it again. The
- * removal is unnecessary if a new leader is elected meanwhile, as can happen on a busy machine. */
-static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
+/* A follower loses its log but keeps its node ID. */
+static void a_wiped_server_under_its_old_id_catches_up(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
     (void)state;
     cluster_fill(cluster);
     cluster_wait(cluster, target_has_acknowledged);
-    wiped_under = leader_of(cluster);
-    wiped_term = cluster->servers[wiped_under].replica->term;
     cluster_stop(cluster, cluster->target);
     cluster_wipe(cluster, cluster->target);
     cluster_start(cluster, cluster->target);
-    cluster_wait(cluster, target_is_out_or_another_leads);
+    cluster_wait(cluster, target_has_caught_up);
+    cluster_wait(cluster, all_stores_equal);
+    cluster_free(cluster);
+}
+
+static bool target_may_not_vote(struct cluster *cluster)
+{
+    return !target_may_vote(cluster);
+}
+
+/* Restarts the target, and meanwhile runs a shell command with its data directory in $d. */
+static void restart_target(struct cluster *cluster, const char *script)
+{
+    char command[256];
+
+    cluster_stop(cluster, cluster->target);
+    (void)snprintf(command, sizeof(command), "d=%s; %s", cluster->dirs[cluster->target], script);
+    assert_int_equal(system(command), 0);
+    cluster_start(cluster, cluster->target);
+}
+
+/* Regression test: the leader never sent entries again that a follower had once acknowledged. */
+static void a_reverted_server_does_not_vote_until_it_has_caught_up(void **state)
+{
+    /* Only the leader that has received the acknowledgements can notice the loss. */
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 3, .raft_multiplier = 10});
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_wait(cluster, target_has_acknowledged);
+    restart_target(cluster, "cp -a $d $d.image");
+    cluster_put(cluster, leader_of(cluster), "newer", "1");
+    cluster_written(cluster);
+    cluster_wait(cluster, target_has_acknowledged);
+    /* The ordinary restart has not begun a catch-up phase. */
+    assert_int_equal(cluster->servers[cluster->target].replica->catch_up.term, 0);
+
+    restart_target(cluster, "rm -r $d && mv $d.image $d");
+    cluster_wait(cluster, target_may_not_vote);
+    restart_target(cluster, "test -f $d/catching-up");
     cluster_wait(cluster, target_has_caught_up);
     cluster_wait(cluster, all_stores_equal);
     cluster_free(cluster);
@@ -372,7 +394,8 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_wiped_server_does_not_make_a_cluster_of_its_own),
         cmocka_unit_test(a_wiped_server_under_its_old_id_does_not_vote),
-        cmocka_unit_test(a_wiped_server_under_its_old_id_joins_as_a_new_one),
+        cmocka_unit_test(a_wiped_server_under_its_old_id_catches_up),
+        cmocka_unit_test(a_reverted_server_does_not_vote_until_it_has_caught_up),
         cmocka_unit_test(the_bootstrap_choice_gets_the_vote_after_a_restart),
         cmocka_unit_test(a_bootstrap_voter_keeps_voting_once_it_has_an_entry),
         cmocka_unit_test(an_interrupted_recovery_is_not_applied_twice),

@@ -32,67 +32,6 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
     return true;
 }
 
-/* Runs autopilot on the leader `replica` and returns the server that it would remove, or 0. If
- * autopilot suspects server `id` of having lost its log, the function pretends that this has lasted
- * for `catching_up_ms`. All servers are treated as healthy, so that their actual health does not
- * affect the result. */
-static raft_id removal_after(struct replica *replica, raft_id id, uint64_t catching_up_ms)
-{
-    const uint64_t now_ms = replica_now_ms(replica);
-
-    replica->autopilot.next_ms = 0;
-    replica_autopilot_tick(replica, now_ms);
-    for (size_t i = 0; i < replica->autopilot.count; i++) {
-        struct replica_watched *watched = &replica->autopilot.servers[i];
-
-        watched->healthy = true;
-        if (watched->id != id) {
-            watched->catching_up_ms = 0;
-        } else if (watched->catching_up_ms != 0) {
-            watched->catching_up_ms = now_ms - catching_up_ms;
-        }
-    }
-    return replica_autopilot_removal(replica, now_ms);
-}
-
-/* A new server may take any time to catch up, whereas one that has lost its log is removed after
- * ten seconds. Regression test: autopilot learned of a joining server before that server had
- * reported its status, and assumed that its log was complete. When the server then reported that it
- * was catching up, autopilot took that for a lost log and removed it. */
-static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
-{
-    struct cluster *cluster =
-        cluster_new_as((struct cluster_plan){.servers = 3, .stable_ms = CLUSTER_NEVER_STABLE_MS});
-
-    (void)state;
-    (void)cluster_leader(cluster);
-    const int joins = cluster_grow(cluster);
-    const raft_id id = peers_id(&cluster->servers[joins].self.id);
-    cluster_wait(cluster, leader_has_watched_all_four);
-    struct replica *replica = cluster->servers[leader_of(cluster)].replica;
-    struct replica_peer_status *peer_status =
-        (struct replica_peer_status *)(uintptr_t)replica_peer_status_of(replica, id);
-
-    memset(&replica->autopilot.servers, 0, sizeof(replica->autopilot.servers));
-    /* Clear autopilot's records, so that it sees the new server for the first time. */
-    replica->autopilot.count = 0;
-    peer_status->id = 0; /* Hide the new server's status message, as if it had not arrived yet. */
-    assert_int_equal(removal_after(replica, id, 0), 0);
-    /* The new server's status now arrives and says that it is catching up. However long that takes,
-     * it must not be removed. */
-    peer_status->id = id;
-    peer_status->status.catching_up = true;
-    assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
-
-    /* A server that had caught up and is catching up again must have lost its log. */
-    peer_status->status.catching_up = false;
-    assert_int_equal(removal_after(replica, id, 0), 0);
-    peer_status->status.catching_up = true;
-    assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS / 2), 0);
-    assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS), id);
-    cluster_free(cluster);
-}
-
 /* Returns how many servers autopilot would find healthy after `silent_ms` without any message. */
 static size_t healthy_after(struct cluster *cluster, uint64_t silent_ms)
 {
@@ -161,7 +100,6 @@ static void a_server_that_responds_stays_although_gossip_says_it_left(void **sta
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_server_that_joins_may_take_its_time_to_catch_up),
         cmocka_unit_test(the_contact_threshold_follows_raft_multiplier),
         cmocka_unit_test(a_server_that_responds_stays_although_gossip_says_it_left),
     };

@@ -225,10 +225,10 @@ void http_server_serve_agents(struct http_server *http, struct port *port);
 /* Makes the server report a change of its fitness to the agents in the next event loop iteration.
  */
 void http_server_check_fitness(struct http_server *http);
-/* Makes the blocking queries for which `selects` is true return their current result soon, whether
- * they wait on this server or were relayed. */
-void http_server_hurry(struct http_server *http,
-                       bool (*selects)(const struct http_request *request));
+/* Makes a server start or stop relaying its clients' requests through `peers`, as a client agent
+ * does. Waiting reads and renewals move to the other server. Blocking queries return soon, so that
+ * their clients repeat them. `peers` is borrowed until the HTTP server is closed. */
+void http_server_delegate(struct http_server *http, struct upstream *peers, bool on);
 /* A protocol adapter translates another protocol on the server port, such as Consul's RPC, to HTTP
  * and back. Calls in that protocol therefore get the same validation, ACL checks, limits and
  * timeouts as HTTP requests. Each connection or channel has its own `state`, which starts zeroed.
@@ -432,9 +432,10 @@ bool http_is_remote(const struct http_request *request);
 void http_forward(struct http_request *request, struct slice datacenter);
 /* Returns the value of ?dc or ?datacenter, or an empty slice if it is absent or this datacenter. */
 struct slice http_other_datacenter(const struct http_request *request);
-/* Relays a request to another server of this datacenter, as a client agent does. That server
- * authorizes the request. `upstream` is borrowed until the request ends. */
-void http_relay_to(struct http_request *request, struct upstream *upstream);
+/* Returns true if http_server_delegate applies to the request. That excludes the requests of agents
+ * and of other servers, which change servers themselves. A request is therefore relayed only once.
+ */
+bool http_may_delegate(const struct http_request *request);
 /* Returns the token secret to send to another datacenter for this request. It is empty for a local
  * token, which does not travel. The slice has the same lifetime as a result of http_header. */
 struct slice http_token_abroad(const struct http_request *request);

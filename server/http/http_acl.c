@@ -114,7 +114,7 @@ static struct http_token **token_slot(struct http_server *http, struct slice sec
     return oldest;
 }
 
-static void tokens_drop_all(struct http_server *http)
+void http_acl_forget_tokens(struct http_server *http)
 {
     for (size_t i = 0; i < HTTP_TOKENS_MAX; i++) {
         token_drop(&http->tokens[i]);
@@ -129,7 +129,7 @@ static void tokens_on_change(struct watch *watch)
     struct http_server *http = CONTAINER_OF(watch, struct http_server, tokens_watch);
 
     http->tokens_watched = false;
-    tokens_drop_all(http);
+    http_acl_forget_tokens(http);
     for (struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
         if (conn->private.phase == HTTP_PHASE_PARKED && conn->private.route->agents_only) {
             http_conn_set_deadline(conn, 0);
@@ -139,7 +139,7 @@ static void tokens_on_change(struct watch *watch)
 
 void http_server_acl_changed(struct http_server *http)
 {
-    tokens_drop_all(http);
+    http_acl_forget_tokens(http);
     http_server_end_waits(http);
 }
 
@@ -154,7 +154,7 @@ void http_server_end_waits(struct http_server *http)
 
 void http_acl_close(struct http_server *http)
 {
-    tokens_drop_all(http);
+    http_acl_forget_tokens(http);
     if (http->tokens_watched) {
         watch_remove(http->options.watches, &http->tokens_watch);
     }
@@ -270,7 +270,7 @@ static void request_resolve(struct http_request *request, struct slice secret)
         http->tokens_watched =
             http->tokens_watched || watch_add_prefix(options->watches, &http->tokens_watch,
                                                      STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
-        request_grant(request, secret, permissions, http->tokens_watched);
+        request_grant(request, secret, permissions, http->tokens_watched && !http->delegates);
     } else {
         request_grant(request, secret, NULL, false);
     }
@@ -553,7 +553,12 @@ static void leader_on_response(void *context, enum replica_error error,
     http_conn_leave(conn);
 }
 
-/* --- on a client agent: resolving the token on a server --- */
+/* --- on a client agent, or a server that delegates: resolving the token on a server --- */
+
+static struct upstream *server_upstream(const struct http_server *http)
+{
+    return http->delegates ? http->peers : http->options.upstream;
+}
 
 static bool server_is_optional(const struct http_request *request)
 {
@@ -570,7 +575,7 @@ static bool server_is_needed(const struct http_request *request)
         (token->cached && uv_now(http->loop) - token->since_ms < http->options.acl->ttl_ms)) {
         return false;
     }
-    return !server_is_optional(request) || upstream_server_name(http->options.upstream) != NULL;
+    return !server_is_optional(request) || upstream_server_name(server_upstream(http)) != NULL;
 }
 
 /* Gives the request the permissions that a server returned. If the server did not respond, applies
@@ -618,7 +623,7 @@ static struct upstream_call *server_call(const struct http_request *request, ups
         .token = http_token_secret(request),
         .timeout_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0};
 
-    return upstream_call(request->conn->http->options.upstream, &question, done, context);
+    return upstream_call(server_upstream(request->conn->http), &question, done, context);
 }
 
 static void server_request(struct http_request *request)
@@ -635,6 +640,8 @@ void http_acl_dispatch(struct http_request *request)
 {
     const struct http_options *options = &request->conn->http->options;
     const struct http_route *route = request->private->route;
+    const bool asks_server = options->upstream != NULL ||
+                             (request->conn->http->delegates && http_is_local(request->path));
 
     /* The cluster's ACL settings may have changed while the body was being read. */
     if (!route->relayed && request->caller.unrestricted == options->acl->enabled) {
@@ -642,9 +649,9 @@ void http_acl_dispatch(struct http_request *request)
     }
     if (!options->acl->enabled || route->relayed || route->resource == RESOURCE_PUBLIC) {
         route->handler(request);
-    } else if (options->upstream != NULL && server_is_needed(request)) {
+    } else if (asks_server && server_is_needed(request)) {
         server_request(request);
-    } else if (options->replica != NULL && leader_is_needed(request)) {
+    } else if (!asks_server && options->replica != NULL && leader_is_needed(request)) {
         request->private->phase = HTTP_PHASE_READ;
         replica_read(options->replica, &request->private->wait.read, REPLICA_DEFAULT,
                      leader_on_response, request);

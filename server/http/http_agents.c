@@ -427,27 +427,6 @@ static void agents_dismiss_consul(struct http_server *http)
     }
 }
 
-void http_server_hurry(struct http_server *http,
-                       bool (*selects)(const struct http_request *request))
-{
-    struct http_conn *next;
-
-    for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
-        const bool parked = conn->private.phase == HTTP_PHASE_PARKED;
-
-        next = conn->next;
-        if (conn->state != HTTP_CONN_BUSY || (!parked && conn->private.relay == NULL) ||
-            !selects(&conn->request)) {
-            continue;
-        }
-        if (parked) {
-            http_read_abandon(&conn->request);
-        } else {
-            http_relay_hurry(conn, false);
-        }
-    }
-}
-
 /* Reports changes of this server's fitness to its agents. */
 static void agents_on_timer(uv_timer_t *timer)
 {

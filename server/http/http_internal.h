@@ -477,6 +477,8 @@ struct http_server {
     struct port *port;
     struct mux_conns mux_conns;
     LIST_HEAD(, http_agent) agents;
+    struct upstream *peers; /* The other servers, once http_server_delegate has been called. */
+    bool delegates;         /* This server relays the requests of its own clients to `peers`. */
     size_t remote_bytes; /* Total size of the request bodies that are held for other datacenters. */
 
     bool draining;
@@ -643,6 +645,8 @@ void http_acl_close(struct http_server *http);
 /* Returns true if the path is agent-local, which means that every agent serves it from its own
  * state. */
 bool http_is_local(struct slice path);
+/* Empties the token cache. */
+void http_acl_forget_tokens(struct http_server *http);
 /* Returns the status with which to refuse a request because of overload. That is `usual`, 429 or
  * 503, except for the endpoints of keys and sessions. They get 500, which is the only status that
  * Patroni retries. Any other one demotes a primary at once. */
@@ -765,6 +769,8 @@ void http_follow_end_all(struct http_server *http);
 /* Returns true, and sets the request's route, if this client agent forwards the request to a
  * server, or this server to another datacenter. */
 bool http_relay_takes(struct http_request *request);
+/* Gives a request the relay's route if the server has begun to delegate since its head arrived. */
+void http_relay_reroute(struct http_request *request);
 /* Starts forwarding a request whose body is too large to buffer, before that body is read. Returns
  * false if it has responded with an error. */
 bool http_relay_begin(struct http_request *request);

@@ -1,6 +1,7 @@
 /* Forwards the requests that a client agent cannot serve itself to a server, and returns the
  * response unchanged. upstream.h chooses the server and fails over to another one. A server
- * forwards requests to other datacenters in the same way (http_remote.c).
+ * forwards requests to other datacenters in the same way (http_remote.c), and to another server
+ * while it cannot serve them itself.
  *
  * A short body is buffered before the request is sent, so that the request can be retried. A body
  * that is long or of unknown length is streamed. */
@@ -312,21 +313,26 @@ void http_forward(struct http_request *request, struct slice datacenter)
     relay_whole(request, request->conn->http->options.upstream, datacenter);
 }
 
-void http_relay_to(struct http_request *request, struct upstream *upstream)
+/* Returns the servers of this datacenter, or NULL if a server forwards the request to another. */
+static struct upstream *relay_local_upstream(const struct http_request *request)
 {
-    relay_whole(request, upstream, SLICE_EMPTY);
+    const struct http_server *http = request->conn->http;
+
+    if (http->peers != NULL && http_may_delegate(request)) {
+        return http->peers;
+    }
+    return http->options.upstream;
 }
 
 static void relay_handle(struct http_request *request)
 {
-    http_forward(request, http_other_datacenter(request));
+    relay_whole(request, relay_local_upstream(request), http_other_datacenter(request));
 }
 
 bool http_relay_begin(struct http_request *request)
 {
     http_timing_begin(request);
-    return relay_open(request, request->conn->http->options.upstream,
-                      http_other_datacenter(request), true);
+    return relay_open(request, relay_local_upstream(request), http_other_datacenter(request), true);
 }
 
 void http_relay_add(struct http_conn *conn, const char *data, size_t size)
@@ -374,6 +380,77 @@ void http_relay_hurry(struct http_conn *conn, bool overdue)
     }
 }
 
+/* --- a server that cannot serve --- */
+
+bool http_may_delegate(const struct http_request *request)
+{
+    return request->conn->agent == NULL && http_other_datacenter(request).size == 0 &&
+           slice_starts_with(request->path, SLICE_LITERAL("/v1/")) && !http_is_local(request->path);
+}
+
+/* Returns true if the connection's input still holds the whole request as the client sent it. */
+static bool relay_has_input(const struct http_conn *conn)
+{
+    return conn->head_bytes > 0 && conn->complete && !conn->request.chunked && conn->spool == NULL;
+}
+
+void http_relay_reroute(struct http_request *request)
+{
+    if (request->conn->http->delegates && http_may_delegate(request) &&
+        relay_has_input(request->conn)) {
+        request->private->route = &http_relay_routes[1];
+    }
+}
+
+/* Relays a request that is waiting for the leader, if it is safe to repeat. Any other write stays,
+ * because it may still be applied. */
+static void relay_recall(struct http_request *request)
+{
+    struct http_conn *conn = request->conn;
+    const enum http_phase phase = request->private->phase;
+
+    if (!relay_is_repeatable(request) || !relay_has_input(conn)) {
+        http_read_abandon(request);
+        return;
+    }
+    if (phase == HTTP_PHASE_READ) {
+        http_read_cancel(request);
+        request->private->phase = HTTP_PHASE_HANDLER;
+    } else if (phase == HTTP_PHASE_HELD &&
+               replica_session_cancel(conn->http->options.replica, request)) {
+        (void)http_request_release(request); /* The connection is open, so the request remains. */
+    } else {
+        return;
+    }
+    if (request->on_free != NULL) {
+        request->on_free(request);
+    }
+    request->on_free = request->on_cancel = NULL;
+    http_route_dispatch(request);
+}
+
+void http_server_delegate(struct http_server *http, struct upstream *peers, bool on)
+{
+    struct http_conn *next;
+
+    http->peers = peers;
+    http->delegates = on;
+    http_acl_forget_tokens(http);
+    for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
+        next = conn->next;
+        if (conn->state != HTTP_CONN_BUSY || !http_may_delegate(&conn->request)) {
+            continue;
+        }
+        if (conn->private.relay != NULL) {
+            http_relay_hurry(conn, false);
+        } else if (on) {
+            relay_recall(&conn->request);
+        }
+    }
+}
+
+/* --- routes --- */
+
 /* Returns the route on which a client agent forwards the request, or NULL if it does not. */
 static const struct http_route *relay_route_to_server(const struct http_request *request)
 {
@@ -411,10 +488,16 @@ static const struct http_route *relay_route_to_datacenter(const struct http_requ
 
 bool http_relay_takes(struct http_request *request)
 {
-    const struct http_route *route = request->conn->http->options.upstream != NULL
-                                         ? relay_route_to_server(request)
-                                         : relay_route_to_datacenter(request);
+    const struct http_server *http = request->conn->http;
+    const struct http_route *route;
 
+    if (http->options.upstream != NULL) {
+        route = relay_route_to_server(request);
+    } else if (http->delegates && http_may_delegate(request)) {
+        route = &http_relay_routes[1];
+    } else {
+        route = relay_route_to_datacenter(request);
+    }
     if (route == NULL) {
         return false;
     }

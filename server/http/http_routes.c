@@ -386,6 +386,7 @@ void http_route_dispatch(struct http_request *request)
     http_conn_enter(conn);
     http_timing_begin(request);
     if (options->gate == NULL || options->gate(options->gate_context, request)) {
+        http_relay_reroute(request);
         http_acl_dispatch(request);
     }
     http_conn_leave(conn);

@@ -186,6 +186,9 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
  * server's name. */
 void replica_attest(struct replica *replica, struct slice command,
                     const struct journal_entry *evidence, replica_propose_done done, void *context);
+/* Fails the queued writes that have the callback `done`, so that they are not forwarded to another
+ * leader. That callback must not propose anything. */
+void replica_write_withdraw(struct replica *replica, replica_propose_done done);
 /* Queues a copy of the journal entry `note`. The entry is written to the journal as soon as there
  * is a leader. An entry without a time gets the current time. The entry is lost if the process
  * exits first or if too many entries are waiting. */
@@ -257,8 +260,8 @@ enum replica_fitness {
  * evaluations, so call this function several times a second. */
 enum replica_fitness replica_fitness(struct replica *replica);
 /* Returns the milliseconds since the store was last known to hold everything that the leader had
- * committed. Returns UINT64_MAX if that has not been the case since the start, or if the store
- * cannot be written. Like replica_fitness, it must be called several times a second. */
+ * committed. Returns UINT64_MAX if that has not been the case since the start, or if the log or the
+ * store cannot be written. Like replica_fitness, it must be called several times a second. */
 uint64_t replica_lag_ms(struct replica *replica);
 /* Sets whether another server has proved to be current while this one is behind. This server is
  * then unfit, even if its lag is still below the usual limit. */
@@ -278,6 +281,9 @@ typedef void (*replica_renew_done)(void *context, enum replica_error error, bool
 void replica_session_renew(struct replica *replica, const struct uuid *id,
                            const struct journal_entry *sender, replica_renew_done done,
                            void *context);
+/* Drops the waiting renewal that has this `context`, without calling its callback. The leader may
+ * still renew the session. Returns false if there is no such renewal. */
+bool replica_session_cancel(struct replica *replica, const void *context);
 
 /* --- early failover --- */
 

@@ -167,6 +167,9 @@ uint64_t replica_lag_ms(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
 
+    if (atomic_load(&replica->log.full)) {
+        return UINT64_MAX;
+    }
     fitness_advance(replica, now_ms, fitness_silent_ms(replica, now_ms));
     return replica->fitness.current_ms == 0 || replica->apply.failed || !replica_has_state(replica)
                ? UINT64_MAX

@@ -514,6 +514,22 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
     replica_wake(replica);
 }
 
+bool replica_session_cancel(struct replica *replica, const void *context)
+{
+    struct replica_renewal *renewal;
+
+    TAILQ_FOREACH(renewal, &replica->sessions.renewals, entry)
+    {
+        if (renewal->context == context) {
+            TAILQ_REMOVE(&replica->sessions.renewals, renewal, entry);
+            buffer_deinit(&renewal->sender);
+            free(renewal);
+            return true;
+        }
+    }
+    return false;
+}
+
 static void session_finish(struct replica *replica, struct replica_renewal *renewal,
                            enum replica_error error)
 {

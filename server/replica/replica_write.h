@@ -121,9 +121,6 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms);
 void replica_write_drop_queued(struct replica *replica);
 void replica_write_leader_changed(struct replica *replica);
 void replica_write_peer_lost(struct replica *replica, raft_id id);
-/* Fails the queued writes that have the callback `done`, so that they are not forwarded to another
- * leader. That callback must not propose anything. */
-void replica_write_withdraw(struct replica *replica, replica_propose_done done);
 void replica_write_stop(struct replica *replica);
 struct replica_proposal *replica_write_at(struct replica *replica, raft_index index);
 void replica_write_applied(struct replica *replica, raft_index index, uint64_t term);

@@ -296,7 +296,27 @@ static void server_start_acl(struct server *server)
     server_acl_start(&server->acl, &options);
 }
 
-/* Starts DNS, and the delegation of lookups while this server is behind. */
+/* Connects the local agent to another server, or to this one again. */
+static void server_on_relay(void *context, bool relays)
+{
+    struct server *server = context;
+    struct daemon *daemon = &server->daemon;
+
+    if (relays) {
+        server_ties_stop(&server->ties);
+        client_ties_start(&server->relayed_ties, daemon->loop, daemon->agent, server->upstream,
+                          daemon->config);
+        server_catalog_relay(&server->catalog, server->upstream, daemon->agent);
+    } else {
+        client_ties_stop(&server->relayed_ties);
+        client_catalog_deinit(&server->catalog.relay);
+        server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
+                          daemon->config->node_name);
+    }
+    agent_resync(daemon->agent);
+}
+
+/* Starts DNS, and the delegation while this server is behind. */
 static int server_start_lookups(struct server *server, struct errmsg *err)
 {
     struct daemon *daemon = &server->daemon;
@@ -312,7 +332,7 @@ static int server_start_lookups(struct server *server, struct errmsg *err)
         return -1;
     }
     server_delegate_start(&server->delegate, daemon, server->replica, server->upstream,
-                          server->dns.remotes);
+                          server->dns.remotes, server_on_relay);
     return 0;
 }
 
@@ -417,7 +437,9 @@ static void server_stop(void *context)
     acl_lookups_stop(&server->acl_lookups);
     server_ca_stop(&server->ca);
     server_ties_stop(&server->ties);
+    client_ties_stop(&server->relayed_ties);
     daemon_stop_agent(daemon);
+    client_catalog_deinit(&server->catalog.relay);
     server_report_deinit(&server->report);
     reconcile_stop(&server->reconcile);
     server_dns_stop(&server->dns);
@@ -524,6 +546,8 @@ static void server_tick(void *context, uint64_t elapsed_ms)
         backup_tick(server->backup);
     }
     server_ties_tick(&server->ties);
+    client_ties_tick(&server->relayed_ties);
+    client_catalog_tick(&server->catalog.relay);
     subscriptions_expire(server->daemon.v1.subscriptions, uv_now(server->daemon.loop));
     wan_routes_tick(&server->wan_routes, elapsed_ms);
     server_takeover_tick(&server->takeover);

@@ -23,6 +23,7 @@
 #include "server/report/server_report.h"
 #include "server/role/server_delegate.h"
 #include "server/role/server_dns.h"
+#include "server/sync/client_ties.h"
 #include "server/sync/server_catalog.h"
 #include "server/sync/server_ties.h"
 
@@ -48,6 +49,7 @@ struct server {
     struct backup *backup;
     struct server_catalog catalog;
     struct server_ties ties;
+    struct client_ties relayed_ties; /* replaces `ties` while this server relays */
     struct server_report report;
     bool leads; /* this server was the leader after the last leadership change */
     struct rpc_port rpc;

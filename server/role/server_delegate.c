@@ -1,4 +1,4 @@
-/* Decides when a server delegates its lookups to another one.
+/* Decides when a server delegates its work to another one.
  *
  * Being behind is not enough, because all servers are behind during an election or while they apply
  * a large command. The server first tests another one with a read in the default consistency mode.
@@ -17,7 +17,9 @@ enum {
      * heartbeat interval, and leaves half of the guarantee's second for the switch. */
     DELEGATE_BEHIND_MS = 500,
     DELEGATE_CURRENT_MS = 300, /* Below this age, the server returns to its own store. */
-    DELEGATE_TEST_MS = 250,    /* Timeout of the read that tests another server. */
+    /* The read that tests another server may take half of this server's lag, up to this limit.
+     * A distant server therefore qualifies too, but later. */
+    DELEGATE_TEST_MS_MAX = 3000,
     /* After the loss of its source, the server waits this long for another one before it falls
      * back on its own store. That covers an election. */
     DELEGATE_PATIENCE_MS = 2000,
@@ -40,29 +42,9 @@ static bool delegate_has_source(const struct server_delegate *delegate)
 
 /* --- HTTP --- */
 
-/* Returns true if the response to `request` can name the primary. Agents are not relayed, because
- * they change servers themselves. Requests therefore cannot circle between servers. */
-static bool delegate_covers(const struct http_request *request)
-{
-    const struct slice path = request->path;
-
-    return request->method == HTTP_METHOD_GET && http_agent_node(request) == NULL &&
-           http_other_datacenter(request).size == 0 &&
-           (slice_starts_with(path, SLICE_LITERAL("/v1/health/service/")) ||
-            slice_starts_with(path, SLICE_LITERAL("/v1/catalog/service/")) ||
-            slice_starts_with(path, SLICE_LITERAL("/v1/query/")));
-}
-
 bool server_delegate_gate(struct server_delegate *delegate, struct http_request *request)
 {
-    if (delegate->state == DELEGATE_OFF || !delegate_covers(request)) {
-        return true;
-    }
-    if (delegate_has_source(delegate)) {
-        http_relay_to(request, delegate->upstream);
-        return false;
-    }
-    if (delegate->state != DELEGATE_STARTING) {
+    if (delegate->state != DELEGATE_STARTING || !http_may_delegate(request)) {
         return true;
     }
     struct delegate_waiter *waiter = malloc(sizeof(*waiter));
@@ -131,7 +113,7 @@ void server_delegate_members_changed(struct server_delegate *delegate)
 
 /* --- the state --- */
 
-/* Reports the state to DNS and to the replica. */
+/* Reports the state to DNS, the replica, HTTP and the local agent. */
 static void delegate_publish(struct server_delegate *delegate)
 {
     const bool fit = upstream_has_fit_server(delegate->upstream);
@@ -147,6 +129,11 @@ static void delegate_publish(struct server_delegate *delegate)
     }
     remote_dns_set_own(delegate->dns, own);
     replica_set_outpaced(delegate->replica, fit && delegate->state == DELEGATE_ON);
+    if (delegate->relays != delegate_has_source(delegate)) {
+        delegate->relays = !delegate->relays;
+        http_server_delegate(delegate->daemon->http, delegate->upstream, delegate->relays);
+        delegate->on_relay(delegate->daemon->context, delegate->relays);
+    }
 }
 
 static void delegate_set_state(struct server_delegate *delegate, enum delegate_state state)
@@ -162,10 +149,8 @@ static void delegate_set_state(struct server_delegate *delegate, enum delegate_s
     if (switches) {
         log_write(LOG_INFO, "agent.server", "%s",
                   state == DELEGATE_ON
-                      ? "this server is behind, so it answers lookups from another server"
-                      : "this server answers lookups from its own data again");
-        /* Their clients repeat them, and so reach the new source. */
-        http_server_hurry(delegate->daemon->http, delegate_covers);
+                      ? "this server is behind, so it relays requests to another server"
+                      : "this server serves requests from its own data again");
         http_server_check_fitness(delegate->daemon->http);
     }
     if (state != DELEGATE_STARTING) {
@@ -181,6 +166,16 @@ static void delegate_on_tested(void *context, const struct upstream_response *re
     if (response->status == 200 && replica_lag_ms(delegate->replica) >= DELEGATE_BEHIND_MS) {
         delegate_set_state(delegate, DELEGATE_ON);
     }
+}
+
+static void delegate_test(struct server_delegate *delegate, uint64_t lag_ms)
+{
+    const struct upstream_request test = {
+        .method = "GET",
+        .target = SLICE_LITERAL("/v1/internal/nothing"),
+        .timeout_ms = lag_ms / 2 < DELEGATE_TEST_MS_MAX ? lag_ms / 2 : DELEGATE_TEST_MS_MAX};
+
+    delegate->test = upstream_call(delegate->upstream, &test, delegate_on_tested, delegate);
 }
 
 static void delegate_on_confirmed(void *context, enum replica_error error,
@@ -229,10 +224,6 @@ static void delegate_on_timer(uv_timer_t *timer)
 
 void server_delegate_tick(struct server_delegate *delegate)
 {
-    const struct upstream_request test = {.method = "GET",
-                                          .target = SLICE_LITERAL("/v1/internal/nothing"),
-                                          .timeout_ms = DELEGATE_TEST_MS};
-
     if (delegate->daemon == NULL) {
         return;
     }
@@ -255,7 +246,7 @@ void server_delegate_tick(struct server_delegate *delegate)
     }
     if (delegate->state != DELEGATE_OFF && delegate->state != DELEGATE_ON &&
         delegate->test == NULL && upstream_has_fit_server(delegate->upstream)) {
-        delegate->test = upstream_call(delegate->upstream, &test, delegate_on_tested, delegate);
+        delegate_test(delegate, lag_ms);
     }
     if (lag_ms >= DELEGATE_CURRENT_MS) {
         (void)uv_timer_start(
@@ -276,7 +267,7 @@ static void delegate_on_connected(void *context)
 
 void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
                            struct replica *replica, struct upstream *upstream,
-                           struct remote_dns *dns)
+                           struct remote_dns *dns, void (*on_relay)(void *context, bool relays))
 {
     (void)uv_timer_init(daemon->loop, &out->timer); /* Cannot fail. */
     uv_unref((uv_handle_t *)&out->timer);
@@ -285,6 +276,7 @@ void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
     out->daemon = daemon;
     out->replica = replica;
     out->dns = dns;
+    out->on_relay = on_relay;
     out->state = DELEGATE_STARTING;
     out->starting_until_ms = uv_now(daemon->loop) + dns_feed_withhold_ms(daemon->config);
     upstream_watch(out->upstream, delegate_on_connected, out);

@@ -1,10 +1,10 @@
 #ifndef SERVER_ROLE_SERVER_DELEGATE_H
 #define SERVER_ROLE_SERVER_DELEGATE_H
 
-/* Keeps a server that is behind from naming a former primary. While its store is old and another
- * server is current, it delegates its lookups to that server, in the same way as a client agent:
- * DNS answers from a mirror, and HTTP lookups of services are relayed. A server that is current has
- * no connection and no timer for this. */
+/* Makes a server that cannot serve act as a client agent of another one. While its store is old or
+ * cannot be written, and another server is current, it delegates to that server: DNS answers from a
+ * mirror, HTTP requests are relayed, and the local services are synced there. A server that is
+ * current has no connection and no timer for this. */
 
 #include <sys/queue.h>
 
@@ -16,7 +16,7 @@ struct remote_dns;
 
 enum delegate_state {
     DELEGATE_OFF,       /* The server is current, and uses its own store. */
-    DELEGATE_STARTING,  /* The age of the store is not known yet, so lookups wait. */
+    DELEGATE_STARTING,  /* The age of the store is not known yet, so requests wait. */
     DELEGATE_SEARCHING, /* The server is behind, but uses its store until it finds a better one. */
     DELEGATE_ON,
 };
@@ -27,6 +27,8 @@ struct server_delegate {
     struct upstream *upstream; /* The other servers of this datacenter. */
     struct remote_dns *dns;    /* NULL if DNS is off. */
     enum delegate_state state;
+    bool relays; /* HTTP and the local services use `upstream`. */
+    void (*on_relay)(void *context, bool relays);
     uint64_t starting_until_ms;
     uint64_t fit_ms;                  /* When the upstream last had a fit server. */
     bool listed;                      /* The upstream has the list of servers. */
@@ -38,16 +40,17 @@ struct server_delegate {
 };
 
 /* Starts in DELEGATE_STARTING. `daemon` must have its membership and its HTTP server. The arguments
- * are borrowed, and `dns` may be NULL. `out` must be zeroed, and must stay valid until the event
- * loop ends. Cannot fail. */
+ * are borrowed, and `dns` may be NULL. `on_relay` is called with the daemon's context when the
+ * server starts or stops relaying. `out` must be zeroed, and must stay valid until the event loop
+ * ends. Cannot fail. */
 void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
                            struct replica *replica, struct upstream *upstream,
-                           struct remote_dns *dns);
+                           struct remote_dns *dns, void (*on_relay)(void *context, bool relays));
 /* Evaluates the age of the store. Call it at each sweep of the replica. */
 void server_delegate_tick(struct server_delegate *delegate);
 /* Call this function when the gossip members have changed. */
 void server_delegate_members_changed(struct server_delegate *delegate);
-/* Has the contract of http_options.gate. It holds back or relays the lookups of services. */
+/* Has the contract of http_options.gate. It holds back requests during the start. */
 bool server_delegate_gate(struct server_delegate *delegate, struct http_request *request);
 /* Serves the waiting requests, and stops. Does nothing unless the module is running. */
 void server_delegate_stop(struct server_delegate *delegate);

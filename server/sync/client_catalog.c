@@ -14,7 +14,6 @@
 #include "server/state/command.h"
 
 enum {
-    CLIENT_EFAILED = -1, /* a catalog write failed; client_catalog.failure has the reason */
     CLIENT_HTTP_REFUSED = 409,
     /* ?wait= of the blocking query (the "watch") for this node's catalog records */
     CLIENT_WATCH_MS = 5 * 60 * 1000,
@@ -355,10 +354,10 @@ static void client_on_unsent(uv_timer_t *timer)
     client_fail_writes(timer->data, false, "out of memory");
 }
 
-/* Sends a catalog write to a server. The request is marked repeatable, so that it may be resent
+/* The request is marked repeatable, so that it may be resent
  * after a connection failure, because writing the same record twice is harmless. */
-static void client_send(struct client_catalog *catalog, struct slice token,
-                        const struct buffer *command, agent_catalog_done done, void *context)
+void client_catalog_send(struct client_catalog *catalog, struct slice token,
+                         const struct buffer *command, agent_catalog_done done, void *context)
 {
     const struct upstream_request request = {.method = "PUT",
                                              .target = SLICE_LITERAL("/v1/internal/catalog"),
@@ -389,7 +388,7 @@ static void client_register(void *owner, struct slice token,
     struct buffer command = {0};
 
     command_encode_register(&command, registration);
-    client_send(owner, token, &command, done, context);
+    client_catalog_send(owner, token, &command, done, context);
     buffer_deinit(&command);
 }
 
@@ -400,7 +399,7 @@ static void client_deregister(void *owner, struct slice token, struct slice node
     struct buffer command = {0};
 
     command_encode_deregister(&command, node, service_id, check_id);
-    client_send(owner, token, &command, done, context);
+    client_catalog_send(owner, token, &command, done, context);
     buffer_deinit(&command);
 }
 
@@ -443,9 +442,9 @@ void client_catalog_deinit(struct client_catalog *catalog)
     for (struct client_read *read = LIST_FIRST(&catalog->reads), *next; read != NULL; read = next) {
         next = LIST_NEXT(read, entry);
         upstream_cancel(read->call);
-        client_read_end(read, "the agent is shutting down");
+        client_read_end(read, "the request was cancelled");
     }
-    client_fail_writes(catalog, true, "the agent is shutting down");
+    client_fail_writes(catalog, true, "the request was cancelled");
     blocking_query_stop(&catalog->watch);
     uv_close((uv_handle_t *)&catalog->unsent, NULL);
     catalog->upstream = NULL;

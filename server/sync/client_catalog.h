@@ -10,6 +10,8 @@
 #include "server/agent/agent.h"
 #include "server/forward/blocking_query.h"
 
+enum { CLIENT_EFAILED = -1 }; /* A catalog write has failed. client_catalog.failure says why. */
+
 /* A catalog write in progress. */
 struct client_write {
     struct client_catalog *catalog;
@@ -57,6 +59,10 @@ void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct
 /* Returns the callbacks through which the agent reads and writes the catalog. They borrow
  * `catalog`. */
 struct agent_catalog client_catalog_of(struct client_catalog *catalog);
+/* Sends an encoded registration or deregistration, as those callbacks do. `token` and `command` are
+ * borrowed for the call. `done` is called in a later event loop iteration. */
+void client_catalog_send(struct client_catalog *catalog, struct slice token,
+                         const struct buffer *command, agent_catalog_done done, void *context);
 /* Starts watching the catalog records of `node`, and calls agent_catalog_changed whenever they
  * change. The agent's own writes count as changes too. `agent` and `node` are borrowed. */
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node);
@@ -64,7 +70,7 @@ void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, c
  * stuck, and would then never report a change. Call it about once per second. */
 void client_catalog_tick(struct client_catalog *catalog);
 /* Fails all reads and writes in progress, calling their callbacks, and closes the timers. Call it
- * after agent_free and before upstream_free. Does nothing for a zeroed struct. */
+ * before upstream_free. Does nothing for a zeroed struct. */
 void client_catalog_deinit(struct client_catalog *catalog);
 
 #endif

@@ -11,6 +11,7 @@
 
 /* A read of one node's catalog records that waits for the store to be recent enough. */
 struct server_catalog_fetch {
+    LIST_ENTRY(server_catalog_fetch) entry;
     struct server_catalog *catalog;
     char token[ACL_SECRET_BYTES_MAX + 1];
     struct caller caller;
@@ -91,6 +92,7 @@ static int server_catalog_report(struct server_catalog_fetch *fetch)
 
 static void server_catalog_end(struct server_catalog_fetch *fetch, const char *failure)
 {
+    LIST_REMOVE(fetch, entry);
     fetch->reader.on_done(fetch->reader.context, failure);
     buffer_deinit(&fetch->node);
     free(fetch);
@@ -113,12 +115,18 @@ static void server_catalog_fetch(void *context, struct slice node, bool stale,
                                  const struct agent_catalog_reader *reader)
 {
     struct server_catalog *catalog = context;
+
+    if (catalog->relay.upstream != NULL) {
+        client_catalog_of(&catalog->relay).fetch(&catalog->relay, node, stale, reader);
+        return;
+    }
     struct server_catalog_fetch *fetch = calloc(1, sizeof(*fetch));
 
     if (fetch == NULL) {
         reader->on_done(reader->context, "out of memory");
         return;
     }
+    LIST_INSERT_HEAD(&catalog->fetches, fetch, entry);
     fetch->catalog = catalog;
     /* The buffer is large enough for every valid secret. */
     (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token));
@@ -132,27 +140,61 @@ static void server_catalog_fetch(void *context, struct slice node, bool stale,
                  server_catalog_on_read, fetch);
 }
 
-/* A catalog write that was denied or is invalid, and whose `done` callback has not run yet. The
- * callback must not run before the function that started the write has returned. To defer it,
- * `handle` is closed immediately, and its libuv close callback calls `done`. */
-struct server_catalog_denial {
-    uv_idle_t handle;
-    struct command_result result;
-    agent_catalog_done done;
+/* A catalog write whose result has not been reported yet. */
+struct server_catalog_write {
+    LIST_ENTRY(server_catalog_write) entry;
+    agent_catalog_done done; /* NULL if the agent has stopped waiting */
     void *context;
+    struct command_result refusal; /* the result if the write was denied or is invalid */
+    /* `done` must not run before the function that started the write has returned. To report a
+     * refusal, this handle is closed, and its close callback calls `done`. */
+    uv_idle_t handle;
 };
 
-static void server_catalog_on_denied(uv_handle_t *handle)
+static void server_catalog_report_write(struct server_catalog_write *write,
+                                        enum replica_error error,
+                                        const struct command_result *result)
 {
-    struct server_catalog_denial *denial = handle->data;
+    const agent_catalog_done done = write->done;
 
-    denial->done(denial->context, 0, &denial->result);
-    free(denial);
+    if (done != NULL) {
+        write->done = NULL;
+        LIST_REMOVE(write, entry);
+        done(write->context, error, result);
+    }
 }
 
-static void server_catalog_send(const struct server_catalog *catalog, struct slice token,
-                                struct slice command, agent_catalog_done done, void *context)
+static void server_catalog_on_written(void *context, enum replica_error error,
+                                      const struct command_result *result)
 {
+    server_catalog_report_write(context, error, result);
+    free(context);
+}
+
+static void server_catalog_on_refused(uv_handle_t *handle)
+{
+    struct server_catalog_write *write = handle->data;
+
+    server_catalog_on_written(write, REPLICA_OK, &write->refusal);
+}
+
+/* Takes a command to the replica, or to the other server. */
+static void server_catalog_send(struct server_catalog *catalog, struct slice token,
+                                const struct buffer *encoded, agent_catalog_done done,
+                                void *context)
+{
+    if (catalog->relay.upstream != NULL) {
+        client_catalog_send(&catalog->relay, token, encoded, done, context);
+        return;
+    }
+    struct server_catalog_write *write = malloc(sizeof(*write));
+
+    if (write == NULL) {
+        /* The replica rejects an empty command, and the agent retries the write later. */
+        replica_propose(catalog->replica, SLICE_EMPTY, done, context);
+        return;
+    }
+    struct slice command = buffer_slice(encoded);
     struct command_result result = {.status = COMMAND_DENIED};
     struct buffer guarded = {0};
     struct store_txn txn;
@@ -177,26 +219,22 @@ static void server_catalog_send(const struct server_catalog *catalog, struct sli
     if (rc == VALIDATE_EINVAL) {
         result.status = COMMAND_REFUSED;
     }
-    struct server_catalog_denial *denial =
-        rc == CALLER_EDENIED || rc == CALLER_EMISSING || rc == VALIDATE_EINVAL
-            ? malloc(sizeof(*denial))
-            : NULL;
-
+    *write = (struct server_catalog_write){.done = done, .context = context, .refusal = result};
+    LIST_INSERT_HEAD(&catalog->writes, write, entry);
     /* The write was not denied, so propose it. If the permission check could not be completed,
      * propose an empty command instead. The replica rejects that as malformed, which reports a
      * failure to the agent, and the agent retries the write later. */
-    if (denial == NULL) {
+    if (rc != CALLER_EDENIED && rc != CALLER_EMISSING && rc != VALIDATE_EINVAL) {
         const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
                                                    slice_from_text(catalog->config->node_name)};
 
         command = guarded.size > 0 ? buffer_slice(&guarded) : command;
-        replica_attest(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &evidence, done, context);
+        replica_attest(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &evidence,
+                       server_catalog_on_written, write);
     } else {
-        *denial =
-            (struct server_catalog_denial){.result = result, .done = done, .context = context};
-        (void)uv_idle_init(catalog->loop, &denial->handle); /* Cannot fail. */
-        denial->handle.data = denial;
-        uv_close((uv_handle_t *)&denial->handle, server_catalog_on_denied);
+        (void)uv_idle_init(catalog->loop, &write->handle); /* Cannot fail. */
+        write->handle.data = write;
+        uv_close((uv_handle_t *)&write->handle, server_catalog_on_refused);
     }
     buffer_deinit(&guarded);
 }
@@ -210,7 +248,7 @@ static void server_catalog_register(void *owner, struct slice token,
     struct buffer command = {0};
 
     command_encode_register(&command, registration);
-    server_catalog_send(owner, token, buffer_slice(&command), done, context);
+    server_catalog_send(owner, token, &command, done, context);
     buffer_deinit(&command);
 }
 
@@ -221,14 +259,36 @@ static void server_catalog_deregister(void *owner, struct slice token, struct sl
     struct buffer command = {0};
 
     command_encode_deregister(&command, node, service_id, check_id);
-    server_catalog_send(owner, token, buffer_slice(&command), done, context);
+    server_catalog_send(owner, token, &command, done, context);
     buffer_deinit(&command);
 }
 
 static const char *server_catalog_strerror(void *context, int error)
 {
-    (void)context;
+    const struct server_catalog *catalog = context;
+
+    if (error == CLIENT_EFAILED) {
+        return catalog->relay.failure;
+    }
     return replica_strerror((enum replica_error)error);
+}
+
+void server_catalog_relay(struct server_catalog *catalog, struct upstream *upstream,
+                          struct agent *agent)
+{
+    client_catalog_init(&catalog->relay, catalog->loop, upstream, &catalog->config->acl);
+    client_catalog_watch(&catalog->relay, agent, catalog->config->node_name);
+    while (!LIST_EMPTY(&catalog->fetches)) {
+        struct server_catalog_fetch *fetch = LIST_FIRST(&catalog->fetches);
+
+        replica_read_cancel(catalog->replica, &fetch->read);
+        server_catalog_end(fetch, replica_strerror(REPLICA_ENOLEADER));
+    }
+    /* A queued write must not overwrite a newer one when this server has a leader again. */
+    replica_write_withdraw(catalog->replica, server_catalog_on_written);
+    while (!LIST_EMPTY(&catalog->writes)) {
+        server_catalog_report_write(LIST_FIRST(&catalog->writes), REPLICA_ELOST, NULL);
+    }
 }
 
 struct agent_catalog server_catalog_of(struct server_catalog *catalog)

@@ -389,6 +389,14 @@ class Cluster:
         )
         state = {}
 
+        def applied():
+            selves = [server.get_json("/v1/agent/self") for server in self.live()]
+            return [int(one["Stats"]["raft"]["applied_index"]) for one in selves]
+
+        # A server that is behind relays even stale reads, so they cannot show its own progress.
+        index = max(wait_for("the applied indexes", applied, seconds))
+        wait_for("all servers to catch up", lambda: min(applied()) >= index, seconds)
+
         def equal():
             for path in paths:
                 seen = [server.get_json(path) for server in self.live()]

@@ -14,8 +14,8 @@ from test_disk import STEADY, others_of, shimmed
 from test_disk import build_shim  # noqa: F401 (a fixture)
 from test_primary_name import MASTER, READ_CATALOG, Patroni, grant, put, wait_rule
 
-DELEGATES = "this server is behind, so it answers lookups from another server"
-RETURNS = "this server answers lookups from its own data again"
+DELEGATES = "this server is behind, so it relays requests to another server"
+RETURNS = "this server serves requests from its own data again"
 STALE_PATHS = [
     "/v1/health/service/%s?stale&tag=master",
     "/v1/catalog/service/%s?max_stale=1h&tag=master",
@@ -109,7 +109,7 @@ def test_a_follower_whose_disk_hangs_uses_another_server(cluster):
             pg.expire(1)
             pg.lead(2)
             assert (
-                base64.b64decode(follower.get_json("/v1/kv/%s?stale" % pg.key)[0]["Value"]) == b"m1"
+                base64.b64decode(follower.get_json("/v1/kv/%s?stale" % pg.key)[0]["Value"]) == b"m2"
             )
             assert_names_member_2(pg, follower)
             # The client's token applies.

@@ -118,6 +118,7 @@ def test_a_leader_whose_disk_hangs_hands_over_only_before_writes_would_stop(shim
         wait_for("another leader", another_is_named, 60)
         assert "transferring leadership because the disk" in leader.log()
         assert leader.alive()
+        wait_for("a read through the former leader", lambda: leader.get_json("/v1/kv/k"), 60)
         leader.disk(None)
         cluster.wait_leader(60)
         cluster.wait_equal(60)
@@ -571,7 +572,7 @@ def logs_that_fill_their_disks(cluster):
 
 def test_a_leader_with_a_full_log_disk_hands_over(three):
     """The leader cannot allocate its spare log segment while the followers have space. It transfers
-    leadership, and rejects its own clients' writes until it has space again."""
+    leadership, and relays its own clients' requests until it has space again."""
     value = os.urandom(500 * 1024)
     with logs_that_fill_their_disks(three) as disks:
         three.start()
@@ -583,9 +584,7 @@ def test_a_leader_with_a_full_log_disk_hands_over(three):
         follower = leader
         leader = another_leads(three, follower)
         assert leader.put("more", "1", timeout=60)
-        # A server with a full disk rejects its own clients' writes but still serves reads.
-        status, _, body = follower.request("PUT", "/v1/kv/more", "2", timeout=60)
-        assert status == 500 and b"no space left on the Raft log's disk" in body, body
+        wait_for("a relayed write", lambda: follower.put("more", "2"), 60)
         assert follower.get_json("/v1/kv/fill/0?consistent") is not None
         disks[follower].resize(500)
         wait_for("its writes", lambda: follower.put("more", "3"), 60)

@@ -15,6 +15,7 @@ import pytest
 
 from cluster import BINARY, DNS_PORT, ROOT, SERVER_PORT, Cluster, Server, wait_for
 from patroni_records import Member
+from test_behind import DELEGATES, RETURNS
 from test_damage import TEXT, flip_in_memory
 from test_rebuild import take_snapshot
 
@@ -68,6 +69,11 @@ def restart(server, binary, **settings):
     server.start()
     cluster.extra = shared
     server.store("through", server.name)
+    wait_for(
+        "the end of relaying",
+        lambda: DELEGATES not in recent_log(server).rpartition(RETURNS)[2],
+        60,
+    )
 
 
 def erase(server):

@@ -327,6 +327,19 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
     fake_queue(replica, proposal);
 }
 
+void replica_write_withdraw(struct replica *replica, replica_propose_done done)
+{
+    (void)replica;
+    (void)done;
+}
+
+bool replica_session_cancel(struct replica *replica, const void *context)
+{
+    (void)replica;
+    (void)context;
+    return false;
+}
+
 void replica_freshness(const struct replica *replica, struct replica_freshness *out)
 {
     *out = (struct replica_freshness){.known_leader = replica->failure == REPLICA_OK};

@@ -231,9 +231,9 @@ static void all_pending_calls_complete_at_shutdown(void **state)
     assert_string_equal(fixture->transcript, "");
     client_catalog_deinit(&fixture->catalog);
     assert_string_equal(fixture->transcript,
-                        "done the agent is shutting down\nfailed: the agent is shutting down\n"
-                        "failed: the agent is shutting down\nfailed: the agent is shutting down\n"
-                        "failed: the agent is shutting down\n");
+                        "done the request was cancelled\nfailed: the request was cancelled\n"
+                        "failed: the request was cancelled\nfailed: the request was cancelled\n"
+                        "failed: the request was cancelled\n");
 }
 
 /* --- watching --- */

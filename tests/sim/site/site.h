@@ -108,6 +108,8 @@ struct site {
     } patroni; /* the settings of Patroni */
     size_t server_count, node_count;
     struct node nodes[HOSTS_MAX]; /* the servers, then the databases, then the applications */
+    bool combined;                /* The last three servers are the database hosts. */
+    struct node *clients;         /* the first node that is not a server */
     struct node *databases, *applications;
     /* State that changes during the run. */
     uint64_t paused_until; /* The Patroni cluster is in maintenance mode until then. */

@@ -183,7 +183,7 @@ static unsigned followers_of(const struct node *candidate)
 {
     unsigned set = 0;
 
-    for (const struct node *node = site.nodes; node < site.databases; node++) {
+    for (const struct node *node = site.nodes; node < site.clients; node++) {
         struct replica_freshness freshness = {0};
 
         if (server_works(node) && net_passes(node->host, candidate->host, TRAFFIC_SERVER)) {
@@ -212,7 +212,7 @@ static void find_leader(void)
 
     leader = NULL;
     healthy = 0;
-    for (struct node *node = site.nodes; node < site.databases; node++) {
+    for (struct node *node = site.nodes; node < site.clients; node++) {
         const unsigned set =
             server_works(node) && replica_is_leader(node->replica) ? followers_of(node) : 0;
 
@@ -236,7 +236,7 @@ static unsigned servers_in_reach(const struct node *node, enum traffic traffic)
 {
     unsigned set = 0;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         set |= net_passes(node->host, server->host, traffic) ? node_bit(server) : 0;
     }
     return set & healthy;
@@ -276,7 +276,7 @@ static void find_contact(const struct node *node)
     (void)check_lasting(contact, &view->contact_since);
     bool cut_off = runs;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         cut_off &= !net_passes(node->host, server->host, TRAFFIC_SERVER);
     }
     (void)check_lasting(cut_off, &view->cut_off_since);
@@ -290,7 +290,7 @@ static void find_freedom(const struct node *node)
     struct view *view = view_of(node);
     unsigned known = view->started_in_reach ? healthy : 0;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         const bool in_reach =
             node_responds(server) && net_passes(node->host, server->host, TRAFFIC_ALL);
 
@@ -654,7 +654,7 @@ void check_write(uint64_t began_at, bool failed)
 
 const char *check_unsettled(void)
 {
-    const unsigned databases = ((1U << DATABASES) - 1) << site.server_count;
+    const unsigned databases = ((1U << DATABASES) - 1) << site.databases->host->index;
 
     if (healthy != (1U << site.server_count) - 1) {
         return "not all servers are healthy";
@@ -695,8 +695,7 @@ void check_leader_kept(const struct node *server, uint64_t term)
     replica_stats(server->replica, &stats);
     if ((!replica_is_leader(server->replica) || stats.term != term) &&
         check_exceeds(CHECK_LEADER, 1)) {
-        fail("leader: %s has lost its leadership in an outage that was shorter than an election "
-             "timeout",
+        fail("leader: %s has lost its leadership in an outage that needs no election",
              server->host->name);
     }
 }

@@ -261,13 +261,16 @@ static void fault_rebuild(void)
     endure(pick_duration());
     site.sessions_safe_since = NEVER;
     site.rewound = true;
-    for (struct node *node = site.nodes; node < site.databases; node++) {
+    for (struct node *node = site.nodes; node < site.clients; node++) {
         node_kill(node, power);
         node->generation++;
+        if (node->patroni != NULL) {
+            node->patroni->registered = ROLE_UNKNOWN;
+        }
     }
     thread_sleep(pick(100 * MS, 15 * SECOND));
     trace("the servers are rebuilt");
-    for (struct node *node = site.nodes; node < site.databases; node++) {
+    for (struct node *node = site.nodes; node < site.clients; node++) {
         node_start(node);
     }
     if (!one_in(3)) {
@@ -350,7 +353,7 @@ static void set_defect(struct node *node, enum defect defect, bool on)
     trace("%s %s", host->name, on ? texts[defect] : "is repaired");
     host->disk_full = on && defect == DEFECT_FULL;
     host->disk_hangs = on && defect == DEFECT_HANG;
-    for (const struct node *other = site.nodes; other < site.databases; other++) {
+    for (const struct node *other = site.nodes; other < site.clients; other++) {
         const bool cut =
             defect == DEFECT_CUT_OFF || (defect == DEFECT_LEADER_LINK && other == leader);
 
@@ -730,6 +733,50 @@ static void fault_frozen(void)
     stall_together(true);
 }
 
+/* Cuts one link between the leader and a follower, which is the primary's host if possible. */
+static void fault_link(void)
+{
+    const struct node *leader = check_leader();
+    struct node *node = primary_or_first();
+
+    while (!node->server || node == leader) {
+        node = &site.nodes[pick(0, site.server_count - 1)];
+    }
+    set_defect(node, DEFECT_LEADER_LINK, true);
+    endure(pick(20 * SECOND, 45 * SECOND));
+    set_defect(node, DEFECT_LEADER_LINK, false);
+}
+
+static void pause_servers(void *context)
+{
+    const struct node *leader = context;
+    const unsigned servers = one_in(2) ? node_bit(leader) : pick_servers();
+    const uint64_t duration =
+        pick(SECOND, (servers & node_bit(leader)) != 0 ? 6 * SECOND : 2500 * MS);
+
+    for (const struct node *node = site.nodes; node < site.clients; node++) {
+        if ((servers & node_bit(node)) != 0) {
+            trace("%s is paused for %" PRIu64 " ms", node->host->name, duration / MS);
+            node->agent->stopped_until = now + duration;
+        }
+    }
+}
+
+/* Freezes all disks and pauses some servers, as a snapshot of their virtual machines does. */
+static void fault_snapshot(void)
+{
+    struct node *leader = check_leader();
+    struct replica_stats stats;
+
+    if (leader == NULL) {
+        return;
+    }
+    replica_stats(leader->replica, &stats);
+    kernel_at(now + pick(MS, 3 * SECOND), pause_servers, leader);
+    stall((1U << site.server_count) - 1, true, pick(15 * SECOND, 30 * SECOND));
+    check_leader_kept(leader, stats.term);
+}
+
 /* Cuts links between the followers, and then stalls the leader's disk under a large backlog. The
  * leader may hand over only to a follower that still reaches a majority. */
 static void fault_star(void)
@@ -862,7 +909,7 @@ static void fault_isolate(void)
 
     /* The lease is at risk if the leader has a higher multiplier than its followers. Such a server
      * seldom wins an election. */
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         slowest = server->multiplier > slowest->multiplier ? server : slowest;
     }
     if (slowest != leader) {
@@ -906,7 +953,7 @@ static struct fault server_faults[] = {
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
 };
 
-/* These faults run with the probes. The last two run only if they are selected. */
+/* These faults run with the probes. The last four run only if they are selected. */
 static struct fault probed_faults[] = {
     {"slow", fault_slow, KIND_DISK},
     {"election", fault_election, KIND_DISK},
@@ -916,6 +963,8 @@ static struct fault probed_faults[] = {
     {"reboot", fault_reboot, KIND_ALONE},
     {"gossip", fault_gossip, KIND_NETWORK},
     {"isolate", fault_isolate, KIND_ALONE},
+    {"link", fault_link, KIND_ALONE},
+    {"snapshot", fault_snapshot, KIND_ALONE},
     {"star", fault_star, KIND_ALONE},
     {"small", fault_small, KIND_ALONE},
 };
@@ -946,7 +995,7 @@ static struct fault *fault_named(const char *name)
 
 static struct fault *pick_fault(void)
 {
-    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 3)]
+    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 5)]
                                     : &faults[pick(0, FAULTS - 1)];
 }
 

@@ -21,6 +21,7 @@ static const char USAGE[] =
     "usage: site_sim [--seeds COUNT] [--first SEED] [--seed SEED] [-v] [--keep-going] [--summary]\n"
     "                [--fault NAME] [--check NAMES] [--skip NAMES] [--rule on|off]\n"
     "                [--probes] [--random-settings] [--acl] [--setup agents|balancer|files]\n"
+    "                [--layout dedicated|combined]\n"
     "See docs/internals/site-simulator.md.\n";
 
 struct site site;
@@ -30,6 +31,7 @@ static uint64_t began;
 static uint64_t digest = HASH_INITIAL;
 static FILE *output;
 static bool failed;
+static const char *layout; /* the value of --layout, or NULL */
 
 void trace(const char *format, ...)
 {
@@ -87,11 +89,19 @@ static int run(const char *rule)
     site.rule =
         rule != NULL ? strcmp(rule, "on") == 0 : site.setup != SETUP_AGENTS || site.seed % 2 == 1;
     fault_prepare();
+    site.combined = site.setup != SETUP_BALANCER && site.seed % 4 >= 2;
+    if (layout != NULL) {
+        site.combined = strcmp(layout, "combined") == 0;
+    }
+    /* This fault gives a server's host to another cluster, so no Patroni may remain there. */
+    if (site.only_fault != NULL && strcmp(site.only_fault, "reuse") == 0) {
+        site.combined = false;
+    }
     site.busy = random_from(&site.random, 0, 2) > 0;
     site.eager = random_from(&site.random, 0, 3) > 0;
     site.server_count = random_from(&site.random, 0, 5) > 0 ? 3 : 5;
-    trace("servers=%zu rule=%d busy=%d eager=%d", site.server_count, site.rule, site.busy,
-          site.eager);
+    trace("servers=%zu combined=%d rule=%d busy=%d eager=%d", site.server_count, site.combined,
+          site.rule, site.busy, site.eager);
     nodes_create();
     check_start();
     (void)process_start(&hosts[site.node_count], scenario_main, NULL);
@@ -160,14 +170,21 @@ static bool parse_setup(const char *text)
 
 int main(int argc, char **argv)
 {
-    static const struct option options[] = {
-        {"seeds", required_argument, NULL, 'n'}, {"first", required_argument, NULL, 's'},
-        {"seed", required_argument, NULL, 's'},  {"fault", required_argument, NULL, 'f'},
-        {"check", required_argument, NULL, 'c'}, {"skip", required_argument, NULL, 'x'},
-        {"probes", no_argument, NULL, 'p'},      {"random-settings", no_argument, NULL, 'm'},
-        {"rule", required_argument, NULL, 'r'},  {"keep-going", no_argument, NULL, 'k'},
-        {"summary", no_argument, NULL, 'a'},     {"acl", no_argument, NULL, 't'},
-        {"setup", required_argument, NULL, 'u'}, {NULL, 0, NULL, 0}};
+    static const struct option options[] = {{"seeds", required_argument, NULL, 'n'},
+                                            {"first", required_argument, NULL, 's'},
+                                            {"seed", required_argument, NULL, 's'},
+                                            {"fault", required_argument, NULL, 'f'},
+                                            {"check", required_argument, NULL, 'c'},
+                                            {"skip", required_argument, NULL, 'x'},
+                                            {"probes", no_argument, NULL, 'p'},
+                                            {"random-settings", no_argument, NULL, 'm'},
+                                            {"rule", required_argument, NULL, 'r'},
+                                            {"keep-going", no_argument, NULL, 'k'},
+                                            {"summary", no_argument, NULL, 'a'},
+                                            {"acl", no_argument, NULL, 't'},
+                                            {"setup", required_argument, NULL, 'u'},
+                                            {"layout", required_argument, NULL, 'l'},
+                                            {NULL, 0, NULL, 0}};
     uint64_t first = 1, count = 1, failures = 0;
     const char *rule = NULL;
     unsigned selected = 0;
@@ -184,6 +201,9 @@ int main(int argc, char **argv)
             valid = check_parse(optarg, &site.skipped_checks);
         } else if (option == 'u') {
             valid = parse_setup(optarg);
+        } else if (option == 'l') {
+            layout = optarg;
+            valid = strcmp(layout, "dedicated") == 0 || strcmp(layout, "combined") == 0;
         } else if (option == 'r') {
             rule = optarg;
             valid = strcmp(rule, "on") == 0 || strcmp(rule, "off") == 0;

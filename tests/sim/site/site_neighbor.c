@@ -165,7 +165,7 @@ void fault_reuse(void)
     guest_start(&server, former->host);
     /* An agent that has not met staging before waits only 30 s for its own servers. */
     watch(met ? 25 * SECOND : 0);
-    for (struct node *node = site.nodes; node < site.databases; node++) {
+    for (struct node *node = site.nodes; node < site.clients; node++) {
         node_kill(node, node != former && pick(0, 1) == 0);
     }
     watch(pick(SECOND, 5 * SECOND));
@@ -173,7 +173,7 @@ void fault_reuse(void)
     node_start(site.applications);
     watch(met ? 45 * SECOND : 15 * SECOND);
     staging_stop();
-    for (struct node *node = site.nodes; node < site.databases; node++) {
+    for (struct node *node = site.nodes; node < site.clients; node++) {
         node_start(node);
     }
 }

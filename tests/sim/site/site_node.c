@@ -32,15 +32,17 @@ static unsigned pick_setting(unsigned low, unsigned high)
 void nodes_create(void)
 {
     const size_t servers = site.server_count;
+    const size_t first = site.combined ? servers - DATABASES : servers; /* the first database */
 
     settings_random = site.seed << 32;
     common_multiplier = pick_setting(0, 2) == 0 ? pick_setting(1, MULTIPLIER_MAX) : 0;
-    site.node_count = servers + DATABASES + APPLICATIONS;
-    site.databases = &site.nodes[servers];
+    site.node_count = first + DATABASES + APPLICATIONS;
+    site.clients = &site.nodes[servers];
+    site.databases = &site.nodes[first];
     site.applications = site.databases + DATABASES;
     for (unsigned i = 0; i < HOSTS_MAX; i++) {
-        const bool database = i >= servers && i < servers + DATABASES;
-        const size_t before = i < servers ? 0 : database ? servers : servers + DATABASES;
+        const bool database = i >= first && i < first + DATABASES;
+        const size_t before = i < servers ? 0 : database ? servers : first + DATABASES;
 
         hosts[i].index = i;
         hosts[i].disk_bytes = i < servers ? site.disk_bytes : 0;
@@ -53,7 +55,7 @@ void nodes_create(void)
         site.nodes[i] = (struct node){.host = &hosts[i],
                                       .server = i < servers,
                                       .multiplier = 1,
-                                      .patroni = database ? &patronis[i - servers] : NULL};
+                                      .patroni = database ? &patronis[i - first] : NULL};
     }
 }
 
@@ -84,7 +86,7 @@ unsigned node_voters(const struct node *server)
     unsigned voters = 0;
 
     for (size_t i = 0; i < count; i++) {
-        for (const struct node *node = site.nodes; node < site.databases; node++) {
+        for (const struct node *node = site.nodes; node < site.clients; node++) {
             voters |=
                 peers[i].voter && strcmp(peers[i].name, node->host->name) == 0 ? node_bit(node) : 0;
         }

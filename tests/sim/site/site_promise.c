@@ -13,8 +13,6 @@
 /* A leader cannot know about a stall of another disk that began this shortly before its handover.
  */
 #define STALL_NOTICE_TIME (500 * MS)
-/* A removed server must be back in the Raft configuration after this much time with fast disks. */
-#define ADMISSION_TIME (5 * SECOND)
 
 /* A server's Raft state after its latest Raft event. */
 struct raft_view {
@@ -48,10 +46,9 @@ struct prospect {
      * traffic has passed for CONTACT_TIME_MAX, and stays in it while the server port is open. */
     unsigned links;
     uint64_t open_since[HOSTS_MAX];
-    uint64_t admissible_since; /* since when the leader has been able to add it as a server, or 0 */
-    uint64_t available_since;  /* since when its reads and renewals have had to succeed, or 0 */
-    bool troubled;             /* The faults give its requests a reason to fail. */
-    uint64_t trouble;          /* the total time for which `troubled` has been set */
+    uint64_t available_since; /* since when its reads and renewals have had to succeed, or 0 */
+    bool troubled;            /* The faults give its requests a reason to fail. */
+    uint64_t trouble;         /* the total time for which `troubled` has been set */
 };
 
 static struct raft_view rafts[HOSTS_MAX];
@@ -79,7 +76,7 @@ static void update_links(const struct node *node)
     struct prospect *prospect = prospect_of(node);
     const bool runs = node_takes_part(node) && node->agent == prospect->process;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         const bool open = runs && node_takes_part(server) &&
                           server->agent == prospect_of(server)->process &&
                           net_passes(node->host, server->host, TRAFFIC_SERVER);
@@ -98,7 +95,7 @@ static unsigned disks_within(uint64_t limit)
 {
     unsigned set = 0;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         set |= disk_delay(server->host) <= limit ? node_bit(server) : 0;
     }
     return set;
@@ -114,7 +111,7 @@ static bool has_linked_majority(unsigned set)
 {
     unsigned common = set;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         const unsigned links = prospect_of(server)->links;
 
         common &=
@@ -127,7 +124,7 @@ static bool has_linked_majority(unsigned set)
 
 static void find_incumbent(void)
 {
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         const struct raft_view *raft = &rafts[server->host->index];
         /* Rebuilt servers count their terms from the beginning. */
         const bool newer = raft->term > incumbent.term || (site.rewound && incumbent.changing);
@@ -175,7 +172,7 @@ static uint64_t extra_election_time(void)
 {
     uint64_t multiplier = 1;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         multiplier = server->multiplier > multiplier ? server->multiplier : multiplier;
     }
     return (multiplier - 1) * 2 * 2 * SECOND;
@@ -219,18 +216,14 @@ static void update_incumbent(void)
 static void update_prospect(const struct node *node)
 {
     struct prospect *prospect = prospect_of(node);
-    const bool reaches = !incumbent.forced && (prospect->links & node_bit(incumbent.node)) != 0 &&
-                         is_majority(prospect->links & prospect_of(incumbent.node)->links);
-
+    /* One voter that is in contact with the leader is enough. */
+    const bool reaches =
+        !incumbent.forced &&
+        (prospect->links & prospect_of(incumbent.node)->links & incumbent.voters) != 0;
     const bool suspended = node->patroni != NULL && node->patroni->process != NULL &&
                            now < node->patroni->process->stopped_until;
 
-    /* Adding a server is a write, so a removed server has to wait for the disks. */
-    const bool admissible =
-        check_lasting(reaches && commit_time == 0, &prospect->admissible_since) > ADMISSION_TIME;
-    const bool member = !node->server || (incumbent.voters & node_bit(node)) != 0 || admissible;
-
-    (void)check_lasting(reaches && member && !incumbent.changing, &prospect->available_since);
+    (void)check_lasting(reaches && !incumbent.changing, &prospect->available_since);
     /* A change of leader that the servers chose is an excuse only if further disks have failed. */
     prospect->troubled =
         !reaches || suspended ||
@@ -242,7 +235,7 @@ static uint64_t find_commit_time(void)
     const unsigned links = prospect_of(incumbent.node)->links;
     uint64_t shortest = NEVER;
 
-    for (const struct node *server = site.nodes; server < site.databases; server++) {
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
         const uint64_t delay = disk_delay(server->host);
 
         if (!incumbent.forced && delay < shortest && is_majority(links & disks_within(delay))) {

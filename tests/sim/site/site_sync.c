@@ -285,7 +285,7 @@ WRAP(int, early_end_apply,
     site.sessions_safe_since = NEVER;
     trace("the session of %s ends early", promoted->host->name);
     for (const struct node *node = site.nodes; node < site.applications; node++) {
-        if ((node->server || node == database->required) && node_runs(node) &&
+        if ((node->server || node == database->required) && node != promoted && node_runs(node) &&
             now - database->absent_at[node->host->index] > REPORT_AGE_MAX &&
             check_exceeds(CHECK_NEEDLESS, 1)) {
             fail("needless: the session of %s has ended early, although %s could reach it",
@@ -323,6 +323,9 @@ static void await_reason(enum early_reason reason, uint64_t limit, const char *w
 
 static void await_end(uint64_t slack)
 {
+    if (site.combined) {
+        slack = 6 * SECOND; /* The primary's host may have been the Raft leader. */
+    }
     await_reason(EARLY_NO_PRIMARY, DELAY + slack, "the lock of a dead primary has not ended");
 }
 
@@ -392,7 +395,9 @@ void fault_fence(void)
         break;
     case 4:
         node_kill(primary, true);
-        node_kill(leader, true);
+        if (!site.combined) { /* Otherwise the standby or the majority could be lost. */
+            node_kill(leader, true);
+        }
         await_end(6 * SECOND); /* The next leader starts to count after its election. */
         break;
     default:

@@ -195,8 +195,8 @@ static bool line_may_take_over(const struct line *line, uint64_t now_ms)
 {
     const struct upstream *upstream = line->upstream;
 
-    return now_ms >= line->usable_ms &&
-           (!upstream->line->silent || upstream_is_remote(upstream) || line_is_heard(line, now_ms));
+    return now_ms >= line->usable_ms && (!upstream->line->silent || upstream_is_remote(upstream) ||
+                                         line_is_faster(line, now_ms));
 }
 
 /* Returns the connection that should replace the current one, or NULL. A fit server replaces an
@@ -320,6 +320,7 @@ static void line_on_up(struct mux_conn *mux_conn)
     const uint64_t half_hold_ms = upstream->options.hold_ms / 2;
 
     line->up = true;
+    line->slowest_ms = duration_since_ms(line->dialled_ms, uv_now(upstream->options.loop));
     upstream_find(upstream, &line->server)->pause_ms = UPSTREAM_RETRY_MS_MIN;
     if (line->unfit) {
         line->usable_ms = uv_now(upstream->options.loop) +
@@ -483,6 +484,7 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     line->upstream = upstream;
     line->server = server->id;
     line->preferred = preferred;
+    line->dialled_ms = uv_now(upstream->options.loop);
     line->consul = server->consul;
     line->doubtful = server->doubtful;
     line->endpoint = server->endpoint;

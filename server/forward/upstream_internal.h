@@ -48,7 +48,9 @@ struct line {
     uint64_t needed_ms; /* When upstream_probe last asked for a sign of life. */
     uint64_t probed_ms; /* When the unanswered probe began, or 0 if there is none. */
     uint64_t pinged_ms; /* When that probe last sent a ping. */
-    uint64_t leader;    /* A hash of the leader that a Consul server last reported, or 0. */
+    uint64_t dialled_ms;
+    uint64_t slowest_ms; /* The longest time that the handshake or a probe has taken. */
+    uint64_t leader;     /* A hash of the leader that a Consul server last reported, or 0. */
 };
 
 enum exchange_state {
@@ -146,8 +148,9 @@ void upstream_look(struct upstream *upstream, uint64_t after_ms);
 /* Probes the servers for which requests are waiting, and updates line.silent. Returns true if a
  * server has just become silent. It is only for the servers of this datacenter. */
 bool upstream_find_silent(struct upstream *upstream, uint64_t now_ms);
-/* Returns true if data has arrived on the connection within UPSTREAM_QUIET_MS. */
-bool line_is_heard(const struct line *line, uint64_t now_ms);
+/* Returns true if `line` promises a faster response than the current connection, which is silent.
+ */
+bool line_is_faster(const struct line *line, uint64_t now_ms);
 
 /* --- upstream_consul.c --- */
 /* Checks that the Consul server in use still has its leader. Call it at least once a second. */

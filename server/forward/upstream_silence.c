@@ -11,6 +11,8 @@
 enum {
     /* A server that leaves a probe unanswered for this long counts as silent. */
     UPSTREAM_PROBE_MS = 500,
+    /* A silent server is kept at most this much longer because the others have been slow too. */
+    UPSTREAM_PATIENCE_MS = 1000,
     /* A probe repeats its ping at this interval, because stream repair notices a lost ping or reply
      * only at the next write. */
     UPSTREAM_PING_MS = 100,
@@ -19,9 +21,18 @@ enum {
     UPSTREAM_SPARE_MS = 30 * 1000,
 };
 
-bool line_is_heard(const struct line *line, uint64_t now_ms)
+static bool line_is_heard(const struct line *line, uint64_t now_ms)
 {
     return duration_since_ms(mux_conn_heard_ms(line->mux_conn), now_ms) < UPSTREAM_QUIET_MS;
+}
+
+bool line_is_faster(const struct line *line, uint64_t now_ms)
+{
+    const uint64_t silent_ms =
+        duration_since_ms(line->upstream->line->probed_ms + UPSTREAM_PROBE_MS, now_ms);
+
+    return line_is_heard(line, now_ms) &&
+           (silent_ms >= line->slowest_ms || silent_ms >= UPSTREAM_PATIENCE_MS);
 }
 
 /* Begins a probe, unless one is in progress or the server has just been heard. */
@@ -37,7 +48,15 @@ static void line_probe(struct line *line, uint64_t now_ms)
 /* Ends the probe if the server has replied. Otherwise continues it. */
 static void line_follow_probe(struct line *line, uint64_t now_ms)
 {
-    if (line->probed_ms == 0 || mux_conn_heard_ms(line->mux_conn) >= line->probed_ms) {
+    const uint64_t heard_ms = mux_conn_heard_ms(line->mux_conn);
+
+    if (line->probed_ms == 0) {
+        return;
+    }
+    if (heard_ms >= line->probed_ms) {
+        if (heard_ms - line->probed_ms > line->slowest_ms) {
+            line->slowest_ms = heard_ms - line->probed_ms;
+        }
         line->probed_ms = 0;
         line->silent = false;
         return;

@@ -192,6 +192,14 @@ static void read_complete_local(struct replica *replica, uint64_t request, bool 
     }
 }
 
+static bool read_send(struct replica *replica, uint64_t request, bool quorum)
+{
+    buffer_clear(&replica->scratch);
+    message_put_read(&replica->scratch, request, quorum);
+    return peers_send(replica->peers, replica->leader, MESSAGE_READ,
+                      buffer_slice(&replica->scratch));
+}
+
 /* Sends one request that covers all queued reads of one mode: the consistent reads if `quorum` is
  * true, and otherwise the default reads. */
 static void read_submit(struct replica *replica, bool quorum)
@@ -221,10 +229,7 @@ static void read_submit(struct replica *replica, bool quorum)
     if (replica->role == RAFT_LEADER) {
         submitted = read_submit_core(replica, 0, 0, quorum);
     } else {
-        buffer_clear(&replica->scratch);
-        message_put_read(&replica->scratch, replica_next_request(replica), quorum);
-        submitted = peers_send(replica->peers, replica->leader, MESSAGE_READ,
-                               buffer_slice(&replica->scratch));
+        submitted = read_send(replica, replica_next_request(replica), quorum);
     }
     assert(replica->last_request == request); /* The reads carry the number that was sent. */
     if (!submitted) {
@@ -383,6 +388,7 @@ void replica_read_leader_changed(struct replica *replica)
 
 void replica_read_sweep(struct replica *replica, uint64_t now_ms)
 {
+    uint64_t resent = 0;
     bool failed = true;
 
     while (failed) {
@@ -399,7 +405,12 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
             }
             if (read->state == READ_SENT && replica->role != RAFT_LEADER &&
                 duration_since_ms(read->sent_ms, now_ms) >= REPLICA_RESEND_MS) {
-                read->state = READ_QUEUED; /* The response may have been lost, so resend. */
+                /* The response may be lost or merely late, so the request keeps its number. */
+                if (read->index != resent) {
+                    resent = read->index;
+                    (void)read_send(replica, resent, read->consistency == REPLICA_CONSISTENT);
+                }
+                read->sent_ms = now_ms;
             }
         }
     }

@@ -568,7 +568,8 @@ void replica_on_renewed(struct replica *replica, struct slice payload)
     }
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
          renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
-        if (renewal->state == READ_SENT && renewal->request == response.request) {
+        if (renewal->state != READ_WAITING && renewal->request != 0 &&
+            renewal->request == response.request) {
             if (response.status == MESSAGE_OK) {
                 renewal->state = READ_WAITING;
                 renewal->found = response.found;
@@ -646,7 +647,10 @@ static void session_renew_on_leader(struct replica *replica, struct replica_rene
     if (replica->leader == 0 || !peers_is_up(replica->peers, replica->leader)) {
         return;
     }
-    renewal->request = replica_next_request(replica);
+    /* A repeated renewal keeps its number, because the first response may merely be late. */
+    if (renewal->request == 0) {
+        renewal->request = replica_next_request(replica);
+    }
     buffer_clear(&replica->scratch);
     message_put_renew(&replica->scratch, renewal->request, &renewal->id,
                       buffer_slice(&renewal->sender));
@@ -704,6 +708,7 @@ void replica_session_leader_changed(struct replica *replica)
         if (renewal->state == READ_SENT) {
             renewal->state = READ_QUEUED; /* A renewal is safe to repeat. */
         }
+        renewal->request = 0;
     }
 }
 

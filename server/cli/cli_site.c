@@ -343,7 +343,8 @@ static bool host_write(struct site *site, const struct site_host *host, const ch
                           "To give this host new tokens, move that directory away first.")) {
         return false;
     }
-    site_put_host(&text, host, &token, alone && host->server);
+    site_put_host(&text, host, &token, buffer_slice(&site->files[FILE_COMMON]),
+                  alone && host->server);
     buffer_printf(&ids, "%s\n", token.accessor);
     buffer_printf(&site->report, "==> Wrote %s\n", directory);
     bool good = file_create(site, directory, "host.hcl", &text);

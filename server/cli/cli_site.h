@@ -18,7 +18,7 @@ enum {
 /* A host can have several roles. */
 struct site_host {
     char name[SITE_NAME_BYTES_MAX + 1];
-    char address[INET6_ADDRSTRLEN]; /* empty if the agent chooses its private address */
+    char address[INET6_ADDRSTRLEN]; /* empty if the agent chooses its address */
     bool server, database, application;
 };
 
@@ -35,9 +35,10 @@ struct site_settings {
 void site_put_common(struct buffer *out, const struct site_settings *settings);
 /* Appends server.hcl, the settings of all servers. */
 void site_put_server(struct buffer *out, const struct site_settings *settings);
-/* Appends host.hcl, the settings of one host. Set `alone` for the only server of a new site. */
+/* Appends host.hcl, the settings of one host. `common` is the text of site.hcl. Set `alone` for the
+ * only server of a new site. */
 void site_put_host(struct buffer *out, const struct site_host *host, const struct site_token *token,
-                   bool alone);
+                   struct slice common, bool alone);
 /* Appends the settings of one Patroni instance, in YAML. */
 void site_put_patroni(struct buffer *out, const struct site_host *host, struct slice scope,
                       const struct site_token *token);

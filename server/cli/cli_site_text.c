@@ -83,14 +83,38 @@ void site_put_server(struct buffer *out, const struct site_settings *settings)
                   settings->management, settings->site_key);
 }
 
+#define FIRST_ADDRESS_IN(network)                                                                  \
+    "{{ GetAllInterfaces | include `flags` `up` | include `network` `" network                     \
+    "` | attr `address` }}"
+
+static bool contains(struct slice text, const char *part)
+{
+    return text.size > 0 && memmem(text.data, text.size, part, strlen(part)) != NULL;
+}
+
+/* A host without a given address chooses one of the same kind as the first server's. */
+static const char *host_address(const struct site_host *host, struct slice common)
+{
+    if (host->address[0] != '\0') {
+        return host->address;
+    }
+    if (contains(common, "retry_join = [\"[f")) {
+        return FIRST_ADDRESS_IN("fc00::/7");
+    }
+    if (contains(common, "retry_join = [\"[")) {
+        return FIRST_ADDRESS_IN("2000::/3");
+    }
+    return "{{ GetPrivateIP }}";
+}
+
 void site_put_host(struct buffer *out, const struct site_host *host, const struct site_token *token,
-                   bool alone)
+                   struct slice common, bool alone)
 {
     buffer_printf(out,
                   "# The settings of this host only.\n\n"
                   "node_name = \"%s\"\n"
                   "bind_addr = \"%s\"\n",
-                  host->name, host->address[0] != '\0' ? host->address : "{{ GetPrivateIP }}");
+                  host->name, host_address(host, common));
     if (alone) {
         buffer_append_text(out, "\nbootstrap_expect = 1\n");
     }

@@ -477,7 +477,8 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
     pool->listener = (struct stream_listener){
         .on_connection = pool_on_connection, .on_close = pool_on_listener_closed, .context = pool};
     if (rc == 0) {
-        rc = stream_listen(&pool->listener, pool->loop, (struct sockaddr *)&address, BACKLOG);
+        rc = stream_listen_for_members(&pool->listener, pool->loop, (struct sockaddr *)&address,
+                                       BACKLOG);
     } else {
         pool->handles--;
         pool->listener.context = NULL; /* Tells pool_free() that the listener was never opened. */

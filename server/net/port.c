@@ -522,8 +522,8 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     port->listener.on_connection = port_on_connection;
     port->listener.on_close = port_on_listener_closed;
     port->listener.context = port;
-    const int rc =
-        stream_listen(&port->listener, loop, (const struct sockaddr *)&address, PORT_BACKLOG);
+    const int rc = stream_listen_for_members(&port->listener, loop,
+                                             (const struct sockaddr *)&address, PORT_BACKLOG);
 
     if (rc != 0) {
         port_free(port);

@@ -13,6 +13,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "server/base/log.h"
 #include "server/net/mux_conn.h"
 #include "server/net/tls.h"
 
@@ -171,6 +172,12 @@ int stream_connect_from(struct stream *stream, uv_loop_t *loop,
     } else {
         if (from != NULL && source_reaches(from, address)) {
             rc = stream_bind(stream, from);
+        }
+        if (rc == UV_EADDRNOTAVAIL) {
+            log_write(LOG_WARN, "agent",
+                      "bind_addr is no longer an address of this host; restart the agent if the "
+                      "address has changed");
+            rc = 0;
         }
         if (rc == 0) {
             rc = uv_tcp_connect(connect, &stream->uv.tcp, address, stream_on_connect);
@@ -696,6 +703,19 @@ int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struc
     const int rc = uv_tcp_bind(&listener->uv.tcp, address, 0);
 
     return rc != 0 ? rc : uv_listen((uv_stream_t *)&listener->uv, backlog, listener_on_connection);
+}
+
+int stream_listen_for_members(struct stream_listener *listener, uv_loop_t *loop,
+                              const struct sockaddr *address, int backlog)
+{
+    const int segment_bytes = 1200; /* fits into 1,280 bytes, the smallest MTU that IPv6 allows */
+    const int rc = stream_listen(listener, loop, address, backlog);
+    uv_os_fd_t fd;
+
+    if (rc == 0 && uv_fileno((uv_handle_t *)&listener->uv, &fd) == 0) {
+        (void)setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &segment_bytes, sizeof(segment_bytes));
+    }
+    return rc;
 }
 
 int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog)

@@ -173,7 +173,7 @@ int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr
  * - `source` is NULL, zeroed or a wildcard.
  * - `source` and `address` have different address families.
  * - `source` is a loopback address and `address` is not.
- * Returns UV_EADDRNOTAVAIL if `source` is not an address of this host. */
+ * - `source` is no longer an address of this host. */
 int stream_connect_from(struct stream *stream, uv_loop_t *loop,
                         const struct sockaddr_storage *source, const struct sockaddr *address,
                         const struct stream_handlers *handlers, void *context);
@@ -279,6 +279,10 @@ struct stream_listener {
  * stream_listener_close is required either way. */
 int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struct sockaddr *address,
                   int backlog);
+/* Like stream_listen, for a port that other members connect to. Its connections use small segments
+ * in both directions, because a tunnel may drop large packets without reporting it. */
+int stream_listen_for_members(struct stream_listener *listener, uv_loop_t *loop,
+                              const struct sockaddr *address, int backlog);
 /* Like stream_listen, for a socket that is already bound. Takes ownership of `fd`, even on
  * failure. */
 int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog);

@@ -89,18 +89,19 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
 
     int rc = agent_load_config(agent, agent->config, err);
     if (rc == AGENT_OK && agent->config->data_dir != NULL) {
-        rc = agent_store_new(agent->loop, agent->config->data_dir, agent_on_stored, agent,
-                             &agent->store, err);
+        agent->store = agent_store_new(agent->loop, agent->config->data_dir);
+        if (agent->store == NULL) {
+            rc = errmsg_set(err, AGENT_EINTERNAL, "out of memory");
+        }
     }
-    if (rc == AGENT_OK && agent->store != NULL) {
-        rc = agent_store_load(agent->store, AGENT_STORE_SERVICES, agent_load_service, agent, err);
-    }
-    if (rc == AGENT_OK && agent->store != NULL) {
-        rc = agent_store_load(agent->store, AGENT_STORE_CHECKS, agent_load_check, agent, err);
+    if (agent->store != NULL) {
+        file_queue_watch(agent_store_queue(agent->store), agent_on_stored, agent);
+        agent_store_load(agent->store, AGENT_STORE_SERVICES, agent_load_service, agent);
+        agent_store_load(agent->store, AGENT_STORE_CHECKS, agent_load_check, agent);
     }
     agent_await_results(agent);
-    if (rc == AGENT_OK && agent->store != NULL) {
-        rc = agent_store_load(agent->store, AGENT_STORE_STATES, agent_load_state, agent, err);
+    if (agent->store != NULL) {
+        agent_store_load(agent->store, AGENT_STORE_STATES, agent_load_state, agent);
     }
     if (rc != AGENT_OK) {
         agent_free(agent);
@@ -149,4 +150,9 @@ void agent_free(struct agent *agent)
     uv_close((uv_handle_t *)&agent->sync_timer, agent_on_closed);
     uv_close((uv_handle_t *)&agent->reap_timer, agent_on_closed);
     uv_close((uv_handle_t *)&agent->wait_timer, agent_on_closed);
+}
+
+bool agent_file_problem(const struct agent *agent, struct errmsg *out)
+{
+    return agent->store != NULL && file_queue_problem(agent_store_queue(agent->store), out);
 }

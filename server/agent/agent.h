@@ -98,6 +98,8 @@ struct agent_options {
  * agent_free(). Returns an agent_error and fills `err` if a configured definition is invalid or
  * data_dir cannot be used. */
 int agent_new(const struct agent_options *options, struct agent **out, struct errmsg *err);
+/* Returns true and fills `out` if a registration could not be loaded, or cannot be saved. */
+bool agent_file_problem(const struct agent *agent, struct errmsg *out);
 /* Stops all checks, wakes all waiters and frees the agent without deregistering anything. The event
  * loop must keep running to finish pending disk writes and release the memory. Accepts NULL. */
 void agent_free(struct agent *agent);
@@ -260,7 +262,7 @@ struct agent_waiter {
     /* The agent numbers its local changes. The request waits until the catalog has all changes up
      * to this number. */
     uint64_t generation;
-    /* The request waits until this many disk writes have finished (agent_store_written()). */
+    /* The request waits until this many disk writes have finished (file_queue_finished()). */
     uint64_t stored;
     struct agent_waiter *next, *previous;
     bool waiting;

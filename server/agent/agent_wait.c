@@ -59,12 +59,16 @@ void agent_wait_cancel(struct agent_waiter *waiter)
  * known to hang. */
 static uint64_t wait_queued(const struct agent *agent)
 {
-    return agent->store == NULL || agent->store_is_late ? 0 : agent_store_queued(agent->store);
+    return agent->store == NULL || agent->store_is_late
+               ? 0
+               : file_queue_queued(agent_store_queue(agent->store));
 }
 
 static uint64_t wait_stored(const struct agent *agent)
 {
-    return agent->store == NULL || agent->closing ? UINT64_MAX : agent_store_written(agent->store);
+    return agent->store == NULL || agent->closing
+               ? UINT64_MAX
+               : file_queue_finished(agent_store_queue(agent->store));
 }
 
 /* Wakes each waiter in `list` whose deadline has passed, or whose changes have reached both the

@@ -117,5 +117,5 @@ void data_format_save(struct file_queue *queue, const char *data_dir, enum featu
 {
     char text[FORMAT_BYTES_MAX];
 
-    file_queue_replace(queue, data_dir, FORMAT_FILE, format_text(level, text), NULL);
+    file_queue_replace(queue, data_dir, FORMAT_FILE, format_text(level, text));
 }

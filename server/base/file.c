@@ -109,3 +109,8 @@ int file_sync_directory(const char *path)
     (void)close(fd); /* Nothing was written through this descriptor. */
     return error;
 }
+
+bool file_is_disk_fault(int error)
+{
+    return error == EROFS || error == ENOSPC || error == EDQUOT || error == EIO;
+}

@@ -1,7 +1,7 @@
 #ifndef SERVER_BASE_FILE_H
 #define SERVER_BASE_FILE_H
 
-/* Reading and writing small files as a whole. All functions block, borrow their arguments, and
+/* Reading and writing small files as a whole. The operations block, borrow their arguments, and
  * return 0 or a positive errno value. New files get mode 0600. The Raft log and the snapshots use
  * separate file operations, into which tests can inject faults. */
 
@@ -30,5 +30,8 @@ int file_replace(const char *directory, const char *name, struct slice content, 
 
 /* Makes the creations, renames and deletions in a directory durable. */
 int file_sync_directory(const char *path);
+
+/* Returns true if the errno value blames the disk, and not a wrong path or permission. */
+bool file_is_disk_fault(int error);
 
 #endif

@@ -8,9 +8,17 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "server/base/file.h"
+
+enum {
+    FILE_QUEUE_RETRY_MS = 1000,
+    FILE_QUEUE_BYTES_MAX = 32 * 1024 * 1024, /* the memory that all unsaved changes may occupy */
+};
+
+STAILQ_HEAD(file_jobs, file_job);
 
 struct file_queue {
     uv_loop_t *loop;
@@ -18,21 +26,30 @@ struct file_queue {
     const char *module;
     uv_work_t work;
     struct file_job *running; /* belongs to the worker thread; NULL if the queue is idle */
-    STAILQ_HEAD(, file_job) waiting;
-    bool orphaned; /* file_queue_free has been called */
+    struct file_jobs waiting;
+    struct file_jobs failed; /* changes that wait for `retry` */
+    uv_timer_t retry;        /* initialized at the first failure, which sets its `data` */
+    size_t change_bytes;
+    uint64_t queued, finished;
+    void (*on_done)(void *context);
+    void *context;
+    size_t failing_count;   /* changes with a `last_error` */
+    struct errmsg failure;  /* the latest of those errors */
+    struct errmsg reported; /* see file_queue_report */
+    bool orphaned;          /* file_queue_free has been called */
 };
 
 /* A job that replaces or removes a file. */
 struct file_change {
     struct file_job job;
-    const struct file_queue *queue;
-    char path[PATH_MAX];
-    size_t name_offset; /* where the file's name begins in `path` */
-    bool removes;
-    bool *failed;
-    int error;
-    size_t size;
-    char content[];
+    struct file_queue *queue;
+    size_t bytes;         /* the size of this allocation */
+    size_t name_offset;   /* where the file's name begins in `path` */
+    struct slice content; /* stored after `path` */
+    bool removes, durable;
+    int error;      /* set by the worker thread */
+    int last_error; /* of the previous attempt to change this file */
+    char path[];
 };
 
 /* --- jobs --- */
@@ -52,8 +69,17 @@ static void queue_on_done(uv_work_t *work, int status)
 
     (void)status; /* The work is never cancelled. */
     queue->running->done(queue->running);
+    queue->finished++;
+    if (queue->on_done != NULL && !queue->orphaned) {
+        queue->on_done(queue->context);
+    }
     queue->running = NULL;
     queue_start_next(queue);
+}
+
+static void queue_on_closed(uv_handle_t *handle)
+{
+    free(handle->data);
 }
 
 static void queue_start_next(struct file_queue *queue)
@@ -66,8 +92,36 @@ static void queue_start_next(struct file_queue *queue)
         STAILQ_REMOVE_HEAD(&queue->waiting, entry);
         /* This fails only for a missing callback. */
         (void)uv_queue_work(queue->loop, &queue->work, queue_on_work, queue_on_done);
+    } else if (queue->orphaned && queue->retry.data != NULL) {
+        uv_close((uv_handle_t *)&queue->retry, queue_on_closed);
     } else if (queue->orphaned) {
         free(queue);
+    }
+}
+
+static void queue_retry(struct file_queue *queue)
+{
+    for (struct file_job *job; (job = STAILQ_FIRST(&queue->failed)) != NULL;) {
+        STAILQ_REMOVE_HEAD(&queue->failed, entry);
+        file_queue_submit(queue, job);
+    }
+}
+
+static void queue_on_retry(uv_timer_t *timer)
+{
+    queue_retry(timer->data);
+}
+
+static void queue_retry_later(struct file_queue *queue, struct file_job *job)
+{
+    STAILQ_INSERT_TAIL(&queue->failed, job, entry);
+    if (queue->retry.data == NULL) {
+        (void)uv_timer_init(queue->loop, &queue->retry); /* Cannot fail. */
+        uv_unref((uv_handle_t *)&queue->retry);
+        queue->retry.data = queue;
+    }
+    if (!uv_is_active((uv_handle_t *)&queue->retry)) {
+        (void)uv_timer_start(&queue->retry, queue_on_retry, FILE_QUEUE_RETRY_MS, 0);
     }
 }
 
@@ -79,6 +133,7 @@ struct file_queue *file_queue_new(uv_loop_t *loop, enum log_level level, const c
         *queue =
             (struct file_queue){.loop = loop, .level = level, .module = module, .work.data = queue};
         STAILQ_INIT(&queue->waiting);
+        STAILQ_INIT(&queue->failed);
     }
     return queue;
 }
@@ -86,6 +141,7 @@ struct file_queue *file_queue_new(uv_loop_t *loop, enum log_level level, const c
 void file_queue_free(struct file_queue *queue)
 {
     if (queue != NULL) {
+        queue_retry(queue);
         queue->orphaned = true;
         queue_start_next(queue);
     }
@@ -96,11 +152,40 @@ bool file_queue_busy(const struct file_queue *queue)
     return queue->running != NULL;
 }
 
+void file_queue_watch(struct file_queue *queue, void (*on_done)(void *context), void *context)
+{
+    queue->on_done = on_done;
+    queue->context = context;
+}
+
+uint64_t file_queue_queued(const struct file_queue *queue)
+{
+    return queue->queued;
+}
+
+uint64_t file_queue_finished(const struct file_queue *queue)
+{
+    return queue->finished;
+}
+
 void file_queue_submit(struct file_queue *queue, struct file_job *job)
 {
     assert(!queue->orphaned);
+    queue->queued++;
     STAILQ_INSERT_TAIL(&queue->waiting, job, entry);
     queue_start_next(queue);
+}
+
+void file_queue_report(struct file_queue *queue, const char *path, const char *problem)
+{
+    (void)errmsg_set(&queue->reported, 0, "%.250s: %.250s", path, problem);
+    log_write(queue->level, queue->module, "skipping %s", queue->reported.text);
+}
+
+bool file_queue_problem(const struct file_queue *queue, struct errmsg *out)
+{
+    *out = queue->failing_count > 0 ? queue->failure : queue->reported;
+    return out->text[0] != '\0';
 }
 
 /* --- replacing and removing files --- */
@@ -108,81 +193,124 @@ void file_queue_submit(struct file_queue *queue, struct file_job *job)
 static void change_run(struct file_job *job)
 {
     struct file_change *change = (struct file_change *)job;
+    const char *name = change->path + change->name_offset;
     char directory[PATH_MAX];
 
-    if (change->removes) {
-        change->error = unlink(change->path) == 0 || errno == ENOENT ? 0 : errno;
-        return;
-    }
     (void)snprintf(directory, sizeof(directory), "%.*s", (int)change->name_offset - 1,
                    change->path);
-    change->error = file_replace(directory, change->path + change->name_offset,
-                                 slice_from(change->content, change->size), true);
+    if (!change->removes) {
+        change->error = file_replace(directory, name, change->content, change->durable);
+    } else if (unlink(change->path) == 0) {
+        change->error = file_sync_directory(directory);
+    } else {
+        change->error = errno == ENOENT ? 0 : errno;
+    }
+    if (change->error == ENOENT && mkdir(directory, 0700) != 0) {
+        change->error = errno;
+    }
+}
+
+static void change_free(struct file_change *change)
+{
+    change->queue->change_bytes -= change->bytes;
+    change->queue->failing_count -= change->last_error != 0;
+    free(change);
+}
+
+static struct file_change *change_find(const struct file_jobs *jobs, const char *path)
+{
+    for (struct file_job *job = STAILQ_FIRST(jobs); job != NULL; job = STAILQ_NEXT(job, entry)) {
+        if (job->run == change_run && strcmp(((struct file_change *)job)->path, path) == 0) {
+            return (struct file_change *)job;
+        }
+    }
+    return NULL;
 }
 
 static void change_done(struct file_job *job)
 {
     struct file_change *change = (struct file_change *)job;
+    struct file_queue *queue = change->queue;
 
     if (change->error != 0) {
-        log_write(change->queue->level, change->queue->module, "cannot %s %s: %s",
-                  change->removes ? "remove" : "write", change->path, strerror(change->error));
+        (void)errmsg_set(&queue->failure, 0, "%.300s: %s", change->path, strerror(change->error));
+        if (change->error != change->last_error) {
+            log_write(queue->level, queue->module, "cannot %s %s",
+                      change->removes ? "remove" : "write", queue->failure.text);
+        }
+        queue->failing_count += change->last_error == 0;
+        change->last_error = change->error;
     }
-    if (change->failed != NULL) {
-        *change->failed = change->error != 0;
+    if (change->error == 0 || queue->orphaned ||
+        change_find(&queue->waiting, change->path) != NULL) {
+        change_free(change);
+    } else {
+        queue_retry_later(queue, job);
     }
-    free(change);
 }
 
-/* Drops the waiting change of the file at `path`, if there is one. */
-static void change_supersede(struct file_queue *queue, const char *path)
+/* Puts `change` in the place of an older change of its file in `jobs`, if there is one. */
+static bool change_supersede(struct file_jobs *jobs, struct file_change *change)
 {
-    for (struct file_job *job = STAILQ_FIRST(&queue->waiting); job != NULL;
-         job = STAILQ_NEXT(job, entry)) {
-        if (job->run == change_run && strcmp(((struct file_change *)job)->path, path) == 0) {
-            STAILQ_REMOVE(&queue->waiting, job, file_job, entry);
-            free(job);
-            return;
-        }
+    struct file_change *old = change_find(jobs, change->path);
+
+    if (old == NULL) {
+        return false;
     }
+    STAILQ_INSERT_AFTER(jobs, &old->job, &change->job, entry);
+    STAILQ_REMOVE(jobs, &old->job, file_job, entry);
+    change->last_error = old->last_error;
+    old->last_error = 0;
+    change_free(old);
+    return true;
 }
 
 /* Queues a change. A NULL `content` removes the file. */
 static void change_submit(struct file_queue *queue, const char *directory, const char *name,
-                          const struct slice *content, bool *failed)
+                          const struct slice *content, bool durable)
 {
     const size_t size = content != NULL ? content->size : 0;
-    struct file_change *change = calloc(1, sizeof(*change) + size);
+    const size_t path_bytes = strlen(directory) + strlen(name) + sizeof("/");
+    const size_t bytes = sizeof(struct file_change) + path_bytes + size;
+    struct file_change *change =
+        queue->change_bytes + bytes <= FILE_QUEUE_BYTES_MAX ? malloc(bytes) : NULL;
 
-    if (change == NULL || snprintf(change->path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX) {
-        log_write(queue->level, queue->module, "cannot change %s/%s: %s", directory, name,
-                  strerror(change == NULL ? ENOMEM : ENAMETOOLONG));
-        if (failed != NULL) {
-            *failed = true;
-        }
-        free(change);
+    if (change == NULL) {
+        file_queue_report(queue, name, "too many writes are pending, or memory ran out");
         return;
     }
-    change->job = (struct file_job){.run = change_run, .done = change_done};
-    change->queue = queue;
-    change->name_offset = strlen(directory) + 1;
-    change->removes = content == NULL;
-    change->failed = failed;
-    change->size = size;
+    *change = (struct file_change){.job = {.run = change_run, .done = change_done},
+                                   .queue = queue,
+                                   .bytes = bytes,
+                                   .name_offset = strlen(directory) + 1,
+                                   .content = {.data = change->path + path_bytes, .size = size},
+                                   .removes = content == NULL,
+                                   .durable = durable};
+    (void)snprintf(change->path, path_bytes, "%s/%s", directory, name);
     if (size > 0) {
-        memcpy(change->content, content->data, size);
+        memcpy(change->path + path_bytes, content->data, size);
     }
-    change_supersede(queue, change->path);
-    file_queue_submit(queue, &change->job);
+    queue->change_bytes += bytes;
+    if (change_supersede(&queue->failed, change)) {
+        queue_retry(queue);
+    } else if (!change_supersede(&queue->waiting, change)) {
+        file_queue_submit(queue, &change->job);
+    }
 }
 
 void file_queue_replace(struct file_queue *queue, const char *directory, const char *name,
-                        struct slice content, bool *failed)
+                        struct slice content)
 {
-    change_submit(queue, directory, name, &content, failed);
+    change_submit(queue, directory, name, &content, true);
+}
+
+void file_queue_replace_unsynced(struct file_queue *queue, const char *directory, const char *name,
+                                 struct slice content)
+{
+    change_submit(queue, directory, name, &content, false);
 }
 
 void file_queue_remove(struct file_queue *queue, const char *directory, const char *name)
 {
-    change_submit(queue, directory, name, NULL, NULL);
+    change_submit(queue, directory, name, NULL, true);
 }

@@ -3,12 +3,14 @@
 
 /* Runs file operations on a worker thread, so that the event loop never waits for a file system.
  * Jobs run one at a time and in order, so a stalled disk occupies only one thread of libuv's pool.
+ * A change of a file that fails is repeated until it succeeds or a newer one replaces it.
  * All functions must be called on the event loop. */
 
 #include <stdbool.h>
 #include <sys/queue.h>
 #include <uv.h>
 
+#include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "server/base/log.h"
 
@@ -24,20 +26,34 @@ struct file_job {
 /* Returns an owned queue, or NULL if memory runs out. Failed changes are logged at `level` under
  * `module`, which must be a static string. */
 struct file_queue *file_queue_new(uv_loop_t *loop, enum log_level level, const char *module);
-/* Frees the queue once its remaining jobs have run. Accepts NULL. */
+/* Frees the queue once its remaining jobs have run. Failed changes get one more attempt. Accepts
+ * NULL. */
 void file_queue_free(struct file_queue *queue);
 /* Returns whether any job is waiting or running. */
 bool file_queue_busy(const struct file_queue *queue);
+/* Sets a function that is called after each job, until file_queue_free. */
+void file_queue_watch(struct file_queue *queue, void (*on_done)(void *context), void *context);
+/* Return the number of jobs that have been queued, and that have run with or without success. A job
+ * has run when the second number reaches the value that the first had after its submission. */
+uint64_t file_queue_queued(const struct file_queue *queue);
+uint64_t file_queue_finished(const struct file_queue *queue);
+
+/* Logs and remembers a problem with a file that no repetition will solve. */
+void file_queue_report(struct file_queue *queue, const char *path, const char *problem);
+/* Returns true and fills `out` if a change is failing, or if a problem has been reported. */
+bool file_queue_problem(const struct file_queue *queue, struct errmsg *out);
 
 /* Queues `job`, which must stay valid until its `done` callback. The caller limits their number. */
 void file_queue_submit(struct file_queue *queue, struct file_job *job);
 
-/* Queues a durable file_replace. It supersedes a waiting change of the same file, which limits the
- * queue's length. `directory`, `name` and `content` are copied. If `failed` is not NULL, it is set
- * to the outcome, and must stay valid while the queue is busy. */
+/* Queues a durable file_replace. A missing `directory` is created for the next attempt. It
+ * supersedes a waiting change of the same file. `directory`, `name` and `content` are copied. */
 void file_queue_replace(struct file_queue *queue, const char *directory, const char *name,
-                        struct slice content, bool *failed);
-/* Queues the removal of a file, which need not exist. The removal is not synced. */
+                        struct slice content);
+/* Like file_queue_replace, but without a sync. */
+void file_queue_replace_unsynced(struct file_queue *queue, const char *directory, const char *name,
+                                 struct slice content);
+/* Queues the durable removal of a file, which need not exist. */
 void file_queue_remove(struct file_queue *queue, const char *directory, const char *name);
 
 #endif

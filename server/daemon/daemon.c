@@ -3,6 +3,7 @@
 #include "server/daemon/daemon.h"
 
 #include <assert.h>
+#include <errno.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,6 +13,7 @@
 #include "kv/util/units.h"
 #include "server/base/data_format.h"
 #include "server/base/duration.h"
+#include "server/base/file.h"
 #include "server/base/version.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/process.h"
@@ -65,8 +67,13 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
     const char *dir = daemon->config->data_dir;
 
     if (dir != NULL && (process_make_directory(dir, err) != 0 ||
-                        process_lock_directory(dir, &life->lock_fd, err) != 0 ||
-                        (daemon->config->server && data_format_check(dir, err) != 0))) {
+                        process_lock_directory(dir, &life->lock_fd, err) != 0)) {
+        if (daemon->config->server || !file_is_disk_fault(errno)) {
+            return -1;
+        }
+        log_write(LOG_ERROR, "agent", "starting although data_dir is not writable: %s", err->text);
+    }
+    if (dir != NULL && daemon->config->server && data_format_check(dir, err) != 0) {
         return -1;
     }
     daemon->restarted = process_has_run(dir);

@@ -599,15 +599,19 @@ static bool holds_key(const struct gossip_keyring *keyring, const struct gossip_
 /* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
  * `encrypt` setting, because they include any later key rotation. The exception is a saved key that
  * no other member has accepted yet, so that an operator can correct a wrong one. */
-static int load_keys(struct membership *membership, const char *encrypt, struct gossip_keyring *out,
-                     struct errmsg *err)
+static int load_keys(struct membership *membership, const char *encrypt, bool server,
+                     struct gossip_keyring *out, struct errmsg *err)
 {
     struct gossip_keyring configured = {0};
     struct buffer key = {0};
     struct errmsg reason;
 
     *out = (struct gossip_keyring){0};
-    if (membership->keeps_keys && serf_dir_read_keys(membership->dir, out, err) != 0) {
+    const bool damaged =
+        membership->keeps_keys && serf_dir_read_keys(membership->dir, out, err) != 0;
+
+    /* A client agent may fall back on its configured key, but never on plain text. */
+    if (damaged && (encrypt == NULL || server)) {
         return -1;
     }
     membership->keys_untried = membership->keeps_keys && serf_dir_keys_are_untried(membership->dir);
@@ -620,6 +624,9 @@ static int load_keys(struct membership *membership, const char *encrypt, struct 
     buffer_deinit(&key);
     if (failure != NULL) {
         return errmsg_set(err, -1, "invalid `encrypt`: %s", failure);
+    }
+    if (damaged) {
+        *out = configured; /* The file stays, because it may become readable again. */
     }
     if (holds_key(out, &configured.keys[0])) {
         return 0;
@@ -770,7 +777,8 @@ static int start_pool(struct membership *membership, const struct membership_opt
         rc = errmsg_set(err, -1, "failed to start gossip with advertise address %s",
                         identity->address);
     } else {
-        rc = load_keys(membership, options->encrypt, &pool.gossip.keyring, err);
+        rc = load_keys(membership, options->encrypt, options->self.server_port != 0,
+                       &pool.gossip.keyring, err);
     }
     if (rc == 0) {
         rc = pool_new(&pool, &membership->pool, err);
@@ -936,4 +944,9 @@ const struct member *membership_find_name(const struct membership *membership, s
     const struct entry *entry = member_index_find(&membership->member_index, name);
 
     return entry == NULL || entry->position == SIZE_MAX ? NULL : &entry->member;
+}
+
+bool membership_file_problem(const struct membership *membership, struct errmsg *out)
+{
+    return membership->dir != NULL && serf_dir_problem(membership->dir, out);
 }

@@ -174,6 +174,8 @@ void membership_leave(struct membership *membership, void (*done)(void *context)
 /* Stops gossip without leaving and frees the membership. The event loop must run again to release
  * all memory. Accepts NULL. */
 void membership_free(struct membership *membership);
+/* Returns true and fills `out` if a file in data_dir/serf is damaged or cannot be written. */
+bool membership_file_problem(const struct membership *membership, struct errmsg *out);
 
 /* Returns the number of visible members, including this one and those that have failed or left. */
 size_t membership_count(const struct membership *membership);

@@ -126,6 +126,7 @@ int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, s
         return 0;
     }
     file_path(dir, SERF_FILE_KEYS, path);
+    file_queue_report(dir->queue, path, failure);
     return errmsg_set(err, -1, "cannot read the gossip keys in %s: %s", path, failure);
 }
 
@@ -148,7 +149,7 @@ void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *co
 {
     /* If memory ran out while building the content, keep the old file. */
     if (!content->failed && content->size > 0) {
-        file_queue_replace(dir->queue, dir->path, dir->names[file], buffer_slice(content), NULL);
+        file_queue_replace(dir->queue, dir->path, dir->names[file], buffer_slice(content));
     }
     buffer_deinit(content);
 }
@@ -172,6 +173,11 @@ void serf_dir_remove(struct serf_dir *dir, enum serf_file file)
     file_queue_remove(dir->queue, dir->path, dir->names[file]);
 }
 
+bool serf_dir_problem(const struct serf_dir *dir, struct errmsg *out)
+{
+    return file_queue_problem(dir->queue, out);
+}
+
 /* --- creation and destruction --- */
 
 int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_dir **out,
@@ -188,12 +194,7 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_di
         free(dir);
         return errmsg_set(err, -1, "data_dir is too long");
     }
-    if (mkdir(dir->path, 0700) != 0 && errno != EEXIST) {
-        const int rc = errmsg_set_errno(err, -1, "cannot create directory %.300s", dir->path);
-
-        free(dir);
-        return rc;
-    }
+    (void)mkdir(dir->path, 0700); /* The queue tries again, and reports a failure. */
     dir->queue = file_queue_new(loop, LOG_ERROR, LOG_MODULE);
     if (dir->queue == NULL) {
         free(dir);

@@ -38,6 +38,8 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, bool wan, struct serf_di
                  struct errmsg *err);
 /* Frees the handle once all pending writes have finished. Accepts NULL. */
 void serf_dir_free(struct serf_dir *dir);
+/* Returns true and fills `out` if the keys could not be read, or a file cannot be written. */
+bool serf_dir_problem(const struct serf_dir *dir, struct errmsg *out);
 
 /* Reads local.snapshot and appends the members' addresses to `out` as NUL-terminated "ip:port"
  * strings. Returns the number of addresses. Addresses saved before a graceful leave are omitted

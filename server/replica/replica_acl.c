@@ -65,7 +65,7 @@ static void acl_save(struct replica *replica)
     }
     (void)snprintf(directory, sizeof(directory), "%s/raft", replica->options.data_dir);
     file_queue_replace(replica->files, directory, ACL_FILE,
-                       slice_from((const char *)&replica->acl.cluster, 1), &replica->acl.unsaved);
+                       slice_from((const char *)&replica->acl.cluster, 1));
 }
 
 /* --- agreeing on the restrictions --- */
@@ -208,9 +208,6 @@ void replica_acl_tick(struct replica *replica, uint64_t now_ms)
     }
     replica->acl.warn_ms = now_ms + ACL_WARN_MS;
     replica->acl.warned_configuration = configuration;
-    if (replica->acl.unsaved) {
-        acl_save(replica);
-    }
     acl_warn(replica, replica->options.self.name, replica->options.acl_restrictions);
     if (leads) {
         acl_warn_of_followers(replica);

@@ -10,7 +10,6 @@
 struct replica_acl {
     uint8_t cluster;               /* the cluster's restrictions (enum acl_restriction) */
     bool confirmed;                /* a leader has confirmed `cluster` since this server started */
-    bool unsaved;                  /* saving `cluster` has failed */
     uint64_t warn_ms;              /* when to warn of weaker settings next */
     uint64_t warned_configuration; /* index of the Raft configuration at the last warning */
 };

@@ -285,7 +285,7 @@ static void catch_up_begin_again(struct replica *replica, raft_index acknowledge
     replica->catch_up = (struct replica_catch_up){.active = true};
     if (replica->options.data_dir != NULL) {
         file_queue_replace(replica->files, replica->options.data_dir, CATCH_UP_FILE,
-                           slice_from_text(catch_up_text), NULL);
+                           slice_from_text(catch_up_text));
     }
 }
 

@@ -69,7 +69,7 @@ static void cluster_write(const struct replica *replica, const char *id)
         return;
     }
     (void)snprintf(dir, sizeof(dir), "%s/raft", replica->options.data_dir);
-    file_queue_replace(replica->files, dir, CLUSTER_FILE, slice_from(id, UUID_TEXT_BYTES), NULL);
+    file_queue_replace(replica->files, dir, CLUSTER_FILE, slice_from(id, UUID_TEXT_BYTES));
 }
 
 /* --- learning the ID --- */

@@ -89,7 +89,7 @@ static void removed_save(const struct replica *replica)
     removed_servers_encode(&content, &replica->feature_level.removed);
     /* If the file is not written, the other servers send the list again after a restart. */
     if (!content.failed) {
-        file_queue_replace(replica->files, data_dir, REMOVED_FILE, buffer_slice(&content), NULL);
+        file_queue_replace(replica->files, data_dir, REMOVED_FILE, buffer_slice(&content));
     }
     buffer_deinit(&content);
 }

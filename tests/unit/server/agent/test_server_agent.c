@@ -842,9 +842,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
     assert_string_equal(catalog_check_has(fixture, "node1", "service:s"), "critical: ");
 }
 
-/* The start must fail if the persisted registrations cannot be read. An agent that started without
- * them would remove all of them from the catalog. */
-static void an_unreadable_directory_is_an_error(void **state)
+/* Without its agent, Patroni would lose the lock. */
+static void an_unreadable_directory_is_reported_and_skipped(void **state)
 {
     struct fixture *fixture = *state;
     struct errmsg err = {""};
@@ -853,9 +852,9 @@ static void an_unreadable_directory_is_an_error(void **state)
     agent_shut(fixture);
     (void)snprintf(path, sizeof(path), "%s/checks", fixture->data_dir);
     assert_true(rmdir(path) == 0 && mknod(path, S_IFREG | 0600, 0) == 0);
-    assert_int_equal(agent_try_open(fixture, &err), AGENT_EINTERNAL);
-    assert_non_null(strstr(err.text, "/checks: Not a directory"));
-    agent_shut(fixture); /* Release the handles that the failed start left on the event loop. */
+    assert_int_equal(agent_try_open(fixture, &err), AGENT_OK);
+    assert_true(agent_file_problem(fixture->agent, &err));
+    assert_non_null(strstr(err.text, "Not a directory"));
 }
 
 /* With EnableTagOverride, tags that were changed in the catalog while the agent was down win over
@@ -1022,7 +1021,8 @@ static bool is_stored(const struct fixture *fixture)
 {
     const struct agent_store *store = fixture->agent->store;
 
-    return store == NULL || agent_store_written(store) == agent_store_queued(store);
+    return store == NULL || file_queue_finished(agent_store_queue(store)) ==
+                                file_queue_queued(agent_store_queue(store));
 }
 
 /* Registers a service and waits until the agent has saved it to disk. The fake replica holds back
@@ -1227,7 +1227,7 @@ int main(int argc, char **argv)
         TEST(unsent_tags_are_not_overridden),
         TEST(registrations_survive_a_restart),
         TEST(checks_keep_their_status_over_a_restart),
-        TEST(an_unreadable_directory_is_an_error),
+        TEST(an_unreadable_directory_is_reported_and_skipped),
         TEST(catalog_tags_win_over_persisted_ones),
         TEST(configured_services_replace_registered_ones_and_can_change),
         TEST(a_service_that_stays_critical_is_deregistered),

@@ -33,14 +33,13 @@ struct fixture {
 static int setup(void **state)
 {
     struct fixture *fixture = calloc(1, sizeof(*fixture));
-    struct errmsg err = {""};
 
     assert_non_null(fixture);
     strcpy(fixture->dir, "/tmp/proconsul-store-XXXXXX");
     assert_non_null(mkdtemp(fixture->dir));
     assert_int_equal(uv_loop_init(&fixture->loop), 0);
-    assert_int_equal(
-        agent_store_new(&fixture->loop, fixture->dir, NULL, NULL, &fixture->store, &err), 0);
+    fixture->store = agent_store_new(&fixture->loop, fixture->dir);
+    assert_non_null(fixture->store);
     *state = fixture;
     return 0;
 }
@@ -90,12 +89,9 @@ static void visit(void *context, const json_t *document)
 
 static void load(struct fixture *fixture)
 {
-    struct errmsg err = {""};
-
     fixture->count = 0;
     fixture->text[0] = '\0';
-    assert_int_equal(agent_store_load(fixture->store, AGENT_STORE_SERVICES, visit, fixture, &err),
-                     0);
+    agent_store_load(fixture->store, AGENT_STORE_SERVICES, visit, fixture);
 }
 
 /* Simulates a hung disk: starts to save the service "first" into a FIFO, which blocks until go_on()

@@ -7,6 +7,7 @@
  * slow down the event loop. Once a wait has timed out, nobody waits until the thread has caught up.
  */
 
+#include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
 #include <limits.h>
@@ -17,6 +18,7 @@
 #include <string.h>
 #include <strings.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/un.h>
 #include <unistd.h>
 
@@ -24,6 +26,7 @@
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 
@@ -57,7 +60,9 @@ static struct {
     struct log_options options;
     char stem[PATH_MAX - 256], ending[64]; /* the parts of a log file name around the timestamp */
     int file, syslog;                      /* file descriptors, or -1 if unused */
-    uint64_t file_bytes, file_ms;          /* size and creation time of the current file */
+    char path[PATH_MAX];                   /* the current file, whose name has no timestamp */
+    ino_t inode;                           /* of `file` */
+    uint64_t file_ms;                      /* when `file` was opened */
     struct log_repeat repeats[LOG_REPEAT_SLOTS];
 } sinks;
 
@@ -138,10 +143,10 @@ static uint64_t log_ms(const struct timespec *when)
     return (uint64_t)when->tv_sec * 1000 + (uint64_t)when->tv_nsec / NS_PER_MS;
 }
 
-/* Removes the oldest log files beyond the configured number. It never removes `current`. */
-static void file_prune(const char *current)
+/* Removes the oldest rotated files beyond the configured number. */
+static void file_prune(void)
 {
-    const size_t kept = 1 + (sinks.options.old_files < 0 ? 0 : (size_t)sinks.options.old_files);
+    const size_t kept = sinks.options.old_files < 0 ? 0 : (size_t)sinks.options.old_files;
     char pattern[PATH_MAX];
     glob_t found;
 
@@ -150,23 +155,18 @@ static void file_prune(const char *current)
                    sinks.ending);
     if (sinks.options.old_files != 0 && glob(pattern, 0, NULL, &found) == 0) {
         for (size_t i = 0; i + kept < found.gl_pathc; i++) {
-            if (strcmp(found.gl_pathv[i], current) != 0) {
-                (void)unlink(found.gl_pathv[i]);
-            }
+            (void)unlink(found.gl_pathv[i]);
         }
         globfree(&found);
     }
 }
 
-/* Starts a new log file. On failure, returns false with errno set, and the previous file stays in
+/* Opens the log file. On failure, returns false with errno set, and the previous file stays in
  * use. */
 static bool file_begin(const struct timespec *when)
 {
-    char path[PATH_MAX];
-
-    (void)snprintf(path, sizeof(path), "%s-%lld%09ld%s", sinks.stem, (long long)when->tv_sec,
-                   when->tv_nsec, sinks.ending);
-    const int fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0640);
+    struct stat status;
+    const int fd = open(sinks.path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0640);
 
     if (fd < 0) {
         return false;
@@ -175,24 +175,39 @@ static bool file_begin(const struct timespec *when)
         (void)close(sinks.file);
     }
     sinks.file = fd;
-    sinks.file_bytes = 0;
+    sinks.inode = fstat(fd, &status) == 0 ? status.st_ino : 0;
     sinks.file_ms = log_ms(when);
-    file_prune(path);
     return true;
+}
+
+static void file_rotate(const struct timespec *when)
+{
+    char path[PATH_MAX];
+
+    (void)snprintf(path, sizeof(path), "%s-%lld%09ld%s", sinks.stem, (long long)when->tv_sec,
+                   when->tv_nsec, sinks.ending);
+    if (rename(sinks.path, path) == 0 && file_begin(when)) {
+        file_prune();
+    }
 }
 
 static void file_write(struct slice line)
 {
     const struct log_options *options = &sinks.options;
     struct timespec now;
+    struct stat status;
 
     (void)clock_gettime(CLOCK_REALTIME, &now);
-    if ((options->rotate_bytes > 0 && sinks.file_bytes >= options->rotate_bytes) ||
-        log_ms(&now) >=
-            sinks.file_ms + (options->rotate_ms > 0 ? options->rotate_ms : LOG_DAY_MS)) {
-        (void)file_begin(&now);
+    if (stat(sinks.path, &status) != 0 || status.st_ino != sinks.inode) {
+        (void)file_begin(&now); /* Another program, such as logrotate, has moved the file. */
+    } else if ((options->rotate_bytes > 0 && (uint64_t)status.st_size >= options->rotate_bytes) ||
+               log_ms(&now) >=
+                   sinks.file_ms + (options->rotate_ms > 0 ? options->rotate_ms : LOG_DAY_MS)) {
+        file_rotate(&now);
     }
-    sinks.file_bytes += write(sinks.file, line.data, line.size) > 0 ? line.size : 0;
+    const ssize_t written = write(sinks.file, line.data, line.size);
+
+    (void)written;
 }
 
 /* --- Syslog --- */
@@ -378,7 +393,9 @@ int log_open(const struct log_options *options, struct errmsg *err)
                    name[0] == '\0' ? "consul" : "");
     (void)snprintf(sinks.ending, sizeof(sinks.ending), "%s", dot != NULL ? dot : ".log");
     (void)clock_gettime(CLOCK_REALTIME, &now);
-    sinks.has_file = file_begin(&now);
+    (void)snprintf(sinks.path, sizeof(sinks.path), "%s%s", sinks.stem, sinks.ending);
+    /* After a fault of the disk, each line tries again. */
+    sinks.has_file = file_begin(&now) || file_is_disk_fault(errno);
     return sinks.has_file
                ? 0
                : errmsg_set_errno(err, -1, "log_file: cannot write to %.300s", options->file);

@@ -1,4 +1,4 @@
-/* Lists every configuration key of Consul 1.8 to 1.22 and of Proconsul, and how it is treated.
+/* Lists every configuration key of Consul 1.8 to 2.0 and of Proconsul, and how it is treated.
  * tests/check_docs.py generates the table in docs/reference/configuration.md from this file. An
  * unsupported security setting must be CONFIG_REFUSED: ignoring it would leave a site exposed.
  *
@@ -169,6 +169,7 @@ const struct config_key config_keys[] = {
      .initial = 7 * SECOND, .reported = "RPCHoldTimeout"},
     {"performance.leave_drain_time", CONFIG_DURATION, CONFIG_IGNORED,
      "a graceful shutdown waits up to 5 s for requests in progress"},
+    {"performance.enable_xds_load_balancing", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
     {"performance.grpc_keepalive_interval", CONFIG_DURATION, CONFIG_IGNORED, note_no_mesh},
     {"performance.grpc_keepalive_timeout", CONFIG_DURATION, CONFIG_IGNORED, note_no_mesh},
     {"session_ttl_min", CONFIG_DURATION, CONFIG_HONOURED, FIELD(session_ttl_min_ns),
@@ -436,6 +437,8 @@ const struct config_key config_keys[] = {
     {"config_entries", CONFIG_ANY, CONFIG_IGNORED, note_no_mesh},
     {"enable_central_service_config", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
     {"default_intention_policy", CONFIG_STRING, CONFIG_IGNORED, note_no_mesh},
+    {"enable_xds_load_balancing", CONFIG_BOOL, CONFIG_IGNORED, note_no_mesh},
+    {"federation_state_anti_entropy_sync_interval", CONFIG_DURATION, CONFIG_IGNORED, note_no_mesh},
     {"peering", CONFIG_ANY, CONFIG_IGNORED, note_no_mesh},
     {"xds", CONFIG_ANY, CONFIG_IGNORED, note_no_mesh},
     {"ui", CONFIG_BOOL, CONFIG_HONOURED},
@@ -479,6 +482,8 @@ const struct config_key config_keys[] = {
      "Proconsul has no metrics of this kind"},
     {"telemetry.disable_per_tenancy_usage_metrics", CONFIG_BOOL, CONFIG_IGNORED,
      "Proconsul has no metrics of this kind"},
+    {"telemetry.certificate", CONFIG_ANY, CONFIG_IGNORED,
+     "the expiry of certificates is always monitored"},
     {"telemetry.enable_host_metrics", CONFIG_BOOL, CONFIG_IGNORED,
      "Proconsul has no metrics of this kind"},
     {"telemetry.retry_failed_connection", CONFIG_BOOL, CONFIG_IGNORED,

@@ -529,6 +529,7 @@ static bool daemon_close_handles(struct daemon_life *life)
     }
     uv_close((uv_handle_t *)&life->on_int, NULL);
     uv_close((uv_handle_t *)&life->on_hup, NULL);
+    (void)signal(SIGHUP, SIG_IGN);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
     daemon_metrics_stop(life->daemon);
     repairs_close(&life->daemon->loss.repairs);

@@ -110,6 +110,12 @@ void process_drop_start(void)
     (void)dl_iterate_phdr(process_drop_object, NULL);
 }
 
+/* Unlike SIG_IGN, a handler is not inherited by scripts. */
+static void process_on_idle_signal(int number)
+{
+    (void)number;
+}
+
 /* Ignored and blocked signals are inherited from the parent. With SIGCHLD ignored we could not get
  * the exit status of a script check, and with SIGTERM blocked we could not be stopped. */
 void process_reset_signals(void)
@@ -121,6 +127,10 @@ void process_reset_signals(void)
     (void)signal(SIGCHLD, SIG_DFL);
     /* Make a write to a closed connection return an error instead of killing the process. */
     (void)signal(SIGPIPE, SIG_IGN);
+    /* Consul survives these, and operators send them. The event loop takes over SIGHUP later. */
+    (void)signal(SIGUSR1, process_on_idle_signal);
+    (void)signal(SIGUSR2, process_on_idle_signal);
+    (void)signal(SIGHUP, process_on_idle_signal);
 }
 
 uint64_t process_raise_open_files(void)

@@ -6,6 +6,7 @@ import os
 import pty
 import queue
 import re
+import signal
 import socket
 import subprocess
 import tarfile
@@ -159,7 +160,7 @@ def test_a_start_that_fails_says_why_in_the_log_file(directory):
         ).returncode
         == 1
     )
-    assert "nonsense" in next(directory.glob("a-*.log")).read_text()
+    assert "nonsense" in (directory / "a.log").read_text()
 
 
 def test_log_files_are_json_and_rotate(tmp_path):
@@ -178,11 +179,24 @@ def test_log_files_are_json_and_rotate(tmp_path):
             server.request("PUT", "/v1/kv/%d?cas=x" % number)
         server.kill()
         assert all(json.loads(line)["@level"] for line in server.log().splitlines()[1:])
-    files = list(tmp_path.glob("consul-[0-9]*.log"))
+    files = [*tmp_path.glob("consul-[0-9]*.log"), tmp_path / "consul.log"]
     assert len(files) == 5 and (tmp_path / "consul-other.log").exists()
     assert "/v1/kv/29" in [
         json.loads(line).get("url") for file in files for line in file.read_text().splitlines()
     ]
+
+
+def test_the_log_follows_logrotate_and_its_signals_are_harmless(tmp_path):
+    log = tmp_path / "a.log"
+    with Cluster(1, {"log_file": str(log)}) as cluster:
+        server = cluster.servers[0]
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
+            log.rename(tmp_path / "a.log.1")
+            if number == signal.SIGHUP:
+                log.touch()  # logrotate's "create"
+            server.process.send_signal(number)
+            server.request("PUT", "/v1/kv/%s?cas=x" % number.name)
+            wait_for("a new file", lambda: log.exists() and number.name in log.read_text(), 60)
 
 
 def receive(listener, pattern):

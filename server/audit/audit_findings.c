@@ -49,6 +49,10 @@ static const struct kind {
     [AUDIT_SERVER_DOWN] = {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
                            "Start the server or fix its network. If it is permanently lost, remove "
                            "it with proconsul force-leave."},
+    [AUDIT_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
+                           "%s is running, but has no link to the leader.",
+                           "It relays its requests through another server. Check the network and "
+                           "the firewall between it and the leader."},
     [AUDIT_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
                             "One more server failure would stop the cluster.",
                             "Restart or replace the missing servers, or add a server. Do not stop "
@@ -94,16 +98,19 @@ static const struct kind {
                                       "Datacenter %s is unreachable.",
                                       "Check its servers and the WAN link. If it is permanently "
                                       "lost, remove its servers with proconsul force-leave -wan."},
-    [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
-                             "Start the agent or fix its network. If the host is permanently lost, "
-                             "remove it with proconsul force-leave."},
+    [AUDIT_MEMBER_FAILED] =
+        {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
+         "Start the agent or fix its network. Restart it if the host's address is no longer the "
+         "one in proconsul members. If the host is permanently lost, "
+         "remove it with proconsul force-leave."},
     [AUDIT_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on %n did not report.",
                            "Check that the agent is running and is not overloaded, and that UDP on "
                            "the gossip port is open between it and %s."},
-    [AUDIT_HOST_CANNOT_CONNECT] = {"host-cannot-connect", CRITICAL, REPORTED | BRIEF | VARYING,
-                                   "The agent on %n cannot open a connection to a server.",
-                                   "Check the firewall for the server port, and the certificates "
-                                   "of both hosts. The error was: %s"},
+    [AUDIT_HOST_CANNOT_CONNECT] =
+        {"host-cannot-connect", CRITICAL, REPORTED | BRIEF | VARYING,
+         "The agent on %n cannot open a connection to a server.",
+         "Check the firewall for the server port, the path's MTU, and the certificates "
+         "of both hosts. The error was: %s"},
     [AUDIT_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
                          "The agent on %n is not connected to any server.",
                          "Patroni on that host will demote its primary. The agent's log gives the "
@@ -112,6 +119,16 @@ static const struct kind {
                            "Packets from %s to %n are being lost.",
                            "Check the network between these hosts. The metric net.packet_loss "
                            "shows the rate."},
+    [AUDIT_HOST_STARVED] =
+        {"host-starved", WARNING, REPORTED, "The agent on %n is paused again and again.",
+         "Check the host's CPU load, CPU limits and swapping, and its hypervisor."},
+    [AUDIT_HOST_FILE] = {"host-file", WARNING, REPORTED | VARYING,
+                         "The agent on %n cannot read or write a file in data_dir.",
+                         "Repair the disk or the file before you restart the agent. %s"},
+    [AUDIT_CLOCK_DIFFERS] = {"clock-differs", WARNING, 0,
+                             "The clock of %n differs from that of %s.",
+                             "Certificates, tokens that expire and the journal depend on the time. "
+                             "Check NTP on these hosts."},
     [AUDIT_RESTART_PENDING] = {"restart-pending", WARNING, REPORTED,
                                "The configuration of %n has changes that need a restart.",
                                "Restart the agents one at a time, or undo the changes of%s."},

@@ -22,6 +22,7 @@ enum {
     CALL_REPEAT_MS = 500,
     SILENCE_MS = 10 * 1000, /* A host has this long for its first request. */
     REPORT_MS = 15 * 1000,  /* It then has this long to send its report. */
+    CLOCK_TOLERANCE_MS = 2000,
     HOST_FINDINGS_MAX = 32, /* Further findings in a report are ignored. */
     SETTINGS_MAX = 128,     /* A report with more settings is refused. */
 };
@@ -123,6 +124,7 @@ bool audit_hosts_step(struct audit_round *round)
     bool done = true;
 
     for (; calls > 0 && round->called_count < round->host_count; calls--) {
+        round->hosts[round->called_count].asked_wall_ms = wall_now_ms();
         round->hosts[round->called_count++].deadline_ms = now_ms + SILENCE_MS;
     }
     for (size_t i = 0; i < round->called_count; i++) {
@@ -237,6 +239,18 @@ bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticke
 
 /* --- reports --- */
 
+/* The host has read its clock between the call and now, so a delay cannot cause this finding. An
+ * agent of 0.5.0 reports no time. */
+static void host_check_clock(struct audit_round *round, const struct audit_host *host,
+                             json_int_t time_ms)
+{
+    if (time_ms > 0 && ((uint64_t)time_ms + CLOCK_TOLERANCE_MS < host->asked_wall_ms ||
+                        (uint64_t)time_ms > wall_now_ms() + CLOCK_TOLERANCE_MS)) {
+        audit_add(&round->findings, AUDIT_CLOCK_DIFFERS, (struct audit_subject){.node = host->name},
+                  "%s", round->options->config->node_name);
+    }
+}
+
 bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticket,
                              struct slice report)
 {
@@ -255,6 +269,7 @@ bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticke
         audit_add_reported(&round->findings, host->name, json_array_get(findings, i),
                            round->current);
     }
+    host_check_clock(round, host, json_integer_value(json_object_get(root, "Time")));
     /* A text that is too long counts as missing. */
     (void)slice_copy_text(json_get_slice(root, "Version"), host->version, sizeof(host->version));
     (void)slice_copy_text(json_get_slice(root, "Keyring"), host->keyring, sizeof(host->keyring));

@@ -18,9 +18,10 @@ struct audit_host {
      * authorizes the host's requests, because the host's tokens may be the problem. */
     struct uuid ticket;
     enum audit_host_state state;
-    unsigned checked_uses; /* one bit for each token that has been checked */
-    uint64_t call_ms;      /* when to send the datagram again */
-    uint64_t deadline_ms;  /* 0 until the host has been asked */
+    unsigned checked_uses;  /* one bit for each token that has been checked */
+    uint64_t call_ms;       /* when to send the datagram again */
+    uint64_t deadline_ms;   /* 0 until the host has been asked */
+    uint64_t asked_wall_ms; /* the wall clock when the host was first asked */
     char version[32];
     char keyring[40]; /* a digest of the gossip keys */
     json_t *settings; /* NULL unless a server has reported them */

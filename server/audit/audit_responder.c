@@ -13,6 +13,7 @@
 #include "server/audit/audit.h"
 #include "server/base/json.h"
 #include "server/base/version.h"
+#include "server/base/wall.h"
 #include "server/config/config.h"
 #include "server/forward/upstream.h"
 #include "server/gossip/membership.h"
@@ -305,6 +306,7 @@ static void session_put_report(struct audit_session *session, bool is_short, str
     session_check_staleness(session);
     buffer_append_char(out, '{');
     json_member_text(out, "Version", PROCONSUL_VERSION);
+    json_member_u64(out, "Time", wall_now_ms());
     put_keyring(out, gossip_keyring(pool_gossip(membership_pool(responder->membership))));
     if (text != NULL) {
         json_member_json(out, "Settings", text);

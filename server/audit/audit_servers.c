@@ -24,6 +24,10 @@ static void check_server(struct audit_findings *findings, const struct replica_v
     const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
     const struct audit_subject subject = {.node = name};
 
+    if (server->cut_off) {
+        audit_add(findings, AUDIT_SERVER_LINK, subject, "%s", name);
+        return;
+    }
     if (!server->heard) {
         audit_add(findings, AUDIT_SERVER_DOWN, subject, "%s", name);
         return;
@@ -42,7 +46,8 @@ static void check_server(struct audit_findings *findings, const struct replica_v
     if (condition->short_of_space) {
         audit_add(findings, AUDIT_DISK_SPACE, subject, "%s", name);
     }
-    if (condition->version[0] != '\0' && newest_index - condition->applied_index > BEHIND_ENTRIES) {
+    if (server->catching_up || (condition->version[0] != '\0' &&
+                                newest_index - condition->applied_index > BEHIND_ENTRIES)) {
         audit_add(findings, AUDIT_SERVER_BEHIND, subject, "%s", name);
     }
 }
@@ -79,7 +84,8 @@ static void check_quorum(const struct audit_options *options, struct audit_findi
 
     for (const struct replica_vitals *server = servers; server < servers + count; server++) {
         voters += server->peer.voter;
-        working += server->peer.voter && server->heard && !server->condition.disk_stalled;
+        working += server->peer.voter && server->heard && !server->cut_off &&
+                   !server->catching_up && !server->condition.disk_stalled;
         led = led || server->peer.leader;
     }
     if (!led) {

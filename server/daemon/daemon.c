@@ -31,6 +31,7 @@ enum {
     DAEMON_SLOW_MS = 1100,
     /* a warning is logged if the event loop stalls for longer than this */
     DAEMON_STALL_MS_WARN = 500,
+    DAEMON_CALM_MS = 10 * 1000, /* This time without a stall ends a series of stalls. */
     /* This long after startup, the program pages that only startup needed are dropped from memory.
      * Free heap memory is also returned to the system at this interval. */
     DAEMON_TRIM_MS = 5000,
@@ -428,6 +429,10 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     if (late_ms > DAEMON_STALL_MS_WARN) {
         log_write(LOG_WARN, "agent", "the event loop stalled: duration=%llums longest=%llums",
                   (unsigned long long)late_ms, (unsigned long long)life->stall_ms_max);
+        daemon->stall_count++;
+        daemon->stalled_ms = now_ms;
+    } else if (duration_since_ms(daemon->stalled_ms, now_ms) > DAEMON_CALM_MS) {
+        daemon->stall_count = 0;
     }
     metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * NS_PER_MS);
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);

@@ -115,6 +115,8 @@ struct daemon {
     void *context;
     uv_loop_t *loop;
     struct config *config;
+    /* The recent stalls of the event loop, and the time of the last one by uv_hrtime. */
+    uint64_t stall_count, stalled_ms;
     bool restarted; /* An earlier process has used the data directory. */
     struct uuid node_id;
     char node_id_text[UUID_TEXT_BYTES + 1];

@@ -15,6 +15,7 @@
 
 enum {
     AUDIT_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
+    AUDIT_STALLS_MIN = 5,      /* A shorter series of stalls is not reported. */
     DAY_S = 24 * 3600,
 };
 
@@ -106,6 +107,19 @@ static void inspect_mirror(struct metrics *metrics, struct audit_findings *findi
     }
 }
 
+static void inspect_machine(const struct daemon *daemon, struct audit_findings *findings)
+{
+    struct errmsg problem;
+
+    if ((daemon->agent != NULL && agent_file_problem(daemon->agent, &problem)) ||
+        membership_file_problem(daemon->membership, &problem)) {
+        audit_add(findings, AUDIT_HOST_FILE, host, "%s", problem.text);
+    }
+    if (daemon->stall_count >= AUDIT_STALLS_MIN) {
+        audit_add(findings, AUDIT_HOST_STARVED, host, "%s", "");
+    }
+}
+
 /* The most important findings come first, because a short report omits the last ones. */
 static void audit_inspect(void *context, struct audit_findings *findings)
 {
@@ -128,6 +142,7 @@ static void audit_inspect(void *context, struct audit_findings *findings)
         inspect_backup(v1->backup, findings);
     }
     inspect_mirror(daemon->metrics, findings);
+    inspect_machine(daemon, findings);
     inspect_gossip(daemon, findings);
     inspect_loss(daemon, findings);
 }

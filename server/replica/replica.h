@@ -401,7 +401,9 @@ struct replica_condition {
 };
 struct replica_vitals {
     struct replica_peer peer;
-    bool heard; /* this server has heard from the peer in the last few seconds */
+    bool heard;       /* this server has heard from the peer in the last few seconds */
+    bool cut_off;     /* the peer reaches a follower, but not the leader */
+    bool catching_up; /* the peer lacks entries, and does not vote until it has them */
     struct replica_condition condition; /* all zeros if the peer has not reported it */
     /* within the last hour, its state has differed from the others', or it has found a damaged
      * file */

@@ -306,6 +306,30 @@ bool replica_vitals_forget(struct replica *replica, raft_id id)
     return had;
 }
 
+static bool peer_is_cut_off(const struct replica *replica, raft_id id,
+                            const struct replica_peer_status *peer_status)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+
+    if (replica->role != RAFT_LEADER) {
+        return replica->leader != 0 && replica_peer_status_is_recent(replica, peer_status) &&
+               !peer_status->status.led;
+    }
+    /* The followers need some time to report that they have lost the peer too. */
+    if (replica_now_ms(replica) - peer_status->heard_ms < 2 * REPLICA_PEER_STATUS_MS) {
+        return false;
+    }
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id other = configuration->servers[i].id;
+
+        if (replica_peer_status_is_recent(replica, replica_peer_status_of(replica, other)) &&
+            replica_peer_reaches(replica, other, id)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max)
 {
     struct replica_peer peers[RAFT_SERVERS_MAX];
@@ -324,6 +348,7 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
         out[i] = (struct replica_vitals){.peer = peers[i]};
         if (peers_id(&id) == replica->id) {
             out[i].heard = true;
+            out[i].catching_up = replica->catch_up.active;
             out[i].condition = peer_status_condition(replica);
             state = replica_state_report(replica);
         } else if (peer_status != NULL) {
@@ -331,6 +356,8 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
                            replica_now_ms(replica) - peer_status->heard_ms < REPLICA_OUTAGE_MS;
             out[i].condition = peer_status->condition;
             state = peer_status->state;
+            out[i].catching_up = peer_status->status.catching_up;
+            out[i].cut_off = peers[i].voter && peer_is_cut_off(replica, peers_id(&id), peer_status);
         }
         out[i].mismatch = state.mismatch;
         out[i].damage = state.damage;

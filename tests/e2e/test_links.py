@@ -1,15 +1,16 @@
 """Tests hosts whose network works only in part."""
 import json
+import subprocess
 
 import pytest
 
-from cluster import wait_for
-from network import NetworkCluster
+from cluster import BINARY, PATIENT, Agent, wait_for
+from doctor import finds
+from network import SUBNET, NetworkCluster, NetworkServer, run
 from test_behind import DELEGATES, RETURNS
 from test_pause import create_session
 from test_primary_name import MASTER, grant
-
-pytestmark = pytest.mark.system
+from test_site import site
 
 
 def test_a_server_without_a_link_to_the_leader_serves_its_clients_through_another():
@@ -50,6 +51,10 @@ def test_a_server_without_a_link_to_the_leader_serves_its_clients_through_anothe
         instances = wait_for("the service", lambda: leader.get_json("/v1/catalog/service/pg"), 60)
         assert instances[0]["Node"] == server.name
 
+        for host in cluster.servers:
+            found = finds(host, "server-link no-tolerance", exactly=False)
+            assert server.name in found["server-link"]["Summary"]
+
         archive = server.request("GET", "/v1/snapshot")[2]
         assert server.request("PUT", "/v1/snapshot", archive)[0] == 200
         returns = server.log().count(RETURNS)
@@ -57,3 +62,48 @@ def test_a_server_without_a_link_to_the_leader_serves_its_clients_through_anothe
         wait_for("the server to catch up", lambda: server.log().count(RETURNS) > returns, 60)
         assert server.request("PUT", "/v1/agent/service/deregister/pg")[0] == 200
         wait_for("the removal", lambda: not leader.get_json("/v1/catalog/service/pg"), 60)
+
+
+class NetworkAgent(NetworkServer, Agent):
+    pass
+
+
+def test_an_agent_reconnects_from_a_new_address_over_a_path_that_drops_large_packets():
+    cluster = NetworkCluster(1)
+    cluster.extra = {**PATIENT, "client_addr": "0.0.0.0"}
+    server, agent = cluster.servers[0], NetworkAgent(cluster, 100)
+    cluster.agents.append(agent)
+    with cluster:
+        agent.start()
+        wait_for("the agent", lambda: agent.put("key", "small"), 60)
+        for host in cluster.hosts():
+            run("ip", "-n", host.namespace, "link", "set", "eth0", "gso_max_segs", "1")
+        # A bridge drops what does not fit, and sends no ICMP message.
+        run("ip", "-n", cluster.hub, "link", "set", cluster.link(server), "mtu", "1280")
+        run("ip", "-n", agent.namespace, "addr", "flush", "dev", "eth0")
+        agent.address = SUBNET + "101"
+        run("ip", "-n", agent.namespace, "addr", "add", agent.address + "/24", "dev", "eth0")
+        wait_for("a new connection", lambda: agent.put("key", "x" * 400000), 90)
+        assert len(agent.request("GET", "/v1/kv/key?raw")[2]) == 400000
+        assert "bind_addr is no longer an address of this host" in agent.log()
+
+
+@pytest.mark.parametrize("prefix", ["2a00:1::", "fd00:1::"])
+def test_the_files_of_a_site_work_without_ipv4(tmp_path, prefix):
+    options = ["-config-dir", tmp_path / "site", "-data-dir", tmp_path / "data"]
+    assert site(tmp_path, "create", "-server", f"s={prefix}1", *options).returncode == 0
+    assert site(tmp_path, "add", "-app", "a").returncode == 0
+    script = f"""
+        ip link set lo up
+        ip link add eth0 type veth peer name eth1
+        ip link set eth0 up
+        ip link set eth1 up
+        ip addr add {prefix}2/64 dev eth0 nodad
+        ip addr add {prefix}1/64 dev eth1 nodad
+        "$0" agent -config-dir site/hosts/s -data-dir server -http-port 8501 -dns-port -1 &
+        "$0" agent -config-dir site/hosts/a -serf-lan-port 8311 -retry-join [{prefix}1]:8301 &
+        export CONSUL_HTTP_TOKEN_FILE=site/management.token
+        until "$0" catalog nodes | grep "^a .* {prefix}"; do sleep 1; done
+    """
+    command = ["unshare", "-np", "--mount-proc", "--kill-child", "sh", "-ec", script, BINARY]
+    subprocess.run(command, cwd=tmp_path, timeout=90, check=True)

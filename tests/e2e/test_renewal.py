@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from cluster import BINARY, PATIENT, SERVER_PORT, Agent, Cluster, Server, wait_for
+from doctor import findings, finds
 from test_auto_encrypt import GOSSIP_KEY, MASTER, PEM, connect, enroll, is_trusted, key_pem
 
 DAY = 86400
@@ -198,6 +199,17 @@ def run_for_three_years(site, step_days, steps_between_restarts):
 def test_a_site_runs_for_three_years(clock_shim, tmp_path):
     with Site(clock_shim, 3, create_ca(tmp_path / "ca")) as site:
         run_for_three_years(site, 220, 5)
+
+
+def test_doctor_reports_a_clock_that_differs(clock_shim, tmp_path):
+    with Site(clock_shim, 1, create_ca(tmp_path / "ca")) as site:
+        server, agent = site.servers[0], site.add_agent()
+        for seconds in (30, -30):
+            agent.set_clock(seconds / DAY)
+            found = finds(server, "clock-differs", exactly=False)
+            assert agent.name in found["clock-differs"]["Summary"]
+            agent.set_clock(0)
+            wait_for("equal clocks", lambda: "clock-differs" not in findings(server), 60)
 
 
 def test_a_clock_that_was_wrong_does_no_lasting_harm(clock_shim, tmp_path):

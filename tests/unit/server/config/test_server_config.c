@@ -653,6 +653,11 @@ static const char *const real_files[] = {
     "\"server_rejoin_age_max\": \"168h\", \"http_config\": {\"max_header_bytes\": 8192, "
     "\"response_headers\": {\"Access-Control-Allow-Origin\": \"*\"}}, \"raft_prevote_disabled\": "
     "false, \"default_intention_policy\": \"allow\"}",
+    /* The keys that Consul has added up to 2.0. */
+    "{\"server\": true, \"data_dir\": \"/opt/consul\", \"bind_addr\": \"127.0.0.1\", "
+    "\"telemetry\": {\"certificate\": {\"enabled\": true}}, \"performance\": "
+    "{\"enable_xds_load_balancing\": false}, \"federation_state_anti_entropy_sync_interval\": "
+    "\"5s\"}",
     /* Client agents. */
     "{\"server\": false, \"datacenter\": \"east-us-2\", \"data_dir\": \"/var/lib/consul\", "
     "\"node_name\": \"patroni-01\", \"bind_addr\": \"127.0.0.1\", \"client_addr\": \"127.0.0.1\", "

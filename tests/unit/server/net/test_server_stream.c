@@ -390,7 +390,7 @@ static void a_connection_leaves_from_its_source_if_that_can_reach_the_target(voi
     }
 }
 
-static void a_source_that_this_host_does_not_have_is_an_error(void **state)
+static void a_source_that_this_host_has_lost_is_not_used(void **state)
 {
     static const char *const cases[][2] = {{"192.0.2.1", "127.0.0.1"}, {"2001:db8::1", "::1"}};
 
@@ -406,7 +406,7 @@ static void a_source_that_this_host_does_not_have_is_an_error(void **state)
         assert_int_equal(stream_connect_from(&pair.client.stream, &pair.loop, &source,
                                              (struct sockaddr *)&target, &end_handlers,
                                              &pair.client),
-                         UV_EADDRNOTAVAIL);
+                         0);
         pair_shut(&pair);
     }
 }
@@ -473,7 +473,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_closed_port_refuses_the_connection),
         cmocka_unit_test(a_cancelled_connect_gets_no_callback),
         cmocka_unit_test(a_connection_leaves_from_its_source_if_that_can_reach_the_target),
-        cmocka_unit_test(a_source_that_this_host_does_not_have_is_an_error),
+        cmocka_unit_test(a_source_that_this_host_has_lost_is_not_used),
         cmocka_unit_test(a_unix_socket_is_a_stream_like_others),
         cmocka_unit_test(a_zeroed_stream_discards_writes_and_reads_nothing),
     };

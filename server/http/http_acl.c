@@ -472,6 +472,25 @@ static bool lock_lacks_session(const struct http_request *request)
     return lacks;
 }
 
+/* Returns true if the request renews a session that this server has, and that the caller may write.
+ * A session's node never changes, so the leader could add nothing. */
+static bool renewal_is_granted(const struct http_request *request)
+{
+    struct http_server *http = request->conn->http;
+    struct session session;
+    struct uuid id;
+
+    if (!slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")) ||
+        !uuid_parse(request->rest, &id) || http_read_txn(http) != STORE_OK) {
+        return false;
+    }
+    const bool granted = session_get(&http->txn, &id, &session) == STORE_OK &&
+                         caller_may(&request->caller, RESOURCE_SESSION, session.node, ACCESS_WRITE);
+
+    store_read_reset(&http->txn);
+    return granted;
+}
+
 /* Returns true if the local store must catch up with the leader before the request is authorized,
  * because the store may lack a recent change. Catching up is necessary in two cases: before a
  * request is denied, since its token may be new, and before a write whose authorization depends on
@@ -489,6 +508,9 @@ static bool leader_is_needed(const struct http_request *request)
     if (request->caller.permissions != NULL &&
         (writes ? of_key && route_is_granted(request) && !lock_lacks_session(request)
                 : route_admits(request))) {
+        return false;
+    }
+    if (request->caller.permissions != NULL && renewal_is_granted(request)) {
         return false;
     }
     replica_freshness(request->conn->http->options.replica, &freshness);

@@ -101,6 +101,7 @@ struct site {
     bool rule;      /* The configuration setting primary_follows_lock is on. */
     bool busy;      /* An application changes the catalog twice a second. */
     bool eager;     /* Patroni registers a new role even if it cannot reach the servers. */
+    bool starved;   /* The servers will lack CPU time, and have Consul's raft_multiplier of 5. */
     bool snapshots; /* The servers take snapshots often, and keep no entries that one contains. */
     uint64_t disk_bytes; /* If not 0, the servers have small volumes of this size. */
     struct {

@@ -777,6 +777,42 @@ static void fault_snapshot(void)
     check_leader_kept(leader, stats.term);
 }
 
+static void starve_server(void *context)
+{
+    const struct node *node = context;
+
+    node->agent->stopped_until = now + 950 * MS;
+}
+
+/* Lets each server run for 50 ms of every second, at a moment of its own. */
+static void fault_starve(void)
+{
+    const struct node *node = primary_or_first();
+    const uint64_t end = now + 40 * SECOND;
+    char renewal[80];
+
+    for (struct node *server = site.nodes; server < site.clients; server++) {
+        for (uint64_t at = now + pick(MS, SECOND); at < end; at += SECOND) {
+            kernel_at(at, starve_server, server);
+        }
+    }
+    for (bool reads = true; now < end; reads = !reads) {
+        const uint64_t began_at = now;
+
+        (void)snprintf(renewal, sizeof(renewal), "/v1/session/renew/%s", node->patroni->session);
+        const int status =
+            http_call(node->host, reads ? "GET" : "PUT", reads ? "/v1/kv/" LEADER_KEY : renewal,
+                      SLICE_EMPTY, site.patroni.retry_timeout, NULL);
+
+        trace("starved servers respond after %" PRIu64 " ms", (now - began_at) / MS);
+        if (status != 200 && check_exceeds(CHECK_AVAILABLE, 1)) {
+            fail("available: a request to starved servers has failed with status %d", status);
+        }
+        thread_sleep(pick(MS, SECOND));
+    }
+    thread_sleep(SECOND);
+}
+
 /* Cuts links between the followers, and then stalls the leader's disk under a large backlog. The
  * leader may hand over only to a follower that still reaches a majority. */
 static void fault_star(void)
@@ -953,7 +989,7 @@ static struct fault server_faults[] = {
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
 };
 
-/* These faults run with the probes. The last four run only if they are selected. */
+/* These faults run with the probes. The last five run only if they are selected. */
 static struct fault probed_faults[] = {
     {"slow", fault_slow, KIND_DISK},
     {"election", fault_election, KIND_DISK},
@@ -965,6 +1001,7 @@ static struct fault probed_faults[] = {
     {"isolate", fault_isolate, KIND_ALONE},
     {"link", fault_link, KIND_ALONE},
     {"snapshot", fault_snapshot, KIND_ALONE},
+    {"starve", fault_starve, KIND_ALONE},
     {"star", fault_star, KIND_ALONE},
     {"small", fault_small, KIND_ALONE},
 };
@@ -995,7 +1032,7 @@ static struct fault *fault_named(const char *name)
 
 static struct fault *pick_fault(void)
 {
-    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 5)]
+    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 6)]
                                     : &faults[pick(0, FAULTS - 1)];
 }
 
@@ -1014,6 +1051,7 @@ void fault_prepare(void)
         site.rule = true;
         site.setup = SETUP_AGENTS;
     }
+    site.starved = fault != NULL && fault->inject == fault_starve;
     site.snapshots =
         fault != NULL && (fault->inject == fault_commit || fault->inject == fault_power);
     if (fault != NULL && fault->inject == fault_small) {

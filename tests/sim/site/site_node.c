@@ -163,6 +163,9 @@ static void node_put_config(struct buffer *out, struct node *node)
     }
     if (node->server && site.random_settings) {
         node_put_random_settings(out, node);
+    } else if (node->server && site.starved) {
+        node->multiplier = 5;
+        buffer_append_text(out, "performance { raft_multiplier = 5 }\n");
     }
     buffer_append_char(out, '\0');
 }

@@ -371,14 +371,15 @@ void metrics_count_total(struct metrics *metrics, int metric, uint64_t total)
 
 static void metrics_sum_add(struct metrics_sum *to, const struct metrics_sum *sum)
 {
+    /* An event of another thread can have its count in one interval and its value in the next. */
+    to->sum += sum->sum;
+    to->squares += sum->squares;
     if (sum->count == 0) {
         return;
     }
     to->min = to->count == 0 || sum->min < to->min ? sum->min : to->min;
     to->max = to->count == 0 || sum->max > to->max ? sum->max : to->max;
     to->count += sum->count;
-    to->sum += sum->sum;
-    to->squares += sum->squares;
 }
 
 static struct metrics_sum metrics_current(struct metrics_entry *entry)

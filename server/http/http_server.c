@@ -20,8 +20,8 @@ enum {
     LISTEN_BACKLOG = 1024,
     DRAIN_POLL_MS = 10,
     /* At shutdown, idle connections stay open this long, because a request may already be on its
-     * way. */
-    DRAIN_IDLE_MS = 50,
+     * way. A client on a busy host can need most of this time. */
+    DRAIN_IDLE_MS = 250,
     /* During a graceful shutdown, a blocking query fails if its last result has not arrived from a
      * server or been confirmed by the leader within this time. */
     DRAIN_WAITS_MS = 1000,

@@ -35,20 +35,6 @@ const isStale = (instance) => instance.StaleClaim && !instance.Checks.length;
 // If a file defines the primary's service, every replica has an omitted instance whose check fails.
 // That is normal.
 const isStandby = (instance) => instance.Declared && instance.Omitted && instance.Checks.length > 0;
-/** Adds what a server of release 0.4.0 does not report. */
-const complete = (cluster) => ({
-  FormerPrimaries: [],
-  ...cluster,
-  Problems:
-    cluster.Problems ??
-    [cluster.Status]
-      .filter((status) => status !== "ok")
-      .map((Status) => ({
-        Status,
-        Severity: Status === "unknown" ? "info" : "critical",
-        Summary: `Patroni cluster ${nameOf(cluster)} has the status ${Status}.`,
-      })),
-});
 const troubles = (cluster) => cluster.Problems.filter((problem) => problem.Severity !== "info");
 /** Orders problems: a former primary first, then the other critical ones, then warnings, then
  * none. */
@@ -68,7 +54,6 @@ export const ruling = (cluster, instance) =>
  * first. */
 export const problemsOf = (clusters) =>
   clusters
-    .map(complete)
     .flatMap(troubles)
     .sort((a, b) => rank(a) - rank(b))
     .map((one) => [one.Severity, one.Summary, one.Advice]);
@@ -303,14 +288,12 @@ function clusterCard(cluster) {
 export function clusterCards(view, clusters) {
   const isWhole = (cluster) =>
     !cluster.Paused && cluster.Instances.every((one) => !one.Checks.length || isStandby(one));
-  const sorted = clusters
-    .map(complete)
-    .sort(
-      (a, b) =>
-        rank(troubles(a)[0]) - rank(troubles(b)[0]) ||
-        isWhole(a) - isWhole(b) ||
-        a.LeaderKey.localeCompare(b.LeaderKey),
-    );
+  const sorted = [...clusters].sort(
+    (a, b) =>
+      rank(troubles(a)[0]) - rank(troubles(b)[0]) ||
+      isWhole(a) - isWhole(b) ||
+      a.LeaderKey.localeCompare(b.LeaderKey),
+  );
   const textOf = ({ LeaderKey, Status, Paused, Members, Instances, FormerPrimaries }) =>
     [
       LeaderKey,

@@ -98,9 +98,8 @@ struct raft_peer {
     bool voter;
     enum raft_peer_state state;
     raft_index match_index; /* the peer's log is durable and matches the leader's up to here */
-    raft_index
-        acked_index;       /* the highest match_index in this term, including earlier connections */
-    raft_index next_index; /* first entry of the next request */
+    raft_index acked_index; /* the highest match_index in this term, on any connection */
+    raft_index next_index;  /* first entry of the next request */
     raft_index sent_commit_index; /* commit index in the last request sent */
     /* In RAFT_PEER_PROBE: the append request that tests for a match has been sent. Until the
      * response arrives, heartbeats repeat the test without entries. */

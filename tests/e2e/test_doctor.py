@@ -96,7 +96,7 @@ def test_every_finding_is_documented_and_caused_by_a_test():
         )
     )
     tests = "".join(path.read_text() for path in pathlib.Path(ROOT, "tests").glob("*/test_*.py"))
-    assert codes - set(" ".join(re.findall(r'finds\([^"\n]*"([a-z -]+)"', tests)).split()) == set()
+    assert codes - set(" ".join(re.findall(r'finds\(\s*[^"\n]*\s*"([a-z -]+)"', tests)).split()) == set()
 
 
 def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
@@ -365,9 +365,9 @@ def test_certificates_and_backups(site, tmp_path):
     assert late.reload()[0] == 200
     with reloaded(server, backup={"directory": str(tmp_path / "missing" / "backups")}):
         found = finds(server, "certificate-expiring backup-failed")
-        assert "9 full days left" in found["certificate-expiring"]["Advice"] and found[
-            "backup-failed"
-        ]["Nodes"] == [server.name]
+        # The certificate still has ten days in the second in which it was made.
+        assert re.search(" (9|10) full days left", found["certificate-expiring"]["Advice"])
+        assert found["backup-failed"]["Nodes"] == [server.name]
     late.stop()
     finds(server, "")
 

@@ -3,7 +3,9 @@ use little memory, and must leave nothing behind if the client, the disk or the 
 import base64
 import http.client
 import os
+import pathlib
 import select
+import shutil
 import socket
 import threading
 
@@ -253,30 +255,34 @@ def chunked(server, data):
     return response.status, text
 
 
+def wait_released(server):
+    """Waits until unlinked files take no space on the server's disk. The kernel frees their blocks
+    some time after they are closed, and the server may create a log segment meanwhile."""
+
+    def released():
+        files = pathlib.Path(server.data_dir).rglob("*")
+        linked_bytes = sum(path.stat().st_blocks * 512 for path in files)
+        return shutil.disk_usage(server.data_dir).used - linked_bytes < 256 << 10
+
+    wait_for("the disk space to be released", released, 60)
+
+
 def test_a_full_disk_refuses_snapshots_with_a_reason_and_changes_nothing(one):
     server = one.servers[0]
     with SmallDisk(server, "", 600) as disk:
         one.start()
         fill(server, 20)
         saved = state_of(server)
-        idle = os.statvfs(server.data_dir).f_bavail
         status, _, data = server.request("GET", "/v1/snapshot", timeout=60)
         assert status == 200
         wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
-        # Allow a few blocks for the server's log and other files. Poll, because the kernel frees a
-        # file's blocks some time after it is closed.
-        wait_for(
-            "the disk space to be released",
-            lambda: os.statvfs(server.data_dir).f_bavail >= idle - 64,
-            60,
-        )
+        wait_released(server)
         hint = (
             "no space left for the snapshot: free disk space in %s (" % server.data_dir
         ).encode()
         # 12 MiB holds only part of the state. 30 MiB holds the state but not also its archive.
         for left_mib in (12, 30):
             disk.fill(left_mib << 10)
-            free = os.statvfs(server.data_dir).f_bavail
             status, _, text = server.request("GET", "/v1/snapshot", timeout=60)
             assert status == 500 and text.startswith(hint), text
             wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
@@ -290,11 +296,7 @@ def test_a_full_disk_refuses_snapshots_with_a_reason_and_changes_nothing(one):
             status, text = chunked(server, data)
             assert status == 500 and text.startswith(hint), text
             wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
-            wait_for(
-                "the disk space to be released",
-                lambda: os.statvfs(server.data_dir).f_bavail >= free - 64,
-                60,
-            )
+            wait_released(server)
             assert state_of(server) == saved
             disk.clear()
         assert server.request("PUT", "/v1/snapshot", data, timeout=60)[0] == 200

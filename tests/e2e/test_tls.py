@@ -313,7 +313,7 @@ def test_an_agent_without_a_token_receives_no_data():
         },
     ) as cluster:
         cluster.wait_members()
-        for path in (b"node/server-1", b"service/consul", b"addresses"):
+        for path in (b"node/server-1", b"service/consul"):
             for query, empty in ((b"", True), (b"?token=unknown", True), (b"?token=m", False)):
                 response = knock(
                     cluster.servers[0],

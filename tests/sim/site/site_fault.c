@@ -197,7 +197,7 @@ static void fault_power(void)
 {
     const bool all = one_in(2);
     struct node *first = all ? site.nodes : &site.nodes[pick(0, site.server_count - 1)];
-    const struct node *end = all ? site.databases : first + 1;
+    const struct node *end = all ? site.clients : first + 1;
 
     endure(pick(5 * SECOND, 15 * SECOND));
     for (struct node *node = first; node < end; node++) {

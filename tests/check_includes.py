@@ -231,7 +231,8 @@ MODULES = (
         "cli.h",
         BASE + " raft session server/net server/pki server/regex server/snapshot server/config"
         " server/json server/check server/agent server/state/site_token.h server/consul/snapshot"
-        " server/daemon/preflight.h server/role server/cli/core server/cli/migrate",
+        " server/daemon/preflight.h server/role server/cli/core server/cli/migrate"
+        " server/patroni/keys",
     ),
     ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
 )

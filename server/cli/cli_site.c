@@ -1,24 +1,26 @@
 /* The `site` commands. They write the configuration of a secured site, and contact no agent.
  *
- * A command writes only into directories that it has created, so it cannot overwrite a file. If it
- * fails, it removes everything that it has written. */
+ * A command never overwrites a file. If it fails, it undoes all its changes. The hosts' own
+ * directories are the only record of their roles. */
 
 #include "server/cli/cli_site.h"
 
 #include <arpa/inet.h>
+#include <ctype.h>
+#include <dirent.h>
 #include <errno.h>
 #include <limits.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/base/random.h"
 #include "server/cli/cli.h"
 #include "server/config/hcl.h"
+#include "server/patroni/keys/patroni.h"
 #include "server/pki/pki.h"
-
-#define LOWER_AND_DIGITS "abcdefghijklmnopqrstuvwxyz0123456789"
 
 enum { SITE_FILE_BYTES_MAX = 1024 * 1024, SITE_GOSSIP_KEY_BYTES = 32, SITE_SERVERS_MAX = 7 };
 
@@ -32,8 +34,8 @@ struct site {
     const char *dir;
     struct site_host *hosts;
     size_t host_count, server_count;
-    struct buffer scopes;   /* packed strings */
-    struct buffer services; /* separated by commas */
+    struct buffer scopes, services;          /* packed strings, from the options */
+    char namespace[SITE_NAME_BYTES_MAX + 1]; /* without enclosing slashes */
     struct buffer files[SITE_FILES];
     char key[UUID_TEXT_BYTES + 1];
     struct buffer created; /* the paths that this command has created, each followed by a NUL */
@@ -42,18 +44,46 @@ struct site {
 
 /* --- options --- */
 
+static bool list_has(const struct buffer *list, struct slice name)
+{
+    return strings_contain(strings_from_packed(buffer_slice(list), 0), name);
+}
+
+static bool list_add(struct buffer *list, struct slice name)
+{
+    if (!list_has(list, name)) {
+        strings_pack_add(list, name);
+    }
+    return !list->failed || cli_fail("Out of memory") == 0;
+}
+
 /* Checks that a name begins with a letter or digit, and otherwise has only these and `more`. */
-static bool name_check(const char *what, struct slice name, const char *more)
+static bool name_check(const char *what, struct slice name, const char *more, bool capitals)
 {
     bool good = name.size > 0 && name.size <= SITE_NAME_BYTES_MAX;
 
     for (size_t i = 0; good && i < name.size; i++) {
-        good = strchr(LOWER_AND_DIGITS, name.data[i]) != NULL ||
-               (i > 0 && strchr(more, name.data[i]) != NULL);
+        const unsigned char c = (unsigned char)name.data[i];
+
+        good = islower(c) || isdigit(c) || (capitals && isupper(c)) ||
+               (i > 0 && strchr(more, c) != NULL);
     }
-    return good || cli_fail("Invalid %s \"%.*s\": use 1 to %d lower-case letters, digits or the "
+    return good || cli_fail("Invalid %s \"%.*s\": use 1 to %d %sletters, digits or the "
                             "characters \"%s\", and begin with a letter or digit",
-                            what, (int)name.size, name.data, SITE_NAME_BYTES_MAX, more) == 0;
+                            what, (int)name.size, name.data, SITE_NAME_BYTES_MAX,
+                            capitals ? "" : "lower-case ", more) == 0;
+}
+
+static bool namespace_set(struct site *site, struct slice text)
+{
+    (void)slice_take_prefix(&text, SLICE_LITERAL("/"));
+    while (slice_take_suffix(&text, SLICE_LITERAL("\n")) ||
+           slice_take_suffix(&text, SLICE_LITERAL("/"))) {
+    }
+    return name_check("namespace", text, "-_./", true) &&
+           slice_copy_text(text, site->namespace, sizeof(site->namespace)) &&
+           (strstr(site->namespace, "//") == NULL ||
+            cli_fail("Invalid namespace: remove the double slash") == 0);
 }
 
 static bool address_set(struct site_host *host, struct slice given)
@@ -86,7 +116,7 @@ static struct site_host *host_parse(struct site *site, struct slice text)
         slice_from(text.data, equals == NULL ? text.size : (size_t)(equals - text.data));
     size_t i = 0;
 
-    if (!name_check("host name", name, "-.")) {
+    if (!name_check("host name", name, "-.", false)) {
         return NULL;
     }
     while (i < site->host_count && !slice_equal(name, slice_from_text(site->hosts[i].name))) {
@@ -136,19 +166,40 @@ static bool take_application(struct site *site, struct slice text)
     return host != NULL;
 }
 
-static bool take_scope(struct site *site, struct slice text)
+static bool take_replace(struct site *site, struct slice text)
 {
-    if (!strings_contain(strings_from_packed(buffer_slice(&site->scopes), 0), text)) {
-        strings_pack_add(&site->scopes, text);
+    struct site_host *host = host_parse(site, text);
+
+    if (host != NULL) {
+        host->replace = true;
     }
-    return name_check("scope", text, "-_.");
+    return host != NULL;
 }
 
+static bool take_scope(struct site *site, struct slice text)
+{
+    bool good = name_check("scope", text, "-_.", true) && list_add(&site->scopes, text);
+
+    for (size_t i = 0; good && i < site->host_count; i++) {
+        good = !site->hosts[i].database || list_add(&site->hosts[i].scopes, text);
+    }
+    return good;
+}
+
+/* In a command with both kinds of hosts, only the database hosts get the service. An application
+ * host could otherwise pose as a replica. */
 static bool take_service(struct site *site, struct slice text)
 {
-    buffer_append_text(&site->services, site->services.size > 0 ? "," : "");
-    buffer_append_slice(&site->services, text);
-    return name_check("service name", text, "-_.");
+    bool good = name_check("service name", text, "-_.", false) && list_add(&site->services, text);
+
+    for (size_t i = 0; good && i < site->host_count; i++) {
+        struct site_host *host = &site->hosts[i];
+
+        if (host->database || (host->application && site->scopes.size == 0)) {
+            good = list_add(&host->services, text);
+        }
+    }
+    return good;
 }
 
 /* Calls `take` for each item of an option that can be repeated and holds comma-separated lists. */
@@ -181,12 +232,6 @@ static bool hosts_check(const struct site *site)
             return cli_fail("The server %s needs an address, as in -server %s=10.0.0.1", host->name,
                             host->name) == 0;
         }
-        for (size_t other = 0; host->address[0] != '\0' && other < i; other++) {
-            if (strcmp(host->address, site->hosts[other].address) == 0) {
-                return cli_fail("%s and %s have the same address, %s", site->hosts[other].name,
-                                host->name, host->address) == 0;
-            }
-        }
         databases = databases || host->database;
         services = services || host->database || host->application;
     }
@@ -195,6 +240,11 @@ static bool hosts_check(const struct site *site)
     }
     if (databases != (site->scopes.size > 0)) {
         return cli_fail("Use -database together with -scope, the name of its Patroni cluster") == 0;
+    }
+    if (list_has(&site->services, SLICE_LITERAL("consul")) ||
+        strings_contain_nocase(strings_from_packed(buffer_slice(&site->scopes), 0),
+                               SLICE_LITERAL("consul"))) {
+        return cli_fail("The service \"consul\" belongs to the servers. Choose another name") == 0;
     }
     return services || site->services.size == 0 ||
            cli_fail("-service applies to the hosts of -database and -app, but there are none") == 0;
@@ -218,13 +268,29 @@ static bool site_begin(struct site *site, const struct cli_call *call)
     return option_visit(site, call, "server", take_server) &&
            option_visit(site, call, "database", take_database) &&
            option_visit(site, call, "app", take_application) &&
+           option_visit(site, call, "replace", take_replace) &&
            option_visit(site, call, "scope", take_scope) &&
-           option_visit(site, call, "service", take_service) &&
-           (!(site->scopes.failed || site->services.failed) || cli_fail("Out of memory") == 0) &&
-           hosts_check(site);
+           option_visit(site, call, "service", take_service) && hosts_check(site);
 }
 
-/* Prints the report, or removes what a failed command has created. Returns the exit status. */
+/* Moves the directory of a host between two directories of the site. Sets errno on failure. */
+static bool host_move(const struct site *site, const char *name, const char *from, const char *to)
+{
+    char source[PATH_MAX], target[PATH_MAX];
+
+    errno = ENAMETOOLONG;
+    return snprintf(source, PATH_MAX, "%s/%s/%s", site->dir, from, name) < PATH_MAX &&
+           snprintf(target, PATH_MAX, "%s/%s/%s", site->dir, to, name) < PATH_MAX &&
+           rename(source, target) == 0;
+}
+
+static void host_deinit(struct site_host *host)
+{
+    buffer_deinit(&host->scopes);
+    buffer_deinit(&host->services);
+}
+
+/* Prints the report, or undoes the changes of a failed command. Returns the exit status. */
 static int site_end(struct site *site, bool good)
 {
     if (good) {
@@ -235,6 +301,15 @@ static int site_end(struct site *site, bool good)
 
         end = previous == NULL ? 0 : (size_t)(previous + 1 - site->created.data);
         (void)remove(site->created.data + end); /* A file may not have been created at all. */
+    }
+    for (size_t i = 0; i < site->host_count; i++) {
+        struct site_host *host = &site->hosts[i];
+
+        if (!good && host->moved && !host_move(site, host->name, "replaced", "hosts")) {
+            (void)cli_fail("Cannot move %s/replaced/%s back: %s", site->dir, host->name,
+                           strerror(errno));
+        }
+        host_deinit(host);
     }
     for (size_t i = 0; i < SITE_FILES; i++) {
         buffer_deinit(&site->files[i]);
@@ -286,12 +361,90 @@ static bool file_create(struct site *site, const char *directory, const char *na
     return error == 0 || cli_fail("Cannot write %s: %s", path, strerror(error)) == 0;
 }
 
+/* --- collisions --- */
+
+/* Returns true if Patroni registers the cluster `scope` as `service`, or if memory runs out. */
+static bool scope_has_service(struct slice scope, struct slice service)
+{
+    struct buffer derived = {0};
+
+    patroni_service_name(&derived, scope);
+    const bool same = derived.failed || slice_equal(buffer_slice(&derived), service);
+
+    buffer_deinit(&derived);
+    return same;
+}
+
+/* Checks that `host` can be given `service` without getting a name that belongs to `other`. `scope`
+ * is the cluster for which Patroni registers the service, and is empty for one from -service. */
+static bool service_check(const struct site_host *host, const struct site_host *other,
+                          struct slice service, struct slice scope)
+{
+    struct reader scopes = reader_from(buffer_slice(&other->scopes));
+    bool peers = host->scopes.size == 0 && other->scopes.size == 0;
+
+    for (struct slice existing; strings_next(&scopes, &existing);) {
+        if (!slice_equal(existing, scope) && scope_has_service(existing, service)) {
+            return cli_fail("The service \"%.*s\" belongs to the Patroni cluster %.*s on %s. "
+                            "Choose another name",
+                            (int)service.size, service.data, (int)existing.size, existing.data,
+                            other->name) == 0;
+        }
+        peers = peers || list_has(&host->scopes, existing);
+    }
+    if (list_has(&other->services, service) && (scope.size > 0 || !peers)) {
+        return cli_fail("%s already has the service \"%.*s\", and %s would use it for another "
+                        "purpose or Patroni cluster. Choose another name",
+                        other->name, (int)service.size, service.data, host->name) == 0;
+    }
+    return true;
+}
+
+/* Checks the addresses, scopes and services that this command gives out against one host. */
+static bool collisions_check(const struct site *site, const struct site_host *other)
+{
+    struct buffer service = {0};
+    struct slice name;
+    bool good = true;
+
+    for (size_t i = 0; good && i < site->host_count; i++) {
+        const struct site_host *host = &site->hosts[i];
+        struct reader scopes = reader_from(buffer_slice(&site->scopes));
+        struct reader services = reader_from(buffer_slice(&site->services));
+
+        if (host->address[0] != '\0' && strcmp(host->address, other->address) == 0 &&
+            strcmp(host->name, other->name) != 0) {
+            good = cli_fail("%s and %s have the same address, %s", other->name, host->name,
+                            host->address) == 0;
+        }
+        while (good && strings_next(&scopes, &name)) {
+            buffer_clear(&service);
+            patroni_service_name(&service, name);
+            good = !host->database || service_check(host, other, buffer_slice(&service), name);
+        }
+        while (good && strings_next(&services, &name)) {
+            good =
+                !list_has(&host->services, name) || service_check(host, other, name, SLICE_EMPTY);
+        }
+    }
+    buffer_deinit(&service);
+    return good;
+}
+
 /* --- hosts --- */
 
 static bool token_issue(const struct site *site, enum site_role role, const char *node,
                         struct slice names, struct site_token *out)
 {
-    const struct site_grant grant = {.role = role, .node = slice_from_text(node), .names = names};
+    char prefix[sizeof(site->namespace) + 1] = "";
+
+    if (role != SITE_HOST && strcmp(site->namespace, SITE_DEFAULT_NAMESPACE) != 0) {
+        (void)snprintf(prefix, sizeof(prefix), "%s/", site->namespace);
+    }
+    const struct site_grant grant = {.role = role,
+                                     .node = slice_from_text(node),
+                                     .names = names,
+                                     .key_prefix = slice_from_text(prefix)};
     uint8_t nonce[SITE_TOKEN_NONCE_BYTES];
 
     random_bytes(nonce, sizeof(nonce));
@@ -301,11 +454,26 @@ static bool token_issue(const struct site *site, enum site_role role, const char
                     node) == 0;
 }
 
+/* Writes PgBouncer's configuration for a cluster, unless the site already has it. */
+static bool pgbouncer_write(struct site *site, struct slice scope)
+{
+    char name[sizeof("pgbouncer-.ini") + SITE_NAME_BYTES_MAX], path[PATH_MAX];
+    struct buffer text = {0};
+
+    (void)snprintf(name, sizeof(name), "pgbouncer-%.*s.ini", (int)scope.size, scope.data);
+    site_put_pgbouncer(&text, scope);
+    const bool good = path_join(path, site->dir, name) &&
+                      (access(path, F_OK) == 0 || file_create(site, site->dir, name, &text));
+
+    buffer_deinit(&text);
+    return good;
+}
+
 /* Writes the settings of each Patroni instance on a host, and appends their token IDs to `ids`. */
 static bool host_write_patroni(struct site *site, const struct site_host *host,
                                const char *directory, struct buffer *ids)
 {
-    struct reader scopes = reader_from(buffer_slice(&site->scopes));
+    struct reader scopes = reader_from(buffer_slice(&host->scopes));
     struct buffer text = {0};
     struct site_token token;
     struct slice scope;
@@ -318,33 +486,44 @@ static bool host_write_patroni(struct site *site, const struct site_host *host,
         good = token_issue(site, SITE_PATRONI, host->name, scope, &token);
         if (good) {
             buffer_clear(&text);
-            site_put_patroni(&text, host, scope, &token);
+            site_put_patroni(&text, host, site->namespace, scope, &token);
             buffer_printf(ids, "%s\n", token.accessor);
             buffer_printf(&site->report, "\n%.*s\n", (int)text.size, buffer_slice(&text).data);
-            good = file_create(site, directory, name, &text);
+            good = file_create(site, directory, name, &text) && pgbouncer_write(site, scope);
         }
     }
     buffer_deinit(&text);
     return good;
 }
 
-static bool host_write(struct site *site, const struct site_host *host, const char *hosts,
-                       bool alone)
+static bool host_token_issue(const struct site *site, const struct site_host *host,
+                             struct site_token *out)
 {
-    const bool registers = host->database || host->application;
+    struct reader services = reader_from(buffer_slice(&host->services));
+    struct buffer names = {0};
+
+    for (struct slice name; strings_next(&services, &name);) {
+        buffer_printf(&names, "%s%.*s", names.size > 0 ? "," : "", (int)name.size, name.data);
+    }
+    const bool good = (!names.failed || cli_fail("Out of memory") == 0) &&
+                      token_issue(site, SITE_HOST, host->name, buffer_slice(&names), out);
+
+    buffer_deinit(&names);
+    return good;
+}
+
+static bool host_write(struct site *site, const struct site_host *host, const char *hosts)
+{
     struct buffer text = {0}, ids = {0};
     struct site_token token;
     char directory[PATH_MAX];
 
-    if (!path_join(directory, hosts, host->name) ||
-        !token_issue(site, SITE_HOST, host->name,
-                     registers ? buffer_slice(&site->services) : SLICE_EMPTY, &token) ||
+    if (!path_join(directory, hosts, host->name) || !host_token_issue(site, host, &token) ||
         !directory_create(site, directory,
-                          "To give this host new tokens, move that directory away first.")) {
+                          "To give that host new tokens or more roles, name it in -replace.")) {
         return false;
     }
-    site_put_host(&text, host, &token, buffer_slice(&site->files[FILE_COMMON]),
-                  alone && host->server);
+    site_put_host(&text, host, &token, buffer_slice(&site->files[FILE_COMMON]));
     buffer_printf(&ids, "%s\n", token.accessor);
     buffer_printf(&site->report, "==> Wrote %s\n", directory);
     bool good = file_create(site, directory, "host.hcl", &text);
@@ -352,14 +531,14 @@ static bool host_write(struct site *site, const struct site_host *host, const ch
     for (size_t i = 0; good && i < (host->server ? SITE_FILES : FILE_SERVER); i++) {
         good = file_create(site, directory, file_names[i], &site->files[i]);
     }
-    good = good && (!host->database || host_write_patroni(site, host, directory, &ids)) &&
+    good = good && host_write_patroni(site, host, directory, &ids) &&
            file_create(site, directory, "token-ids", &ids) && directory_sync(directory);
     buffer_deinit(&text);
     buffer_deinit(&ids);
     return good;
 }
 
-static bool hosts_write(struct site *site, bool creates)
+static bool hosts_write(struct site *site)
 {
     char hosts[PATH_MAX];
     struct stat status;
@@ -367,7 +546,7 @@ static bool hosts_write(struct site *site, bool creates)
                 (stat(hosts, &status) == 0 || directory_create(site, hosts, ""));
 
     for (size_t i = 0; good && i < site->host_count; i++) {
-        good = host_write(site, &site->hosts[i], hosts, creates && site->server_count == 1);
+        good = collisions_check(site, &site->hosts[i]) && host_write(site, &site->hosts[i], hosts);
     }
     buffer_append_text(&site->report, "Install the files of each directory on its host, and start "
                                       "the agent there. See docs/how-to/deploy.md.\n");
@@ -397,7 +576,7 @@ static bool settings_check(const struct site_settings *settings)
                         "%zu",
                         settings->server_count) == 0;
     }
-    return name_check("datacenter", slice_from_text(settings->datacenter), "-_") &&
+    return name_check("datacenter", slice_from_text(settings->datacenter), "-_", false) &&
            setting_check_path("config-dir", settings->config_dir) &&
            setting_check_path("data-dir", settings->data_dir);
 }
@@ -410,6 +589,21 @@ static bool secret_write(struct site *site, const char *name, const char *secret
     const bool good = file_create(site, site->dir, name, &line);
 
     buffer_deinit(&line);
+    return good;
+}
+
+/* Writes the configuration of the other programs, which has no secrets. */
+static bool recipes_write(struct site *site, const struct site_settings *settings)
+{
+    struct buffer dnsmasq = {0}, prometheus = {0};
+
+    site_put_dnsmasq(&dnsmasq);
+    site_put_prometheus(&prometheus, settings);
+    const bool good = file_create(site, site->dir, "dnsmasq.conf", &dnsmasq) &&
+                      file_create(site, site->dir, "prometheus.yml", &prometheus);
+
+    buffer_deinit(&dnsmasq);
+    buffer_deinit(&prometheus);
     return good;
 }
 
@@ -436,7 +630,9 @@ static bool site_write(struct site *site, const struct site_settings *settings)
     buffer_printf(&site->report,
                   "==> Created %s. It holds all secrets of the site, so keep it in a safe place.\n",
                   site->dir);
-    return good && secret_write(site, "management.token", settings->management) &&
+    return good && recipes_write(site, settings) &&
+           secret_write(site, "namespace", site->namespace) &&
+           secret_write(site, "management.token", settings->management) &&
            token_issue(site, SITE_OPERATOR, "", SLICE_EMPTY, &operator) &&
            secret_write(site, "operator.token", operator.secret) &&
            token_issue(site, SITE_MONITORING, "", SLICE_EMPTY, &monitoring) &&
@@ -449,9 +645,12 @@ static int site_create(const struct cli_call *call)
     char management[UUID_TEXT_BYTES + 1], gossip_key[SITE_GOSSIP_KEY_BYTES];
     struct site site = {0};
 
-    if (!site_begin(&site, call)) {
+    if (!site_begin(&site, call) ||
+        !namespace_set(&site,
+                       slice_from_text(option_or(call, "namespace", SITE_DEFAULT_NAMESPACE)))) {
         return site_end(&site, false);
     }
+    site.hosts[0].alone = site.server_count == 1; /* The servers come first. */
     uuid_format(&drawn[0], management);
     uuid_format(&drawn[1], site.key);
     random_bytes(gossip_key, sizeof(gossip_key));
@@ -467,7 +666,7 @@ static int site_create(const struct cli_call *call)
         .server_count = site.server_count};
 
     return site_end(&site, settings_check(&settings) && site_write(&site, &settings) &&
-                               hosts_write(&site, true));
+                               hosts_write(&site));
 }
 
 /* --- site add --- */
@@ -508,12 +707,157 @@ static bool site_find_key(struct site *site)
            cli_fail("Cannot use %s/%s: %s", site->dir, file_names[FILE_SERVER], err.text) == 0;
 }
 
+/* The directory of a site from version 0.5.0 has no file for the namespace. */
+static bool namespace_read(struct site *site)
+{
+    struct buffer text = {0};
+    char path[PATH_MAX];
+
+    if (!path_join(path, site->dir, "namespace")) {
+        return false;
+    }
+    const int error = file_read(path, SITE_FILE_BYTES_MAX, &text);
+
+    if (error == ENOENT) {
+        buffer_append_text(&text, SITE_DEFAULT_NAMESPACE);
+    }
+    const bool good = (error == 0 || error == ENOENT ||
+                       cli_fail("Cannot read %s: %s", path, strerror(error)) == 0) &&
+                      namespace_set(site, buffer_slice(&text));
+
+    buffer_deinit(&text);
+    return good;
+}
+
+/* Adds the services in the host.hcl at `path` to `host`, and the address if `host` has none. */
+static bool host_read_settings(struct site_host *host, const char *path)
+{
+    struct buffer text = {0};
+    struct errmsg err;
+    const int error = file_read(path, SITE_FILE_BYTES_MAX, &text);
+    json_t *root = error == 0 ? hcl_parse(buffer_slice(&text), &err) : NULL;
+    const json_t *tokens = json_object_get(json_object_get(root, "acl"), "tokens");
+    const struct slice address = json_get_slice(root, "bind_addr");
+    char services[256], *rest = services;
+    bool good = root != NULL ||
+                cli_fail("Cannot read %s: %s", path, error != 0 ? strerror(error) : err.text) == 0;
+
+    if (host->address[0] == '\0' && !slice_starts_with(address, SLICE_LITERAL("{{"))) {
+        (void)slice_copy_text(address, host->address, sizeof(host->address));
+    }
+    host->alone = json_integer_value(json_object_get(root, "bootstrap_expect")) == 1;
+    if (sscanf(json_get_text(tokens, "agent"), "site:host:%*[^:]:%255[^:]", services) == 1) {
+        while (good && rest != NULL) {
+            good = list_add(&host->services, slice_from_text(strsep(&rest, ",")));
+        }
+    }
+    json_decref(root);
+    buffer_deinit(&text);
+    return good;
+}
+
+/* Adds the roles that a host's directory in `hosts` records to `host`. */
+static bool host_read(struct site_host *host, const char *hosts)
+{
+    char directory[PATH_MAX], path[PATH_MAX];
+
+    if (!path_join(directory, hosts, host->name) || !path_join(path, directory, "host.hcl")) {
+        return false;
+    }
+    DIR *files = opendir(directory);
+    bool good = true;
+
+    if (files == NULL) {
+        return (errno == ENOTDIR && !host->replace) ||
+               cli_fail("Cannot read %s: %s", directory, strerror(errno)) == 0;
+    }
+    for (const struct dirent *file; good && (file = readdir(files)) != NULL;) {
+        struct slice name = slice_from_text(file->d_name);
+
+        host->server |= strcmp(file->d_name, file_names[FILE_SERVER]) == 0;
+        if (slice_take_prefix(&name, SLICE_LITERAL("patroni-")) &&
+            slice_take_suffix(&name, SLICE_LITERAL(".yml"))) {
+            good = name_check("scope", name, "-_.", true) && list_add(&host->scopes, name);
+        }
+    }
+    (void)closedir(files);
+    return good && host_read_settings(host, path);
+}
+
+/* Takes over the roles of a host from -replace, and moves its old directory away. */
+static bool host_replace(struct site *site, struct site_host *host, const char *hosts)
+{
+    char replaced[PATH_MAX];
+
+    if (!host_read(host, hosts) || !path_join(replaced, site->dir, "replaced")) {
+        return false;
+    }
+    site->server_count += host->server;
+    (void)mkdir(replaced, 0700); /* If it is still missing, the move fails. */
+    host->moved = host_move(site, host->name, "hosts", "replaced");
+    if (!host->moved) {
+        return cli_fail("Cannot move the old files to %s/%s: %s. If that directory exists, revoke "
+                        "its tokens and delete it",
+                        replaced, host->name, strerror(errno)) == 0;
+    }
+    buffer_printf(&site->report,
+                  "==> Moved the old files to %s/%s. Their tokens are still valid.\n", replaced,
+                  host->name);
+    return directory_sync(replaced);
+}
+
+/* Compares the hosts of this command with those that the site already has. */
+static bool hosts_read(struct site *site)
+{
+    char hosts[PATH_MAX];
+    bool good = path_join(hosts, site->dir, "hosts");
+
+    for (size_t i = 0; good && i < site->host_count; i++) {
+        good = !site->hosts[i].replace || host_replace(site, &site->hosts[i], hosts);
+    }
+    DIR *entries = opendir(hosts);
+
+    if (entries == NULL) {
+        return good &&
+               (errno == ENOENT || cli_fail("Cannot read %s: %s", hosts, strerror(errno)) == 0);
+    }
+    for (const struct dirent *entry; good && (entry = readdir(entries)) != NULL;) {
+        struct site_host other = {0};
+
+        if (entry->d_name[0] != '.' &&
+            slice_copy_text(slice_from_text(entry->d_name), other.name, sizeof(other.name))) {
+            good = host_read(&other, hosts) && collisions_check(site, &other);
+        }
+        host_deinit(&other);
+    }
+    (void)closedir(entries);
+    return good;
+}
+
+/* Recognizes a server whose directory has been moved away by its address in retry_join. With the
+ * files of a client agent, that host could not start. */
+static bool clients_check(const struct site *site)
+{
+    for (size_t i = 0; i < site->host_count; i++) {
+        const struct site_host *host = &site->hosts[i];
+
+        if (!host->server &&
+            site_lists_address(buffer_slice(&site->files[FILE_COMMON]), host->address)) {
+            return cli_fail("%s/site.hcl lists %s as a server. Name %s in -server too, or remove "
+                            "the address from retry_join",
+                            site->dir, host->address, host->name) == 0;
+        }
+    }
+    return true;
+}
+
 static int site_add(const struct cli_call *call)
 {
     struct site site = {0};
 
-    return site_end(&site, site_begin(&site, call) && site_read(&site) && site_find_key(&site) &&
-                               hosts_write(&site, false));
+    return site_end(&site, site_begin(&site, call) && hosts_read(&site) && site_read(&site) &&
+                               site_find_key(&site) && namespace_read(&site) &&
+                               clients_check(&site) && hosts_write(&site));
 }
 
 /* clang-format off */
@@ -523,13 +867,18 @@ static int site_add(const struct cli_call *call)
     {"database", CLI_TEXT, "name[=ip],...", "Hosts that run Patroni. A server can also be one."}, \
     {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
     {"app", CLI_TEXT, "name[=ip],...", "Application hosts, which only look up names."}, \
-    {"service", CLI_TEXT, "name,...", "Services that the database and application hosts of this command may define in files."}
+    {"service", CLI_TEXT, "name,...", "Services that the database hosts of this command, or else its application hosts, may define in files."}
 /* clang-format on */
 
-static const struct cli_option add_options[] = {HOST_OPTIONS, {0}};
+static const struct cli_option add_options[] = {
+    HOST_OPTIONS,
+    {"replace", CLI_TEXT, "name[=ip],...",
+     "Existing hosts that get new files and tokens. They keep their roles."},
+    {0}};
 static const struct cli_option create_options[] = {
     HOST_OPTIONS,
     {"datacenter", CLI_TEXT, "name", "Name of the datacenter. Default: dc1."},
+    {"namespace", CLI_TEXT, "path", "Patroni's namespace. Default: /service/."},
     {"config-dir", CLI_TEXT, "path",
      "Where the files will be installed on the hosts. Default: /etc/proconsul.d."},
     {"data-dir", CLI_TEXT, "path", "Data directory on the hosts. Default: /var/lib/proconsul."},

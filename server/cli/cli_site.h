@@ -19,7 +19,11 @@ enum {
 struct site_host {
     char name[SITE_NAME_BYTES_MAX + 1];
     char address[INET6_ADDRSTRLEN]; /* empty if the agent chooses its address */
-    bool server, database, application;
+    bool server;
+    bool alone; /* The site was created with this host as its only server. */
+    bool database, application, replace; /* which options of this command name the host */
+    bool moved;                          /* Its old directory has been moved to "replaced". */
+    struct buffer scopes, services;      /* packed strings */
 };
 
 /* The choices that are made once for a site. */
@@ -35,12 +39,19 @@ struct site_settings {
 void site_put_common(struct buffer *out, const struct site_settings *settings);
 /* Appends server.hcl, the settings of all servers. */
 void site_put_server(struct buffer *out, const struct site_settings *settings);
-/* Appends host.hcl, the settings of one host. `common` is the text of site.hcl. Set `alone` for the
- * only server of a new site. */
+/* Returns true if `common`, the text of site.hcl, has `address` in the form used in retry_join. */
+bool site_lists_address(struct slice common, const char *address);
+/* Appends host.hcl, the settings of one host. `common` is the text of site.hcl. */
 void site_put_host(struct buffer *out, const struct site_host *host, const struct site_token *token,
-                   struct slice common, bool alone);
+                   struct slice common);
 /* Appends the settings of one Patroni instance, in YAML. */
-void site_put_patroni(struct buffer *out, const struct site_host *host, struct slice scope,
-                      const struct site_token *token);
+void site_put_patroni(struct buffer *out, const struct site_host *host, const char *namespace,
+                      struct slice scope, const struct site_token *token);
+/* Appends the configuration of a PgBouncer that connects to the primary of `scope`. */
+void site_put_pgbouncer(struct buffer *out, struct slice scope);
+/* Appends the configuration of a dnsmasq that forwards the domain to the local agent. */
+void site_put_dnsmasq(struct buffer *out);
+/* Appends the configuration of a Prometheus that monitors the servers. */
+void site_put_prometheus(struct buffer *out, const struct site_settings *settings);
 
 #endif

@@ -128,8 +128,9 @@ bool site_token_sign(struct slice key, const struct site_grant *grant,
     }
     const int size =
         snprintf(out->secret, sizeof(out->secret),
-                 SITE_PREFIX "%s:%.*s:%.*s:%s:", role_names[grant->role], (int)grant->node.size,
-                 grant->node.data, (int)grant->names.size, grant->names.data, out->accessor);
+                 SITE_PREFIX "%s:%.*s:%.*s%.*s:%s:", role_names[grant->role], (int)grant->node.size,
+                 grant->node.data, (int)grant->key_prefix.size, grant->key_prefix.data,
+                 (int)grant->names.size, grant->names.data, out->accessor);
 
     return size > 0 && size <= ACL_SECRET_BYTES_MAX - SIGNATURE_DIGITS &&
            signature_of(key, slice_from(out->secret, (size_t)size), out->secret + size);
@@ -195,7 +196,11 @@ int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_rec
                                  .name = secret,
                                  .description = description,
                                  .local = true};
-    *grant = (struct site_grant){.role = role, .node = node, .names = names};
+    *grant = (struct site_grant){.role = role, .node = node, .names = names, .key_prefix = names};
+    while (memchr(grant->names.data, '/', grant->names.size) != NULL) {
+        (void)field_take(&grant->names, '/');
+    }
+    grant->key_prefix.size -= grant->names.size;
     return STORE_OK;
 }
 
@@ -216,11 +221,20 @@ static void put_host(struct buffer *out, const struct site_grant *grant)
     }
 }
 
+static struct slice key_prefix_of(const struct site_grant *grant)
+{
+    if (grant->key_prefix.size == 0) {
+        return SLICE_LITERAL(SITE_DEFAULT_NAMESPACE "/");
+    }
+    return grant->key_prefix;
+}
+
 static void put_patroni(struct buffer *out, const struct site_grant *grant)
 {
     struct buffer keys = {0}, service = {0};
 
-    buffer_printf(&keys, "service/%.*s/", (int)grant->names.size, grant->names.data);
+    buffer_append_slice(&keys, key_prefix_of(grant));
+    buffer_printf(&keys, "%.*s/", (int)grant->names.size, grant->names.data);
     patroni_service_name(&service, grant->names);
     permissions_put_rule(out, RESOURCE_KEY, buffer_slice(&keys), true, ACCESS_WRITE);
     permissions_put_rule(out, RESOURCE_SERVICE, buffer_slice(&service), false, ACCESS_WRITE);
@@ -230,14 +244,14 @@ static void put_patroni(struct buffer *out, const struct site_grant *grant)
     buffer_deinit(&service);
 }
 
-static void put_site(struct buffer *out, enum caller_access access)
+static void put_site(struct buffer *out, const struct site_grant *grant, enum caller_access access)
 {
     put_all(out, RESOURCE_AGENT, access);
     put_all(out, RESOURCE_NODE, access);
     put_all(out, RESOURCE_OPERATOR, access);
     put_all(out, RESOURCE_SERVICE, access);
     put_all(out, RESOURCE_SESSION, access);
-    permissions_put_rule(out, RESOURCE_KEY, SLICE_LITERAL("service/"), true, access);
+    permissions_put_rule(out, RESOURCE_KEY, key_prefix_of(grant), true, access);
 }
 
 void site_token_put_rules(struct buffer *out, const struct site_grant *grant)
@@ -250,11 +264,11 @@ void site_token_put_rules(struct buffer *out, const struct site_grant *grant)
         put_patroni(out, grant);
         break;
     case SITE_OPERATOR:
-        put_site(out, ACCESS_WRITE);
+        put_site(out, grant, ACCESS_WRITE);
         put_all(out, RESOURCE_KEYRING, ACCESS_WRITE);
         break;
     case SITE_MONITORING:
-        put_site(out, ACCESS_READ);
+        put_site(out, grant, ACCESS_READ);
         break;
     case SITE_ROLES:
         break;

@@ -6,6 +6,8 @@
  *
  *     site:ROLE:NODE:NAMES:ACCESSOR:SIGNATURE
  *
+ * NAMES begins with "NAMESPACE/" if Patroni does not use its default namespace.
+ *
  * The servers store only the key, so a site token also works after the restore of a snapshot that
  * is older than the token. The key is the secret of an ordinary token without permissions. It is
  * part of the replicated state, so that all servers accept the same tokens whatever their
@@ -17,6 +19,8 @@
 
 enum { SITE_TOKEN_NONCE_BYTES = 6 }; /* Number of random bytes in an accessor ID. */
 
+#define SITE_DEFAULT_NAMESPACE "service"
+
 enum site_role { SITE_HOST, SITE_PATRONI, SITE_OPERATOR, SITE_MONITORING, SITE_ROLES };
 
 /* What a site token permits. The slices are borrowed and must not contain a colon. */
@@ -26,6 +30,8 @@ struct site_grant {
     /* For SITE_HOST, the services that it may register, separated by commas. For SITE_PATRONI, the
      * scope of its cluster. */
     struct slice names;
+    /* Patroni's namespace with a final slash, or empty for the default namespace. */
+    struct slice key_prefix;
 };
 
 /* A site token's secret and accessor ID, as C strings. */

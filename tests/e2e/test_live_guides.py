@@ -58,9 +58,7 @@ def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
         site.app.run(
             guide("security", "rotate-key", **keys) + guide("security", "update-key", **keys)
         )
-        site.app.run(
-            guide("security", "reissue", **{"db-11": primary.name, "10.0.0.11": primary.address})
-        )
+        site.app.run(guide("security", "reissue", **{"db-11": primary.name}))
         site.copy_files(primary)
         registrations = primary.patroni_log().count("Register service")
         primary.run("cd files\n" + guide("security", "reinstall"))
@@ -69,7 +67,7 @@ def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
             lambda: primary.patroni_log().count("Register service") > registrations,
             60,
         )
-        site.revoke(primary.name + ".old")
+        site.revoke("site/replaced/" + primary.name)
 
 
 def test_add_and_remove_a_server(site):

@@ -27,6 +27,11 @@ def site(directory, *arguments):
     )
 
 
+def succeed(directory, arguments):
+    done = site(directory, *arguments.split())
+    assert done.returncode == 0, done.stderr
+
+
 def tree(directory):
     return {
         str(path.relative_to(directory)): path.is_file() and path.read_text()
@@ -100,14 +105,74 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
         ("add -app a -scope main", "together with -scope"),
         ("add -database db1 -scope a/b", "Invalid scope"),
         ("add -server s4=10.0.0.4 -service web", "-service applies to"),
+        ("add -app a=10.0.0.11", "db and a have the same address"),
+        ("add -replace db=10.0.0.1", "s1 and db have the same address"),
+        ("add -app a -service pg-main", "belongs to the Patroni cluster pg_main on db"),
+        ("add -database a -scope pg-main", "belongs to the Patroni cluster pg_main on db"),
+        ("add -database a -scope PG_main", "belongs to the Patroni cluster pg_main on db"),
+        ("add -replace db -database db -scope pg.main", "belongs to the Patroni cluster pg_main"),
+        ("add -app a -service pool", 'db already has the service "pool"'),
+        ("add -database a -scope other -service pool", 'db already has the service "pool"'),
+        ("add -database a -scope Pool,pg_main", 'db already has the service "pool"'),
+        ("add -app a -service consul", "belongs to the servers"),
+        ("add -database a -scope Consul", "belongs to the servers"),
+        ("add -replace s1,missing", "Cannot read site/hosts/missing"),
+        ("add -replace s1,s3", "revoke its tokens and delete it"),
+        ("add -replace s1 -app a,s2", "name it in -replace"),
+        ("create -dir new -server s=10.0.0.1 -database s -scope a.b,a_b", "belongs to the Patroni"),
+        ("create -dir new -server s=10.0.0.1 -database s -scope a -service a", "already has"),
+        ("create -dir new -server s=10.0.0.1 -namespace /", "Invalid namespace"),
+        ("create -dir new -server s=10.0.0.1 -namespace a:b", "Invalid namespace"),
+        ("create -dir new -server s=10.0.0.1 -namespace a//b", "Invalid namespace"),
     ],
 )
 def test_a_command_that_fails_changes_nothing(tmp_path, arguments, message):
-    assert site(tmp_path, "create", "-server", SERVERS).returncode == 0
+    succeed(
+        tmp_path, f"create -server {SERVERS} -database db=10.0.0.11 -scope pg_main -service pool"
+    )
+    succeed(tmp_path, "add -replace s3")
     before = tree(tmp_path)
     done = site(tmp_path, *arguments.split())
     assert (done.returncode, done.stdout) == (1, "") and message in done.stderr
     assert tree(tmp_path) == before
+
+
+def test_only_hosts_of_one_cluster_or_of_none_share_a_service(tmp_path):
+    succeed(tmp_path, f"create -server {SERVERS} -database s1 -scope main -service pool -app a")
+    succeed(tmp_path, "add -database db -scope main -service pool")
+    succeed(tmp_path, "add -app b -service web")
+    succeed(tmp_path, "add -app c -service web")
+    services = dict(re.findall(r"site:host:(\w+):(\w+):", str(tree(tmp_path))))
+    assert services == {"s1": "pool", "db": "pool", "b": "web", "c": "web"}
+
+
+@pytest.mark.parametrize("servers", [SERVERS, "s1=fd00::1"])
+def test_a_host_keeps_its_roles_when_it_gets_new_tokens_and_another_cluster(tmp_path, servers):
+    def unsigned(text):
+        return re.sub("[0-9a-f-]{36}:[0-9a-f]{32}", "", text)
+
+    succeed(
+        tmp_path, f"create -server {servers} -database s1 -scope Main -service a,b -namespace pg"
+    )
+    old = tree(tmp_path / "site/hosts/s1")
+    succeed(tmp_path, "add -replace s1 -database s1 -scope second")
+    new = tree(tmp_path / "site/hosts/s1")
+    assert tree(tmp_path / "site/replaced/s1") == old
+    assert not set(old.pop("token-ids").split()) & set(new.pop("token-ids").split())
+    assert set(new) == {*old, "patroni-second.yml"}
+    for name, text in old.items():
+        assert unsigned(new[name]) == unsigned(text)
+    assert "host=master.main.service" in (tmp_path / "site/pgbouncer-Main.ini").read_text()
+    assert "host=master.second.service" in (tmp_path / "site/pgbouncer-second.ini").read_text()
+
+
+@pytest.mark.parametrize("host", ["s1=10.0.0.1", "s1=fd00::1"])
+def test_a_server_whose_directory_is_gone_does_not_become_a_client(tmp_path, host):
+    succeed(tmp_path, "create -server " + host)
+    (tmp_path / "site/hosts/s1").rename(tmp_path / "s1.old")
+    assert "as a server" in site(tmp_path, "add", "-database", host, "-scope", "main").stderr
+    (tmp_path / "site/namespace").unlink()  # Version 0.5.0 did not write this file.
+    succeed(tmp_path, f"add -server {host} -database s1 -scope main")
 
 
 class SiteServer(Server):
@@ -228,6 +293,16 @@ def test_a_hosts_tokens_change_only_its_node_and_its_cluster(server):
             for name, token in tokens.items()
             if server.request(method, path, body, token=token)[0] == 200
         } == expected, request
+
+
+def test_patronis_token_covers_its_scope_in_the_sites_namespace(server):
+    directory = pathlib.Path(server.cluster.dir)
+    succeed(directory, f"create -dir nested -server {SERVERS} -namespace /pg/Prod/")
+    (directory / "nested/server.hcl").write_text((directory / "site/server.hcl").read_text())
+    _, token, _ = add_database(server, "db5", "Main", directory="nested")
+    for prefix in ("pg/Prod/Main", "pg/Prod/main", "pg/Prod", "service/Main"):
+        status = server.request("PUT", f"/v1/kv/{prefix}/config", "{}", token=token)[0]
+        assert status == (200 if prefix == "pg/Prod/Main" else 403), prefix
 
 
 def test_an_altered_or_foreign_token_is_unknown(server):

@@ -42,7 +42,8 @@ static void fuzz_secret(struct slice secret, const struct site_token *valid)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    const struct site_grant grant = {SITE_HOST, SLICE_LITERAL("db1"), SLICE_LITERAL("a,b")};
+    const struct site_grant grant = {SITE_HOST, SLICE_LITERAL("db1"), SLICE_LITERAL("a,b"),
+                                     SLICE_EMPTY};
     struct site_token valid;
 
     if (!site_token_sign(KEY, &grant, (const uint8_t *)"nonce", &valid)) {

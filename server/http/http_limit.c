@@ -10,6 +10,9 @@
 
 bool http_is_local(struct slice path)
 {
+    if (slice_equal(path, SLICE_LITERAL("/v1/agent/connect/ca/roots"))) {
+        return false; /* The CAs are part of the replicated state. */
+    }
     return slice_starts_with(path, SLICE_LITERAL("/v1/agent/")) ||
            slice_equal(path, SLICE_LITERAL("/v1/event/list"));
 }

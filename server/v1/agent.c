@@ -570,7 +570,6 @@ const struct http_route v1_routes_agent[] = {
     {"/v1/agent/token/", PUT, RESOURCE_AGENT, .check = v1_acl_enabled, .handler = agent_token},
     {"/v1/agent/connect/authorize", HTTP_METHOD_POST, "OPTIONS,POST", RESOURCE_SERVICE,
      .handler = agent_no_connect},
-    {"/v1/agent/connect/ca/roots", GET, RESOURCE_SERVICE, .handler = agent_no_connect},
     {"/v1/agent/connect/ca/leaf/", GET, RESOURCE_SERVICE, .handler = agent_no_connect},
     {"/v1/agent/services", GET, RESOURCE_SERVICE, HTTP_AUTHZ_NAMES, .handler = v1_agent_services},
     {"/v1/agent/service/", GET, RESOURCE_SERVICE, HTTP_AUTHZ_NAMES, .exists = agent_is_registered,

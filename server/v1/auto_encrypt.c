@@ -202,7 +202,21 @@ static void auto_encrypt_sign(struct http_request *request)
     pki_request_deinit(&csr);
 }
 
+/* Consul enables Connect implicitly for auto_encrypt, and serves the CAs without a token. */
+static void connect_roots(struct http_request *request)
+{
+    if (v1_of(request)->config->auto_encrypt.allow_tls) {
+        auto_encrypt_roots(request);
+    } else {
+        http_reply_error(request, 500, "Connect must be enabled in order to use this endpoint");
+    }
+}
+
 const struct http_route v1_routes_auto_encrypt[] = {
+    {"/v1/connect/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = connect_roots},
+    {"/v1/agent/connect/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = connect_roots},
     {"/v1/internal/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = auto_encrypt_roots, .agents_only = true},
     {"/v1/internal/ca/sign/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,

@@ -73,7 +73,6 @@ enum {
 const struct http_route v1_routes_misc[] = {
     {"/debug/pprof/", GET, "OPTIONS,GET", RESOURCE_OPERATOR, HTTP_AUTHZ_ALL,
      .handler = misc_profile},
-    MISSING("/v1/connect/ca/roots"),
     MISSING("/v1/connect/ca/configuration"),
     MISSING("/v1/connect/intentions"),
     MISSING("/v1/connect/intentions/"),

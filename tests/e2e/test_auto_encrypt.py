@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from cluster import BINARY, PATIENT, SERVER_PORT, Cluster, wait_for
+from cluster import BINARY, PATIENT, SERVER_PORT, Cluster, blocks, wait_for
 from wire import Refused, archive, rpc, vector
 
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
@@ -280,6 +280,27 @@ def test_a_restore_adds_the_snapshots_ca_and_keeps_the_clusters_own(files):
             == 200
         )
         assert all(is_trusted(second, pem) for pem in (before, after, own))
+
+
+def test_a_client_without_a_token_can_verify_an_agents_https_port(cluster, tmp_path):
+    agent = cluster.start_agent(
+        {
+            "cert_file": None,
+            "key_file": None,
+            "auto_encrypt": {"tls": True},
+            "ports": {"https": 8501},
+            "acl": {"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER}},
+        }
+    )
+    wait_for("a certificate", lambda: "received a certificate" in agent.log(), 60)
+    for host in (agent, cluster.servers[0]):
+        script = blocks("how-to/security.md")["agent-ca"].replace("127.0.0.1", host.address)
+        for variant in (script, script.replace("/v1/agent/", "/v1/")):
+            subprocess.run(["sh", "-ec", variant], cwd=tmp_path, check=True, timeout=60)
+            context = ssl.create_default_context(cafile=tmp_path / "agent-ca.pem")
+            with socket.create_connection((agent.address, 8501), 20) as plain:
+                context.wrap_socket(plain, server_hostname="localhost").close()
+    agent.kill()
 
 
 def test_an_agent_renews_and_outlasts_a_lost_quorum_and_a_rebuilt_cluster(files):

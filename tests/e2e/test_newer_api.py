@@ -273,7 +273,7 @@ def test_metrics_are_streamed_interval_by_interval(server):
 @pytest.mark.parametrize(
     "path",
     [
-        "/v1/connect/ca/roots",
+        "/v1/connect/ca/configuration",
         "/v1/connect/intentions",
         "/v1/connect/intentions/match",
         "/v1/config",

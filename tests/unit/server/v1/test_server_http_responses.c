@@ -55,7 +55,7 @@ static void check_responses(struct http_fixture *fixture, const struct response_
 static void unsupported_features_return_a_clear_error(void **state)
 {
     static const struct response_case cases[] = {
-        {"GET", "/v1/connect/ca/roots", "", 501, "Connect: not supported"},
+        {"GET", "/v1/connect/ca/configuration", "", 501, "Connect: not supported"},
         {"GET", "/v1/connect/intentions/x", "", 501, "Connect (intentions)"},
         {"PUT", "/v1/config", "{}", 501, "configuration entries"},
         {"GET", "/v1/discovery-chain/x", "", 501, "discovery chains"},

@@ -122,6 +122,7 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         # A stricter follower does not lock out the clients of the other servers.
         follower = next(server for server in cluster.servers if server is not cluster.wait_leader())
         restart(follower, STRICT["acl"])
+        wait_for("the end of relaying", lambda: status(follower, "/v1/kv/a", "") == 403, 60)
         assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [
             403 if server is follower else 200 for server in cluster.servers
         ]

@@ -222,11 +222,7 @@ def test_a_large_tree_in_a_transaction_is_streamed_or_not_proposed():
 
 def test_a_few_large_writes_do_not_fill_the_disk():
     def segments():
-        return {
-            path.name
-            for path in pathlib.Path(server.config()["data_dir"]).rglob("*")
-            if path.is_file() and path.stat().st_size >= 60 << 20
-        }
+        return {path.name for path in pathlib.Path(server.data_dir).glob("raft/*.wal")}
 
     with Cluster(
         1, {"raft_snapshot_interval": "5s", "limits": {"kv_max_value_size": 4 << 20}}

@@ -71,7 +71,8 @@ def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_di
         assert stray.name not in {
             one["Name"] for one in ours.servers[0].get_json("/v1/agent/members")
         }
-        assert stray.get_json("/v1/kv/k/ours/?keys&stale") is None
+        # The server has crashed, so it serves nothing without a leader of its own cluster.
+        assert stray.request("GET", "/v1/kv/k/ours/?keys&stale", timeout=60)[0] == 500
 
         for server in ours.servers:  # The cluster id must survive a restart of all servers.
             server.kill()

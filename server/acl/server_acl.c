@@ -277,7 +277,7 @@ void server_acl_tick(struct server_acl *acl)
     }
     if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
         acl_initialize(acl);
-    } else {
+    } else if (replica_leads_with_state(acl->options.replica)) {
         reap_tick(acl);
     }
 }

@@ -237,7 +237,8 @@ void acl_replicator_tick(struct acl_replicator *replication)
     struct store_txn txn;
     uint64_t index;
 
-    if (!acl_is_secondary(options->fetch.config) || !replica_is_leader(options->fetch.replica)) {
+    if (!acl_is_secondary(options->fetch.config) ||
+        !replica_leads_with_state(options->fetch.replica)) {
         acl_replicator_stop(replication);
         return;
     }

@@ -108,7 +108,7 @@ void server_ca_tick(struct server_ca *ca)
         ca_refresh(ca);
     }
     if (ca->due_ms != 0 && !ca->usable && !ca->proposing &&
-        replica_is_leader(ca->options.replica)) {
+        replica_leads_with_state(ca->options.replica)) {
         ca_create(ca);
     }
 }

@@ -378,7 +378,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
 /* Returns whether this server is the leader and has no commands in flight. */
 static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
 {
-    if (!replica_is_leader(reconcile->options.replica)) {
+    if (!replica_leads_with_state(reconcile->options.replica)) {
         if (reconcile->leader_since_ms != 0) {
             reconcile_orphans_deinit(&reconcile->orphans);
         }

@@ -377,6 +377,10 @@ bool replica_configuration(const struct replica *replica, struct raft_configurat
 
 /* Returns whether this server is in the leader role. It does not check the leader's lease. */
 bool replica_is_leader(const struct replica *replica);
+/* Returns whether this server may do the leader's work that depends on the store. A server can win
+ * an election while it is still rebuilding its state. In that case, on_leader_changed is called
+ * again at the end of the rebuild. */
+bool replica_leads_with_state(const struct replica *replica);
 /* Writes the leader's server address ("ip:port") to `out`, or "" if no leader is known. */
 void replica_leader_address(const struct replica *replica, char *out, size_t out_bytes);
 /* A server in the Raft configuration. */

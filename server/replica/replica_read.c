@@ -41,6 +41,11 @@ bool replica_has_state(const struct replica *replica)
     return replica->rebuild.phase == REBUILD_DONE && !replica->compare.differs;
 }
 
+bool replica_leads_with_state(const struct replica *replica)
+{
+    return replica->role == RAFT_LEADER && replica_has_state(replica);
+}
+
 bool replica_is_caught_up(const struct replica *replica)
 {
     /* A follower's own commit index ends with its log, so it does not show how much is missing. */

@@ -198,6 +198,9 @@ void replica_rebuild_sweep(struct replica *replica)
         rebuild->phase = REBUILD_DONE;
         log_write(LOG_INFO, REPLICA_LOG, "the state is rebuilt: applied_index=%" PRIu64,
                   replica->apply.index);
+        if (replica->role == RAFT_LEADER && replica->options.on_leader_changed != NULL) {
+            replica->options.on_leader_changed(replica->options.context);
+        }
     }
 }
 

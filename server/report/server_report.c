@@ -78,7 +78,7 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     struct patroni_scan *scan = &report->scan;
     uint64_t version = 0;
     bool done = false;
-    int rc = replica_is_leader(report->replica) ? STORE_OK : STORE_ENOTFOUND;
+    int rc = replica_leads_with_state(report->replica) ? STORE_OK : STORE_ENOTFOUND;
 
     report->scan_age_ms += elapsed_ms;
     if (rc == STORE_OK && scan->index == NULL) {

@@ -345,6 +345,11 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
     *out = (struct replica_freshness){.known_leader = replica->failure == REPLICA_OK};
 }
 
+bool replica_leads_with_state(const struct replica *replica)
+{
+    return replica_is_leader(replica);
+}
+
 bool replica_has_state(const struct replica *replica)
 {
     (void)replica;

@@ -25,7 +25,7 @@ struct archive {
     struct archive_scratch scratch;
     struct snapshot_reader reader;
     bool reader_open;
-    struct restore_sum sum;
+    uint64_t record_count;
 
     struct buffer repaired; /* the current record without its invalid fields */
     struct buffer report;   /* one line for each of the first invalid records */
@@ -397,7 +397,7 @@ static bool archive_repair(struct archive *archive, enum store_table table, stru
     return true;
 }
 
-/* Reads every record of state.bin, checks it, and adds it to archive->sum. */
+/* Reads every record of state.bin, checks it, and counts it. */
 static int archive_check_state(struct archive *archive)
 {
     enum store_table table = STORE_META;
@@ -435,7 +435,7 @@ static int archive_check_state(struct archive *archive)
         if (table == STORE_ACL) {
             acl_summary_add(&archive->acls.records, key, value);
         }
-        restore_sum_add(&archive->sum, table, key, value);
+        archive->record_count++;
     }
     if (rc == SNAPSHOT_ENOTFOUND && archive->reader_open) {
         snapshot_reader_rewind(&archive->reader);
@@ -497,9 +497,9 @@ const struct archive_acls *archive_acls(const struct archive *archive)
     return &archive->acls;
 }
 
-const struct restore_sum *archive_sum(const struct archive *archive)
+uint64_t archive_record_count(const struct archive *archive)
 {
-    return &archive->sum;
+    return archive->record_count;
 }
 
 void archive_report(const struct archive *archive, struct buffer *out)
@@ -526,7 +526,8 @@ const struct snapshot_meta *archive_meta(const struct archive *archive)
     return &archive->reader.meta;
 }
 
-int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, struct errmsg *err)
+int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max,
+                 struct restore_sum *sum, struct errmsg *err)
 {
     const size_t before = out->size;
     enum store_table table = STORE_META;
@@ -540,6 +541,9 @@ int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, 
 
             (void)archive_repair(archive, table, &value, &reported);
             restore_record_put(out, table, key, value);
+            if (sum != NULL) {
+                restore_sum_add(sum, table, key, value);
+            }
             out->failed |= archive->repaired.failed;
         }
     }

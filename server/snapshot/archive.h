@@ -87,9 +87,8 @@ struct archive;
 int archive_open(int from, const char *directory, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
-/* Returns the number of records to restore and their combined checksum. The result is valid until
- * archive_free. */
-const struct restore_sum *archive_sum(const struct archive *archive);
+/* Returns the number of records to restore. */
+uint64_t archive_record_count(const struct archive *archive);
 /* Appends a line to `out` for each catalog record that archive_next returns without its invalid
  * fields (validate_restored). Sets out->failed if memory runs out. */
 void archive_report(const struct archive *archive, struct buffer *out);
@@ -109,9 +108,10 @@ struct slice archive_description(const struct archive *archive);
  * result is valid until archive_free. */
 const struct snapshot_meta *archive_meta(const struct archive *archive);
 /* Appends the next records to `out`, about `bytes_max` bytes in total. The records are encoded with
- * restore_record_put. Tables that a restore does not replace are skipped. Returns
- * SNAPSHOT_ENOTFOUND when no records are left. */
-int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, struct errmsg *err);
+ * restore_record_put, and added to `sum` unless it is NULL. Tables that a restore does not replace
+ * are skipped. Returns SNAPSHOT_ENOTFOUND when no records are left. */
+int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max,
+                 struct restore_sum *sum, struct errmsg *err);
 /* Returns the next record without skipping any table. Use this function to inspect an archive, and
  * archive_next to restore one. `*key` and `*value` are valid until the next call. Returns
  * SNAPSHOT_ENOTFOUND after the last record. */

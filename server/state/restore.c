@@ -13,13 +13,6 @@
 #include "server/state/restore_internal.h"
 #include "server/state/state_limit.h"
 
-enum {
-    /* A write invalidates a scan of the same table, so a restore first copies records to memory, in
-     * batches of this many bytes, and then writes. */
-    RESTORE_BATCH_BYTES = 64 * 1024,
-    RESTORE_SERVICE_INDEX_PREFIX_BYTES = sizeof("service.") - 1,
-};
-
 bool restore_takes(enum store_table table)
 {
     return restore_table_find(table) != NULL;
@@ -135,9 +128,7 @@ struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
     bool done;
-    uint64_t bytes; /* See restore_staged_bytes. */
-    struct restore_sum
-        sum; /* Of all added chunks. Both fields are stored only if `bytes` is not 0. */
+    uint64_t bytes; /* See restore_staged_bytes. It is stored only if it is not 0. */
 };
 
 static int head_get(struct store_txn *txn, struct restore_head *out)
@@ -154,11 +145,7 @@ static int head_get(struct store_txn *txn, struct restore_head *out)
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
     out->done = reader_u8(&reader) != 0;
-    const bool counted = !reader_done(&reader);
-
-    out->bytes = counted ? reader_u64(&reader) : 0;
-    out->sum.records = counted ? reader_u64(&reader) : 0;
-    out->sum.hash = counted ? reader_u64(&reader) : 0;
+    out->bytes = reader_done(&reader) ? 0 : reader_u64(&reader);
     if (!reader_done(&reader)) {
         return STORE_ECORRUPT;
     }
@@ -176,8 +163,6 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_put_u8(&record, head->done ? 1 : 0);
     if (head->bytes > 0) {
         buffer_put_u64(&record, head->bytes);
-        buffer_put_u64(&record, head->sum.records);
-        buffer_put_u64(&record, head->sum.hash);
     }
     const int rc = record.failed ? STORE_ENOMEM
                                  : store_put(txn, STORE_STAGED, SLICE_EMPTY, buffer_slice(&record));
@@ -237,8 +222,6 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
         const struct slice value = reader_string(&reader);
 
         assert(!reader.failed); /* Guaranteed by restore_records_valid. */
-        restore_sum_add(&head.sum, (enum store_table)(unsigned char)staged.data[0],
-                        slice_from(staged.data + 1, staged.size - 1), value);
         rc = store_put(txn, STORE_STAGED, staged, value);
     }
     if (rc != 0) {
@@ -290,98 +273,91 @@ int restore_reap(struct store_txn *txn, struct session_stamp stamp)
     return store_table_clear(txn, STORE_STAGED);
 }
 
-/* --- iterating over a table while writing to it --- */
+/* --- comparing --- */
 
-struct restore_walk {
-    struct store_txn *txn;
-    enum store_table table; /* The table being iterated. */
-    struct buffer prefix;
-    struct buffer from; /* The key at which the next batch starts. */
-    struct buffer batch;
-    struct reader it;
-    bool last; /* The current batch is the last one. */
+/* The work of a restore's last step. Reads wait for that step, so it passes over both states only
+ * once, and afterwards visits only the records that need attention. */
+struct restore_plan {
+    struct buffer keys[STORE_TABLE_COUNT]; /* The keys of those records, as strings. */
+    struct restore_sum sum;                /* Of all staged records. */
+    bool hashes;                           /* sum.hash is computed. */
 };
 
-static void walk_begin(struct restore_walk *walk, struct store_txn *txn, enum store_table table,
-                       struct slice prefix)
-{
-    *walk = (struct restore_walk){.txn = txn, .table = table};
-    buffer_append_slice(&walk->prefix, prefix);
-    buffer_append_slice(&walk->from, prefix);
-}
-
-static void walk_end(struct restore_walk *walk)
-{
-    buffer_deinit(&walk->prefix);
-    buffer_deinit(&walk->from);
-    buffer_deinit(&walk->batch);
-}
-
-static int walk_batch(struct restore_walk *walk)
-{
+/* A position in the records of one table, either in the state or in STORE_STAGED. */
+struct restore_cursor {
     struct store_scan scan;
-    struct slice key = SLICE_EMPTY;
-    struct slice value = SLICE_EMPTY;
+    struct slice key, value;
+    int rc; /* STORE_ENOTFOUND after the last record. */
+};
 
-    buffer_clear(&walk->batch);
-    int rc = walk->prefix.failed || walk->from.failed
-                 ? STORE_ENOMEM
-                 : store_scan_from(&scan, walk->txn, walk->table, buffer_slice(&walk->prefix),
-                                   buffer_slice(&walk->from));
+static void cursor_next(struct restore_cursor *cursor)
+{
+    if (cursor->rc == STORE_OK) {
+        cursor->rc = store_scan_next(&cursor->scan, &cursor->key, &cursor->value);
+    }
+}
 
-    if (rc != 0) {
-        return rc;
+/* Lists the keys that the table has in either state, except for plain records that are the same in
+ * both. */
+static int plan_table(struct restore_plan *plan, struct store_txn *txn,
+                      const struct restore_table *rules)
+{
+    const char prefix[1] = {(char)rules->table};
+    struct buffer *keys = &plan->keys[rules->table];
+    struct restore_cursor old, staged;
+
+    old.rc = store_scan_begin(&old.scan, txn, rules->table, SLICE_EMPTY);
+    staged.rc = store_scan_begin(&staged.scan, txn, STORE_STAGED, slice_from(prefix, 1));
+    cursor_next(&old);
+    for (cursor_next(&staged); staged.rc == STORE_OK; cursor_next(&staged)) {
+        const struct slice key = slice_from(staged.key.data + 1, staged.key.size - 1);
+        bool same = false;
+
+        for (; old.rc == STORE_OK && slice_compare(old.key, key) < 0; cursor_next(&old)) {
+            buffer_put_string(keys, old.key);
+        }
+        if (old.rc == STORE_OK && slice_equal(old.key, key)) {
+            same = slice_equal(old.value, staged.value);
+            cursor_next(&old);
+        }
+        if (!same || rules->is_plain == NULL || !rules->is_plain(key, staged.value)) {
+            buffer_put_string(keys, key);
+        }
+        if (plan->hashes) {
+            restore_sum_add(&plan->sum, rules->table, key, staged.value);
+        } else {
+            plan->sum.records++;
+        }
     }
-    while (walk->batch.size < RESTORE_BATCH_BYTES &&
-           (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        buffer_put_string(&walk->batch, key);
-        buffer_put_string(&walk->batch, value);
+    for (; old.rc == STORE_OK; cursor_next(&old)) {
+        buffer_put_string(keys, old.key);
     }
-    if (rc == STORE_OK) {
-        buffer_clear(&walk->from);
-        buffer_append_slice(&walk->from, key);
-        /* The key plus a NUL is the smallest key after this one, so the next batch starts there. */
-        buffer_append_char(&walk->from, '\0');
-    }
-    store_scan_end(&scan);
-    walk->last = rc == STORE_ENOTFOUND;
-    walk->it = reader_from(buffer_slice(&walk->batch));
-    if (walk->batch.failed || walk->from.failed) {
+    store_scan_end(&old.scan);
+    store_scan_end(&staged.scan);
+    if (keys->failed) {
         return STORE_ENOMEM;
     }
-    return walk->last ? STORE_OK : rc;
+    return old.rc == STORE_ENOTFOUND ? store_ignore_missing(staged.rc) : old.rc;
 }
 
-/* Returns a copy of the next record, which is valid until the next call. Returns STORE_ENOTFOUND at
- * the end. */
-static int walk_next(struct restore_walk *walk, struct slice *key, struct slice *value)
+/* Checks the staged records that have one of the `keys` against the other staged records. */
+static int table_fits(struct store_txn *txn, const struct restore_table *rules, struct slice keys,
+                      struct errmsg *err)
 {
-    if (walk->batch.data == NULL || reader_done(&walk->it)) {
-        if (walk->last) {
-            return STORE_ENOTFOUND;
-        }
-        const int rc = walk_batch(walk);
-        if (rc != 0) {
-            return rc;
-        }
-        if (reader_done(&walk->it)) {
-            return STORE_ENOTFOUND;
+    struct reader it = reader_from(keys);
+    int rc = STORE_OK;
+
+    while (rc == STORE_OK && rules->fits != NULL && !reader_done(&it)) {
+        const struct slice key = reader_string(&it);
+        struct slice value;
+
+        rc = restore_staged_get(txn, rules->table, key, &value);
+        if (rc == STORE_OK) {
+            rc = rules->fits(txn, key, value, err);
+        } else {
+            rc = store_ignore_missing(rc);
         }
     }
-    *key = reader_string(&walk->it);
-    *value = reader_string(&walk->it);
-    assert(!walk->it.failed);
-    return STORE_OK;
-}
-
-/* --- verification --- */
-
-static int staged_fits(struct store_txn *txn, enum store_table table, struct slice key,
-                       struct slice value, struct errmsg *err)
-{
-    const struct restore_table *rules = restore_table_find(table);
-    const int rc = rules->fits == NULL ? STORE_OK : rules->fits(txn, key, value, err);
-
     if (rc == STORE_ENOTFOUND) {
         return errmsg_set(
             err, RESTORE_EINVAL,
@@ -390,51 +366,28 @@ static int staged_fits(struct store_txn *txn, enum store_table table, struct sli
     return rc;
 }
 
-/* Verifies the staged records. Hashing them blocks the server, so the sum of the chunks that were
- * `added` is used if it matches. It does not match if a chunk was sent twice. */
-static int staged_check(struct store_txn *txn, const struct restore_sum *added,
-                        const struct restore_sum *expected, struct errmsg *err)
+/* Fills the plan, and verifies that the staged records are consistent and complete. */
+static int plan_make(struct restore_plan *plan, struct store_txn *txn,
+                     const struct restore_sum *expected, struct errmsg *err)
 {
-    const bool hashed = added->records == expected->records && added->hash == expected->hash;
-    struct restore_sum sum = {.hash = hashed ? added->hash : 0};
-    struct restore_walk walk;
-    struct slice staged;
-    struct slice value;
-    int rc;
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
 
-    walk_begin(&walk, txn, STORE_STAGED, SLICE_EMPTY);
-    while ((rc = walk_next(&walk, &staged, &value)) == STORE_OK) {
-        enum store_table table;
-        struct slice key;
+    plan->hashes = rc == STORE_OK && level < FEATURE_LEVEL_0_6;
+    for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
+        const struct restore_table *rules = &restore_tables[i];
 
-        if (staged.size == 0 || staged.data[0] == (char)STORE_NODE_ID) {
-            /* Skip the entries that are not backup records: the head record, which has an empty
-             * key, and the node IDs that node_fits has recorded. */
-            continue;
-        }
-        if (!staged_key_split(staged, &table, &key)) {
-            rc = STORE_ECORRUPT;
-            break;
-        }
-        if (hashed) {
-            sum.records++;
-        } else {
-            restore_sum_add(&sum, table, key, value);
-        }
-        rc = staged_fits(txn, table, key, value, err);
-        if (rc != STORE_OK) {
-            break;
+        rc = plan_table(plan, txn, rules);
+        if (rc == STORE_OK) {
+            rc = table_fits(txn, rules, buffer_slice(&plan->keys[rules->table]), err);
         }
     }
-    walk_end(&walk);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    if (sum.records != expected->records || sum.hash != expected->hash) {
+    if (rc == STORE_OK && (plan->sum.records != expected->records ||
+                           (plan->hashes && plan->sum.hash != expected->hash))) {
         return errmsg_set(err, RESTORE_EINVAL,
                           "part of the snapshot did not reach the servers; run the restore again");
     }
-    return STORE_OK;
+    return rc;
 }
 
 /* --- importing from Consul --- */
@@ -512,7 +465,7 @@ static int origin_add_tags(struct store_txn *txn, struct slice record, uint64_t 
     if (rc == STORE_OK && catalog_service_decode(record, &service)) {
         *bytes += service.tags.packed.size;
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc; /* staged_check reports a missing service. */
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc; /* table_fits reports a missing service. */
 }
 
 /* Refuses an import that would exceed the size limit of the state. Staging has counted all records
@@ -571,77 +524,55 @@ static int record_put(struct store_txn *txn, const struct restore_table *rules, 
                            : store_put(txn, rules->table, key, buffer_slice(scratch));
 }
 
-/* Copies the backup's records for one table from STORE_STAGED into that table. */
-static int table_put(struct store_txn *txn, const struct restore_table *rules, uint64_t index,
-                     bool adopts)
+/* Gives `key` the value that it has in the backup, or deletes it. `scratch` is working memory. */
+static int record_replace(struct store_txn *txn, const struct restore_table *rules,
+                          struct slice key, uint64_t index, bool adopts, struct buffer scratch[2])
 {
-    const char prefix[1] = {(char)rules->table};
-    struct buffer scratch = {0};
-    struct restore_walk walk;
-    struct slice staged;
     struct slice value;
-    int rc;
+    int rc = restore_staged_get(txn, rules->table, key, &value);
 
-    walk_begin(&walk, txn, STORE_STAGED, slice_from(prefix, 1));
-    while ((rc = walk_next(&walk, &staged, &value)) == STORE_OK) {
-        const struct slice key = slice_from(staged.data + 1, staged.size - 1);
-
-        if (rules->merge != NULL) {
-            rc = rules->merge(txn, index, key, value);
-        } else {
-            rc = record_put(txn, rules, key, value, index, adopts, &scratch);
+    if (rc == STORE_ENOTFOUND && rules->merge == NULL) {
+        rc = store_delete(txn, rules->table, key);
+        if (rc == STORE_OK && rules->deleted != NULL) {
+            rc = rules->deleted(txn, key, index);
         }
-        if (rc == STORE_OK && rules->derive != NULL) {
-            rc = rules->derive(txn, key, value, index);
-        }
-        if (rc != STORE_OK) {
-            break;
-        }
+        return rc;
     }
-    walk_end(&walk);
-    buffer_deinit(&scratch);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    /* The value is borrowed from the store, so the first write would invalidate it. */
+    buffer_clear(&scratch[0]);
+    buffer_append_slice(&scratch[0], value);
+    value = buffer_slice(&scratch[0]);
+    if (scratch[0].failed) {
+        return STORE_ENOMEM;
+    }
+    if (rules->merge != NULL) {
+        return rules->merge(txn, index, key, value);
+    }
+    rc = record_put(txn, rules, key, value, index, adopts, &scratch[1]);
+    if (rc == STORE_OK && rules->derive != NULL) {
+        rc = rules->derive(txn, key, value, index);
+    }
+    return rc;
 }
 
-/* Removes the table's records that are not part of the restore. */
-static int table_prune(struct store_txn *txn, const struct restore_table *rules, uint64_t index)
+static int table_replace(struct store_txn *txn, const struct restore_table *rules,
+                         const struct restore_plan *plan, uint64_t index, bool adopts)
 {
-    struct restore_walk walk;
-    struct slice key;
-    struct slice value;
-    int rc;
-
-    walk_begin(&walk, txn, rules->table, SLICE_EMPTY);
-    while ((rc = walk_next(&walk, &key, &value)) == STORE_OK) {
-        rc = restore_staged_has(txn, rules->table, key);
-        if (rc == STORE_ENOTFOUND) {
-            rc = store_delete(txn, rules->table, key);
-            if (rc == STORE_OK && rules->deleted != NULL) {
-                rc = rules->deleted(txn, key, index);
-            }
-        }
-        if (rc != STORE_OK) {
-            break;
-        }
-    }
-    walk_end(&walk);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
-
-static int table_replace(struct store_txn *txn, const struct restore_table *rules, uint64_t index,
-                         bool adopts)
-{
+    struct reader keys = reader_from(buffer_slice(&plan->keys[rules->table]));
+    struct buffer scratch[2] = {0};
     int rc = STORE_OK;
 
     if (rules->secondary != STORE_META) {
         rc = store_table_clear(txn, rules->secondary);
     }
-    if (rc == STORE_OK && rules->merge == NULL) {
-        rc = table_prune(txn, rules, index);
+    while (rc == STORE_OK && !reader_done(&keys)) {
+        rc = record_replace(txn, rules, reader_string(&keys), index, adopts, scratch);
     }
-    if (rc == STORE_OK) {
-        rc = table_put(txn, rules, index, adopts);
-    }
+    buffer_deinit(&scratch[0]);
+    buffer_deinit(&scratch[1]);
     for (size_t i = 0; rc == STORE_OK && i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL;
          i++) {
         rc = store_index_set(txn, slice_from_text(rules->indexes[i]), index);
@@ -649,47 +580,38 @@ static int table_replace(struct store_txn *txn, const struct restore_table *rule
     return rc;
 }
 
-/* Removes the indexes of service names that no longer have instances. */
-static int service_indexes_prune(struct store_txn *txn)
+/* Removes the index of a service name that no longer has instances. */
+static int service_index_prune(struct store_txn *txn, struct slice name, struct slice value,
+                               void *context)
 {
-    struct restore_walk walk;
-    struct slice name;
-    struct slice value;
-    int rc;
+    const size_t prefix_bytes = CATALOG_INDEX_SERVICE_PREFIX.size;
+    struct catalog_scan scan;
+    struct catalog_service found;
+    int rc = catalog_instances_begin(
+        &scan, txn, slice_from(name.data + prefix_bytes, name.size - prefix_bytes));
 
-    walk_begin(&walk, txn, STORE_INDEX, CATALOG_INDEX_SERVICE_PREFIX);
-    while ((rc = walk_next(&walk, &name, &value)) == STORE_OK) {
-        const struct slice service = slice_from(name.data + RESTORE_SERVICE_INDEX_PREFIX_BYTES,
-                                                name.size - RESTORE_SERVICE_INDEX_PREFIX_BYTES);
-        struct catalog_scan scan;
-        struct catalog_service found;
-
-        rc = catalog_instances_begin(&scan, txn, service);
-        if (rc == STORE_OK) {
-            rc = catalog_instances_next(&scan, &found, NULL);
-            catalog_scan_end(&scan);
-        }
-        if (rc == STORE_ENOTFOUND) {
-            rc = store_delete(txn, STORE_INDEX, name);
-        }
-        if (rc != STORE_OK) {
-            break;
-        }
+    (void)value;
+    (void)context;
+    if (rc == STORE_OK) {
+        rc = catalog_instances_next(&scan, &found, NULL);
+        catalog_scan_end(&scan);
     }
-    walk_end(&walk);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    if (rc == STORE_ENOTFOUND) {
+        rc = store_delete(txn, STORE_INDEX, name);
+    }
+    return rc;
 }
 
-static int state_replace(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                         bool adopts)
+static int state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,
+                         struct session_stamp stamp, bool adopts)
 {
     int rc = STORE_OK;
 
     for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
-        rc = table_replace(txn, &restore_tables[i], index, adopts);
+        rc = table_replace(txn, &restore_tables[i], plan, index, adopts);
     }
     if (rc == STORE_OK) {
-        rc = service_indexes_prune(txn);
+        rc = store_visit(txn, STORE_INDEX, CATALOG_INDEX_SERVICE_PREFIX, service_index_prune, NULL);
     }
     return rc != STORE_OK ? rc : session_lock_delay_restart(txn, stamp);
 }
@@ -699,6 +621,7 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
                    const struct restore_origin *origin, struct errmsg *err)
 {
     struct restore_head head = {.done = false};
+    struct restore_plan plan = {0};
     struct agent_cas cas;
     int rc = head_expect(txn, id, &head, err);
 
@@ -707,13 +630,16 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     }
     rc = origin->index > 0 ? origin_fits(txn, head.bytes, err) : 0;
     if (rc == 0) {
-        rc = staged_check(txn, &head.sum, sum, err);
+        rc = plan_make(&plan, txn, sum, err);
     }
     if (rc == 0 && origin->index > 0) {
         rc = origin_apply(txn, origin, &index);
     }
     if (rc == 0) {
-        rc = state_replace(txn, index, stamp, origin->index > 0);
+        rc = state_replace(txn, &plan, index, stamp, origin->index > 0);
+    }
+    for (size_t i = 0; i < STORE_TABLE_COUNT; i++) {
+        buffer_deinit(&plan.keys[i]);
     }
     if (rc == 0) {
         rc = primary_rebuild(&(struct primary_write){.txn = txn, .index = index});

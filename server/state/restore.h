@@ -59,7 +59,8 @@ bool restore_records_valid(struct slice records);
 /* Returns the highest feature level that a record in the chunk needs. */
 enum feature_level restore_records_level(struct slice records);
 
-/* The count and checksum of all records in a restore. Initialize it to zero. */
+/* The count and checksum of all records in a restore. Initialize it to zero. From feature level 6,
+ * only the count is compared: it reveals a lost chunk, and the Raft log has its own checksums. */
 struct restore_sum {
     uint64_t records;
     uint64_t hash;

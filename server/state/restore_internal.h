@@ -31,6 +31,9 @@ struct restore_table {
     /* Returns true if the record is well-formed and its key matches its contents. The other
      * functions receive only valid records. */
     bool (*valid)(struct slice key, struct slice value);
+    /* Returns true if the record needs neither `fits` nor `derive`. A restore skips such a record
+     * if the state already has it. */
+    bool (*is_plain)(struct slice key, struct slice value);
     /* Checks the record against the other staged records. Returns STORE_ENOTFOUND if it refers to
      * one that is missing, or RESTORE_EINVAL with a message in `err` for any other conflict. */
     int (*fits)(struct store_txn *txn, struct slice key, struct slice value, struct errmsg *err);
@@ -40,7 +43,7 @@ struct restore_table {
     /* Replaces `adapt` for a state that is imported from Consul, whose records keep their
      * indexes. */
     bool (*adopt)(struct store_txn *txn, struct slice value, struct buffer *out);
-    /* Writes the record's secondary entries. It is called for every record of the backup. */
+    /* Writes the record's secondary entries. It is called for unchanged records too. */
     int (*derive)(struct store_txn *txn, struct slice key, struct slice value, uint64_t index);
     /* Is called after a record has been deleted because the backup lacks it. */
     int (*deleted)(struct store_txn *txn, struct slice key, uint64_t index);
@@ -56,9 +59,8 @@ extern const size_t restore_table_count;
 /* Returns the descriptor of `table`, or NULL if a restore does not transfer that table. */
 const struct restore_table *restore_table_find(enum store_table table);
 
-/* Returns 0 if a record with this key has been staged, STORE_ENOTFOUND if not, or a store error. */
-int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key);
-/* Like restore_staged_has, but also gets the record's value, which borrows from `txn`. */
+/* Gets the value of a staged record, which borrows from `txn`. Returns 0, STORE_ENOTFOUND or
+ * another store error. */
 int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
                        struct slice *value);
 

@@ -49,7 +49,7 @@ int restore_staged_get(struct store_txn *txn, enum store_table table, struct sli
     return rc;
 }
 
-int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key)
+static int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key)
 {
     struct slice value;
 
@@ -166,6 +166,13 @@ static bool entry_valid(struct slice key, struct slice value)
     struct kv_entry entry;
 
     return kv_key_valid(key) && kv_entry_decode(key, value, &entry) == STORE_OK;
+}
+
+static bool entry_is_plain(struct slice key, struct slice value)
+{
+    struct kv_entry entry;
+
+    return kv_entry_decode(key, value, &entry) == STORE_OK && uuid_is_zero(&entry.session);
 }
 
 static int entry_fits(struct store_txn *txn, struct slice key, struct slice value,
@@ -511,6 +518,7 @@ const struct restore_table restore_tables[] = {
         .secondary = STORE_SESSION_KEY,
         .indexes = {"kvs", "tombstones"},
         .valid = entry_valid,
+        .is_plain = entry_is_plain,
         .fits = entry_fits,
         .adapt = entry_adapt,
         .derive = entry_derive,

@@ -78,6 +78,9 @@ struct snapshot_request {
     /* set by ?takeover: the serial number that the migration record must have, or 0 */
     uint64_t takeover_serial;
     struct archive *archive;
+    /* Below feature level 6, the servers need the hash of the records that were sent. */
+    bool hashes;
+    struct restore_sum sent;
     struct uuid id;
     enum command_restore_step proposed;
     struct buffer records;
@@ -202,7 +205,7 @@ static void snapshot_on_work(uv_work_t *work)
     case STEP_READ:
         buffer_clear(&snapshot->records);
         snapshot->rc = archive_next(snapshot->archive, &snapshot->records, SNAPSHOT_CHUNK_BYTES,
-                                    &snapshot->err);
+                                    snapshot->hashes ? &snapshot->sent : NULL, &snapshot->err);
         break;
     }
 }
@@ -367,7 +370,7 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
     const struct slice records = step == COMMAND_RESTORE_ADD || step == COMMAND_RESTORE_FINISH
                                      ? buffer_slice(&snapshot->records)
                                      : SLICE_EMPTY;
-    struct restore_sum sum = *archive_sum(snapshot->archive);
+    struct restore_sum sum = {archive_record_count(snapshot->archive), snapshot->sent.hash};
 
     /* The retries may outlast the moment at which this server learns the cluster's ACL settings. */
     if (snapshot->unchecked && snapshot->v1->config->acl.enabled) {
@@ -498,7 +501,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
 
         log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
                   (unsigned long long)archive_meta(snapshot->archive)->index,
-                  (unsigned long long)archive_sum(snapshot->archive)->records);
+                  (unsigned long long)archive_record_count(snapshot->archive));
         restore_propose(snapshot, COMMAND_RESTORE_BEGIN);
     }
 }
@@ -585,6 +588,7 @@ static void snapshot_handle(struct http_request *request)
         !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
     snapshot->unchecked = request->caller.unrestricted;
     snapshot->takeover_serial = serial;
+    snapshot->hashes = replica_feature_level(snapshot->v1->replica) < FEATURE_LEVEL_0_6;
     snapshot->id = random_uuid();
     snapshot_start(snapshot, STEP_OPEN);
 }

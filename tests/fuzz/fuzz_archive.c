@@ -104,11 +104,11 @@ static void fuzz_wrap(struct slice state, struct buffer *out)
 static void fuzz_use(struct archive *archive)
 {
     struct buffer records = {0};
-    struct restore_sum sum = {0};
+    struct restore_sum sum = {0}, reported = {0};
     struct errmsg err = {""};
     int rc;
 
-    while ((rc = archive_next(archive, &records, 4096, &err)) == SNAPSHOT_OK) {
+    while ((rc = archive_next(archive, &records, 4096, &reported, &err)) == SNAPSHOT_OK) {
         struct reader reader = reader_from(buffer_slice(&records));
 
         assert(restore_records_valid(buffer_slice(&records)));
@@ -123,8 +123,8 @@ static void fuzz_use(struct archive *archive)
         buffer_clear(&records);
     }
     assert(rc == SNAPSHOT_ENOTFOUND);
-    assert(sum.records == archive_sum(archive)->records);
-    assert(sum.hash == archive_sum(archive)->hash);
+    assert(sum.records == archive_record_count(archive));
+    assert(sum.hash == reported.hash);
     buffer_deinit(&records);
 }
 

@@ -165,6 +165,7 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
     struct buffer records = {0}, command = {0};
     struct command_result result;
     struct snapshot_meta meta;
+    struct restore_sum sum = {0};
     struct archive *archive;
     struct errmsg err = {""};
     uint64_t bytes;
@@ -185,12 +186,12 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
         buffer_clear(&records);
         buffer_clear(&command);
         if (step == COMMAND_RESTORE_ADD) {
-            rc = archive_next(archive, &records, SIZE_MAX, &err);
+            rc = archive_next(archive, &records, SIZE_MAX, &sum, &err);
             assert(rc == SNAPSHOT_OK || rc == SNAPSHOT_ENOTFOUND);
         } else if (step == COMMAND_RESTORE_FINISH) {
             restore_origin_encode(&records, &import.archive.origin);
         }
-        command_encode_restore(&command, step, &id, buffer_slice(&records), archive_sum(archive));
+        command_encode_restore(&command, step, &id, buffer_slice(&records), &sum);
         fake_apply(&fixture->replica, &command, &result);
     }
     consul_import_report(&import, report);

@@ -85,7 +85,7 @@ static void saved_archives_can_be_read_back(void **state)
     struct fixture fixture;
     struct buffer bytes = {0}, records = {0};
     struct archive *archive = NULL;
-    struct restore_sum sum = {0};
+    struct restore_sum sum = {0}, reported = {0};
     struct errmsg err = {""};
     int rc;
 
@@ -95,8 +95,8 @@ static void saved_archives_can_be_read_back(void **state)
     if (open_bytes(buffer_slice(&bytes), fixture.dir, 1 << 20, &archive, &err) != SNAPSHOT_OK) {
         fail_msg("%s", err.text);
     }
-    assert_int_equal(archive_sum(archive)->records, 2);
-    while ((rc = archive_next(archive, &records, 1, &err)) == SNAPSHOT_OK) {
+    assert_int_equal(archive_record_count(archive), 2);
+    while ((rc = archive_next(archive, &records, 1, &reported, &err)) == SNAPSHOT_OK) {
         struct reader reader = reader_from(buffer_slice(&records));
 
         assert_true(restore_records_valid(buffer_slice(&records)));
@@ -109,8 +109,8 @@ static void saved_archives_can_be_read_back(void **state)
         buffer_clear(&records);
     }
     assert_int_equal(rc, SNAPSHOT_ENOTFOUND);
-    assert_int_equal(sum.records, archive_sum(archive)->records);
-    assert_true(sum.hash == archive_sum(archive)->hash);
+    assert_int_equal(sum.records, archive_record_count(archive));
+    assert_true(sum.hash == reported.hash);
     archive_free(archive);
     buffer_deinit(&records);
     buffer_deinit(&bytes);

@@ -279,6 +279,51 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     fixture_close(&fixture);
 }
 
+/* Each key is only in the backup, only in the state, the same in both, or different. All 256
+ * combinations for four keys are restored one after another. */
+static void every_arrangement_of_differences_is_restored(void **state)
+{
+    enum { SAVED, CURRENT, SAME, CHANGED };
+    static const char *const keys[] = {"a", "ab", "b", "c"};
+
+    (void)state;
+    for (unsigned cases = 0; cases < 256; cases++) {
+        struct fixture from, to;
+        struct buffer records = {0};
+        struct restore_sum sum = {0};
+        struct store_txn txn;
+
+        fixture_open(&from);
+        fixture_open(&to);
+        for (unsigned i = 0; i < 4; i++) {
+            const unsigned kind = cases >> 2 * i & 3;
+
+            if (kind != CURRENT) {
+                put(&from, 1 + i, keys[i], "saved");
+            }
+            if (kind != SAVED) {
+                put(&to, 1 + i, keys[i], kind == SAME ? "saved" : "later");
+            }
+        }
+        dump(&from, &records, &sum);
+        (void)step(&to, 7, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
+        (void)step(&to, 8, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
+        assert_true(step(&to, 9, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+        assert_int_equal(store_read_begin(to.store, &txn), 0);
+        for (unsigned i = 0; i < 4; i++) {
+            const uint64_t indexes[] = {[SAVED] = 9, [CURRENT] = 0, [SAME] = 1 + i, [CHANGED] = 9};
+            const struct kv_entry found = entry(&txn, keys[i]);
+
+            assert_int_equal(found.modify_index, indexes[cases >> 2 * i & 3]);
+            assert_true(found.modify_index == 0 || slice_equal(found.value, text("saved")));
+        }
+        store_read_end(&txn);
+        buffer_deinit(&records);
+        fixture_close(&from);
+        fixture_close(&to);
+    }
+}
+
 /* A snapshot in which two nodes have the same ID must be rejected. The catalog maps each ID to a
  * single node, so no server could deregister the second one. */
 static void two_nodes_of_one_id_are_refused(void **state)
@@ -466,6 +511,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(restored_state_is_the_saved_one_and_indexes_rise),
         cmocka_unit_test(indexes_from_another_log_are_lowered),
         cmocka_unit_test(incomplete_or_contradicting_restores_change_nothing),
+        cmocka_unit_test(every_arrangement_of_differences_is_restored),
         cmocka_unit_test(two_nodes_of_one_id_are_refused),
         cmocka_unit_test(restore_steps_are_idempotent),
         cmocka_unit_test(abandoned_restores_are_discarded),

@@ -80,9 +80,10 @@ void replica_rebuild_stop(const struct replica *replica)
     char path[PATH_MAX];
 
     assert(replica->wal == NULL);
-    /* After a failed commit, apply.index is behind the writes that were acknowledged. */
+    /* After a failed commit, apply.index is behind the writes that were acknowledged. A server that
+     * was relaying has also served a later state than its own. */
     if (dir == NULL || replica->raft == NULL || !replica_has_state(replica) ||
-        replica->apply.failed) {
+        replica->apply.failed || replica->fitness.outpaced) {
         return;
     }
     const int error = file_replace(rebuild_path(replica, "raft", path), REBUILD_FILE,

@@ -189,6 +189,9 @@ static void worker_on_done(uv_work_t *request, int status)
             worker_failed(replica, job);
         }
         replica_wake(replica);
+    } else if (job->rc == STORE_OK) {
+        /* DNS may have served the result, so the next start must replay this entry. */
+        replica_apply_advance(replica, job->index, job->term);
     }
     worker_free(job);
 }

@@ -289,6 +289,8 @@ void server_delegate_stop(struct server_delegate *delegate)
         return;
     }
     upstream_watch(delegate->upstream, NULL, NULL);
+    /* Even if the source is gone, clients have seen its state. */
+    replica_set_outpaced(delegate->replica, delegate->state == DELEGATE_ON);
     delegate->state = DELEGATE_OFF;
     delegate->daemon = NULL;
     if (delegate->test != NULL) {

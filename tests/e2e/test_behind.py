@@ -4,6 +4,7 @@ import base64
 import concurrent.futures
 import json
 import os
+import socket
 
 import dns.message
 import dns.query
@@ -71,6 +72,11 @@ def records(server, name, kind):
     return [item.to_text() for section in response.answer for item in section]
 
 
+def accepts(address, port):
+    with socket.socket() as connection:
+        return connection.connect_ex((address, port)) == 0
+
+
 def assert_names_member_2(pg, server):
     for path in STALE_PATHS:
         assert pg.listed(server, path) == [2]
@@ -131,3 +137,30 @@ def test_a_restarted_server_does_not_use_its_old_store(cluster):
     follower.start()
     assert wait_for("the first response", lambda: pg.listed(follower, STALE_PATHS[0]), 60) == [2]
     assert_names_member_2(pg, follower)
+
+
+def test_a_stop_while_relaying_counts_as_a_crash(cluster):
+    leader = cluster.wait_leader()
+    follower = others_of(cluster, leader)[0]
+    wait_for(
+        "the follower to catch up",
+        lambda: follower.log().rfind(RETURNS) >= follower.log().rfind(DELEGATES),
+        60,
+    )
+    begun = follower.log().count(DELEGATES)
+    follower.disk("stall")
+    try:
+        wait_for(
+            "the follower to fall behind",
+            lambda: leader.put("bulk", os.urandom(100 * 1024))
+            and follower.log().count(DELEGATES) > begun,
+            60,
+        )
+        follower.process.terminate()
+        wait_for("DNS to stop", lambda: not accepts(follower.address, DNS_PORT), 60)
+    finally:
+        follower.disk(None)
+    assert follower.process.wait(60) == 0
+    rebuilds = follower.log().count("rebuilding the state")
+    follower.start()
+    wait_for("the rebuild", lambda: follower.log().count("rebuilding the state") > rebuilds, 30)

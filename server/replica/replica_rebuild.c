@@ -3,8 +3,8 @@
  * A server must not answer from a state that is older than one that it has served, because that
  * state may name a former primary. The log does not show which of its entries are committed. A
  * clean stop therefore records the last applied entry in a file, and the next start replays the log
- * up to that entry. After a crash, the server has no state (replica_has_state) until a leader has
- * confirmed a read. */
+ * up to that entry. After a crash or with an empty log, the server has no state (replica_has_state)
+ * until a leader has confirmed a read. */
 
 #include "server/replica/replica_rebuild.h"
 
@@ -163,9 +163,9 @@ int replica_rebuild_open(struct replica *replica, const struct raft_state *state
                           store_strerror(rc));
     }
     replica->rebuild.last_index = state->last_index;
-    if (applied > 0 || state->last_index == 0) {
+    if (applied > 0) {
         replica->rebuild.phase = REBUILD_DONE;
-    } else {
+    } else if (state->last_index > 0) {
         log_write(LOG_INFO, REPLICA_LOG,
                   "rebuilding the state, which is not used until this server has caught up with a "
                   "leader: applied_index=%" PRIu64 " last_index=%" PRIu64,

@@ -3,6 +3,7 @@ state that is older than one that it has served."""
 import json
 import os
 import pathlib
+import shutil
 import uuid
 
 import dns.message
@@ -70,6 +71,14 @@ def test_only_a_clean_stop_lets_a_server_respond_without_a_leader(pair):
         assert lookups(server) == (None, None)
     other.start()
     wait_for("the current state", lambda: lookups(server) == ("192.0.2.2", "192.0.2.2"), 60)
+
+
+def test_a_server_that_lost_its_files_does_not_deny_that_names_exist(pair):
+    server, _ = pair
+    server.stop()
+    shutil.rmtree(server.data_dir)
+    start(server)
+    assert lookups(server) == (None, None)
 
 
 @pytest.mark.parametrize("name", ["raft/applied-index", "state/data.mdb"])

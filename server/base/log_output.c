@@ -17,6 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/un.h>
@@ -325,6 +326,7 @@ static void queue_report_dropped(void)
 static void *queue_run(void *context)
 {
     (void)context;
+    (void)prctl(PR_SET_NAME, "proconsul-log");
     (void)pthread_mutex_lock(&log_lock);
     for (;;) {
         while (!queue.busy) {

@@ -5,6 +5,7 @@ also name a Consul binary, for comparison. Every wait has a timeout."""
 import http.client
 import json
 import os
+import pathlib
 import random
 import re
 import shutil
@@ -225,7 +226,19 @@ class Server:
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
 
+    def is_logging(self):
+        """Returns whether the thread that writes the log is running or waiting for a CPU."""
+        threads = pathlib.Path("/proc/%d/task" % self.process.pid).glob("*/stat")
+        try:
+            return any("(proconsul-log) R" in path.read_text() for path in threads)
+        except OSError:  # The process has ended.
+            return False
+
     def log(self):
+        """Returns the log. On a busy machine, its lines can lag behind the agent's responses."""
+        deadline = time.monotonic() + 2
+        while self.process is not None and self.is_logging() and time.monotonic() < deadline:
+            time.sleep(0.005)
         with open(self.log_path, encoding="utf-8", errors="replace") as file:
             return file.read()
 

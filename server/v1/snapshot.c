@@ -48,7 +48,7 @@ enum snapshot_step {
 /* The state of one save or restore. It holds the HTTP request until the response is sent. */
 struct snapshot_request {
     struct http_request *request;
-    const struct v1 *v1;
+    struct v1 *v1;
     enum snapshot_step step;
     uint64_t start_ns; /* start time from uv_hrtime, for the metrics */
     uv_work_t work;
@@ -62,6 +62,7 @@ struct snapshot_request {
     struct buffer servers; /* the Raft servers as a JSON array */
     uint8_t acl_restrictions;
     archive_export exporter;
+    struct snapshot_request *next_save; /* the save that waits for this one, or NULL */
     /* This is a save that http_save_admit has admitted, so http_save_release must be called. */
     bool saves;
     int fd; /* the archive file, or -1 */
@@ -215,11 +216,8 @@ static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step
     snapshot->step = step;
     snapshot->work.data = snapshot;
     replica_store_hold(snapshot->v1->replica);
-    if (uv_queue_work(snapshot->v1->loop, &snapshot->work, snapshot_on_work, snapshot_work_done) !=
-        0) {
-        replica_store_release(snapshot->v1->replica);
-        snapshot_reply_error(snapshot, "cannot start a worker thread");
-    }
+    /* This fails only for a missing callback. */
+    (void)uv_queue_work(snapshot->v1->loop, &snapshot->work, snapshot_on_work, snapshot_work_done);
 }
 
 /* --- Restoring --- */
@@ -471,6 +469,11 @@ static void snapshot_work_done(uv_work_t *work, int status)
     struct replica *replica = snapshot->v1->replica;
 
     (void)status;
+    if (snapshot->next_save != NULL) {
+        snapshot_start(snapshot->next_save, STEP_SAVE);
+    } else if (snapshot->step == STEP_SAVE) {
+        snapshot->v1->last_save = NULL;
+    }
     replica_store_release(replica);
     if (snapshot->rc == SNAPSHOT_ENOTFOUND && snapshot->step == STEP_READ) {
         restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
@@ -489,7 +492,6 @@ static void snapshot_work_done(uv_work_t *work, int status)
         restore_propose(snapshot, COMMAND_RESTORE_ADD);
     } else if (!restore_check_acls(snapshot)) {
         snapshot_reply_error(snapshot, snapshot->err.text);
-
     } else if (!restore_fits(snapshot)) {
         snapshot_reply_error(snapshot,
                              "not enough space to store the snapshot's state alongside the current "
@@ -539,7 +541,13 @@ static void snapshot_on_fresh(void *context, enum replica_error error,
     }
     snapshot->freshness = *freshness;
     backup_put_servers(&snapshot->servers, snapshot->v1->replica);
-    snapshot_start(snapshot, STEP_SAVE);
+    /* A save briefly needs a copy of the state in memory, so only one runs at a time. */
+    if (snapshot->v1->last_save == NULL) {
+        snapshot_start(snapshot, STEP_SAVE);
+    } else {
+        snapshot->v1->last_save->next_save = snapshot;
+    }
+    snapshot->v1->last_save = snapshot;
 }
 
 static void snapshot_handle(struct http_request *request)

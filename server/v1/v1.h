@@ -32,6 +32,7 @@ struct membership;
 struct metrics_stream;
 struct monitor;
 struct patroni_index;
+struct snapshot_request;
 struct subscriptions;
 struct trust;
 struct wan;
@@ -57,6 +58,7 @@ struct v1 {
     struct events *events; /* the recent user events */
     /* coordinate updates that wait to be written to the Raft log */
     struct coordinate_batch *coordinates;
+    struct snapshot_request *last_save; /* the end of the queue of snapshots to save, or NULL */
     struct monitor *monitor;
     struct metrics *metrics;
     LIST_HEAD(, metrics_stream) metrics_streams; /* clients that stream the metrics */

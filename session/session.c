@@ -62,6 +62,15 @@ void session_encode(struct buffer *out, const struct session *session)
     buffer_put_strings(out, session->checks);
     buffer_put_u64(out, session->create_index);
     buffer_put_u64(out, session->modify_index);
+    if (session->accessor.size > 0) {
+        buffer_put_string(out, session->accessor);
+        buffer_put_string(out, session->scope);
+    }
+}
+
+enum feature_level session_level(const struct session *session)
+{
+    return session->accessor.size > 0 ? FEATURE_LEVEL_0_6 : FEATURE_LEVEL_0_4;
 }
 
 bool session_decode(struct slice bytes, struct session *out)
@@ -81,6 +90,11 @@ bool session_decode(struct slice bytes, struct session *out)
     session.checks = reader_strings(&reader);
     session.create_index = reader_u64(&reader);
     session.modify_index = reader_u64(&reader);
+    if (reader.at < reader.end) {
+        session.accessor = reader_string(&reader);
+        session.scope = reader_string(&reader);
+        reader.failed |= session.accessor.size == 0;
+    }
     if (!reader_done(&reader) || behavior > SESSION_DELETE ||
         session.service_checks.count % 2 != 0) {
         return false;
@@ -281,11 +295,36 @@ static int session_changed(struct store_txn *txn, uint64_t index, const struct u
     return rc;
 }
 
+/* `session` may borrow from the transaction. */
+static int session_put(struct store_txn *txn, const struct session *session)
+{
+    struct buffer record = {0};
+    int rc = STORE_ENOMEM;
+
+    session_encode(&record, session);
+    if (!record.failed) {
+        rc = store_put(txn, STORE_SESSION, session_id_slice(&session->id), buffer_slice(&record));
+    }
+    buffer_deinit(&record);
+    return rc;
+}
+
+int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor)
+{
+    struct session session;
+    const int rc = session_get(txn, id, &session);
+
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    session.accessor = accessor;
+    return session_put(txn, &session);
+}
+
 int session_create(struct store_txn *txn, const struct session_catalog *catalog, uint64_t index,
                    const struct session *session, struct errmsg *err)
 {
     struct session created = *session;
-    struct buffer record = {0};
 
     assert(index > 0);
     assert(!uuid_is_zero(&session->id));
@@ -296,11 +335,7 @@ int session_create(struct store_txn *txn, const struct session_catalog *catalog,
     }
     created.create_index = index;
     created.modify_index = index;
-    session_encode(&record, &created);
-    rc = record.failed
-             ? STORE_ENOMEM
-             : store_put(txn, STORE_SESSION, session_id_slice(&created.id), buffer_slice(&record));
-    buffer_deinit(&record);
+    rc = session_put(txn, &created);
     if (rc == 0) {
         journal_hook_notify(txn, JOURNAL_HOOK_SESSION_CREATED, &created.id, SLICE_EMPTY);
         rc = session_node_change(txn, created.node, &created.id, true);

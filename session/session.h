@@ -13,6 +13,7 @@
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/units.h"
 #include "kv/util/uuid.h"
@@ -57,6 +58,11 @@ struct session {
     struct strings checks;
     uint64_t create_index;
     uint64_t modify_index;
+    /* The accessor ID of the token that created or last renewed the session. It is empty without
+     * ACLs and below feature level 6. The API shows neither this field nor the next. */
+    struct slice accessor;
+    /* If Patroni's site token created the session, the prefix of its cluster's keys. */
+    struct slice scope;
 };
 
 /* Validates a session id from a client as Consul does. If the id is not a UUID, returns false with
@@ -69,6 +75,8 @@ void session_encode(struct buffer *out, const struct session *session);
 /* Decodes a session. The slices in `out` borrow from `bytes`. Returns false if the bytes are
  * invalid. All fields are validated, because commands use this encoding too. */
 bool session_decode(struct slice bytes, struct session *out);
+/* Returns the feature level that a cluster needs to store the session. */
+enum feature_level session_level(const struct session *session);
 
 /* The leader's Raft term and clock reading at the time it proposed a command. They are part of the
  * command, so that every server computes the same lock-delays. */
@@ -95,6 +103,8 @@ struct session_catalog {
  * result is SESSION_EEXIST, SESSION_ENODE or SESSION_ECHECK with the error text in `err`. */
 int session_create(struct store_txn *txn, const struct session_catalog *catalog, uint64_t index,
                    const struct session *session, struct errmsg *err);
+/* Replaces a session's `accessor`. No index changes, and a missing session is not an error. */
+int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor);
 /* Looks up a session. `*out` borrows from the transaction until its next write. Returns
  * STORE_ENOTFOUND if there is no such session, or STORE_ECORRUPT if its record is invalid. */
 int session_get(struct store_txn *txn, const struct uuid *id, struct session *out);

@@ -59,6 +59,17 @@ void permissions_put_rule(struct buffer *out, enum caller_resource resource, str
     buffer_put_string(out, name);
 }
 
+/* The limits are encoded as rules that grant nothing, for two resources that otherwise have no
+ * names. Agents of version 0.5.0 ignore such rules, but would reject any other addition. */
+#define LIMIT_NODE RESOURCE_OPERATOR
+#define LIMIT_SCOPE RESOURCE_KEYRING
+
+void permissions_put_limits(struct buffer *out, struct slice node, struct slice scope)
+{
+    permissions_put_rule(out, LIMIT_NODE, node, false, 0);
+    permissions_put_rule(out, LIMIT_SCOPE, scope, false, 0);
+}
+
 /* Parses permissions->bytes. Stores the rules in permissions->rules if that array has been
  * allocated. Returns the number of rules, or -1 if the bytes are malformed. */
 static int64_t permissions_read(struct permissions *permissions)
@@ -78,6 +89,11 @@ static int64_t permissions_read(struct permissions *permissions)
         if (rule.resource >= RESOURCE_PUBLIC || rule.exact > ACCESS_DENY ||
             rule.prefix > ACCESS_DENY) {
             return -1;
+        }
+        if (rule.resource == LIMIT_NODE) {
+            permissions->node = rule.name;
+        } else if (rule.resource == LIMIT_SCOPE) {
+            permissions->scope = rule.name;
         }
         if (permissions->rules != NULL) {
             permissions->rules[count] = rule;
@@ -273,6 +289,17 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
         }
     }
     return may;
+}
+
+bool caller_reaches(const struct caller *caller, struct slice node)
+{
+    return caller->permissions == NULL || caller->permissions->node.size == 0 ||
+           slice_equal_nocase(caller->permissions->node, node);
+}
+
+struct slice caller_scope(const struct caller *caller)
+{
+    return caller->permissions == NULL ? SLICE_EMPTY : caller->permissions->scope;
 }
 
 bool caller_sees(const struct caller *caller, struct slice node, struct slice service)

@@ -60,11 +60,16 @@ void permissions_put_head(struct buffer *out, struct slice accessor, uint64_t ex
  * start with `name`. Sets out->failed if memory runs out. */
 void permissions_put_rule(struct buffer *out, enum caller_resource resource, struct slice name,
                           bool prefix, enum caller_access access);
+/* Limits a site token to `node` and, unless it is empty, to `scope`. Sets out->failed if memory
+ * runs out. */
+void permissions_put_limits(struct buffer *out, struct slice node, struct slice scope);
 
 struct permissions {
     struct slice bytes;    /* A copy of the encoded permissions. */
     struct slice accessor; /* The token's accessor ID, which is not secret. */
     uint64_t expires_ms;
+    struct slice node;  /* The only node whose records the token may write, or empty for any. */
+    struct slice scope; /* For Patroni's site token, the prefix of its cluster's keys. */
     /* The remaining fields are private. */
     bool allow;
     struct permissions_rule *rules;      /* Sorted by resource and then by name. */
@@ -107,6 +112,12 @@ struct caller {
  * denied by a more specific rule that differs from `name` only in case. */
 bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
                 enum caller_access access);
+
+/* Returns false if the caller's token is limited to a node other than `node`. */
+bool caller_reaches(const struct caller *caller, struct slice node);
+/* Returns the key prefix of the Patroni cluster to which the caller's token is limited, or an empty
+ * slice. The result borrows from the caller's permissions. */
+struct slice caller_scope(const struct caller *caller);
 
 /* Returns true if the caller may read both the node and the service. A listing may include a record
  * only in that case. Pass an empty `service` for a node-level record. */

@@ -16,10 +16,11 @@ int agent_authorize_name(const struct agent *agent, const struct agent_client *c
                          struct slice service, struct errmsg *err)
 {
     const enum caller_resource resource = service.size > 0 ? RESOURCE_SERVICE : RESOURCE_NODE;
-    const struct slice name =
-        service.size > 0 ? service : slice_from_text(agent->config->node_name);
+    const struct slice node = slice_from_text(agent->config->node_name);
+    const struct slice name = service.size > 0 ? service : node;
 
-    if (client_may_all(client) || caller_may(client->caller, resource, name, ACCESS_WRITE)) {
+    if (client_may_all(client) || (caller_reaches(client->caller, node) &&
+                                   caller_may(client->caller, resource, name, ACCESS_WRITE))) {
         return AGENT_OK;
     }
     return errmsg_set(err, AGENT_EDENIED, "Permission denied: Missing %s:write on %.*s",

@@ -14,6 +14,7 @@
 #include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
 #include "server/patroni/rules/primary_write.h"
+#include "server/state/authorize.h"
 
 enum {
     /* Associativity of the token cache: the number of slots in http->tokens in which a given secret
@@ -485,7 +486,7 @@ static bool renewal_is_granted(const struct http_request *request)
         return false;
     }
     const bool granted = session_get(&http->txn, &id, &session) == STORE_OK &&
-                         caller_may(&request->caller, RESOURCE_SESSION, session.node, ACCESS_WRITE);
+                         caller_may_write_session(&request->caller, &http->txn, &session);
 
     store_read_reset(&http->txn);
     return granted;

@@ -274,6 +274,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
     case COMMAND_EARLY_END:
+    case COMMAND_SESSION_TOKEN:
     case COMMAND_ACL:
     case COMMAND_QUERY:
     case COMMAND_ACL_COPY:

@@ -74,7 +74,7 @@ static bool may_set_service(const struct caller *caller, struct facts *facts, st
     struct slice stored;
 
     json_decref(extra);
-    if (!may_proxy) {
+    if (!may_proxy || !caller_reaches(caller, node)) {
         return false;
     }
     if (!facts_service_name(facts, node, id, &stored)) {
@@ -126,6 +126,9 @@ static int authorize_check(const struct caller *caller, struct facts *facts, str
     struct slice owner;
     struct catalog_check stored;
 
+    if (!caller_reaches(caller, node)) {
+        return CALLER_EDENIED;
+    }
     /* Unlike Consul 1.8, also require write access to the check that is being replaced, because
      * sessions may depend on it. The serfHealth check belongs to its node even before it exists. */
     if (!owns_node && (slice_equal_nocase(id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) ||
@@ -203,6 +206,9 @@ int caller_authorize_deregister(const struct caller *caller, struct facts *facts
     if (may_write_node(caller, facts, node)) {
         return 0;
     }
+    if (!caller_reaches(caller, node)) {
+        return CALLER_EDENIED;
+    }
     if (service_id.size > 0) {
         if (!facts_service_name(facts, node, service_id, &service)) {
             return errmsg_set(err, CALLER_EMISSING, "Unknown service '%.*s'", (int)service_id.size,
@@ -220,11 +226,64 @@ int caller_authorize_deregister(const struct caller *caller, struct facts *facts
     return service.size > 0 && may_write_service(caller, service) ? 0 : CALLER_EDENIED;
 }
 
+/* --- sessions --- */
+
+/* Returns true if the session locks a key that starts with `prefix`. */
+static bool session_locks_below(struct store_txn *txn, const struct uuid *id, struct slice prefix)
+{
+    struct buffer start = {0};
+    struct store_scan scan = {0};
+    struct slice key, value;
+
+    buffer_append(&start, id->bytes, UUID_BYTES);
+    buffer_append_slice(&start, prefix);
+    const bool locks =
+        !start.failed &&
+        store_scan_begin(&scan, txn, STORE_SESSION_KEY, buffer_slice(&start)) == STORE_OK &&
+        store_scan_next(&scan, &key, &value) == STORE_OK;
+
+    store_scan_end(&scan);
+    buffer_deinit(&start);
+    return locks;
+}
+
+static bool session_is_of_scope(struct store_txn *txn, const struct session *session,
+                                struct slice scope)
+{
+    if (scope.size == 0) {
+        return true;
+    }
+    if (session->scope.size > 0) {
+        return slice_equal(session->scope, scope);
+    }
+    /* The session is older than feature level 6, or an ordinary token has created it. A denial
+     * would demote a primary, so its locks decide. */
+    return session_locks_below(txn, &session->id, scope) ||
+           !session_locks_below(txn, &session->id, SLICE_EMPTY);
+}
+
+bool caller_may_write_session(const struct caller *caller, struct store_txn *txn,
+                              const struct session *session)
+{
+    return caller_may(caller, RESOURCE_SESSION, session->node, ACCESS_WRITE) &&
+           session_is_of_scope(txn, session, caller_scope(caller));
+}
+
+bool caller_may_lock_with(const struct caller *caller, struct store_txn *txn, const struct uuid *id)
+{
+    const struct slice scope = caller_scope(caller);
+    struct session session;
+
+    return scope.size == 0 || session_get(txn, id, &session) != STORE_OK ||
+           session_is_of_scope(txn, &session, scope);
+}
+
 /* --- transactions --- */
 
 static bool may_run_op(const struct caller *caller, struct facts *facts, const struct txn_op *op)
 {
     struct errmsg ignored;
+    struct uuid session;
     int rc;
 
     if (op->verb == TXN_GET_TREE) {
@@ -235,6 +294,10 @@ static bool may_run_op(const struct caller *caller, struct facts *facts, const s
     }
     switch (op->kind) {
     case TXN_KV:
+        if (op->verb == TXN_LOCK && uuid_parse(op->session, &session) &&
+            !caller_may_lock_with(caller, facts->txn, &session)) {
+            return false;
+        }
         return caller_may(caller, RESOURCE_KEY, op->key,
                           op->verb == TXN_DELETE_TREE           ? ACCESS_WRITE_TREE
                           : txn_verb_writes(op->kind, op->verb) ? ACCESS_WRITE

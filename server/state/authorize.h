@@ -30,6 +30,14 @@ struct slice caller_denied_destination(const struct caller *caller, const json_t
  * catalog_deregister. Returns the same codes as caller_authorize_register. */
 int caller_authorize_deregister(const struct caller *caller, struct facts *facts, struct slice node,
                                 struct slice service_id, struct slice check_id, struct errmsg *err);
+/* Returns true if the caller may renew or destroy the session. Besides write access to the sessions
+ * of its node, Patroni's site token needs the session to belong to its cluster. */
+bool caller_may_write_session(const struct caller *caller, struct store_txn *txn,
+                              const struct session *session);
+/* Returns false if the caller has Patroni's site token, and the session `id` belongs to another
+ * cluster. As in Consul, a lock needs no other permission for its session. */
+bool caller_may_lock_with(const struct caller *caller, struct store_txn *txn,
+                          const struct uuid *id);
 /* Returns true if the caller may run all operations of a transaction. Otherwise it appends a
  * response in txn_run's format to `response`, with one error per denied operation. Get operations
  * are always allowed, because caller_sees_result filters their results. */

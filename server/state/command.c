@@ -357,6 +357,10 @@ static int apply_type(struct apply *apply, const struct command *command,
         return apply_session_create(apply, command);
     case COMMAND_SESSION_DESTROY:
         return apply_session_destroy(apply, &command->destroy.id, command->destroy.cause);
+    case COMMAND_SESSION_TOKEN:
+        apply->result->ok = true;
+        return session_set_accessor(apply->txn, &command->session_token.id,
+                                    command->session_token.accessor);
     case COMMAND_REGISTER:
     case COMMAND_DEREGISTER:
     case COMMAND_MEMBER:

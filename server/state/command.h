@@ -89,6 +89,7 @@ enum command_type {
     COMMAND_GUARDED = 27,
     COMMAND_DISMISS = 30, /* Ends a warning about a Patroni cluster (patroni/rules/claim.h). */
     COMMAND_PRIMARY_EXPIRE = 31, /* Ages the ties of removed nodes (primary_expire). */
+    COMMAND_SESSION_TOKEN = 33,  /* Records which token renews a session. */
     COMMAND_EARLY_RECORD = 40, /* Stores whether early failover is armed (patroni/rules/early.h). */
     COMMAND_EARLY_END = 41,    /* Ends the session of a Patroni primary that is out of service. */
 };
@@ -131,6 +132,8 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
                        const struct uuid *session);
 /* Encodes the creation of a session. The caller chooses its ID, which must not be zero. */
 void command_encode_session_create(struct buffer *out, const struct session *session);
+/* Encodes a call of session_set_accessor. It needs FEATURE_LEVEL_0_6. */
+void command_encode_session_token(struct buffer *out, const struct uuid *id, struct slice accessor);
 /* Encodes the destruction of a session. `cause` is a text such as "ttl expired" that every server
  * logs. The text is truncated to COMMAND_CAUSE_BYTES_MAX. */
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause);

@@ -10,7 +10,7 @@ static bool authorize_session_destroy(struct store_txn *txn, const struct caller
     const int rc = session_get(txn, id, &session);
 
     return rc == STORE_ENOTFOUND ||
-           (rc == STORE_OK && caller_may(caller, RESOURCE_SESSION, session.node, ACCESS_WRITE));
+           (rc == STORE_OK && caller_may_write_session(caller, txn, &session));
 }
 
 static int authorize_command(const struct caller *caller, struct facts *facts,
@@ -30,6 +30,9 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
         may = caller_may(caller, RESOURCE_KEY, command->kv.key,
                          command->kv.verb == COMMAND_KV_DELETE_PREFIX ? ACCESS_WRITE_TREE
                                                                       : ACCESS_WRITE);
+        if (may && command->kv.verb == COMMAND_KV_LOCK) {
+            may = caller_may_lock_with(caller, facts->txn, &command->kv.session);
+        }
         break;
     case COMMAND_SESSION_CREATE:
         may = caller_may(caller, RESOURCE_SESSION, command->create.node, ACCESS_WRITE);
@@ -68,6 +71,7 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
     case COMMAND_EARLY_END:
+    case COMMAND_SESSION_TOKEN:
     case COMMAND_MEMBER:
     case COMMAND_ATTESTED:
     case COMMAND_GUARDED:

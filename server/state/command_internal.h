@@ -34,6 +34,10 @@ struct command {
             struct uuid id;
             struct slice cause;
         } destroy;
+        struct {
+            struct uuid id;
+            struct slice accessor;
+        } session_token;
         struct catalog_registration registration;
         struct {
             struct slice node;

@@ -84,8 +84,15 @@ void command_encode_acl_status(struct buffer *out, const struct acl_replication_
 
 void command_encode_session_create(struct buffer *out, const struct session *session)
 {
-    encode_header(out, COMMAND_SESSION_CREATE);
+    encode_header_at(out, COMMAND_SESSION_CREATE, session_level(session));
     session_encode(out, session);
+}
+
+void command_encode_session_token(struct buffer *out, const struct uuid *id, struct slice accessor)
+{
+    encode_header_at(out, COMMAND_SESSION_TOKEN, FEATURE_LEVEL_0_6);
+    put_uuid(out, id);
+    buffer_append_slice(out, accessor);
 }
 
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause)
@@ -383,6 +390,7 @@ bool command_grows(struct slice command)
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
     case COMMAND_EARLY_END:
+    case COMMAND_SESSION_TOKEN:
     case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
@@ -558,6 +566,10 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return session_decode(rest, &out->create) && !uuid_is_zero(&out->create.id);
     case COMMAND_SESSION_DESTROY:
         return decode_destroy(&reader, out);
+    case COMMAND_SESSION_TOKEN:
+        out->session_token.id = read_uuid(&reader);
+        out->session_token.accessor = reader_bytes(&reader, UUID_TEXT_BYTES);
+        return reader_done(&reader) && version >= FEATURE_LEVEL_0_6;
     case COMMAND_REGISTER:
         return catalog_registration_decode(rest, &out->registration);
     case COMMAND_MEMBER:

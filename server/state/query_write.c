@@ -47,8 +47,7 @@ static int authorize_definition(const struct caller *caller, struct store_txn *t
     if (rc != STORE_OK) {
         return rc == STORE_ENOTFOUND ? refuse_session(query, CALLER_EMISSING, err) : rc;
     }
-    return may_use_any_session(caller) ||
-                   caller_may(caller, RESOURCE_SESSION, session.node, ACCESS_WRITE)
+    return may_use_any_session(caller) || caller_may_write_session(caller, txn, &session)
                ? 0
                : CALLER_EDENIED;
 }

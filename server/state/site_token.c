@@ -213,6 +213,7 @@ static void put_all(struct buffer *out, enum caller_resource resource, enum call
 
 static void put_host(struct buffer *out, const struct site_grant *grant)
 {
+    permissions_put_limits(out, grant->node, SLICE_EMPTY);
     put_all(out, RESOURCE_NODE, ACCESS_READ);
     put_all(out, RESOURCE_SERVICE, ACCESS_READ);
     permissions_put_rule(out, RESOURCE_NODE, grant->node, false, ACCESS_WRITE);
@@ -239,6 +240,7 @@ static void put_patroni(struct buffer *out, const struct site_grant *grant)
     permissions_put_rule(out, RESOURCE_KEY, buffer_slice(&keys), true, ACCESS_WRITE);
     permissions_put_rule(out, RESOURCE_SERVICE, buffer_slice(&service), false, ACCESS_WRITE);
     permissions_put_rule(out, RESOURCE_SESSION, grant->node, false, ACCESS_WRITE);
+    permissions_put_limits(out, grant->node, buffer_slice(&keys));
     out->failed |= keys.failed || service.failed;
     buffer_deinit(&keys);
     buffer_deinit(&service);

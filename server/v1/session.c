@@ -4,9 +4,20 @@
 #include "server/base/random.h"
 #include "server/config/config.h"
 #include "server/json/session_json.h"
+#include "server/state/authorize.h"
 #include "server/state/session_request.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
+
+/* Returns the accessor ID to record in a session, or an empty slice if none can be recorded. */
+static struct slice session_accessor(const struct http_request *request)
+{
+    if (request->caller.permissions == NULL ||
+        replica_feature_level(v1_of(request)->replica) < FEATURE_LEVEL_0_6) {
+        return SLICE_EMPTY;
+    }
+    return request->caller.permissions->accessor;
+}
 
 /* --- Creating --- */
 
@@ -33,6 +44,8 @@ static void session_create_form(struct http_request *request, struct session_for
     }
     request->id = random_uuid();
     form->session.id = request->id;
+    form->session.accessor = session_accessor(request);
+    form->session.scope = caller_scope(&request->caller);
     if (!http_is_call(request)) {
         session_request_resolve_checks(&form->session);
     }
@@ -109,8 +122,8 @@ static bool session_may_write(struct http_request *request, const struct uuid *i
         const int rc = session_get(&txn, id, &session);
 
         *exists = rc != STORE_ENOTFOUND;
-        may = !*exists || (rc == STORE_OK && caller_may(&request->caller, RESOURCE_SESSION,
-                                                        session.node, ACCESS_WRITE));
+        may = !*exists ||
+              (rc == STORE_OK && caller_may_write_session(&request->caller, &txn, &session));
         store_read_end(&txn);
     }
     if (!may) {
@@ -152,8 +165,21 @@ static void session_not_found(struct http_request *request)
                      request->rest.data);
 }
 
+/* Errors are ignored, because the next renewal tries again. */
+static void session_on_token_recorded(void *context, enum replica_error error,
+                                      const struct command_result *result)
+{
+    (void)context;
+    (void)error;
+    (void)result;
+}
+
+/* Responds to a renewal. If the client has changed its token, also records the new one, so that the
+ * servers know which revocation would end the session. The response does not wait for that. */
 static void session_show(struct http_request *request)
 {
+    const struct slice accessor = session_accessor(request);
+    struct buffer *command = http_command(request);
     struct store_txn txn;
     struct session session;
     struct buffer json = {0};
@@ -166,7 +192,14 @@ static void session_show(struct http_request *request)
             session_json_put(&json, &session);
             buffer_append_char(&json, ']');
         }
+        if (rc == 0 && accessor.size > 0 && !slice_equal(accessor, session.accessor)) {
+            command_encode_session_token(command, &request->id, accessor);
+        }
         store_read_end(&txn);
+    }
+    if (command->size > 0) {
+        replica_propose(v1_of(request)->replica, buffer_slice(command), session_on_token_recorded,
+                        NULL);
     }
     if (rc == STORE_ENOTFOUND) {
         session_not_found(request);

@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <endian.h>
 
+#include "kv/catalog/catalog_key.h"
 #include "kv/kv.h"
 #include "kv/util/macros.h"
 #include "server/patroni/keys/patroni.h"
@@ -88,9 +89,9 @@ static bool patroni_plain_key(struct slice key, struct slice *prefix)
     return false;
 }
 
-/* Sets `*serves` if the cluster with this prefix runs, which means that its first member key is
- * locked. A client that can only write keys cannot imitate that. */
-static int patroni_cluster_runs(struct store_txn *txn, struct slice prefix, bool *serves)
+/* Sets `*session` to the holder of the first member key of the cluster with this prefix, if there
+ * is such a key. */
+static int patroni_first_session(struct store_txn *txn, struct slice prefix, struct uuid *session)
 {
     struct buffer members = {0};
     struct kv_scan scan;
@@ -102,24 +103,49 @@ static int patroni_cluster_runs(struct store_txn *txn, struct slice prefix, bool
 
     if (rc == STORE_OK) {
         rc = kv_scan_next(&scan, &entry);
-        *serves = rc == STORE_OK && !uuid_is_zero(&entry.session);
+        if (rc == STORE_OK) {
+            *session = entry.session;
+        }
         kv_scan_end(&scan);
     }
     buffer_deinit(&members);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-static int patroni_writes_key(struct store_txn *txn, const struct command *command, bool *serves)
+/* Sets `*serves` if the command writes a key of a running cluster. It then sets `*prefix` to the
+ * cluster's prefix, and `*session` to the session of one of its members. A client that can only
+ * write keys cannot imitate that. */
+static int patroni_writes_key(struct store_txn *txn, const struct command *command,
+                              struct slice *prefix, struct uuid *session, bool *serves)
 {
     const struct slice key = command->kv.key;
-    struct slice prefix = SLICE_EMPTY, member;
+    struct slice member;
 
+    *prefix = SLICE_EMPTY;
     if (command->kv.verb == COMMAND_KV_LOCK &&
-        (patroni_member_key_next(key, &prefix, &member) || patroni_leader_key(key, &prefix))) {
+        (patroni_member_key_next(key, prefix, &member) || patroni_leader_key(key, prefix))) {
+        *session = command->kv.session;
         *serves = true;
         return STORE_OK;
     }
-    return patroni_plain_key(key, &prefix) ? patroni_cluster_runs(txn, prefix, serves) : STORE_OK;
+    *session = (struct uuid){0};
+    const int rc =
+        patroni_plain_key(key, prefix) ? patroni_first_session(txn, *prefix, session) : STORE_OK;
+
+    *serves = !uuid_is_zero(session);
+    return rc;
+}
+
+/* Returns the ID of the registration's service, or else of the service of its first check. */
+static struct slice registration_service_id(const struct catalog_registration *registration)
+{
+    struct reader checks = reader_from(registration->checks);
+    struct catalog_check check;
+
+    if (registration->has_service && registration->service.id.size > 0) {
+        return registration->service.id;
+    }
+    return catalog_check_decode(reader_string(&checks), &check) ? check.service_id : SLICE_EMPTY;
 }
 
 /* Sets `*serves` if the registration is for the service SCOPE/NAME or for its check, and the node
@@ -128,15 +154,9 @@ static int patroni_writes_key(struct store_txn *txn, const struct command *comma
 static int patroni_registers(struct store_txn *txn, const struct catalog_registration *registration,
                              bool *serves)
 {
-    struct reader checks = reader_from(registration->checks);
-    struct slice id = registration->has_service ? registration->service.id : SLICE_EMPTY;
-    struct catalog_check check;
+    const struct slice id = registration_service_id(registration);
     struct session_scan scan;
     struct session session;
-
-    if (id.size == 0 && catalog_check_decode(reader_string(&checks), &check)) {
-        id = check.service_id;
-    }
     const char *slash = id.size == 0 ? NULL : memrchr(id.data, '/', id.size);
 
     if (slash == NULL) {
@@ -167,7 +187,7 @@ static int serves_patroni(struct store_txn *txn, struct slice bytes, const struc
         return STORE_OK;
     }
     if (command->type == COMMAND_KV) {
-        return patroni_writes_key(txn, command, serves);
+        return patroni_writes_key(txn, command, &(struct slice){0}, &(struct uuid){0}, serves);
     }
     if (command->type == COMMAND_REGISTER) {
         return patroni_registers(txn, &command->registration, serves);
@@ -189,29 +209,150 @@ bool command_serves_patroni(struct store_txn *txn, struct slice bytes)
 
 /* --- the allowance of a Patroni cluster --- */
 
-/* Sets `*within` to whether the records whose keys start with `prefix` and `suffix` stay within
- * `max`, in which each record counts as one operation. */
-static int records_within(struct store_txn *txn, enum store_table table, struct slice prefix,
-                          struct slice suffix, struct store_work max, bool *within)
+/* The functions below subtract the size of a cluster's records from `*left`, its allowance in
+ * bytes. They stop as soon as that is negative. */
+
+/* Charges the records whose keys start with `prefix`. */
+static int charge_records(struct store_txn *txn, enum store_table table, struct slice prefix,
+                          int64_t *left)
 {
-    struct buffer start = {0};
     struct store_scan scan = {0};
-    struct store_work sum = {0};
     struct slice key, value;
+    int rc = store_scan_begin(&scan, txn, table, prefix);
 
-    buffer_append_slice(&start, prefix);
-    buffer_append_slice(&start, suffix);
-    int rc =
-        start.failed ? STORE_ENOMEM : store_scan_begin(&scan, txn, table, buffer_slice(&start));
-
-    *within = true;
-    while (rc == STORE_OK && *within && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        sum.operations++;
-        sum.bytes += key.size + value.size + STORE_RECORD_OVERHEAD_BYTES;
-        *within = sum.operations <= max.operations && sum.bytes <= max.bytes;
+    while (rc == STORE_OK && *left >= 0 &&
+           (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        *left -= (int64_t)(key.size + value.size + STORE_RECORD_OVERHEAD_BYTES);
     }
     store_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+/* Uses up the allowance if the session has too many locks. */
+static int charge_locks(struct store_txn *txn, const struct uuid *id, int64_t *left)
+{
+    struct store_scan scan = {0};
+    struct slice key, value;
+    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY,
+                              slice_from((const char *)id->bytes, UUID_BYTES));
+
+    for (int i = 0; rc == STORE_OK && i <= STATE_SESSION_LOCKS_MAX; i++) {
+        rc = store_scan_next(&scan, &key, &value);
+    }
+    if (rc == STORE_OK) {
+        *left = -1;
+    }
+    store_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+/* Charges the cluster's keys, including deleted ones. A `small` write pays only for member keys. */
+static int charge_keys(struct store_txn *txn, const struct command *command, bool small,
+                       int64_t *left)
+{
+    static const enum store_table tables[] = {STORE_KV, STORE_TOMBSTONE, STORE_LOCK_DELAY};
+    struct buffer start = {0};
+    struct session session;
+    struct slice prefix;
+    struct uuid id;
+    int rc = patroni_writes_key(txn, command, &prefix, &id, &(bool){false});
+
+    if (rc != STORE_OK || (rc = session_get(txn, &id, &session)) != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    /* A site token can invent any number of clusters below its scope, so they pay together. */
+    if (session.scope.size > 0 && slice_starts_with(prefix, session.scope)) {
+        buffer_append_slice(&start, session.scope);
+    } else {
+        buffer_append_slice(&start, prefix);
+        buffer_append_slice(&start, small ? PATRONI_MEMBERS : SLICE_LITERAL("/"));
+    }
+    rc = start.failed ? STORE_ENOMEM : STORE_OK;
+    for (size_t i = 0; rc == STORE_OK && i < ARRAY_COUNT(tables); i++) {
+        rc = charge_records(txn, tables[i], buffer_slice(&start), left);
+    }
     buffer_deinit(&start);
+    if (rc != STORE_OK || command->kv.verb != COMMAND_KV_LOCK) {
+        return rc;
+    }
+    return charge_locks(txn, &id, left);
+}
+
+/* Charges the node's sessions that have the scope of `created`, or its name if it has no scope. */
+static int charge_sessions(struct store_txn *txn, const struct session *created, int64_t *left)
+{
+    struct session_scan scan;
+    struct session other;
+    int rc = session_scan_begin_node(&scan, txn, created->node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && *left >= 0 && (rc = session_scan_next(&scan, &other)) == STORE_OK) {
+        if (slice_equal(other.scope, created->scope) &&
+            (other.scope.size > 0 || slice_equal(other.name, created->name))) {
+            rc = charge_records(txn, STORE_SESSION,
+                                slice_from((const char *)other.id.bytes, UUID_BYTES), left);
+        }
+    }
+    session_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+/* Returns the service's name in a record of STORE_SERVICE or STORE_CHECK. */
+static struct slice record_service_name(enum store_table table, struct slice value)
+{
+    struct catalog_service service;
+    struct catalog_check check;
+
+    if (table == STORE_SERVICE) {
+        return catalog_service_decode(value, &service) ? service.name : SLICE_EMPTY;
+    }
+    return catalog_check_decode(value, &check) ? check.service_name : SLICE_EMPTY;
+}
+
+/* Charges the instances or checks that have the node and the name of `service`. The name decides,
+ * because a token limits it, whereas anybody can choose an ID. */
+static int charge_service(struct store_txn *txn, enum store_table table,
+                          const struct catalog_service *service, int64_t *left)
+{
+    struct catalog_scan scan;
+    struct slice key, value;
+    int rc = catalog_scan_begin(&scan, txn, table, service->node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (*left >= 0 && (rc = catalog_scan_next(&scan, &key, &value)) == STORE_OK) {
+        if (slice_equal_nocase(record_service_name(table, value), service->name)) {
+            *left -= (int64_t)(key.size + value.size + STORE_RECORD_OVERHEAD_BYTES);
+        }
+    }
+    catalog_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+static int charge_registration(struct store_txn *txn,
+                               const struct catalog_registration *registration, int64_t *left)
+{
+    const struct slice id = registration_service_id(registration);
+    struct reader checks = reader_from(registration->checks);
+    struct catalog_service service;
+    struct catalog_check check;
+    int rc = catalog_service_get(txn, registration->node.name, id, &service);
+
+    /* A check of the node or of another service would not be charged. */
+    while (catalog_check_decode(reader_string(&checks), &check)) {
+        if (!slice_equal_nocase(check.service_id, id)) {
+            *left = -1;
+        }
+    }
+    if (rc == STORE_OK) {
+        rc = charge_service(txn, STORE_SERVICE, &service, left);
+    }
+    if (rc == STORE_OK) {
+        rc = charge_service(txn, STORE_CHECK, &service, left);
+    }
     return store_ignore_missing(rc);
 }
 
@@ -219,32 +360,24 @@ static int records_within(struct store_txn *txn, enum store_table table, struct 
 static int allowance_fits(struct store_txn *txn, struct slice bytes, const struct command *command,
                           uint64_t reserve_bytes, bool *fits)
 {
-    const struct store_work locks = {.operations = STATE_SESSION_LOCKS_MAX, .bytes = UINT64_MAX};
-    struct store_work keys = {.operations = UINT64_MAX,
-                              .bytes = reserve_bytes / STATE_CLUSTER_DIVISOR};
     const bool small = command_unwrap(bytes).size <= STATE_CLUSTER_COMMAND_BYTES_MAX;
-    struct slice prefix = SLICE_EMPTY, member;
+    int64_t left = (int64_t)(reserve_bytes / STATE_CLUSTER_DIVISOR);
+    int rc;
 
-    if (command->type != COMMAND_KV) {
-        *fits = small || command->type == COMMAND_REGISTER;
-        return STORE_OK;
+    if (left > STATE_CLUSTER_BYTES_MAX) {
+        left = STATE_CLUSTER_BYTES_MAX;
     }
-    if (keys.bytes > STATE_CLUSTER_BYTES_MAX) {
-        keys.bytes = STATE_CLUSTER_BYTES_MAX;
+    if (command->type == COMMAND_KV) {
+        rc = charge_keys(txn, command, small, &left);
+    } else if (command->type == COMMAND_REGISTER) {
+        left /= STATE_NODE_DIVISOR;
+        rc = charge_registration(txn, &command->registration, &left);
+    } else {
+        left /= STATE_NODE_DIVISOR;
+        rc = charge_sessions(txn, &command->create, &left);
     }
-    if (!patroni_member_key_next(command->kv.key, &prefix, &member) &&
-        !patroni_plain_key(command->kv.key, &prefix)) {
-        (void)patroni_leader_key(command->kv.key, &prefix); /* No other kind of key is left. */
-    }
-    const int rc = records_within(txn, STORE_KV, prefix,
-                                  small ? PATRONI_MEMBERS : SLICE_LITERAL("/"), keys, fits);
-
-    if (rc != STORE_OK || !*fits || command->kv.verb != COMMAND_KV_LOCK) {
-        return rc;
-    }
-    return records_within(txn, STORE_SESSION_KEY,
-                          slice_from((const char *)command->kv.session.bytes, UUID_BYTES),
-                          SLICE_EMPTY, locks, fits);
+    *fits = left >= 0;
+    return rc;
 }
 
 /* --- deciding whether a command fits --- */

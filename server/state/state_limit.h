@@ -30,6 +30,9 @@ enum {
     /* and only while its member keys alone stay within that allowance. A session may use the
      * reserve for this many locks: a member key and a leader key. */
     STATE_SESSION_LOCKS_MAX = 2,
+    /* On each node, a cluster's sessions may take this fraction of its allowance, and so may its
+     * instances with their checks. */
+    STATE_NODE_DIVISOR = 4,
     /* A client's command enlarges the state by at most this multiple of its size, */
     STATE_GROWTH_FACTOR = 128,
     /* plus this many bytes. Each operation of a transaction counts as a command. */

@@ -4,6 +4,7 @@
 
 #include "server/state/authorize.h"
 
+#include "kv/catalog/primary.h"
 #include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/state/check_schedule.h"
@@ -64,6 +65,15 @@ struct slice caller_denied_destination(const struct caller *caller, const json_t
     return SLICE_EMPTY;
 }
 
+/* Patroni's site token must not declare the leader key of another cluster on the same host. */
+static bool may_declare(const struct caller *caller, const struct catalog_service *service)
+{
+    struct slice leader_key, member;
+
+    return !primary_declared(service, &leader_key, &member) ||
+           slice_starts_with(leader_key, caller_scope(caller));
+}
+
 static bool may_set_service(const struct caller *caller, struct facts *facts, struct slice node,
                             const struct catalog_service *service)
 {
@@ -74,7 +84,7 @@ static bool may_set_service(const struct caller *caller, struct facts *facts, st
     struct slice stored;
 
     json_decref(extra);
-    if (!may_proxy || !caller_reaches(caller, node)) {
+    if (!may_proxy || !caller_reaches(caller, node) || !may_declare(caller, service)) {
         return false;
     }
     if (!facts_service_name(facts, node, id, &stored)) {

@@ -263,8 +263,9 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
     /* Service metadata can name any key as the leader key. */
     bool touched = index_touch(index, key, false);
 
-    if (slice_take_suffix(&prefix, PATRONI_CONFIG) ||
-        slice_take_suffix(&prefix, PATRONI_INITIALIZE)) {
+    if (slice_take_suffix(&prefix, PATRONI_INITIALIZE)) {
+        touched |= index_touch_prefix(index, prefix, true);
+    } else if (slice_take_suffix(&prefix, PATRONI_CONFIG)) {
         touched |= index_touch_prefix(index, prefix, patroni_search_covers(prefix));
     } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
                slice_take_suffix(&prefix, PATRONI_SYNC) ||

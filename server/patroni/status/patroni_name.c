@@ -3,6 +3,7 @@
  * without ties is assumed to use the service name that Patroni would register. */
 
 #include "server/base/json.h"
+#include "server/patroni/rules/claim.h"
 #include "server/patroni/status/patroni_internal.h"
 
 /* The DNS names that an instance's tags put it under. */
@@ -63,6 +64,34 @@ static void naming_unprotected(struct naming *naming, enum patroni_reason reason
         cluster->reason = reason;
         patroni_flag(cluster, PATRONI_UNPROTECTED, subject);
     }
+}
+
+static bool node_has_claim(const struct patroni_cluster *cluster, struct slice node,
+                           enum claim_state state)
+{
+    struct primary_scan scan;
+    struct claim claim;
+    bool has = false;
+
+    if (cluster->prefix.size == 0 ||
+        claim_scan_begin(&scan, cluster->txn, state, cluster->prefix) != STORE_OK) {
+        return false;
+    }
+    while (!has && claim_scan_next(&scan, &claim) == STORE_OK) {
+        has = slice_equal_nocase(claim.node, node);
+    }
+    primary_scan_end(&scan);
+    return has;
+}
+
+/* Any service can declare any leader key. Returns true if the cluster confirms the tie, by having a
+ * member or a former primary on its node. */
+static bool tie_is_confirmed(const struct patroni_cluster *cluster, const struct primary_tie *tie)
+{
+    return (tie->flags & (PRIMARY_DECLARED | PRIMARY_LIVE)) != PRIMARY_DECLARED ||
+           slice_equal_nocase(tie->node, cluster->holder_node) ||
+           node_has_claim(cluster, tie->node, CLAIM_SILENT) ||
+           node_has_claim(cluster, tie->node, CLAIM_FORMER);
 }
 
 /* --- Citus --- */
@@ -271,7 +300,8 @@ static int instance_check(struct naming *naming, struct instance *instance)
     } else if (rc == STORE_OK && slice_equal(tie->leader_key, cluster->leader_key)) {
         /* Operators declare only the definition of their primary, which may have no tag. */
         instance->claims = (tie->flags & PRIMARY_DECLARED) != 0 || names_of(service->tags) != 0;
-        instance->of_holder = slice_equal(tie->member, cluster->holder);
+        instance->of_holder =
+            slice_equal(tie->member, cluster->holder) && tie_is_confirmed(cluster, tie);
     } else if (rc == STORE_OK) {
         instance->foreign = true;
         if (!instance->claims || (tie->flags & PRIMARY_OMITTED) != 0 ||
@@ -367,7 +397,9 @@ static int naming_read_ties(struct naming *naming)
     }
     while (rc == STORE_OK && (rc = primary_scan_next(&cursor, &tie)) == STORE_OK) {
         naming->cluster->health->records += 2;
-        rc = naming_add_tie(naming, &tie);
+        if (tie_is_confirmed(naming->cluster, &tie)) {
+            rc = naming_add_tie(naming, &tie);
+        }
     }
     primary_scan_end(&cursor);
     return store_ignore_missing(rc);

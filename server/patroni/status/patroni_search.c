@@ -18,15 +18,22 @@ bool patroni_search_covers(struct slice prefix)
            memchr(prefix.data, '/', prefix.size) == NULL;
 }
 
-static int find_tie(struct store_txn *txn, struct slice leader_key)
+/* Finds a tie that shows the cluster to exist. Any service can declare any leader key, so such a
+ * tie only sets `*declared`. */
+static int find_tie(struct store_txn *txn, struct slice leader_key, bool *declared)
 {
     struct primary_scan scan;
+    struct primary_tie tie;
     int rc = primary_scan_cluster(&scan, txn, leader_key);
 
-    if (rc == STORE_OK) {
-        rc = primary_scan_next(&scan, &(struct primary_tie){0});
-        primary_scan_end(&scan);
+    if (rc != STORE_OK) {
+        return rc;
     }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK &&
+           (tie.flags & (PRIMARY_DECLARED | PRIMARY_HOLDER)) == PRIMARY_DECLARED) {
+        *declared = true;
+    }
+    primary_scan_end(&scan);
     return rc;
 }
 
@@ -46,9 +53,7 @@ static int find_former_primary(struct store_txn *txn, struct slice prefix)
 static int find_initialized(struct store_txn *txn, struct slice prefix)
 {
     struct kv_entry entry;
-    const int rc = patroni_search_covers(prefix)
-                       ? patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry)
-                       : STORE_ENOTFOUND;
+    const int rc = patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
 
     return rc != STORE_OK ? rc : patroni_get(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
 }
@@ -79,13 +84,18 @@ static int find_member(struct store_txn *txn, struct slice prefix, size_t *recor
 int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records)
 {
     struct slice prefix;
-    int rc = find_tie(txn, leader_key);
+    bool declared = false;
+    int rc = find_tie(txn, leader_key, &declared);
 
     *records += 3;
     if (rc != STORE_ENOTFOUND || !patroni_leader_key(leader_key, &prefix) || prefix.size == 0) {
         return rc;
     }
-    rc = find_initialized(txn, prefix);
+    if (patroni_search_covers(prefix)) {
+        rc = find_initialized(txn, prefix);
+    } else if (declared) {
+        rc = patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &(struct kv_entry){0});
+    }
     rc = rc != STORE_ENOTFOUND ? rc : find_former_primary(txn, prefix);
     return rc != STORE_ENOTFOUND ? rc : find_member(txn, prefix, records);
 }

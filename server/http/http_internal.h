@@ -289,9 +289,11 @@ struct http_conn {
     /* A request that a client agent forwards is preceded by the original client's address. This
      * flag is set once that address has been read. */
     bool addressed;
-    bool https;         /* The connection arrived on an HTTPS listener. */
-    uint8_t share;      /* An enum http_share. */
-    bool stream_closed; /* The stream's on_close has been called. */
+    bool https;             /* The connection arrived on an HTTPS listener. */
+    uint8_t share;          /* An enum http_share. */
+    bool has_token : 1;     /* The last request had a token, which need not be valid. */
+    bool writes_locks : 1;  /* A request has written a key or renewed a session, as Patroni does. */
+    bool stream_closed : 1; /* The stream's on_close has been called. */
 
     /* The following fields describe the current request. */
     char method[HTTP_METHOD_BYTES_MAX + 1];
@@ -584,8 +586,10 @@ void http_conn_refuse(struct http_conn *conn, int status, const char *text);
 /* --- http_share.c --- */
 /* Counts a new connection against its client's limit, and starts, queues or refuses it. */
 void http_share_admit(struct http_conn *conn);
-/* Refuses a connection that has waited in HTTP_SHARE_QUEUED for too long. */
-void http_share_refuse(struct http_conn *conn);
+/* Starts or refuses a connection that has waited in HTTP_SHARE_QUEUED for too long. */
+void http_share_end_wait(struct http_conn *conn);
+/* Notes the status of the response to the connection's request, which may protect its slot. */
+void http_share_note_response(struct http_conn *conn, int status);
 /* Moves the connection to the share that its new request needs. If that share is full, responds
  * with http_overload_status and returns false. */
 bool http_share_check(struct http_conn *conn);

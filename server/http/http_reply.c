@@ -96,6 +96,7 @@ static void put_head(struct http_request *request, int status, const char *conte
     struct buffer *out = &http->out;
 
     buffer_clear(out);
+    http_share_note_response(request->conn, status);
     http_put_status_line(out, conn->http_1_0, status);
     if (content_type != NULL) {
         http_put_header_text(out, "Content-Type", content_type);

@@ -8,9 +8,13 @@
  * general share, which therefore still limits the memory for them.
  *
  * A request for another datacenter waits for seconds when the link fails, so it counts as a
- * blocking query. */
+ * blocking query.
+ *
+ * With ACLs, a connection that has a token takes the slot of another one if its share is full. */
 
+#include <string.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
@@ -31,6 +35,8 @@ enum {
     /* Maximum number of channels to the server that a client agent keeps free of blocking queries.
      */
     HTTP_CHANNELS_RESERVED = 1024,
+    /* The search for a token covers this much of a queued connection's request. */
+    HTTP_PEEK_BYTES = 2048,
 };
 
 /* Returns true if the connection got a file descriptor in one of the highest `reserves` reserves.
@@ -110,6 +116,63 @@ static bool share_enter(struct http_conn *conn, enum http_share share)
     return conn->share == share;
 }
 
+/* Moves a connection with a token into the full `share`, and closes the oldest one without a token.
+ * A token may be invalid, so the next choice is the oldest connection that is waiting for its
+ * client. Returns false if there is none. */
+static bool share_displace(struct http_conn *conn, enum http_share share)
+{
+    struct http_conn *victim = NULL;
+    unsigned count = 0;
+
+    if (!conn->has_token || !conn->http->options.acl->enabled) {
+        return false;
+    }
+    /* The list begins with the newest connection. */
+    for (struct http_conn *other = conn->http->conns; other != NULL; other = other->next) {
+        if (other->client != conn->client || other->share != share) {
+            continue;
+        }
+        const bool waits =
+            other->state != HTTP_CONN_BUSY && other->spool == NULL && other->file == NULL;
+
+        count++;
+        if (!other->writes_locks &&
+            (!other->has_token || (waits && (victim == NULL || victim->has_token)))) {
+            victim = other;
+        }
+    }
+    /* HTTP/2 connections are not in the list, so plain HTTP may use their slots a second time. */
+    if (share == HTTP_SHARE_GENERAL && !conn->https && count < share_limit(conn->http)) {
+        share_set(conn, share);
+    } else if (victim != NULL) {
+        /* Take the slot first, or closing the victim would give it to a queued connection. */
+        share_set(conn, share);
+        http_conn_close(victim);
+    }
+    return conn->share == share;
+}
+
+/* Returns true if the unread request of a queued connection appears to have a token. */
+static bool share_peek_token(const struct http_conn *conn)
+{
+    char head[HTTP_PEEK_BYTES] = "";
+
+    return recv(stream_descriptor(&conn->stream), head, sizeof(head) - 1, MSG_PEEK | MSG_DONTWAIT) >
+               0 &&
+           (conn->https || strcasestr(head, "token") != NULL || strcasestr(head, "bearer") != NULL);
+}
+
+void http_share_note_response(struct http_conn *conn, int status)
+{
+    const struct http_request *request = &conn->request;
+
+    if (status == 200 && request->method == HTTP_METHOD_PUT &&
+        (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) ||
+         slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")))) {
+        conn->writes_locks = true;
+    }
+}
+
 void http_share_leave(struct http_conn *conn)
 {
     if (conn->share != HTTP_SHARE_NONE) {
@@ -132,8 +195,13 @@ static void share_reject(struct http_conn *conn, int status)
                      "calls\n");
 }
 
-void http_share_refuse(struct http_conn *conn)
+void http_share_end_wait(struct http_conn *conn)
 {
+    conn->has_token = share_peek_token(conn);
+    if (share_displace(conn, HTTP_SHARE_GENERAL)) {
+        http_conn_start(conn);
+        return;
+    }
     /* An HTTPS connection is closed without a response, because handshakes are expensive. */
     if (conn->https || stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
@@ -152,11 +220,15 @@ void http_share_admit(struct http_conn *conn)
         http_conn_close(conn);
     } else if (conn->client == NULL || share_enter(conn, HTTP_SHARE_GENERAL)) {
         http_conn_start(conn);
-    } else if (share_has_capacity(conn, HTTP_SHARE_QUEUED)) {
+    } else {
+        const bool full = !share_has_capacity(conn, HTTP_SHARE_QUEUED);
+
+        /* The oldest connection leaves a full queue, because its request has had time to arrive. */
         share_set(conn, HTTP_SHARE_QUEUED);
         http_conn_set_deadline(conn, HTTP_QUEUED_MS);
-    } else {
-        http_share_refuse(conn);
+        if (full && conn->share == HTTP_SHARE_QUEUED) {
+            http_share_end_wait(TAILQ_FIRST(&conn->client->waiting));
+        }
     }
 }
 
@@ -177,6 +249,12 @@ static bool share_fits_request(struct http_conn *conn)
     const bool remote = http_other_datacenter(request).size > 0;
     const bool half_free = conn->client->shares[HTTP_SHARE_GENERAL] <= share_limit(conn->http) / 2;
 
+    if (conn->http->options.acl->enabled) {
+        const struct slice token = http_token_sent(request);
+
+        conn->has_token =
+            token.size > 0 && !slice_equal(token, SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
+    }
     if (request->chunked || request->content_length > HTTP_SMALL_BODY_BYTES) {
         return (!remote || half_free) && share_enter(conn, HTTP_SHARE_GENERAL);
     }
@@ -191,7 +269,8 @@ static bool share_fits_request(struct http_conn *conn)
      * watch share, queries for keys may use up to half of the general share. */
     return share_enter(conn, HTTP_SHARE_WATCH) ||
            (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) && half_free &&
-            share_enter(conn, HTTP_SHARE_GENERAL));
+            share_enter(conn, HTTP_SHARE_GENERAL)) ||
+           share_displace(conn, HTTP_SHARE_WATCH);
 }
 
 bool http_share_check(struct http_conn *conn)

@@ -52,9 +52,14 @@ void server_acl_refresh(struct server_acl *acl)
         acl->initialized &&
         acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK &&
         acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &builtin) == STORE_OK;
-    const struct slice site_key = slice_from_text(config->acl.tokens[ACL_USE_SITE_KEY]);
+    /* A restore does not bring back a revoked management token, so a site needs its current one. */
+    const struct slice management = slice_from_text(config->acl.tokens[ACL_USE_MANAGEMENT]);
 
-    acl->lacks_site_key = site_key.size > 0 && !acl_token_id_is_taken(&txn, site_key);
+    if (config->acl.tokens[ACL_USE_SITE_KEY][0] != '\0' && management.size > 0 &&
+        !acl_token_id_is_taken(&txn, management)) {
+        acl->initialized = false;
+    }
+    acl->site_unchecked = true;
     store_read_end(&txn);
     acl->watched = acl->watched || watch_add_prefix(acl->options.watches, &acl->watch,
                                                     STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
@@ -151,7 +156,7 @@ static void acl_initialize(struct server_acl *acl)
         .kind = ACL_TOKEN,
         .id = slice_from_text(id),
         .name = slice_from_text(acl->options.config->acl.tokens[ACL_USE_MANAGEMENT]),
-        .description = SLICE_LITERAL("Master Token"),
+        .description = SLICE_LITERAL(ACL_INITIAL_DESCRIPTION),
         .created_ms = wall_now_ms()};
 
     acl->initializing = true;
@@ -159,25 +164,25 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
-static void site_key_on_stored(void *context, enum replica_error error,
-                               const struct command_result *result)
+static void site_on_written(void *context, enum replica_error error,
+                            const struct command_result *result)
 {
     struct server_acl *acl = context;
 
     /* A rejection is final until the ACLs change, and server_acl_refresh notices that. */
     (void)result;
-    acl->storing_site_key = false;
-    acl->lacks_site_key = acl->lacks_site_key && error != REPLICA_OK;
+    acl->site_writes--;
+    acl->site_unchecked |= error != REPLICA_OK;
 }
 
-/* Stores the configured site key. It is missing in a new cluster, and after the restore of another
- * cluster's snapshot. */
-static void site_key_store(struct server_acl *acl)
+/* Stores the configured site key, unless it is stored or revoked. */
+static void site_key_store(struct server_acl *acl, struct store_txn *txn)
 {
     const struct slice key = slice_from_text(acl->options.config->acl.tokens[ACL_USE_SITE_KEY]);
     char id[UUID_TEXT_BYTES + 1];
 
-    if (!site_token_key_id(key, id)) {
+    if (key.size == 0 || acl_token_id_is_taken(txn, key) || !site_token_key_id(key, id) ||
+        acl_token_id_is_taken(txn, slice_from_text(id))) {
         return;
     }
     const struct acl_record token = {
@@ -188,8 +193,45 @@ static void site_key_store(struct server_acl *acl)
         .local = true,
         .created_ms = wall_now_ms()};
 
-    acl->storing_site_key = true;
-    acl_propose(acl, ACL_CREATE, &token, site_key_on_stored);
+    acl->site_writes++;
+    acl_propose(acl, ACL_CREATE, &token, site_on_written);
+}
+
+static void site_revoke(struct server_acl *acl, enum acl_verb verb, struct slice id)
+{
+    struct acl_record revocation = site_token_revocation(id, wall_now_ms());
+    const struct uuid drawn = random_uuid();
+    char secret[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&drawn, secret);
+    revocation.name = slice_from_text(secret);
+    acl->site_writes++;
+    acl_propose(acl, verb, &revocation, site_on_written);
+}
+
+/* Stores what a new cluster lacks. The revocations precede the key in the log, so that no revoked
+ * token works in between. */
+static void site_store(struct server_acl *acl)
+{
+    const struct config *config = acl->options.config;
+    const bool final = replica_feature_level(acl->options.replica) >= FEATURE_LEVEL_0_6;
+    struct store_txn txn;
+
+    if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    acl->site_unchecked = !final; /* The revocations become final when the level rises. */
+    for (size_t i = 0; i < config->revoked_token_count; i++) {
+        const struct slice id = slice_from_text(config->revoked_tokens[i]);
+
+        if (final && !acl_is_revoked(&txn, id)) {
+            site_revoke(acl, ACL_REVOKE, id);
+        } else if (!acl_token_id_is_taken(&txn, id)) {
+            site_revoke(acl, ACL_CREATE, id);
+        }
+    }
+    site_key_store(acl, &txn);
+    store_read_end(&txn);
 }
 
 /* --- expired tokens --- */
@@ -217,7 +259,7 @@ static void reap_consider(void *context, const struct acl_record *token)
 {
     struct server_acl *acl = context;
 
-    if (acl_is_expired(token->expires_ms, wall_now_ms())) {
+    if (token->expires_ms != ACL_REVOKED_MS && acl_is_expired(token->expires_ms, wall_now_ms())) {
         acl->reaping++;
         acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
                     reap_on_deleted);
@@ -272,8 +314,8 @@ void server_acl_tick(struct server_acl *acl)
         acl->initialized = false;
         return;
     }
-    if (acl->lacks_site_key && !acl->storing_site_key) {
-        site_key_store(acl);
+    if (acl->site_unchecked && acl->site_writes == 0) {
+        site_store(acl);
     }
     if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
         acl_initialize(acl);

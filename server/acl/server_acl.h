@@ -35,7 +35,8 @@ struct server_acl {
     unsigned reaping; /* deletions of expired tokens that have not completed */
     struct acl_replicator replication;
     bool running, watched, initializing;
-    bool lacks_site_key, storing_site_key; /* acl.tokens.site_key is not in the store yet */
+    bool site_unchecked;  /* the store may lack acl.tokens.site_key or one of revoked_tokens */
+    unsigned site_writes; /* writes of these that have not completed */
     /* This server's own configuration disables ACLs, but those of the cluster may apply. Set it
      * before server_acl_start. */
     bool adopts;

@@ -514,11 +514,15 @@ static int acl_list(const struct cli_call *call)
 
 static int acl_delete(const struct cli_call *call)
 {
+    const char *query = "";
     struct cli_response response = {0};
     struct acl_target target;
     struct errmsg err;
 
-    if (!target_find(call, "Error deleting", "", &target)) {
+    if (noun_of(call) == TOKEN) {
+        query = cli_option_on(call, "force") ? "?force" : "?careful";
+    }
+    if (!target_find(call, "Error deleting", query, &target)) {
         return 1;
     }
     const int rc = cli_send_buffered(call, "DELETE", target.path, SLICE_EMPTY, &response, &err);
@@ -676,7 +680,10 @@ static const struct cli_option role_create_options[] = {NAME, HOLDER, TEMPLATE, 
 static const struct cli_option role_update_options[] = {ID,       NAME, HOLDER, TEMPLATE,
                                                         NO_MERGE, SHOW, {0}};
 static const struct cli_option token_clone_options[] = {TOKEN_ID, DESCRIPTION, SHOW, {0}};
-static const struct cli_option token_delete_options[] = {TOKEN_ID, {0}};
+static const struct cli_option token_delete_options[] = {
+    TOKEN_ID,
+    {"force", CLI_SWITCH, NULL, "Delete the token even if that demotes a Patroni primary."},
+    {0}};
 static const struct cli_option token_read_options[] = {
     TOKEN_ID,
     {"expanded", CLI_SWITCH, NULL, "Also prints the token's roles and the rules of its policies."},

@@ -387,6 +387,7 @@ void config_free(struct config *config)
     free(config->client_addr);
     free(config->advertise_addr);
     config_free_strings(config->retry_join, config->retry_join_count);
+    config_free_strings(config->revoked_tokens, config->revoked_token_count);
     free(config->serf_lan);
     config_free_strings(config->serf_lan_allowed, config->serf_lan_allowed_count);
     free(config->wan.bind_addr);

@@ -231,6 +231,8 @@ struct config {
     /* If set, the agent does not leave the cluster on SIGINT. The default is true on servers. */
     bool skip_leave_on_interrupt;
     struct acl_settings acl; /* ACL settings. The tokens in them can change at run time. */
+    char **revoked_tokens;   /* accessor IDs that the leader revokes */
+    size_t revoked_token_count;
     /* the TLS settings of the HTTPS port and the server port, as they were at startup */
     struct config_tls tls_https, tls_rpc;
     struct config_auto_encrypt auto_encrypt;

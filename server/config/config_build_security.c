@@ -59,6 +59,21 @@ static void check_site_key(struct config_builder *builder)
     }
 }
 
+static void build_revoked_tokens(struct config_builder *builder)
+{
+    struct config *config = builder->config;
+
+    builder_strings(builder, "revoked_tokens", &config->revoked_tokens,
+                    &config->revoked_token_count, SIZE_MAX);
+    for (size_t i = 0; !builder->failed && i < config->revoked_token_count; i++) {
+        if (!uuid_parse(slice_from_text(config->revoked_tokens[i]), &(struct uuid){0})) {
+            builder_fail(builder,
+                         "revoked_tokens must list accessor IDs, but entry %zu is not a UUID",
+                         i + 1);
+        }
+    }
+}
+
 static void build_acl(struct config_builder *builder)
 {
     struct acl_settings *acl = &builder->config->acl;
@@ -97,6 +112,7 @@ static void build_acl(struct config_builder *builder)
     }
     build_tokens(builder);
     check_site_key(builder);
+    build_revoked_tokens(builder);
     /* Only a server checks ACLs when it answers DNS queries. A client agent gets its DNS data from
      * the servers, which have already removed what its token may not read. */
     builder->config->dns.restricted = acl->enabled && builder->config->server;

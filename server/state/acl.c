@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "server/state/feature_level.h"
 #include "server/state/restore.h"
 #include "server/state/site_token.h"
 
@@ -182,6 +183,13 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
     const int rc = store_get(txn, STORE_ACL, key_of_name(&key, kind, name), &id);
 
     return rc == STORE_OK ? acl_get(txn, kind, id, out) : rc;
+}
+
+bool acl_is_revoked(struct store_txn *txn, struct slice id)
+{
+    struct acl_record token;
+
+    return acl_get(txn, ACL_TOKEN, id, &token) == STORE_OK && token.expires_ms == ACL_REVOKED_MS;
 }
 
 int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *out)
@@ -571,6 +579,24 @@ static int apply_delete(struct store_txn *txn, const struct acl_record *record, 
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
+static int apply_revoke(struct store_txn *txn, uint64_t index, struct acl_record token,
+                        struct errmsg *err)
+{
+    struct acl_record before;
+    const int rc = acl_get(txn, ACL_TOKEN, token.id, &before);
+
+    if (slice_equal(token.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+        return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the anonymous token");
+    }
+    if (rc == STORE_OK) {
+        token.name = before.name;
+    } else if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    token.expires_ms = ACL_REVOKED_MS;
+    return record_put(txn, index, token, NULL, err);
+}
+
 struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
                                      struct buffer *compiled)
 {
@@ -687,6 +713,9 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
     case ACL_DELETE:
         rc = apply_delete(txn, record, err);
         break;
+    case ACL_REVOKE:
+        rc = apply_revoke(txn, index, *record, err);
+        break;
     case ACL_BOOTSTRAP:
         rc = acl_check_bootstrap(txn, record->modify_index, err);
         rc = rc != STORE_OK ? rc : apply_initialize(txn, index, *record, err);
@@ -757,6 +786,44 @@ int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record
         rc = store_put(txn, STORE_ACL, key_of(&key, after.kind, after.id), buffer_slice(&bytes));
     }
     buffer_deinit(&bytes);
+    return rc;
+}
+
+static void lasting_add(void *context, const struct acl_record *token)
+{
+    struct buffer *out = context;
+    struct buffer bytes = {0};
+
+    if (token->expires_ms == ACL_REVOKED_MS || site_token_id_is_reserved(token->id)) {
+        acl_encode(&bytes, token);
+        buffer_put_string(out, buffer_slice(&bytes));
+        out->failed |= bytes.failed;
+        buffer_deinit(&bytes);
+    }
+}
+
+int acl_lasting_save(struct store_txn *txn, struct buffer *out)
+{
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
+
+    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_6) {
+        rc = acl_visit(txn, ACL_TOKEN, lasting_add, out);
+    }
+    return out->failed ? STORE_ENOMEM : rc;
+}
+
+int acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved)
+{
+    struct reader it = reader_from(saved);
+    struct acl_record token;
+    int rc = STORE_OK;
+
+    while (rc == STORE_OK && acl_decode(reader_string(&it), &token)) {
+        if (!acl_is_revoked(txn, token.id)) {
+            rc = acl_overwrite(txn, index, &token, false);
+        }
+    }
     return rc;
 }
 

@@ -18,6 +18,8 @@
 #define ACL_READ_ONLY_NAME "builtin/global-read-only"
 #define ACL_ANONYMOUS_ID "00000000-0000-0000-0000-000000000002"
 #define ACL_ANONYMOUS_SECRET "anonymous"
+/* The description of the token from acl.tokens.initial_management. */
+#define ACL_INITIAL_DESCRIPTION "Master Token"
 
 enum {
     ACL_NAME_BYTES_MAX = 128, /* Maximum length of a policy or role name. */
@@ -111,6 +113,12 @@ static inline bool acl_is_expired(uint64_t expires_ms, uint64_t now_ms)
     return expires_ms != 0 && now_ms >= expires_ms;
 }
 
+/* A revocation is a token without permissions that expired at this time, and is never removed. It
+ * occupies the ID and the secret, so that no configuration can create the token again. */
+enum { ACL_REVOKED_MS = 1 };
+/* Returns true if there is a revocation with this accessor ID. */
+bool acl_is_revoked(struct store_txn *txn, struct slice id);
+
 /* Computes the permissions that a token has in `datacenter`. `allow` is the default policy, and
  * `now_ms` is Unix time. The caller frees `*out` with free(). Returns STORE_ENOTFOUND if the token
  * does not exist or has expired, and STORE_ENOMEM if its rules exceed ACL_PERMISSIONS_BYTES_MAX. */
@@ -135,6 +143,9 @@ enum acl_verb {
     /* Creates the built-in policy, the anonymous token and the configured management token if they
      * do not exist. A record without a secret means that no management token is configured. */
     ACL_INITIALIZE,
+    /* Replaces the token with the record's ID by a revocation, or stores one if there is no such
+     * token. The record's secret is used only in that case. Needs FEATURE_LEVEL_0_6. */
+    ACL_REVOKE,
 };
 
 enum { ACL_EINVAL = -711, ACL_EBOOTSTRAPPED = -712 };
@@ -166,6 +177,12 @@ int acl_set_bootstrapped(struct store_txn *txn, uint64_t index);
  * them for a failed allocation and frees them. */
 struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
                                      struct buffer *compiled);
+/* Appends the tokens that outlast a restore to `out`. From feature level 6, these are revocations
+ * and site keys. Returns 0 or a store error. */
+int acl_lasting_save(struct store_txn *txn, struct buffer *out);
+/* Stores the output of acl_lasting_save in the restored state, whose own revocations take
+ * precedence. Returns 0 or a store error. */
+int acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved);
 /* Returns true if a STORE_ACL entry from a backup is well-formed. */
 bool acl_entry_valid(struct slice key, struct slice value);
 /* Appends the record's two STORE_ACL entries, by ID and by name, to `chunk`, a chunk of the data

@@ -65,7 +65,8 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
 
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
 {
-    encode_header_at(out, COMMAND_ACL, acl_record_level(record));
+    encode_header_at(out, COMMAND_ACL,
+                     verb == ACL_REVOKE ? FEATURE_LEVEL_0_6 : acl_record_level(record));
     buffer_put_u8(out, (uint8_t)verb);
     acl_encode(out, record);
 }
@@ -594,7 +595,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return decode_autopilot(&reader, out);
     case COMMAND_ACL:
         out->acl.verb = (enum acl_verb)reader_u8(&reader);
-        return out->acl.verb >= ACL_CREATE && out->acl.verb <= ACL_INITIALIZE &&
+        return out->acl.verb >= ACL_CREATE && out->acl.verb <= ACL_REVOKE &&
                acl_decode(slice_from(rest.data + 1, rest.size - 1), &out->acl.record);
     case COMMAND_QUERY:
         out->query.verb = (enum query_verb)reader_u8(&reader);

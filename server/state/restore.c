@@ -8,6 +8,7 @@
 #include "kv/util/hash.h"
 #include "server/patroni/rules/claim.h"
 #include "server/patroni/rules/primary_write.h"
+#include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/feature_level.h"
 #include "server/state/restore_internal.h"
@@ -605,11 +606,16 @@ static int service_index_prune(struct store_txn *txn, struct slice name, struct 
 static int state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,
                          struct session_stamp stamp, bool adopts)
 {
-    int rc = STORE_OK;
+    struct buffer lasting = {0};
+    int rc = acl_lasting_save(txn, &lasting);
 
     for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
         rc = table_replace(txn, &restore_tables[i], plan, index, adopts);
     }
+    if (rc == STORE_OK) {
+        rc = acl_lasting_put(txn, index, buffer_slice(&lasting));
+    }
+    buffer_deinit(&lasting);
     if (rc == STORE_OK) {
         rc = store_visit(txn, STORE_INDEX, CATALOG_INDEX_SERVICE_PREFIX, service_index_prune, NULL);
     }

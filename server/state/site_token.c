@@ -9,6 +9,7 @@
 #include <stdio.h>
 
 #include "server/patroni/keys/patroni.h"
+#include "session/session.h"
 
 #define SITE_PREFIX "site:"
 
@@ -78,7 +79,7 @@ static bool id_parse(struct slice accessor, struct uuid *id)
     return uuid_parse(accessor, id) && memcmp(id->bytes, id_marker, sizeof(id_marker)) == 0;
 }
 
-/* Finds the key that an accessor ID refers to. `*key` borrows from `txn`. */
+/* Finds the key that an accessor ID refers to, unless it is revoked. `*key` borrows from `txn`. */
 static int key_find(struct store_txn *txn, struct uuid id, struct slice *key)
 {
     char text[UUID_TEXT_BYTES + 1];
@@ -88,6 +89,9 @@ static int key_find(struct store_txn *txn, struct uuid id, struct slice *key)
     uuid_format(&id, text);
     const int rc = acl_get(txn, ACL_TOKEN, slice_from_text(text), &record);
 
+    if (rc == STORE_OK && record.expires_ms == ACL_REVOKED_MS) {
+        return STORE_ENOTFOUND;
+    }
     if (rc == STORE_OK) {
         *key = record.name;
     }
@@ -116,6 +120,56 @@ bool site_token_id_is_issued(struct store_txn *txn, struct slice accessor)
            id_make(key, id.bytes + ID_NONCE_AT, expected) &&
            slice_equal_nocase(accessor, slice_from_text(expected)) &&
            id_make(key, NULL, expected) && !slice_equal_nocase(accessor, slice_from_text(expected));
+}
+
+/* --- revocation --- */
+
+struct acl_record site_token_revocation(struct slice accessor, uint64_t now_ms)
+{
+    return (struct acl_record){.kind = ACL_TOKEN,
+                               .id = accessor,
+                               .description = SLICE_LITERAL("Revoked site token"),
+                               .local = true,
+                               .created_ms = now_ms};
+}
+
+static bool session_may_use(const struct session *session, struct slice accessor)
+{
+    struct uuid revoked, used;
+
+    if (slice_equal_nocase(session->accessor, accessor)) {
+        return true;
+    }
+    if (!id_parse(accessor, &revoked)) {
+        return false;
+    }
+    if (!id_parse(session->accessor, &used)) {
+        return session->accessor.size == 0; /* The session's token is not known yet. */
+    }
+    memset(used.bytes + ID_NONCE_AT, 0,
+           UUID_BYTES - ID_NONCE_AT); /* This gives the ID of its key. */
+    return uuid_equal(&used, &revoked);
+}
+
+int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor)
+{
+    struct store_scan scan = {0};
+    struct slice key, value, prefix;
+    struct session session;
+    struct uuid id;
+    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY, SLICE_EMPTY);
+
+    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        memcpy(id.bytes, key.data, UUID_BYTES);
+        if (patroni_leader_key(slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), &prefix) &&
+            (rc = session_get(txn, &id, &session)) == STORE_OK &&
+            session_may_use(&session, accessor)) {
+            buffer_append_text(out, out->size > 0 ? ", " : "");
+            buffer_append_slice(out, prefix);
+        }
+    }
+    store_scan_end(&scan);
+    return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
 }
 
 /* --- secrets --- */

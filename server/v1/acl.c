@@ -575,52 +575,89 @@ static void acl_clone(struct http_request *request)
     acl_form_deinit(&form);
 }
 
-/* Revokes the site token whose accessor ID is in the path. `revoked` is true if that has already
- * happened. The record that revokes it is never deleted, because the token would work again. */
-static void site_token_revoke(struct http_request *request, bool revoked)
-{
-    const struct acl_record revocation = {.kind = ACL_TOKEN,
-                                          .id = request->rest,
-                                          .description = SLICE_LITERAL("Revoked site token"),
-                                          .local = true,
-                                          .created_ms = wall_now_ms()};
+/* What the store says about the record that a request deletes. */
+struct deletion {
+    bool stored;
+    bool site_token;
+    bool configured_key;      /* It is this server's acl.tokens.site_key. */
+    bool final;               /* A configuration file or a restore must not bring it back. */
+    struct buffer dependents; /* The clusters whose primaries would be demoted. */
+};
 
-    if (!revoked) {
-        write_start(request, ACL_CREATE, revocation, NULL);
-    } else if (http_check_datacenter(request, 0)) {
-        http_reply_json(request, SLICE_LITERAL("true"));
+static int deletion_inspect(const struct http_request *request, struct store_txn *txn,
+                            struct deletion *out)
+{
+    const struct slice key = slice_from_text(v1_of(request)->config->acl.tokens[ACL_USE_SITE_KEY]);
+    const struct slice id = request->rest;
+    struct acl_record record = {0};
+    const int rc = acl_get(txn, kind_of(request), id, &record);
+
+    out->stored = rc == STORE_OK;
+    if (kind_of(request) != ACL_TOKEN || store_ignore_missing(rc) != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    if (record.expires_ms == ACL_REVOKED_MS) {
+        out->final = true;
+        return STORE_OK;
+    }
+    out->site_token = site_token_id_is_issued(txn, id);
+    out->configured_key = out->stored && slice_equal(record.name, key);
+    out->final =
+        site_token_id_is_reserved(id) ||
+        (key.size > 0 && slice_equal(record.description, SLICE_LITERAL(ACL_INITIAL_DESCRIPTION)));
+    /* Consul's clients, such as Vault, expect the deletion of an ordinary token to succeed. */
+    if (!out->final && !http_has_param(request, "careful")) {
+        return STORE_OK;
+    }
+    return site_token_put_dependents(&out->dependents, txn, id);
+}
+
+static void deletion_start(struct http_request *request, const struct deletion *deletion)
+{
+    const struct acl_record revocation = site_token_revocation(request->rest, wall_now_ms());
+    const struct acl_record record = {.kind = kind_of(request), .id = request->rest};
+    const bool forced = http_has_param(request, "force");
+
+    /* An RPC call succeeds, because agents before 1.15 would report an internal error. */
+    if (!deletion->stored && !deletion->site_token && !http_is_call(request)) {
+        http_reply_error(request, 404, "Cannot find %s to delete", acl_kind_name(record.kind));
+    } else if (deletion->dependents.size > 0 && !forced) {
+        http_reply_error(request, 409,
+                         "This may demote the primaries of these Patroni clusters: %.*s. Give "
+                         "Patroni another token and wait for its next cycle, or use -force",
+                         (int)deletion->dependents.size, deletion->dependents.data);
+    } else if (deletion->configured_key && !forced) {
+        http_reply_error(request, 409,
+                         "All site tokens would stop working, because acl.tokens.site_key is set "
+                         "to this key. Replace the key first, or use -force");
+    } else if (deletion->final &&
+               replica_feature_level(v1_of(request)->replica) >= FEATURE_LEVEL_0_6) {
+        write_start(request, ACL_REVOKE, revocation, NULL);
+    } else if (deletion->site_token) {
+        write_start(request, deletion->stored ? ACL_UPDATE : ACL_CREATE, revocation, NULL);
+    } else {
+        write_start(request, ACL_DELETE, record, NULL);
     }
 }
 
 /* Deletes a token, policy or role. As in Consul 1.15 and later, a missing one gives 404. The store
- * is current, because http_acl_dispatch has caught up with the leader. An RPC call always succeeds,
- * because agents before 1.15 would report the error as an internal one. */
-static void acl_delete(struct http_request *request, enum acl_kind kind)
+ * is current, because http_acl_dispatch has caught up with the leader. */
+static void acl_delete(struct http_request *request)
 {
-    const struct slice key = slice_from_text(v1_of(request)->config->acl.tokens[ACL_USE_SITE_KEY]);
-    bool is_site_token = false, is_site_key = false;
-    struct acl_record record;
+    struct deletion deletion = {0};
     struct store_txn txn;
     int rc = store_read_begin(v1_of(request)->store, &txn);
 
     if (rc == STORE_OK) {
-        rc = acl_get(&txn, kind, request->rest, &record);
-        is_site_token = kind == ACL_TOKEN && site_token_id_is_issued(&txn, request->rest);
-        is_site_key = kind == ACL_TOKEN && rc == STORE_OK && slice_equal(record.name, key);
+        rc = deletion_inspect(request, &txn, &deletion);
         store_read_end(&txn);
     }
-    if (is_site_key) {
-        http_reply_failure(request, 0,
-                           "Deletion of the site key is not permitted while acl.tokens.site_key is "
-                           "set to it, because all site tokens would stop working");
-    } else if (is_site_token) {
-        site_token_revoke(request, rc == STORE_OK);
-    } else if (rc != STORE_ENOTFOUND || http_is_call(request)) {
-        write_start(request, ACL_DELETE, (struct acl_record){.kind = kind, .id = request->rest},
-                    NULL);
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
     } else if (http_check_datacenter(request, 0)) {
-        http_reply_error(request, 404, "Cannot find %s to delete", acl_kind_name(kind));
+        deletion_start(request, &deletion);
     }
+    buffer_deinit(&deletion.dependents);
 }
 
 static void acl_one(struct http_request *request)
@@ -650,7 +687,7 @@ static void acl_one(struct http_request *request)
         http_reply_failure(request, 0,
                            "Deletion of the request's authorization token is not permitted");
     } else {
-        acl_delete(request, kind);
+        acl_delete(request);
     }
 }
 

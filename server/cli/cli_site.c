@@ -1,6 +1,6 @@
-/* The `site` commands. They write the configuration of a secured site, and contact no agent.
+/* The `site` commands that issue tokens. They write the configuration of a secured site.
  *
- * A command never overwrites a file. If it fails, it undoes all its changes. The hosts' own
+ * Only `reissue` overwrites a file. If a command fails, it undoes all its changes. The hosts' own
  * directories are the only record of their roles. */
 
 #include "server/cli/cli_site.h"
@@ -488,7 +488,7 @@ static bool host_write_patroni(struct site *site, const struct site_host *host,
             buffer_clear(&text);
             site_put_patroni(&text, host, site->namespace, scope, &token);
             buffer_printf(ids, "%s\n", token.accessor);
-            buffer_printf(&site->report, "\n%.*s\n", (int)text.size, buffer_slice(&text).data);
+            buffer_printf(&site->report, "    Patroni's settings are in %s/%s\n", directory, name);
             good = file_create(site, directory, name, &text) && pgbouncer_write(site, scope);
         }
     }
@@ -796,13 +796,13 @@ static bool host_replace(struct site *site, struct site_host *host, const char *
     (void)mkdir(replaced, 0700); /* If it is still missing, the move fails. */
     host->moved = host_move(site, host->name, "hosts", "replaced");
     if (!host->moved) {
-        return cli_fail("Cannot move the old files to %s/%s: %s. If that directory exists, revoke "
-                        "its tokens and delete it",
+        return cli_fail("Cannot move the old files to %s/%s: %s. If that directory exists, run "
+                        "`site revoke` for the host first",
                         replaced, host->name, strerror(errno)) == 0;
     }
     buffer_printf(&site->report,
-                  "==> Moved the old files to %s/%s. Their tokens are still valid.\n", replaced,
-                  host->name);
+                  "==> Moved the old files to %s/%s. Their tokens work until `site revoke`.\n",
+                  replaced, host->name);
     return directory_sync(replaced);
 }
 
@@ -860,6 +860,51 @@ static int site_add(const struct cli_call *call)
                                clients_check(&site) && hosts_write(&site));
 }
 
+/* --- site reissue --- */
+
+/* Revokes the token in the file at `path`. */
+static bool token_file_revoke(const struct cli_call *call, const char *path)
+{
+    struct buffer text = {0};
+    char id[UUID_TEXT_BYTES + 1] = "";
+    const int error = file_read(path, SITE_FILE_BYTES_MAX, &text);
+    const char *end = text.size == 0 ? NULL : memrchr(text.data, ':', text.size);
+
+    /* The accessor ID precedes the signature. */
+    if (end != NULL && end - text.data >= UUID_TEXT_BYTES) {
+        memcpy(id, end - UUID_TEXT_BYTES, UUID_TEXT_BYTES);
+    }
+    buffer_deinit(&text);
+    if (error == ENOENT) {
+        (void)printf("==> %s does not exist, so no token is revoked.\n", path);
+        return true;
+    }
+    if (!site_token_id_is_reserved(slice_from_text(id))) {
+        return cli_fail("Cannot read a site token from %s. Repair or delete that file", path) == 0;
+    }
+    id[UUID_TEXT_BYTES] = '\n';
+    return site_revoke_ids(call, slice_from(id, sizeof(id)), true) == 0;
+}
+
+static int site_reissue(const struct cli_call *call)
+{
+    const bool monitors = call->argc == 1 && strcmp(call->argv[0], "monitoring") == 0;
+    const char *name = monitors ? "monitoring.token" : "operator.token";
+    struct site site = {.dir = option_or(call, "dir", "site")};
+    struct site_token token;
+    char path[PATH_MAX];
+
+    if (!monitors && (call->argc == 0 || strcmp(call->argv[0], "operator") != 0)) {
+        return cli_misuse(call, "Name the token: operator or monitoring");
+    }
+    buffer_printf(&site.report, "==> Wrote %s/%s\n", site.dir, name);
+    return site_end(&site, site_read(&site) && site_find_key(&site) && namespace_read(&site) &&
+                               token_issue(&site, monitors ? SITE_MONITORING : SITE_OPERATOR, "",
+                                           SLICE_EMPTY, &token) &&
+                               path_join(path, site.dir, name) && token_file_revoke(call, path) &&
+                               secret_write(&site, name, token.secret));
+}
+
 /* clang-format off */
 #define HOST_OPTIONS \
     {"dir", CLI_TEXT, "path", "Directory of the site. Default: site."}, \
@@ -884,11 +929,18 @@ static const struct cli_option create_options[] = {
     {"data-dir", CLI_TEXT, "path", "Data directory on the hosts. Default: /var/lib/proconsul."},
     {0}};
 
+static const struct cli_option revoke_options[] = {
+    {"dir", CLI_TEXT, "path", "Directory of the site. Default: site."},
+    {"force", CLI_SWITCH, NULL, "Revoke even if that demotes a Patroni primary."},
+    {"offline", CLI_SWITCH, NULL,
+     "Change only the site directory, and do not check for primaries."},
+    {0}};
+
 const struct cli_command cli_site_commands[] = {
     {.name = "add",
      .synopsis = "Writes the files for more hosts of a site",
      .arguments = "[options]",
-     .about = "For a database host, the command also prints the settings for Patroni. The\n"
+     .about = "For a database host, the command also writes the settings for Patroni. The\n"
               "tokens work at once, and nothing changes on the other hosts.",
      .examples = "site add -database db3=10.0.0.13 -scope main",
      .options = add_options,
@@ -903,5 +955,31 @@ const struct cli_command cli_site_commands[] = {
      .options = create_options,
      .local = true,
      .run = site_create},
+    {.name = "reissue",
+     .synopsis = "Replaces the operator's or the monitoring token",
+     .arguments = "[options] operator|monitoring",
+     .about = "The command revokes the old token, and needs the management token for that.",
+     .examples = "site reissue -token-file site/management.token operator",
+     .options = revoke_options,
+     .arguments_max = 1,
+     .run = site_reissue},
+    {.name = "remove",
+     .synopsis = "Removes a host from a site permanently",
+     .arguments = "[options] NAME",
+     .about = "The command revokes the host's tokens, removes it from the catalog, and deletes\n"
+              "its directory. It needs the management token.",
+     .examples = "site remove -token-file site/management.token db3",
+     .options = revoke_options,
+     .arguments_max = 1,
+     .run = site_remove},
+    {.name = "revoke",
+     .synopsis = "Revokes a token or a site key permanently",
+     .arguments = "[options] NAME|ACCESSOR_ID",
+     .about = "With the name of a host, the command revokes the old tokens in replaced/NAME,\n"
+              "and deletes that directory. It needs the management token.",
+     .examples = "site revoke -token-file site/management.token db3",
+     .options = revoke_options,
+     .arguments_max = 1,
+     .run = site_revoke},
     {0},
 };

@@ -8,6 +8,7 @@
 #include <netinet/in.h>
 
 #include "kv/util/buffer.h"
+#include "server/cli/core/cli_call.h"
 #include "server/state/site_token.h"
 
 enum {
@@ -53,5 +54,15 @@ void site_put_pgbouncer(struct buffer *out, struct slice scope);
 void site_put_dnsmasq(struct buffer *out);
 /* Appends the configuration of a Prometheus that monitors the servers. */
 void site_put_prometheus(struct buffer *out, const struct site_settings *settings);
+
+/* --- cli_site_remove.c: these functions print their errors, and return an exit status --- */
+
+/* Runs `site remove`. */
+int site_remove(const struct cli_call *call);
+/* Runs `site revoke`. */
+int site_revoke(const struct cli_call *call);
+/* Revokes tokens in the cluster and in the site directory. `ids` has a newline after each accessor
+ * ID. With `optional`, the cluster need not know them, as after the revocation of their key. */
+int site_revoke_ids(const struct cli_call *call, struct slice ids, bool optional);
 
 #endif

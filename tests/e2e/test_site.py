@@ -66,7 +66,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     assert len(secrets) == 2
     for text in [*tree(hosts / "db1").values(), done.stdout]:
         assert not any(secret in text for secret in [*secrets, "PRIVATE KEY"])
-    assert (hosts / "db1" / "patroni-main.yml").read_text() in done.stdout
+    assert "site/hosts/db1/patroni-main.yml" in done.stdout and "site:" not in done.stdout
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
         ("add -app a -service consul", "belongs to the servers"),
         ("add -database a -scope Consul", "belongs to the servers"),
         ("add -replace s1,missing", "Cannot read site/hosts/missing"),
-        ("add -replace s1,s3", "revoke its tokens and delete it"),
+        ("add -replace s1,s3", "run `site revoke`"),
         ("add -replace s1 -app a,s2", "name it in -replace"),
         ("create -dir new -server s=10.0.0.1 -database s -scope a.b,a_b", "belongs to the Patroni"),
         ("create -dir new -server s=10.0.0.1 -database s -scope a -service a", "already has"),

@@ -318,8 +318,9 @@ static void one_cluster_cannot_use_up_the_reserve(void **state)
 
     (void)state;
     open_full_at_level_6(&machine);
-    while (
-        patroni_joins(&machine, session, "bad-a", numbered("service/bad/members/", session).data)) {
+    while (add_session(&machine, session, numbered("bad-", session).data, NULL) &&
+           write_key(&machine, COMMAND_KV_LOCK, numbered("service/bad/members/", session),
+                     filler(300), session)) {
         session++;
     }
     assert_true(session > 20);
@@ -332,6 +333,101 @@ static void one_cluster_cannot_use_up_the_reserve(void **state)
     assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/pg/leader"), text("a"), 1));
     assert_true(put(&machine, text("service/pg/sync"), 1000));
     assert_false(put(&machine, text("service/pg/status"), 5000));
+    machine_close(&machine);
+}
+
+static bool flood_sessions(struct machine *machine, size_t number)
+{
+    const struct session session = {.id = id_of(number),
+                                    .name = numbered("pg-", number),
+                                    .node = NODE,
+                                    .behavior = SESSION_DELETE,
+                                    .ttl_ms = 15000,
+                                    .accessor = text("a"),
+                                    .scope = text("service/bad/")};
+
+    command_encode_session_create(&machine->command, &session);
+    return machine_apply(machine);
+}
+
+static bool flood_checks(struct machine *machine, size_t number)
+{
+    const struct catalog_service service = {.id = text("pg/9"), .name = text("bad")};
+    const struct catalog_check check = {.id = text("c"), .service_id = service.id};
+
+    encode_checks(&machine->command, NODE, &service, check, number, 1);
+    return machine_apply(machine);
+}
+
+static bool flood_node_checks(struct machine *machine, size_t number)
+{
+    const struct catalog_service service = {.id = text("pg/9"), .name = text("bad")};
+
+    encode_checks(&machine->command, NODE, &service, passing, number, 1);
+    return machine_apply(machine);
+}
+
+static bool flood_tombstones(struct machine *machine, size_t number)
+{
+    const struct slice key = numbered("service/bad/members/", number);
+
+    return write_key(machine, COMMAND_KV_LOCK, key, SLICE_EMPTY, 9) &&
+           write_key(machine, COMMAND_KV_DELETE, key, SLICE_EMPTY, 0);
+}
+
+static bool flood_clusters(struct machine *machine, size_t number)
+{
+    char key[64];
+
+    (void)snprintf(key, sizeof(key), "service/bad/%zu/leader", number);
+    return write_key(machine, COMMAND_KV_LOCK, text(key), filler(100), 9) &&
+           write_key(machine, COMMAND_KV_UNLOCK, text(key), filler(100), 9);
+}
+
+/* Both scopes share a node, and the bad one imitates the names of the other. */
+static void no_kind_of_record_lets_a_scope_use_up_the_reserve(void **state)
+{
+    bool (*const floods[])(struct machine *, size_t) = {
+        flood_sessions, flood_checks, flood_node_checks, flood_tombstones, flood_clusters};
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(floods) / sizeof(floods[0]); i++) {
+        struct machine machine;
+        size_t number = 10;
+
+        open_full_at_level_6(&machine);
+        assert_true(flood_sessions(&machine, 9));
+        while (floods[i](&machine, number)) {
+            number++;
+        }
+        expect_error(&machine, STATE_LIMIT_MESSAGE);
+        assert_true(number > 20 || floods[i] == flood_node_checks);
+        assert_true(patroni_joins(&machine, 1, "pg-a", "service/pg/members/a"));
+        assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/pg/leader"), text("a"), 1));
+        assert_true(put(&machine, text("service/pg/sync"), 1000));
+        assert_true(add_service(&machine, "pg/a", 10, 1));
+        machine_close(&machine);
+    }
+}
+
+static void a_token_can_be_revoked_when_no_other_fits(void **state)
+{
+    char id[UUID_TEXT_BYTES + 1] = "";
+    struct acl_record token = {.kind = ACL_TOKEN, .id = slice_from(id, UUID_TEXT_BYTES)};
+    struct machine machine;
+
+    (void)state;
+    open_full_at_level_6(&machine);
+    do {
+        const struct uuid next = id_of(machine.index);
+
+        uuid_format(&next, id);
+        token.name = numbered("secret", machine.index);
+        command_encode_acl(&machine.command, ACL_CREATE, &token);
+    } while (machine_apply(&machine));
+    expect_error(&machine, STATE_LIMIT_MESSAGE);
+    command_encode_acl(&machine.command, ACL_REVOKE, &token);
+    assert_true(machine_apply(&machine) && acl_is_revoked(&machine.txn, token.id));
     machine_close(&machine);
 }
 
@@ -597,6 +693,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_limit_below_the_size_leaves_a_reserve),
         cmocka_unit_test(the_first_limit_counts_the_existing_records),
         cmocka_unit_test(one_cluster_cannot_use_up_the_reserve),
+        cmocka_unit_test(no_kind_of_record_lets_a_scope_use_up_the_reserve),
+        cmocka_unit_test(a_token_can_be_revoked_when_no_other_fits),
         cmocka_unit_test(a_restore_counts_apart_from_a_full_state),
         cmocka_unit_test(an_import_counts_the_copies_of_tags),
         cmocka_unit_test(the_copies_of_tags_are_limited),

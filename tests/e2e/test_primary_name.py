@@ -385,10 +385,10 @@ def test_a_server_that_lacks_the_new_session_still_ties_its_member(cluster):
 
 
 def test_declared_ties_are_limited_for_each_service_and_leader_key(cluster):
-    def crowd(scope, names):
-        put(cluster.servers[0], "/v1/catalog/register", {"Node": "crowd", "Address": "10.0.0.9"})
+    def crowd(scope, **nodes):
         meta = {"patroni-leader-key": "service/%s/leader" % scope, "patroni-member": "other"}
-        for name in names:
+        for name, node in nodes.items():
+            put(cluster.servers[0], "/v1/catalog/register", {"Node": node, "Address": "10.0.0.9"})
             for first in (0, 64):
                 put(
                     cluster.servers[0],
@@ -397,7 +397,7 @@ def test_declared_ties_are_limited_for_each_service_and_leader_key(cluster):
                         {
                             "Service": {
                                 "Verb": "set",
-                                "Node": "crowd",
+                                "Node": node,
                                 "Service": {
                                     "ID": "%s-%s-%d" % (scope, name, first + number),
                                     "Service": name,
@@ -412,9 +412,11 @@ def test_declared_ties_are_limited_for_each_service_and_leader_key(cluster):
         pg.lead(2)
         return pg
 
-    crowd("roomy", ["one"]).expect([2])
-    crowd("crowded", ["one", "two"]).expect([1, 2])
-    put(cluster.servers[0], "/v1/catalog/deregister", {"Node": "crowd"})
+    crowd("roomy", one="crowd").expect([2])
+    crowd("onehost", one="crowd", two="crowd").expect([2])
+    crowd("crowded", one="crowd", two="throng").expect([1, 2])
+    for node in ("crowd", "throng"):
+        put(cluster.servers[0], "/v1/catalog/deregister", {"Node": node})
 
 
 def test_ties_survive_a_restore_and_a_restart(cluster):

@@ -2,6 +2,8 @@
 
 #include "server/patroni/rules/primary_internal.h"
 
+#include "server/state/feature_level.h"
+
 enum {
     /* A search for the copies of an instance examines this many instances of the service, and
      * returns this many copies. Patroni leaves at most one copy on each server. */
@@ -147,20 +149,26 @@ int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, 
 {
     struct primary_scan scan;
     struct primary_tie other;
-    size_t of_kind = 0, of_service = 0;
-    int rc = primary_scan_cluster(&scan, txn, tie->leader_key);
+    size_t of_kind = 0, of_service = 0, of_node = 0;
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
 
-    if (rc != STORE_OK) {
+    if (rc != STORE_OK || (rc = primary_scan_cluster(&scan, txn, tie->leader_key)) != STORE_OK) {
         return rc;
     }
     while ((rc = primary_scan_next(&scan, &other)) == STORE_OK) {
         if (((other.flags ^ tie->flags) & PRIMARY_DECLARED) == 0) {
             of_kind++;
             of_service += slice_equal_nocase(other.service, tie->service);
+            of_node += slice_equal_nocase(other.node, tie->node);
         }
     }
     primary_scan_end(&scan);
     *fits = of_kind < PRIMARY_CLUSTER_TIES_MAX && of_service < PRIMARY_SERVICE_TIES_MAX;
+    /* One host must not take all ties of a cluster that it does not belong to. */
+    if (level >= FEATURE_LEVEL_0_6 && of_node >= PRIMARY_SERVICE_TIES_MAX) {
+        *fits = false;
+    }
     return store_ignore_missing(rc);
 }
 

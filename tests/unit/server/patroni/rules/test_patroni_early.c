@@ -230,6 +230,41 @@ static bool run_ends(struct run *run, const struct early_end *end)
     return ended;
 }
 
+/* The foreign node sorts before the members, and declares itself to be each of them. */
+static void a_foreign_declaration_does_not_change_the_plan(void **state)
+{
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    const struct early_end end = run_arm(&run);
+
+    for (const char *member = "abc"; *member != '\0'; member++) {
+        struct catalog_registration foreign = {
+            .node = {.name = text("0"), .address = text("x")},
+            .has_service = true,
+            .service = {.id = slice_from(member, 1), .name = text("web")}};
+        struct buffer meta = {0};
+        struct primary_tie tie;
+
+        strings_pack_add(&meta, text(PRIMARY_META_KEY));
+        strings_pack_add(&meta, LEADER_KEY);
+        strings_pack_add(&meta, text(PRIMARY_META_MEMBER));
+        strings_pack_add(&meta, foreign.service.id);
+        foreign.service.meta = strings_from_packed(buffer_slice(&meta), 4);
+        command_encode_register(&run.command, &foreign);
+        buffer_deinit(&meta);
+        assert_true(run_apply(&run));
+        assert_int_equal(primary_tie_get(&run.fixture.txn, text("0"), foreign.service.id, &tie), 0);
+    }
+    const struct early_plan plan = run_inspect(&run, LEADER_KEY);
+
+    assert_int_equal(plan.target.id, end.target_id);
+    assert_int_equal(plan.standby_count, 1);
+    assert_true(run_ends(&run, &end));
+    run_end(&run);
+}
+
 static void the_command_tests_every_condition_again(void **state)
 {
     (void)state;
@@ -418,6 +453,7 @@ static void json_is_nested_to_a_limit(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_foreign_declaration_does_not_change_the_plan),
         cmocka_unit_test(the_command_tests_every_condition_again),
         cmocka_unit_test(an_outdated_decision_has_no_effect),
         cmocka_unit_test(a_write_after_the_decision_voids_it),

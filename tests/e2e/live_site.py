@@ -436,13 +436,10 @@ class Site(NetworkCluster):
             self.install(host)
         self.wait_servers()
 
-    def revoke(self, directory):
-        self.app.run("cd %s\n%s" % (directory, guide("deploy", "revoke")), self.management)
-
     def remove(self, host):
         self.running.remove(host)
         host.run(guide("deploy", "leave"))
-        self.revoke(self.files(host))
+        self.app.run(guide("deploy", "revoke", NAME=host.name), token="")
 
     def lose(self, host):
         """Cuts the host's power, and replaces its disk."""

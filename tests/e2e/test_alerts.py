@@ -27,7 +27,6 @@ def prometheus(cluster, directory):
         blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network)
         + "global: {scrape_interval: 1s, evaluation_interval: 1s}\n"
     )
-    (directory / "proconsul.token").write_text("anonymous\n")
     address = cluster.network + "90:9090"
 
     def send_query(query):

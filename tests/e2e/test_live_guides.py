@@ -67,7 +67,7 @@ def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
             lambda: primary.patroni_log().count("Register service") > registrations,
             60,
         )
-        site.revoke("site/replaced/" + primary.name)
+        site.app.run(guide("security", "revoke", **{"db-11": primary.name}), token="")
 
 
 def test_add_and_remove_a_server(site):

@@ -97,7 +97,7 @@ def one():
 
 # --- every endpoint ---
 
-OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
+OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication|.*connect/ca/roots)"
 # These endpoints filter their results by the caller's permissions instead of denying the request.
 FILTERED = (
     r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list"
@@ -106,7 +106,7 @@ FILTERED = (
 )
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
 FOR_AGENTS = (
-    r"/v1/internal/(node/|service/|ties/|feed|addresses|catalog|note|probes|restarted|rights"
+    r"/v1/internal/(node/|service/|ties/|feed|catalog|note|probes|restarted|rights"
     r"|dump/.*|nothing|large-call|acl/(policies|roles)/|acl/\w+-batch|ca/.*|query/.*)"
 )
 BODIES = {

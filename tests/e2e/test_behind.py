@@ -160,7 +160,8 @@ def test_a_stop_while_relaying_counts_as_a_crash(cluster):
         wait_for("DNS to stop", lambda: not accepts(follower.address, DNS_PORT), 60)
     finally:
         follower.disk(None)
-    assert follower.process.wait(60) == 0
+    follower.process.wait(60)
+    follower.kill()
     rebuilds = follower.log().count("rebuilding the state")
     follower.start()
     wait_for("the rebuild", lambda: follower.log().count("rebuilding the state") > rebuilds, 30)

@@ -309,6 +309,8 @@ struct store_scan {
     size_t floor;
     void *cursor_long; /* Cursor for the database that holds long keys; NULL until it is needed. */
     int position;
+    size_t steps;         /* Number of records read so far. */
+    uintptr_t prefetched; /* Address of the last block of memory that was prefetched. */
 };
 /* Begins a scan of the keys that start with `prefix`, which is borrowed until store_scan_end. On
  * success, the caller must call store_scan_end. Returns 0 or a store error. */

@@ -235,6 +235,22 @@ static bool store_scan_within(const struct store_scan *scan, size_t depth, struc
         chunk, slice_from(scan->prefix.data + entered_bytes, scan->prefix.size - entered_bytes));
 }
 
+/* LMDB places the records of a page in the order of their insertion, so a long scan would wait for
+ * the memory of one record after another. This function requests the block around `record` at once.
+ */
+static void store_scan_prefetch(struct store_scan *scan, const char *record)
+{
+    enum { LONG_SCAN_STEPS = 1024, BLOCK_BYTES = 4096, CACHE_LINE_BYTES = 64 };
+    const char *block = record - (uintptr_t)record % BLOCK_BYTES;
+
+    if (++scan->steps > LONG_SCAN_STEPS && (uintptr_t)block != scan->prefetched) {
+        scan->prefetched = (uintptr_t)block;
+        for (size_t at = BLOCK_BYTES; at > 0; at -= CACHE_LINE_BYTES) {
+            __builtin_prefetch(block + at - 1);
+        }
+    }
+}
+
 /* Reads the next record of the table or directory that the scan is currently in. The record holds
  * either a value or the ID of a nested directory of long keys. Returns STORE_ENOTFOUND if no
  * further record there matches the prefix. */
@@ -258,6 +274,7 @@ static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *
         return STORE_ENOTFOUND;
     }
     scan->position = STORE_SCAN_VISITED;
+    store_scan_prefetch(scan, mdb_key.mv_data);
     *value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
     return chunk->size <= STORE_KEY_INLINE_BYTES ? STORE_OK : STORE_ECORRUPT;
 }

@@ -527,7 +527,6 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
 {
     const struct wal_files *files = wal->files;
     char name[WAL_NAME_BYTES_MAX];
-    size_t done = 0;
 
     wal_segment_name(segment->id, name);
     if (wal->read_capacity < bytes) {
@@ -550,18 +549,12 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
         }
         wal->read_id = segment->id;
     }
-    while (done < bytes) {
-        ssize_t got = files->pread(files->context, wal->read_fd, wal->read_buffer + done,
-                                   bytes - done, offset + done);
-        if (got == -EINTR) {
-            continue;
-        }
-        if (got <= 0) {
-            return wal_error(message, WAL_EIO, "%s/%s: read failed at offset %" PRIu64 ": %s",
-                             wal->options.dir, name, offset,
-                             got == 0 ? "unexpected end of file" : strerror((int)-got));
-        }
-        done += (size_t)got;
+    const int error = wal_read_all(files, wal->read_fd, wal->read_buffer, bytes, offset);
+
+    if (error != 0) {
+        return wal_error(message, WAL_EIO, "%s/%s: read failed at offset %" PRIu64 ": %s",
+                         wal->options.dir, name, offset,
+                         error == -ENODATA ? "unexpected end of file" : strerror(-error));
     }
     return WAL_OK;
 }

@@ -39,9 +39,15 @@ static int file_parent_sync(const char *path)
     return error;
 }
 
-static int file_dir_open(void *context, const char *path)
+int wal_open_existing_dir(void *context, const char *path)
 {
     (void)context;
+    const int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    return fd < 0 ? -errno : fd;
+}
+
+static int file_dir_open(void *context, const char *path)
+{
     if (mkdir(path, 0700) == 0) {
         int error = file_parent_sync(path);
         if (error != 0) {
@@ -50,8 +56,7 @@ static int file_dir_open(void *context, const char *path)
     } else if (errno != EEXIST) {
         return -errno;
     }
-    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    return fd < 0 ? -errno : fd;
+    return wal_open_existing_dir(context, path);
 }
 
 static int file_dir_list(void *owner, int dir, bool (*on_name)(void *context, const char *name),
@@ -85,10 +90,10 @@ static int file_dir_list(void *owner, int dir, bool (*on_name)(void *context, co
     return error;
 }
 
-static int file_dir_sync(void *context, int dir)
+static int file_fsync(void *context, int handle)
 {
     (void)context;
-    return fsync(dir) != 0 ? -errno : 0;
+    return fsync(handle) != 0 ? -errno : 0;
 }
 
 static int file_lock(void *context, int dir, const char *name)
@@ -122,20 +127,17 @@ static int file_unlink(void *context, int dir, const char *name)
 
 static int file_open(void *context, int dir, const char *name, enum wal_file_mode mode)
 {
-    int flags = O_CLOEXEC;
+    static const int modes[] = {
+        /* O_NONBLOCK prevents a hang if the name turns out to be a FIFO. */
+        [WAL_FILE_READ] = O_RDONLY | O_NONBLOCK,
+        [WAL_FILE_WRITE] = O_RDWR,
+        [WAL_FILE_CREATE] = O_RDWR | O_CREAT | O_EXCL,
+        [WAL_FILE_TRUNCATE] = O_RDWR | O_CREAT | O_TRUNC,
+        [WAL_FILE_RESUME] = O_RDWR | O_CREAT,
+    };
+    const int flags = modes[mode] | O_CLOEXEC;
 
     (void)context;
-    switch (mode) {
-    case WAL_FILE_READ:
-        flags |= O_RDONLY;
-        break;
-    case WAL_FILE_WRITE:
-        flags |= O_RDWR;
-        break;
-    case WAL_FILE_CREATE:
-        flags |= O_RDWR | O_CREAT | O_EXCL;
-        break;
-    }
     /* The event loop reads old entries, and an update of the access time can wait for the file
      * system's journal. Only the file's owner may use O_NOATIME. */
     int fd = openat(dir, name, flags | O_NOATIME, 0600);
@@ -154,7 +156,7 @@ static int file_size(void *context, int file, uint64_t *bytes)
         return -errno;
     }
     *bytes = (uint64_t)status.st_size;
-    return 0;
+    return S_ISREG(status.st_mode) ? 0 : -EINVAL;
 }
 
 static ssize_t file_pread(void *context, int file, void *out, size_t bytes, uint64_t offset)
@@ -181,6 +183,16 @@ static int file_allocate(void *context, int file, uint64_t bytes)
         rc = posix_fallocate(file, 0, (off_t)bytes);
     } while (rc == EINTR);
     return -rc;
+}
+
+static int file_reserve(void *context, int file, uint64_t bytes)
+{
+    (void)context;
+    if (fallocate(file, FALLOC_FL_KEEP_SIZE, 0, (off_t)bytes) != 0 && errno != EOPNOTSUPP &&
+        errno != EINTR) {
+        return -errno;
+    }
+    return 0;
 }
 
 static int file_fdatasync(void *context, int file)
@@ -227,7 +239,7 @@ static int file_random(void *context, void *out, size_t bytes)
 const struct wal_files wal_files_default = {
     .dir_open = file_dir_open,
     .dir_list = file_dir_list,
-    .dir_sync = file_dir_sync,
+    .dir_sync = file_fsync,
     .lock = file_lock,
     .rename = file_rename,
     .unlink = file_unlink,
@@ -236,7 +248,9 @@ const struct wal_files wal_files_default = {
     .pread = file_pread,
     .pwritev = file_pwritev,
     .allocate = file_allocate,
+    .reserve = file_reserve,
     .fdatasync = file_fdatasync,
+    .fsync = file_fsync,
     .forget = file_forget,
     .close = file_close,
     .now_us = file_now_us,

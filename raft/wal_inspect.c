@@ -21,13 +21,6 @@ struct wal_inspect {
 
 /* --- file functions that change nothing --- */
 
-static int inspect_dir_open(void *context, const char *path)
-{
-    (void)context;
-    const int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    return fd < 0 ? -errno : fd;
-}
-
 static ssize_t inspect_pwritev(void *context, int file, const struct iovec *iov, int count,
                                uint64_t offset)
 {
@@ -79,7 +72,7 @@ static struct wal_files inspect_files(void)
 {
     struct wal_files files = wal_files_default;
 
-    files.dir_open = inspect_dir_open;
+    files.dir_open = wal_open_existing_dir;
     files.pwritev = inspect_pwritev;
     files.fdatasync = inspect_sync;
     files.allocate = inspect_allocate;

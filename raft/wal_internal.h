@@ -200,11 +200,6 @@ struct wal_segment *wal_segments_find(const struct wal_segments *segments, raft_
 int wal_positions_grow(const struct wal_segment *segment, size_t more, struct wal_position **grown,
                        size_t *capacity);
 
-/* Writes all of `iov`, continuing after short writes. Modifies `iov`. Returns 0 or a negative
- * errno. */
-int wal_write_all(const struct wal_files *files, int file, struct iovec *iov, size_t count,
-                  uint64_t offset);
-
 /* --- queued writes and the window of cached entries --- */
 
 /* The encoded records of one call to wal_write. A chunk is both the unit queued for the writer

@@ -1,5 +1,5 @@
-/* Helpers for segments: their file names, the in-memory index of their entries, and a write
- * function that continues after short writes. */
+/* Helpers for segments: their file names, the in-memory index of their entries, and functions
+ * that continue after short reads and writes. */
 
 #include <assert.h>
 #include <errno.h>
@@ -44,6 +44,21 @@ int wal_write_all(const struct wal_files *files, int file, struct iovec *iov, si
             assert(count > 0);
             iov->iov_base = (uint8_t *)iov->iov_base + left;
             iov->iov_len -= left;
+        }
+    }
+    return 0;
+}
+
+int wal_read_all(const struct wal_files *files, int file, void *out, size_t bytes, uint64_t offset)
+{
+    for (size_t done = 0; done < bytes;) {
+        const ssize_t got =
+            files->pread(files->context, file, (char *)out + done, bytes - done, offset + done);
+
+        if (got > 0) {
+            done += (size_t)got;
+        } else if (got != -EINTR) {
+            return got == 0 ? -ENODATA : (int)got;
         }
     }
     return 0;

@@ -32,14 +32,8 @@ static int verify_read(const struct wal *wal, const struct wal_segment *segment,
     int error = files->size(files->context, fd, &file_bytes);
 
     files->forget(files->context, fd);
-    for (size_t done = 0; error == 0 && done < size;) {
-        const ssize_t got = files->pread(files->context, fd, out + done, size - done, done);
-
-        if (got > 0) {
-            done += (size_t)got;
-        } else if (got != -EINTR) {
-            error = -EIO;
-        }
+    if (error == 0 && wal_read_all(files, fd, out, size, 0) != 0) {
+        error = -EIO;
     }
     files->close(files->context, fd);
     return file_bytes < segment->bytes ? -EIO : error;

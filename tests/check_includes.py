@@ -22,7 +22,7 @@ BASE = KV + " server/base"
 # (directory, patterns of its public headers, the modules or single headers that it may include).
 # A header named *_internal.h is never public.
 MODULES = (
-    ("raft", "raft.h wal.h wal_inspect.h crc32c.h", ""),
+    ("raft", "raft.h wal.h wal_file.h wal_inspect.h crc32c.h", ""),
     ("kv/util", "*", ""),
     ("kv", "*", "kv/util"),
     ("kv/catalog", "*", "kv/util kv"),

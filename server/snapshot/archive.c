@@ -153,8 +153,8 @@ static int archive_member_begin(struct archive *archive)
 static int archive_member_bytes(struct archive *archive, const uint8_t *data, size_t size)
 {
     if (archive->member == MEMBER_STATE) {
-        const int error = snapshot_write_all(&snapshot_ops_default, archive->fd, data, size,
-                                             archive->state_bytes);
+        const int error =
+            snapshot_write_all(&wal_files_default, archive->fd, data, size, archive->state_bytes);
 
         if (error != 0) {
             errno = -error;

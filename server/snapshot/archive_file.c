@@ -45,7 +45,7 @@ int archive_file_open(const char *directory, int *fd, struct errmsg *err)
 int archive_file_write(const char *directory, int fd, struct slice bytes, uint64_t offset,
                        struct errmsg *err)
 {
-    const int error = snapshot_write_all(&snapshot_ops_default, fd, bytes.data, bytes.size, offset);
+    const int error = snapshot_write_all(&wal_files_default, fd, bytes.data, bytes.size, offset);
 
     if (error == 0) {
         return SNAPSHOT_OK;

@@ -38,8 +38,8 @@ static int writer_deflate(struct archive_writer *writer, const void *data, size_
             return errmsg_set(writer->err, SNAPSHOT_EIO, "cannot compress the snapshot");
         }
         const size_t made = sizeof(writer->out) - writer->stream.avail_out;
-        const int error = snapshot_write_all(&snapshot_ops_default, writer->fd, writer->out, made,
-                                             writer->offset);
+        const int error =
+            snapshot_write_all(&wal_files_default, writer->fd, writer->out, made, writer->offset);
 
         if (error != 0) {
             errno = -error;

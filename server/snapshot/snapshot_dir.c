@@ -25,34 +25,7 @@ int snapshot_error_errno(struct errmsg *err, int error, const struct snapshot_di
 
 /* --- Opening and closing --- */
 
-/* Creates the directory if it is missing, and then syncs the parent directory. Without that sync, a
- * crash could lose the new directory and all files in it. */
-static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
-{
-    char *parent;
-
-    assert(dir->path != NULL);
-    const int made = dir->ops->dir_make(dir->ops->context, dir->path);
-    if (made != 0) {
-        return made == -EEXIST ? SNAPSHOT_OK
-                               : errmsg_set(err, SNAPSHOT_EIO, "%s: cannot create: %s", dir->path,
-                                            strerror(-made));
-    }
-    if (asprintf(&parent, "%s/..", dir->path) < 0) {
-        return errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
-    }
-    const int fd = open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    const int error = fd < 0 ? -errno : dir->ops->dir_sync(dir->ops->context, fd);
-    free(parent);
-    if (fd >= 0) {
-        /* Errors are ignored, because the descriptor was only used for the sync. */
-        (void)close(fd);
-    }
-    return error == 0 ? SNAPSHOT_OK
-                      : snapshot_error_errno(err, error, dir, "..", "cannot sync the directory");
-}
-
-static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bool make,
+static int snapshot_dir_new(const char *path, const struct wal_files *ops, bool make,
                             struct snapshot_dir **out, struct errmsg *err)
 {
     struct snapshot_dir *dir = calloc(1, sizeof(*dir));
@@ -62,19 +35,17 @@ static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bo
         return errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
     }
     dir->fd = -1;
-    dir->ops = ops == NULL ? &snapshot_ops_default : ops;
+    dir->ops = ops == NULL ? &wal_files_default : ops;
     crc32c_init(&dir->crc32c);
     dir->path = strdup(path);
     if (dir->path == NULL) {
         rc = errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
     }
-    if (rc == SNAPSHOT_OK && make) {
-        rc = snapshot_dir_make(dir, err);
-    }
     if (rc == SNAPSHOT_OK) {
-        dir->fd = dir->ops->dir_open(dir->ops->context, path);
+        dir->fd =
+            make ? dir->ops->dir_open(dir->ops->context, path) : wal_open_existing_dir(NULL, path);
         if (dir->fd < 0) {
-            rc = errmsg_set(err, dir->fd == -ENOENT ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
+            rc = errmsg_set(err, dir->fd == -ENOENT && !make ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
                             "%s: cannot open: %s", path, strerror(-dir->fd));
         }
     }
@@ -94,8 +65,8 @@ static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bo
     return SNAPSHOT_OK;
 }
 
-int snapshot_dir_open_with(const char *path, const struct snapshot_ops *ops,
-                           struct snapshot_dir **out, struct errmsg *err)
+int snapshot_dir_open_with(const char *path, const struct wal_files *ops, struct snapshot_dir **out,
+                           struct errmsg *err)
 {
     return snapshot_dir_new(path, ops, true, out, err);
 }
@@ -202,12 +173,12 @@ struct snapshot_visit {
     int rc;
 };
 
-static int snapshot_dir_on_name(void *context, const char *name)
+static bool snapshot_dir_on_name(void *context, const char *name)
 {
     struct snapshot_visit *visit = context;
 
     visit->rc = visit->visit(visit->context, name, visit->err);
-    return visit->rc != SNAPSHOT_OK ? 1 : 0;
+    return visit->rc == SNAPSHOT_OK;
 }
 
 int snapshot_dir_visit(struct snapshot_dir *dir,

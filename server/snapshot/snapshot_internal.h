@@ -10,6 +10,7 @@
 
 #include "kv/util/buffer.h"
 #include "raft/crc32c.h"
+#include "raft/wal_file.h"
 #include "server/snapshot/snapshot.h"
 
 /* --- File layout --- */
@@ -43,41 +44,8 @@ void snapshot_trailer_encode(const struct crc32c *crc32c, uint64_t records,
 int snapshot_trailer_decode(const struct crc32c *crc32c, struct slice bytes, uint64_t *records,
                             uint64_t *file_bytes, uint32_t *checksum);
 
-/* --- System calls. They are replaceable so that tests can inject failures and the simulator can
- * supply its own disk. Each returns 0, a descriptor or a count on success, and a negative errno on
- * failure. --- */
-
-enum snapshot_open_mode {
-    SNAPSHOT_OPEN_READ = 1, /* Open an existing file for reading. */
-    SNAPSHOT_OPEN_NEW,      /* Create or truncate the file, for reading and writing. */
-    SNAPSHOT_OPEN_RESUME,   /* Create the file or keep its content, for reading and writing. */
-};
-
-struct snapshot_ops {
-    void *context;
-    /* Creates a directory. Returns -EEXIST if it exists. */
-    int (*dir_make)(void *context, const char *path);
-    int (*dir_open)(void *context, const char *path);
-    /* Calls `on_name` for each directory entry. Stops at the first nonzero result and returns
-     * it. */
-    int (*dir_list)(void *owner, int dir_fd, int (*on_name)(void *context, const char *name),
-                    void *context);
-    int (*open)(void *context, int dir_fd, const char *name, enum snapshot_open_mode mode);
-    /* Gets the size of a file. Returns -EINVAL if `fd` is not a regular file. */
-    int (*size)(void *context, int fd, uint64_t *bytes);
-    ssize_t (*pread)(void *context, int fd, void *out, size_t size, uint64_t offset);
-    /* Preallocates `bytes` of disk space without changing the file size. */
-    int (*reserve)(void *context, int fd, uint64_t bytes);
-    void (*close)(void *context, int fd);
-    ssize_t (*pwrite)(void *context, int fd, const void *data, size_t size, uint64_t offset);
-    int (*fsync)(void *context, int fd);
-    int (*dir_sync)(void *context, int dir_fd);
-    int (*rename)(void *context, int dir_fd, const char *from, const char *to);
-    int (*unlink)(void *context, int dir_fd, const char *name);
-};
-extern const struct snapshot_ops snapshot_ops_default;
 /* Writes all `size` bytes at `offset`. Returns 0 or a negative errno. */
-int snapshot_write_all(const struct snapshot_ops *ops, int fd, const void *data, size_t size,
+int snapshot_write_all(const struct wal_files *ops, int fd, const void *data, size_t size,
                        uint64_t offset);
 
 /* --- The snapshot directory --- */
@@ -86,12 +54,12 @@ int snapshot_write_all(const struct snapshot_ops *ops, int fd, const void *data,
 struct snapshot_dir {
     char *path;
     int fd;
-    const struct snapshot_ops *ops;
+    const struct wal_files *ops;
     struct crc32c crc32c;
 };
 /* Like snapshot_dir_open, but uses the borrowed system calls `ops`. NULL selects the real ones. */
-int snapshot_dir_open_with(const char *path, const struct snapshot_ops *ops,
-                           struct snapshot_dir **out, struct errmsg *err);
+int snapshot_dir_open_with(const char *path, const struct wal_files *ops, struct snapshot_dir **out,
+                           struct errmsg *err);
 /* Opens the directory without creating or syncing it. Fails with SNAPSHOT_ENOTFOUND if it is
  * missing. */
 int snapshot_dir_open_existing(const char *path, struct snapshot_dir **out, struct errmsg *err);

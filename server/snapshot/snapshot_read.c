@@ -24,24 +24,15 @@ static int snapshot_reader_corrupt(const struct snapshot_reader *reader, uint64_
 static int snapshot_reader_bytes(const struct snapshot_reader *reader, uint64_t offset, char *out,
                                  size_t size)
 {
-    const struct snapshot_ops *ops = reader->dir->ops;
-    size_t done = 0;
+    const int error = wal_read_all(reader->dir->ops, reader->fd, out, size, offset);
 
-    while (done < size) {
-        const ssize_t got =
-            ops->pread(ops->context, reader->fd, out + done, size - done, offset + done);
-        if (got == -EINTR) {
-            continue;
-        }
-        if (got < 0) {
-            return errmsg_set(reader->err, SNAPSHOT_EIO, "%s/%s: read at offset %" PRIu64 ": %s",
-                              reader->dir->path, reader->name, offset, strerror((int)-got));
-        }
-        if (got == 0) {
-            return snapshot_reader_corrupt(reader, offset + done,
-                                           "the file was truncated while it was being read");
-        }
-        done += (size_t)got;
+    if (error == -ENODATA) {
+        return snapshot_reader_corrupt(reader, offset,
+                                       "the file was truncated while it was being read");
+    }
+    if (error != 0) {
+        return errmsg_set(reader->err, SNAPSHOT_EIO, "%s/%s: read at offset %" PRIu64 ": %s",
+                          reader->dir->path, reader->name, offset, strerror(-error));
     }
     return SNAPSHOT_OK;
 }
@@ -154,13 +145,13 @@ static int snapshot_reader_trailer(struct snapshot_reader *reader, uint64_t file
 int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *dir, const char *name,
                          struct snapshot_task *task, struct errmsg *err)
 {
-    const struct snapshot_ops *ops = dir->ops;
+    const struct wal_files *ops = dir->ops;
     uint64_t bytes = 0;
 
     *reader = (struct snapshot_reader){.dir = dir, .task = task, .err = err};
     assert(strlen(name) < sizeof(reader->name));
     memcpy(reader->name, name, strlen(name) + 1);
-    reader->fd = ops->open(ops->context, dir->fd, name, SNAPSHOT_OPEN_READ);
+    reader->fd = ops->open(ops->context, dir->fd, name, WAL_FILE_READ);
     if (reader->fd == -EMFILE || reader->fd == -ENFILE) {
         return errmsg_set(err, SNAPSHOT_ENOMEM, "%s/%s: open: %s", dir->path, name,
                           strerror(-reader->fd));
@@ -368,9 +359,7 @@ int snapshot_verify(struct snapshot_dir *dir, const struct snapshot_meta *meta,
     int rc = snapshot_reader_open_meta(&reader, dir, meta, task, err);
 
     if (rc == SNAPSHOT_OK) {
-        if (dir->ops == &snapshot_ops_default) {
-            (void)posix_fadvise(reader.fd, 0, 0, POSIX_FADV_DONTNEED); /* It is only advice. */
-        }
+        dir->ops->forget(dir->ops->context, reader.fd);
         rc = snapshot_reader_drain(&reader);
         snapshot_reader_close(&reader);
     }

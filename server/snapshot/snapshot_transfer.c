@@ -35,10 +35,6 @@ int snapshot_file_open(struct snapshot_dir *dir, const struct snapshot_meta *met
 int snapshot_file_read(const struct snapshot_file *file, uint64_t offset, void *out, size_t size,
                        size_t *got, struct errmsg *err)
 {
-    const struct snapshot_ops *ops = file->dir->ops;
-    char *bytes = out;
-    size_t done = 0;
-
     if (offset >= file->bytes) {
         *got = 0;
         return SNAPSHOT_OK;
@@ -46,24 +42,17 @@ int snapshot_file_read(const struct snapshot_file *file, uint64_t offset, void *
     if (size > file->bytes - offset) {
         size = (size_t)(file->bytes - offset);
     }
-    while (done < size) {
-        const ssize_t count =
-            ops->pread(ops->context, file->fd, bytes + done, size - done, offset + done);
-        if (count == -EINTR) {
-            continue;
-        }
-        if (count < 0) {
-            return errmsg_set(err, SNAPSHOT_EIO,
-                              "cannot read the snapshot at offset %" PRIu64 ": %s", offset,
-                              strerror((int)-count));
-        }
-        if (count == 0) {
-            return errmsg_set(err, SNAPSHOT_ECORRUPT,
-                              "the snapshot was truncated while it was being read");
-        }
-        done += (size_t)count;
+    const int error = wal_read_all(file->dir->ops, file->fd, out, size, offset);
+
+    if (error == -ENODATA) {
+        return errmsg_set(err, SNAPSHOT_ECORRUPT,
+                          "the snapshot was truncated while it was being read");
     }
-    *got = done;
+    if (error != 0) {
+        return errmsg_set(err, SNAPSHOT_EIO, "cannot read the snapshot at offset %" PRIu64 ": %s",
+                          offset, strerror(-error));
+    }
+    *got = size;
     return SNAPSHOT_OK;
 }
 
@@ -114,10 +103,10 @@ int snapshot_receive_forget(struct snapshot_dir *dir, struct errmsg *err)
 static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg *err)
 {
     const struct snapshot_dir *dir = receive->dir;
-    const struct snapshot_ops *ops = dir->ops;
+    const struct wal_files *ops = dir->ops;
     int error;
 
-    receive->fd = ops->open(ops->context, dir->fd, receive->name, SNAPSHOT_OPEN_RESUME);
+    receive->fd = ops->open(ops->context, dir->fd, receive->name, WAL_FILE_RESUME);
     if (receive->fd < 0) {
         return snapshot_error_errno(err, receive->fd, dir, receive->name, "create");
     }
@@ -128,7 +117,7 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
     if (receive->offset > receive->offer.bytes) {
         ops->close(ops->context, receive->fd);
         receive->offset = 0;
-        receive->fd = ops->open(ops->context, dir->fd, receive->name, SNAPSHOT_OPEN_NEW);
+        receive->fd = ops->open(ops->context, dir->fd, receive->name, WAL_FILE_TRUNCATE);
         if (receive->fd < 0) {
             return snapshot_error_errno(err, receive->fd, dir, receive->name, "truncate");
         }

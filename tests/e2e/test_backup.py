@@ -154,9 +154,9 @@ def test_a_copy_that_differs_is_not_kept(tmp_path):
         "-o",
         os.devnull,
         "-e",
-        "trace=pwrite64",
+        "trace=pwritev",
         "-e",
-        "inject=pwrite64:retval=65536:when=1",
+        "inject=pwritev:retval=65536:when=1",
     ]
     assert "does not read back" in helper(tmp_path, 1, 5000, 2, 0, wrapper=lose_a_write).stdout
     assert os.listdir(tmp_path) == ["20200101T000000Z-a-1-1.snap"]

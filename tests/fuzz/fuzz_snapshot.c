@@ -51,12 +51,12 @@ static int fuzz_sync(void *context, int fd)
 
 static void fuzz_open(void)
 {
-    static struct snapshot_ops ops;
+    static struct wal_files ops;
     const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES};
     struct errmsg err = {""};
 
     (void)snprintf(fuzz.path, sizeof(fuzz.path), "/dev/shm/fuzz_snapshot.%d", (int)getpid());
-    ops = snapshot_ops_default;
+    ops = wal_files_default;
     ops.fsync = fuzz_sync;
     ops.dir_sync = fuzz_sync;
     log_level_set(LOG_ERROR);

@@ -225,11 +225,12 @@ static int disk_dir_open(void *context, const char *path)
 static int disk_dir_list(void *owner, int dir, bool (*on_name)(void *context, const char *name),
                          void *context)
 {
-    struct sim_files *files = owner;
+    const struct sim_files *files = owner;
+    const struct sim_directory copy = files->directory; /* The callback may remove names. */
 
     (void)dir;
-    for (size_t i = 0; i < files->directory.count; i++) {
-        if (!on_name(context, files->directory.names[i].name)) {
+    for (size_t i = 0; i < copy.count; i++) {
+        if (!on_name(context, copy.names[i].name)) {
             break;
         }
     }
@@ -471,54 +472,25 @@ static int disk_random(void *context, void *out, size_t bytes)
     return 0;
 }
 
-/* --- struct snapshot_ops --- */
-
-static int disk_ops_dir_make(void *context, const char *path)
-{
-    (void)context;
-    (void)path;
-    return -EEXIST;
-}
-
-/* Iterates over a copy of the directory, because the callback may remove names. */
-static int disk_ops_dir_list(void *owner, int dir, int (*on_name)(void *context, const char *name),
-                             void *context)
-{
-    const struct sim_files *files = owner;
-    const struct sim_directory directory = files->directory;
-    int rc = 0;
-
-    (void)dir;
-    for (size_t i = 0; i < directory.count && rc == 0; i++) {
-        rc = on_name(context, directory.names[i].name);
-    }
-    return rc;
-}
-
-static int disk_ops_open(void *context, int dir, const char *name, enum snapshot_open_mode mode)
+static int disk_open_any(void *context, int dir, const char *name, enum wal_file_mode mode)
 {
     struct sim_files *files = context;
     const bool there = directory_find(&files->directory, name) != NULL;
 
-    if (mode == SNAPSHOT_OPEN_READ) {
-        return disk_open(context, dir, name, WAL_FILE_READ);
+    if (mode == WAL_FILE_RESUME) {
+        mode = there ? WAL_FILE_WRITE : WAL_FILE_CREATE;
+    } else if (mode == WAL_FILE_TRUNCATE) {
+        const int rc = there ? disk_unlink(context, dir, name) : 0;
+
+        if (rc != 0) {
+            return rc;
+        }
+        mode = WAL_FILE_CREATE;
     }
-    if (mode == SNAPSHOT_OPEN_RESUME && there) {
-        return disk_open(context, dir, name, WAL_FILE_WRITE);
-    }
-    const int rc = there ? disk_unlink(context, dir, name) : 0;
-    return rc != 0 ? rc : disk_open(context, dir, name, WAL_FILE_CREATE);
+    return disk_open(context, dir, name, mode);
 }
 
-static ssize_t disk_ops_pwrite(void *context, int file, const void *data, size_t size,
-                               uint64_t offset)
-{
-    const struct iovec iov = {.iov_base = (void *)(uintptr_t)data, .iov_len = size};
-
-    return disk_pwritev(context, file, &iov, 1, offset);
-}
-
-static int disk_ops_reserve(void *context, int file, uint64_t bytes)
+static int disk_reserve(void *context, int file, uint64_t bytes)
 {
     return disk_lacks_space(context, disk_file(context, file), bytes) ? -ENOSPC : 0;
 }
@@ -530,22 +502,6 @@ void sim_disk_init(struct sim *sim, struct sim_files *files, uint64_t random)
     memset(files, 0, sizeof(*files));
     files->sim = sim;
     files->random = random;
-    files->ops = (struct snapshot_ops){
-        .context = files,
-        .dir_make = disk_ops_dir_make,
-        .dir_open = disk_dir_open,
-        .dir_list = disk_ops_dir_list,
-        .open = disk_ops_open,
-        .size = disk_size,
-        .pread = disk_pread,
-        .reserve = disk_ops_reserve,
-        .close = disk_close,
-        .pwrite = disk_ops_pwrite,
-        .fsync = disk_fdatasync,
-        .dir_sync = disk_dir_sync,
-        .rename = disk_rename,
-        .unlink = disk_unlink,
-    };
     files->table = (struct wal_files){
         .context = files,
         .dir_open = disk_dir_open,
@@ -554,11 +510,13 @@ void sim_disk_init(struct sim *sim, struct sim_files *files, uint64_t random)
         .lock = disk_lock,
         .rename = disk_rename,
         .unlink = disk_unlink,
-        .open = disk_open,
+        .open = disk_open_any,
         .size = disk_size,
         .pread = disk_pread,
         .pwritev = disk_pwritev,
         .allocate = disk_allocate,
+        .reserve = disk_reserve,
+        .fsync = disk_fdatasync,
         .fdatasync = disk_fdatasync,
         .forget = disk_forget,
         .close = disk_close,

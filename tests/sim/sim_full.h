@@ -89,7 +89,6 @@ struct sim_directory {
 struct sim_files {
     struct sim *sim;
     struct wal_files table;
-    struct snapshot_ops ops; /* the snapshot code's interface to the same disk */
     /* State of this disk's random generator. A log's disk uses it for the log's salts, and a
      * snapshot disk uses it to choose faults. */
     uint64_t random;

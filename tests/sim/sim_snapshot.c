@@ -126,7 +126,7 @@ void sim_snapshot_open(struct sim *sim, size_t node)
     struct snapshot_meta newest = {0};
     struct errmsg err;
 
-    int rc = snapshot_dir_open_with("snapshots", &sim->full->snapshot_files[node].ops,
+    int rc = snapshot_dir_open_with("snapshots", &sim->full->snapshot_files[node].table,
                                     &server->snapshots, &err);
     sim_require(sim, rc == SNAPSHOT_OK, "server %zu: %s", node + 1, err.text);
     rc = snapshot_prune(server->snapshots, SNAPSHOT_LIST_MAX, &err);

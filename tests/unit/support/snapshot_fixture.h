@@ -28,7 +28,7 @@ struct snapshot_fixture {
     } while (0)
 
 static inline void snapshot_fixture_dir_open(struct snapshot_fixture *fixture,
-                                             const struct snapshot_ops *ops)
+                                             const struct wal_files *ops)
 {
     check_snapshot(fixture,
                    snapshot_dir_open_with(fixture->path, ops, &fixture->dir, &fixture->err),

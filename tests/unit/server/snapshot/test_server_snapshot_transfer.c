@@ -46,40 +46,43 @@ static bool fault_hit(void)
     return true;
 }
 
-static ssize_t fault_pwrite(void *context, int fd, const void *data, size_t size, uint64_t offset)
+static ssize_t fault_pwrite(void *context, int fd, const struct iovec *iov, int count,
+                            uint64_t offset)
 {
     const bool first = !fault.dead;
     if (fault_hit()) {
-        if (first && fault.crash && fault.short_write > 0 && size > (size_t)fault.short_write) {
-            (void)snapshot_ops_default.pwrite(context, fd, data, (size_t)fault.short_write, offset);
+        if (first && fault.crash && fault.short_write > 0 &&
+            iov->iov_len > (size_t)fault.short_write) {
+            (void)snapshot_write_all(&wal_files_default, fd, iov->iov_base,
+                                     (size_t)fault.short_write, offset);
         }
         return -fault.error;
     }
-    return snapshot_ops_default.pwrite(context, fd, data, size, offset);
+    return wal_files_default.pwritev(context, fd, iov, count, offset);
 }
 
 static int fault_fsync(void *context, int fd)
 {
-    return fault_hit() ? -fault.error : snapshot_ops_default.fsync(context, fd);
+    return fault_hit() ? -fault.error : wal_files_default.fsync(context, fd);
 }
 
 static int fault_rename(void *context, int dir_fd, const char *from, const char *to)
 {
-    return fault_hit() ? -fault.error : snapshot_ops_default.rename(context, dir_fd, from, to);
+    return fault_hit() ? -fault.error : wal_files_default.rename(context, dir_fd, from, to);
 }
 
 static int fault_unlink(void *context, int dir_fd, const char *name)
 {
-    return fault_hit() ? -fault.error : snapshot_ops_default.unlink(context, dir_fd, name);
+    return fault_hit() ? -fault.error : wal_files_default.unlink(context, dir_fd, name);
 }
 
-static struct snapshot_ops ops;
+static struct wal_files ops;
 
 static int setup(void **state)
 {
     (void)state;
-    ops = snapshot_ops_default;
-    ops.pwrite = fault_pwrite;
+    ops = wal_files_default;
+    ops.pwritev = fault_pwrite;
     ops.fsync = fault_fsync;
     ops.dir_sync = fault_fsync;
     ops.rename = fault_rename;
@@ -97,7 +100,7 @@ static int teardown(void **state)
     return 0;
 }
 
-static void reopen(const struct snapshot_ops *with)
+static void reopen(const struct wal_files *with)
 {
     snapshot_dir_close(fixture.dir);
     snapshot_fixture_dir_open(&fixture, with);

@@ -8,7 +8,6 @@
 enum {
     LABEL_KIND_MASK = 0xc0,
     LABEL_POINTER = 0xc0,
-    TYPE_AND_CLASS_BYTES = 4,
     OPTION_SUBNET = 8,
     SUBNET_HEADER_BYTES = 4,
     /* Maximum number of answer records in a query, as in Consul. */

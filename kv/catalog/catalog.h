@@ -52,12 +52,6 @@ struct catalog_locality {
     struct slice zone;
 };
 
-/* Returns true if the locality has a region or a zone. */
-static inline bool catalog_locality_is_set(const struct catalog_locality *locality)
-{
-    return locality->region.size > 0 || locality->zone.size > 0;
-}
-
 struct catalog_node {
     struct slice id; /* The node's ID as UUID text, or empty if it has none. */
     struct slice name;

@@ -18,7 +18,6 @@ enum {
     /* bytes that a snapshot file uses to store the lengths of each record's key and value */
     INSPECT_RECORD_BYTES = 8,
     INSPECT_COLUMNS = 3,
-    INSPECT_COLUMN_BYTES_MIN = 8,
     INSPECT_GAP_BYTES = 6, /* spaces between columns */
 };
 

@@ -23,7 +23,6 @@
 #include "server/cli/core/cli_client.h"
 
 enum {
-    LOCK_TTL_S = 15,
     LOCK_RENEW_S = 7,
     LOCK_WAIT_MS = 15000, /* wait time of a blocking query while the lock is held */
     /* Wait time of a blocking query while the lock is being acquired. It is short, because signals

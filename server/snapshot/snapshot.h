@@ -37,8 +37,6 @@ enum snapshot_error {
     SNAPSHOT_EINVAL = -7,    /* A limit was exceeded, or a chunk arrived out of order. */
     SNAPSHOT_ECANCELLED = -8,
 };
-/* Returns a static description of an enum snapshot_error value. */
-const char *snapshot_strerror(int code);
 
 enum {
     SNAPSHOT_KEPT = 2,      /* number of snapshots retained, in case the newest gets damaged */
@@ -183,8 +181,5 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
 /* Frees `receive`. A partial file stays on disk so that a later transfer can resume. Accepts
  * NULL. */
 void snapshot_receive_free(struct snapshot_receive *receive);
-/* Removes all partially received snapshots. Call it when this server has caught up with the leader
- * and no longer needs them. Stops at the first I/O error. */
-int snapshot_receive_forget(struct snapshot_dir *dir, struct errmsg *err);
 
 #endif

@@ -5,31 +5,6 @@
 
 static const char snapshot_magic[8] = {'P', 'C', 'S', 'N', 'A', 'P', 'S', 'H'};
 
-const char *snapshot_strerror(int code)
-{
-    switch ((enum snapshot_error)code) {
-    case SNAPSHOT_OK:
-        return "no error";
-    case SNAPSHOT_ENOMEM:
-        return "out of memory";
-    case SNAPSHOT_EIO:
-        return "input/output error on a snapshot";
-    case SNAPSHOT_EFULL:
-        return "no disk space for the snapshot";
-    case SNAPSHOT_ECORRUPT:
-        return "the snapshot is damaged";
-    case SNAPSHOT_EFORMAT:
-        return "the snapshot was written by a newer version";
-    case SNAPSHOT_ENOTFOUND:
-        return "no such snapshot";
-    case SNAPSHOT_EINVAL:
-        return "the snapshot exceeds a limit, or a chunk arrived out of order";
-    case SNAPSHOT_ECANCELLED:
-        return "the snapshot operation was cancelled";
-    }
-    return "unknown snapshot error";
-}
-
 static void snapshot_set_u32(char *at, uint32_t value)
 {
     for (size_t i = 0; i < sizeof(value); i++) {

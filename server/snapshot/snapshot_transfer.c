@@ -76,7 +76,7 @@ struct snapshot_receive {
 
 struct snapshot_forget {
     struct snapshot_dir *dir;
-    const char *except; /* the name of a file to keep, or NULL */
+    const char *except; /* the name of a file to keep */
 };
 
 static int snapshot_forget_visit(void *context, const char *name, struct errmsg *err)
@@ -85,17 +85,10 @@ static int snapshot_forget_visit(void *context, const char *name, struct errmsg 
     struct snapshot_meta meta;
 
     if (snapshot_name_parse(name, &meta) != SNAPSHOT_NAME_PARTIAL ||
-        (forget->except != NULL && strcmp(name, forget->except) == 0)) {
+        strcmp(name, forget->except) == 0) {
         return SNAPSHOT_OK;
     }
     return snapshot_dir_remove(forget->dir, name, err);
-}
-
-int snapshot_receive_forget(struct snapshot_dir *dir, struct errmsg *err)
-{
-    struct snapshot_forget forget = {.dir = dir};
-
-    return snapshot_dir_visit(dir, snapshot_forget_visit, &forget, err);
 }
 
 /* Opens the partial file of an earlier attempt, or creates one, and preallocates space for the

@@ -22,8 +22,8 @@ struct snapshot_fixture {
     do {                                                                                           \
         const int check_got = (expression);                                                        \
         if (check_got != (expected)) {                                                             \
-            fail_msg("%s: %d (%s: %s), expected %d", #expression, check_got,                       \
-                     snapshot_strerror(check_got), (fixture)->err.text, (expected));               \
+            fail_msg("%s: %d (%s), expected %d", #expression, check_got, (fixture)->err.text,      \
+                     (expected));                                                                  \
         }                                                                                          \
     } while (0)
 

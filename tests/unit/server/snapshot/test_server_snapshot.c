@@ -324,7 +324,7 @@ static void check_refused(const struct snapshot_meta *meta, const char *what, si
     fixture.err.text[0] = '\0';
     const int rc = snapshot_load(fixture.dir, meta, store, NULL, &fixture.err);
     if (rc != SNAPSHOT_ECORRUPT && rc != SNAPSHOT_EFORMAT) {
-        fail_msg("%s at %zu: %s", what, at, snapshot_strerror(rc));
+        fail_msg("%s at %zu: error %d", what, at, rc);
     }
     assert_non_null(strstr(fixture.err.text, ".snapshot: "));
     assert_int_equal(snapshot_sum(store, &term, &index), sum);
@@ -496,14 +496,6 @@ static void test_a_snapshot_of_nothing_is_refused(void **state)
                    SNAPSHOT_EINVAL);
 }
 
-static void test_every_error_has_a_text(void **state)
-{
-    (void)state;
-    for (int code = 0; code >= SNAPSHOT_ECANCELLED; code--) {
-        assert_string_not_equal(snapshot_strerror(code), snapshot_strerror(-1000));
-    }
-}
-
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(int argc, char **argv)
@@ -522,7 +514,6 @@ int main(int argc, char **argv)
         TEST(test_file_names_round_trip),
         TEST(test_cancelling_leaves_nothing_behind),
         TEST(test_a_snapshot_of_nothing_is_refused),
-        TEST(test_every_error_has_a_text),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

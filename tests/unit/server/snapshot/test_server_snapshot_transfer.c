@@ -347,7 +347,7 @@ static void test_impossible_offers_are_refused(void **state)
         struct snapshot_receive *receive = NULL;
         const int rc = snapshot_receive_begin(fixture.dir, &offer, &receive, &fixture.err);
         if (rc != SNAPSHOT_EINVAL) {
-            fail_msg("%s: %s", cases[i].name, snapshot_strerror(rc));
+            fail_msg("%s: error %d", cases[i].name, rc);
         }
     }
     assert_int_equal(snapshot_files(fixture.path, ".partial"), 0);
@@ -366,8 +366,6 @@ static void test_a_new_offer_replaces_the_partial_file(void **state)
     assert_int_equal(snapshot_receive_offset(receive), 0);
     assert_int_equal(snapshot_files(fixture.path, ".partial"), 1);
     snapshot_receive_free(receive);
-    check_snapshot(&fixture, snapshot_receive_forget(fixture.dir, &fixture.err), SNAPSHOT_OK);
-    assert_int_equal(snapshot_files(fixture.path, ".partial"), 0);
     free(bytes.data);
 }
 

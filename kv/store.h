@@ -285,9 +285,6 @@ enum { STORE_RECORD_OVERHEAD_BYTES = 32 };
  * outside STORE_META and STORE_JOURNAL, which has a limit of its own. Equal states have equal sizes
  * on every server. Returns 0 or a store error. */
 int store_size_get(struct store_txn *txn, uint64_t *bytes);
-/* Computes the logical size from the records and stores it. The size is wrong before this call if
- * version 0.4.0 has written to the store. Returns 0 or a store error. */
-int store_size_recount(struct store_txn *txn);
 
 /* An iterator over the records whose key starts with `prefix`, in byte order. Any write to the
  * table invalidates the scan. To modify records, collect them first, or restart with

@@ -502,30 +502,6 @@ void store_size_save(struct store_txn *txn)
     txn->failure = rc != STORE_OK ? rc : store_meta_number_set(txn, STORE_SIZE_NAME, bytes);
 }
 
-int store_size_recount(struct store_txn *txn)
-{
-    int64_t bytes = 0;
-
-    for (enum store_table table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
-        struct store_scan scan;
-        struct slice key, value;
-        int rc = store_scan_begin(&scan, txn, table, SLICE_EMPTY);
-
-        if (rc != STORE_OK) {
-            return rc;
-        }
-        while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-            bytes += store_record_size(table, key, value.size);
-        }
-        store_scan_end(&scan);
-        if (rc != STORE_ENOTFOUND) {
-            return rc;
-        }
-    }
-    txn->growth_bytes = 0;
-    return store_meta_number_set(txn, STORE_SIZE_NAME, (uint64_t)bytes);
-}
-
 /* Subtracts the record that is about to be replaced or deleted from the logical size. Returns
  * STORE_ENOTFOUND if there is none. */
 static int store_size_release(struct store_txn *txn, enum store_table table, struct slice key)

@@ -49,11 +49,6 @@ int state_limit_set(struct store_txn *txn, uint64_t limit_bytes)
     int rc = state_size_get(txn, &before);
 
     assert(limit_bytes > 0);
-    /* Version 0.4.0 may have written to this store until now, and does not keep the size. */
-    if (rc == STORE_OK && before.limit_bytes == 0) {
-        rc = store_size_recount(txn);
-        rc = rc != STORE_OK ? rc : store_size_get(txn, &before.bytes);
-    }
     /* A leader with too small a setting must not leave Patroni without a reserve. */
     const uint64_t value[] = {htole64(limit_bytes),
                               htole64(before.bytes > start ? before.bytes : start)};

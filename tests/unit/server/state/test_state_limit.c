@@ -297,7 +297,13 @@ static void an_import_counts_the_copies_of_tags(void **state)
     const uint64_t size = machine_size(&machine);
 
     assert_in_range(size, 600000, 610000);
-    assert_int_equal(store_size_recount(&machine.txn), 0);
+    /* A compaction counts the size from the records. */
+    struct store *store = machine.txn.store;
+
+    assert_int_equal(store_write_commit(&machine.txn), 0);
+    store_changes_free(&machine.txn);
+    assert_int_equal(store_compact(store), 0);
+    assert_int_equal(store_write_begin(store, &machine.txn), 0);
     assert_int_equal(machine_size(&machine), size);
     machine_close(&machine);
 }

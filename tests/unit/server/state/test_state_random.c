@@ -424,10 +424,9 @@ static size_t run(uint64_t seed, uint64_t limit_bytes)
         ended += leader.sessions_ended;
         if (i % (COMMANDS / 3) == 0) {
             assert_int_equal(fixture_checksum(&follower.txn), fixture_checksum(&leader.txn));
-            assert_int_equal(store_size_recount(&leader.txn), 0);
-            assert_int_equal(machine_size(&follower), machine_size(&leader));
             machine_commit(&leader);
-            reload(&follower, &leader);
+            reload(&follower, &leader); /* A load counts the size from the records. */
+            assert_int_equal(machine_size(&follower), machine_size(&leader));
         }
     }
     /* The generator must reach the cases that it is meant for. */

@@ -145,16 +145,6 @@ bool journal_record_valid(struct slice key, struct slice value)
            entry.id <= 2 * JOURNAL_LAST_MS * JOURNAL_IDS_PER_MS;
 }
 
-enum feature_level journal_record_level(struct slice value)
-{
-    struct journal_entry entry;
-
-    return journal_decode(value, &entry) && entry.kind < JOURNAL_PRIMARY_REMOVED &&
-                   entry.cause < JOURNAL_NOT_DEMOTED
-               ? FEATURE_LEVEL_0_4
-               : FEATURE_LEVEL_0_5;
-}
-
 /* Returns the key for an entry ID. The result points into `*bytes`. */
 static struct slice record_key(uint64_t id, uint64_t *bytes)
 {

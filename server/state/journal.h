@@ -244,8 +244,6 @@ void journal_see(struct store_txn *txn, struct journal_entry *entry);
 int journal_append(struct store_txn *txn, const struct journal_entry *entry);
 /* Returns true if a STORE_JOURNAL record from a backup is well-formed. */
 bool journal_record_valid(struct slice key, struct slice value);
-/* Returns the feature level that a server must support to read a valid STORE_JOURNAL record. */
-enum feature_level journal_record_level(struct slice value);
 /* Adds a record from a backup unless its ID is already in use, so that a restore keeps the existing
  * journal. `index` is the Raft index of the restore. Returns 0 or a store error. */
 int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);

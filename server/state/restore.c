@@ -92,10 +92,6 @@ enum feature_level restore_records_level(struct slice records)
         const struct restore_table *rules = restore_table_find(table);
         const struct slice value = reader_string(&reader);
 
-        level = feature_level_higher(level, rules->level);
-        if (table == STORE_PRIMARY) {
-            level = feature_level_higher(level, primary_record_level(key));
-        }
         if (rules->schema != NULL) {
             level = feature_level_higher(level, catalog_encoded_level(rules->schema, value));
         } else if (rules->level_of != NULL) {

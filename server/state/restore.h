@@ -56,7 +56,8 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
                               struct slice id, struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
-/* Returns the highest feature level that a record in the chunk needs. */
+/* Returns the highest feature level that a record in the chunk needs. Levels up to
+ * FEATURE_LEVEL_MIN are not told apart. */
 enum feature_level restore_records_level(struct slice records);
 
 /* The count and checksum of all records in a restore. Initialize it to zero. From feature level 6,

@@ -15,17 +15,16 @@ enum { RESTORE_INDEXES_MAX = 2 };
  * restore's final command. */
 struct restore_table {
     enum store_table table;
-    /* The feature level that introduced the table, or 0 if it is older than the levels. */
-    enum feature_level level;
     /* The fields of a catalog record. A record that uses a later field needs that field's level. */
     const struct catalog_schema *schema;
-    /* Returns the level that a valid record of any other table needs. */
+    /* Returns the level that a valid record of any other table needs, if that can be above
+     * FEATURE_LEVEL_MIN. */
     enum feature_level (*level_of)(struct slice value);
     /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
      * none. */
     enum store_table secondary;
-    /* The names in STORE_INDEX that every restore advances. Only a table without a `level` may have
-     * any, because older servers would not advance them. */
+    /* The names in STORE_INDEX that every restore advances. A new table must not have any,
+     * because older servers would not advance them. */
     const char *indexes[RESTORE_INDEXES_MAX];
 
     /* Returns true if the record is well-formed and its key matches its contents. The other

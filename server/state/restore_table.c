@@ -433,23 +433,7 @@ static bool coordinate_record_valid(struct slice key, struct slice value)
            slice_equal(key, catalog_key_slice(&own));
 }
 
-/* --- ACLs --- */
-
-static enum feature_level acl_entry_level(struct slice value)
-{
-    struct acl_record record;
-
-    return acl_decode(value, &record) ? acl_record_level(&record) : FEATURE_LEVEL_0_4;
-}
-
 /* --- prepared queries --- */
-
-static enum feature_level query_entry_level(struct slice value)
-{
-    struct query query;
-
-    return query_decode(value, &query) ? query_level(&query) : FEATURE_LEVEL_0_4;
-}
 
 static bool query_valid(struct slice key, struct slice value)
 {
@@ -569,12 +553,10 @@ const struct restore_table restore_tables[] = {
     {
         .table = STORE_ACL,
         .indexes = {"acl"},
-        .level_of = acl_entry_level,
         .valid = acl_entry_valid,
     },
     {
         .table = STORE_JOURNAL,
-        .level_of = journal_record_level,
         .valid = journal_record_valid,
         .merge = journal_merge,
     },
@@ -587,7 +569,6 @@ const struct restore_table restore_tables[] = {
          * versions must compute the same state, so it cannot be listed in `indexes`. */
         .table = STORE_QUERY,
         .secondary = STORE_QUERY_NAME,
-        .level_of = query_entry_level,
         .valid = query_valid,
         .fits = query_fits,
         .adapt = query_adapt,
@@ -596,7 +577,6 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_CLAIM,
-        .level = FEATURE_LEVEL_0_5,
         .valid = claim_record_valid,
     },
 };

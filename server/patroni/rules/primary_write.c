@@ -351,15 +351,6 @@ int primary_switch(const struct primary_write *write, bool on)
     return rc != STORE_OK ? rc : primary_rebuild(write);
 }
 
-enum feature_level primary_record_level(struct slice key)
-{
-    const bool old = key.size > 0 &&
-                     (key.data[0] == PRIMARY_RECORD_TIE || key.data[0] == PRIMARY_RECORD_CLUSTER ||
-                      key.data[0] == PRIMARY_RECORD_UNTRUSTED);
-
-    return old ? FEATURE_LEVEL_0_4 : FEATURE_LEVEL_0_5;
-}
-
 bool primary_record_valid(struct slice key, struct slice value)
 {
     struct primary_tie tie;

@@ -47,8 +47,6 @@ int primary_switch(const struct primary_write *write, bool on);
 int primary_rebuild(const struct primary_write *write);
 /* Returns true if a STORE_PRIMARY record from a backup is well-formed. */
 bool primary_record_valid(struct slice key, struct slice value);
-/* Returns the feature level that the STORE_PRIMARY record with this key needs. */
-enum feature_level primary_record_level(struct slice key);
 /* Recomputes all ties when the cluster stores its first feature level. */
 int primary_upgrade(const struct primary_write *write);
 

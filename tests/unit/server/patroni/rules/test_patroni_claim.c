@@ -240,27 +240,6 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
     run_end(&run);
 }
 
-static void new_journal_entries_are_restored_only_at_level_5(void **state)
-{
-    static const struct journal_entry entries[] = {
-        {.kind = JOURNAL_PRIMARY_KEPT},
-        {.kind = JOURNAL_PRIMARY_REMOVED},
-        {.kind = JOURNAL_PRIMARY_ADMITTED, .cause = JOURNAL_NOT_DEMOTED}};
-
-    (void)state;
-    for (size_t i = 0; i < ARRAY_COUNT(entries); i++) {
-        struct buffer value = {0}, records = {0};
-
-        journal_encode(&value, &entries[i]);
-        restore_record_put(&records, STORE_JOURNAL, slice_from("\0\0\0\0\0\0\0\1", 8),
-                           buffer_slice(&value));
-        assert_int_equal(restore_records_level(buffer_slice(&records)),
-                         i == 0 ? FEATURE_LEVEL_0_4 : FEATURE_LEVEL_0_5);
-        buffer_deinit(&value);
-        buffer_deinit(&records);
-    }
-}
-
 static void settings_are_read_as_patroni_reads_them(void **state)
 {
     static const char *const on[] = {"{\"pause\":true}", "{\"a\":[1],\"pause\": \"ON\"}",
@@ -291,7 +270,6 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_claim_lasts_until_its_member_reports_a_demotion),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
-        cmocka_unit_test(new_journal_entries_are_restored_only_at_level_5),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),
     };
 

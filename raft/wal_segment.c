@@ -71,22 +71,10 @@ void wal_segment_name(uint64_t id, char out[WAL_NAME_BYTES_MAX])
 
 bool wal_segment_name_parse(const char *name, uint64_t *id)
 {
-    uint64_t value = 0;
-
-    if (strlen(name) != 20 || strcmp(name + 16, ".wal") != 0) {
+    if (strspn(name, "0123456789abcdef") != 16 || strcmp(name + 16, ".wal") != 0) {
         return false;
     }
-    for (size_t i = 0; i < 16; i++) {
-        char digit = name[i];
-        if (digit >= '0' && digit <= '9') {
-            value = value << 4 | (uint64_t)(digit - '0');
-        } else if (digit >= 'a' && digit <= 'f') {
-            value = value << 4 | (uint64_t)(digit - 'a' + 10);
-        } else {
-            return false;
-        }
-    }
-    *id = value;
+    *id = strtoull(name, NULL, 16);
     return true;
 }
 

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/util/ascii.h"
 
 /* The parameters of a service query. */
 struct service_query {
@@ -375,14 +376,7 @@ void dns_lookup_address(struct dns_resolver *r, const struct dns_target *target)
 
 static bool is_host_label(struct slice name)
 {
-    for (size_t i = 0; i < name.size; i++) {
-        const char c = slice_lower(name.data[i]);
-
-        if (!((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-')) {
-            return false;
-        }
-    }
-    return name.size > 0 && name.size <= DNS_LABEL_BYTES_MAX;
+    return name.size > 0 && name.size <= DNS_LABEL_BYTES_MAX && ascii_is_name(name, "-");
 }
 
 size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *records)

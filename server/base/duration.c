@@ -6,6 +6,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
@@ -64,11 +65,6 @@ static bool duration_invalid(struct slice text, struct errmsg *err)
     return false;
 }
 
-static bool duration_is_digit(char c)
-{
-    return c >= '0' && c <= '9';
-}
-
 /* Consumes the digits after a decimal point. The fraction is `*value / *scale`. Digits that would
  * overflow `*value` are ignored. */
 static void duration_fraction(struct slice *rest, int64_t *value, double *scale)
@@ -77,7 +73,7 @@ static void duration_fraction(struct slice *rest, int64_t *value, double *scale)
 
     *value = 0;
     *scale = 1;
-    while (rest->size > 0 && duration_is_digit(rest->data[0])) {
+    while (rest->size > 0 && ascii_is_digit(rest->data[0])) {
         const int64_t digit = rest->data[0] - '0';
 
         full = full || *value > (INT64_MAX - digit) / 10;
@@ -98,7 +94,7 @@ static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, st
     char quoted_unit[DURATION_QUOTE_BYTES_MAX];
 
     while (name.size < rest->size && rest->data[name.size] != '.' &&
-           !duration_is_digit(rest->data[name.size])) {
+           !ascii_is_digit(rest->data[name.size])) {
         name.size++;
     }
     if (name.size == 0) {
@@ -125,7 +121,7 @@ static bool duration_part(struct slice text, struct slice *rest, int64_t *ns, st
     int64_t fraction = 0, unit_ns;
     double scale = 1;
 
-    if (rest->data[0] != '.' && !duration_is_digit(rest->data[0])) {
+    if (rest->data[0] != '.' && !ascii_is_digit(rest->data[0])) {
         return duration_invalid(text, err);
     }
     size_t size_before = rest->size;

@@ -5,6 +5,7 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/decimal.h"
 #include "kv/util/percent.h"
 #include "server/net/address.h"
@@ -14,18 +15,6 @@ bool probe_port_is_valid(struct slice port)
     uint64_t value;
 
     return port.size <= PROBE_PORT_BYTES_MAX && decimal_parse(port, UINT16_MAX, &value);
-}
-
-/* Returns whether `text` contains control characters. They are invalid in a URL, and a line break
- * would end the request line early. */
-static bool probe_url_has_control(struct slice text)
-{
-    for (size_t i = 0; i < text.size; i++) {
-        if ((unsigned char)text.data[i] < 0x20 || text.data[i] == 0x7f) {
-            return true;
-        }
-    }
-    return false;
 }
 
 /* Returns the length of the URL authority ("user@host:port") at the start of `text`. The authority
@@ -66,7 +55,7 @@ bool probe_url_parse(struct slice text, struct probe_url *out, struct buffer *pr
 {
     const char *const end = text.data + text.size;
 
-    if (probe_url_has_control(text)) {
+    if (ascii_has_control(text)) {
         buffer_append_text(problem, "net/url: invalid control character in URL");
         return false;
     }

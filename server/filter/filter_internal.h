@@ -131,7 +131,6 @@ void filter_parse_fail_selector(struct parser *parser, const char *before, struc
                                 const char *after);
 /* Returns the byte `ahead` positions after the current one, or NUL past the end. */
 char filter_parse_peek(const struct parser *parser, size_t ahead);
-bool filter_is_digit(char c);
 /* Skips whitespace and returns the number of bytes skipped. */
 size_t filter_parse_blanks(struct parser *parser);
 /* Consumes `text` if it comes next, and returns whether it did. */

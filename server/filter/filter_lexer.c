@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "server/base/rune.h"
 #include "server/filter/filter_internal.h"
 
@@ -44,16 +45,6 @@ char filter_parse_peek(const struct parser *parser, size_t ahead)
 static bool is_blank(char c)
 {
     return c == ' ' || c == '\t' || c == '\r' || c == '\n';
-}
-
-static bool is_letter(char c)
-{
-    return slice_lower(c) >= 'a' && slice_lower(c) <= 'z';
-}
-
-bool filter_is_digit(char c)
-{
-    return c >= '0' && c <= '9';
 }
 
 size_t filter_parse_blanks(struct parser *parser)
@@ -218,18 +209,18 @@ static bool parse_number(struct parser *parser, struct slice *value)
     if (filter_parse_peek(parser, 0) == '-') {
         parser->at++;
     }
-    if (!filter_is_digit(filter_parse_peek(parser, 0))) {
+    if (!ascii_is_digit(filter_parse_peek(parser, 0))) {
         parser->at = start;
         return false;
     }
     const bool zero = filter_parse_peek(parser, 0) == '0';
     do {
         parser->at++;
-    } while (!zero && filter_is_digit(filter_parse_peek(parser, 0)));
-    if (filter_parse_peek(parser, 0) == '.' && filter_is_digit(filter_parse_peek(parser, 1))) {
+    } while (!zero && ascii_is_digit(filter_parse_peek(parser, 0)));
+    if (filter_parse_peek(parser, 0) == '.' && ascii_is_digit(filter_parse_peek(parser, 1))) {
         do {
             parser->at++;
-        } while (filter_is_digit(filter_parse_peek(parser, 0)));
+        } while (ascii_is_digit(filter_parse_peek(parser, 0)));
     }
     const char next = filter_parse_peek(parser, 0);
     if (parser->at < parser->in.size && !is_blank(next) && next != ')') {
@@ -247,9 +238,9 @@ static struct slice parse_identifier(struct parser *parser)
 {
     const size_t text = parser->filter->text_bytes;
 
-    if (is_letter(filter_parse_peek(parser, 0))) {
-        while (is_letter(filter_parse_peek(parser, 0)) ||
-               filter_is_digit(filter_parse_peek(parser, 0)) ||
+    if (ascii_is_letter(filter_parse_peek(parser, 0))) {
+        while (ascii_is_letter(filter_parse_peek(parser, 0)) ||
+               ascii_is_digit(filter_parse_peek(parser, 0)) ||
                filter_parse_peek(parser, 0) == '_') {
             text_put(parser, parser->in.data[parser->at++]);
         }
@@ -288,7 +279,7 @@ bool filter_parse_selector(struct parser *parser, struct filter_selector *select
         }
         selector->count++;
         const char next = filter_parse_peek(parser, 0);
-        if (next != '[' && (next != '.' || !is_letter(filter_parse_peek(parser, 1)))) {
+        if (next != '[' && (next != '.' || !ascii_is_letter(filter_parse_peek(parser, 1)))) {
             selector->text = text_since(parser, start);
             return true;
         }

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <uv.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/feature_level.h"
 
 /* Returns true if `text` is an IPv4 or IPv6 address. A hello with any other address is
@@ -116,12 +117,7 @@ void hello_agent_put(struct buffer *out, const char *datacenter, const char *nod
 /* Returns true if `text` is empty or has control characters, which would be unsafe to log. */
 static bool hello_is_bad_text(struct slice text)
 {
-    for (size_t i = 0; i < text.size; i++) {
-        if ((unsigned char)text.data[i] < ' ' || text.data[i] == 0x7f) {
-            return true;
-        }
-    }
-    return text.size == 0;
+    return text.size == 0 || ascii_has_control(text);
 }
 
 int hello_agent_get(struct slice bytes, struct hello_agent *out)

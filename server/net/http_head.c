@@ -2,6 +2,7 @@
 
 #include "server/net/http_head.h"
 
+#include "kv/util/ascii.h"
 #include "kv/util/decimal.h"
 
 enum {
@@ -173,16 +174,7 @@ bool http_head_closes(struct slice head)
 
 bool http_is_token(struct slice text)
 {
-    for (size_t i = 0; i < text.size; i++) {
-        const char c = text.data[i];
-        const bool usual =
-            (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || c == '-' || (c >= '0' && c <= '9');
-
-        if (!usual && (c == '\0' || strchr("!#$%&'*+.^_`|~", c) == NULL)) {
-            return false;
-        }
-    }
-    return text.size > 0;
+    return text.size > 0 && ascii_is_name(text, "-!#$%&'*+.^_`|~");
 }
 
 bool http_list_contains(struct slice list, struct slice token)

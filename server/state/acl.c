@@ -11,6 +11,7 @@
 #include <openssl/sha.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/macros.h"
 #include "server/state/feature_level.h"
 #include "server/state/restore.h"
@@ -874,12 +875,7 @@ struct slice acl_secret_for(const struct acl_settings *settings, enum acl_use us
 
 bool acl_secret_valid(struct slice secret)
 {
-    for (size_t i = 0; i < secret.size; i++) {
-        if ((unsigned char)secret.data[i] < ' ' || secret.data[i] == 0x7f) {
-            return false;
-        }
-    }
-    return secret.size <= ACL_SECRET_BYTES_MAX;
+    return secret.size <= ACL_SECRET_BYTES_MAX && !ascii_has_control(secret);
 }
 
 /* The first name is the one in acl-tokens.json. Consul 1.8 reads the recovery token only as

@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <stdio.h>
 
+#include "kv/util/ascii.h"
 #include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/journal.h"
@@ -189,17 +190,6 @@ static int check_node(struct registration_plan *plan)
                : 0;
 }
 
-static bool meta_key_valid(struct slice key)
-{
-    for (size_t i = 0; i < key.size; i++) {
-        const char c = slice_lower(key.data[i]);
-        if (!((c >= '0' && c <= '9') || (c >= 'a' && c <= 'z') || c == '_' || c == '-')) {
-            return false;
-        }
-    }
-    return true;
-}
-
 const char *catalog_meta_pair_fault(struct slice key, struct slice value)
 {
     static_assert(CATALOG_META_KEY_BYTES_MAX == 128 && CATALOG_META_VALUE_BYTES_MAX == 512,
@@ -207,7 +197,7 @@ const char *catalog_meta_pair_fault(struct slice key, struct slice value)
     if (key.size == 0) {
         return "Key cannot be blank";
     }
-    if (!meta_key_valid(key)) {
+    if (!ascii_is_name(key, "_-")) {
         return "Key contains invalid characters";
     }
     if (key.size > CATALOG_META_KEY_BYTES_MAX) {

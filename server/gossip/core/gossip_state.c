@@ -5,6 +5,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "kv/util/ascii.h"
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
@@ -194,12 +195,7 @@ static bool member_update(struct gossip_peer *member, const struct gossip_member
 
 static bool is_text(struct slice name)
 {
-    for (size_t i = 0; i < name.size; i++) {
-        if ((uint8_t)name.data[i] < ' ' || name.data[i] == 0x7f) {
-            return false; /* Control characters could be used to forge log lines. */
-        }
-    }
-    return name.size > 0;
+    return name.size > 0 && !ascii_has_control(name);
 }
 
 static bool alive_read(const struct message *alive, struct gossip_member *out)

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 
 #include "server/agent/agent_internal.h"
+#include "server/base/handle.h"
 #include "server/base/log.h"
 #include "server/patroni/keys/patroni_api.h"
 
@@ -190,11 +191,6 @@ void agent_promotion_abandon(struct agent_service *service)
     }
 }
 
-static void promotion_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void agent_promotion_stop(struct agent_service *service)
 {
     struct agent_promotion *promotion = service->promotion;
@@ -205,7 +201,7 @@ void agent_promotion_stop(struct agent_service *service)
     if (promotion->probe != NULL) {
         probe_cancel(promotion->probe);
     }
-    uv_close((uv_handle_t *)&promotion->timer, promotion_on_closed);
+    uv_close((uv_handle_t *)&promotion->timer, handle_free_data);
     service->promotion = NULL;
     buffer_deinit(&service->registered);
 }

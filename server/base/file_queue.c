@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/handle.h"
 
 enum {
     FILE_QUEUE_RETRY_MS = 1000,
@@ -77,11 +78,6 @@ static void queue_on_done(uv_work_t *work, int status)
     queue_start_next(queue);
 }
 
-static void queue_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 static void queue_start_next(struct file_queue *queue)
 {
     if (queue->running != NULL) {
@@ -93,7 +89,7 @@ static void queue_start_next(struct file_queue *queue)
         /* This fails only for a missing callback. */
         (void)uv_queue_work(queue->loop, &queue->work, queue_on_work, queue_on_done);
     } else if (queue->orphaned && queue->retry.data != NULL) {
-        uv_close((uv_handle_t *)&queue->retry, queue_on_closed);
+        uv_close((uv_handle_t *)&queue->retry, handle_free_data);
     } else if (queue->orphaned) {
         free(queue);
     }

@@ -8,6 +8,7 @@
 #include <sys/queue.h>
 
 #include "server/base/duration.h"
+#include "server/base/handle.h"
 #include "server/net/resolve.h"
 #include "server/net/stream.h"
 
@@ -269,11 +270,6 @@ struct port_watch_state port_watch_state(const struct port_watch *watch)
     return state;
 }
 
-static void watch_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void port_watch_stop(struct port_watch *watch)
 {
     if (watch == NULL) {
@@ -283,5 +279,5 @@ void port_watch_stop(struct port_watch *watch)
         attempt_close(LIST_FIRST(&watch->attempts));
     }
     resolve_cancel(watch->lookup);
-    uv_close((uv_handle_t *)&watch->timer, watch_on_closed);
+    uv_close((uv_handle_t *)&watch->timer, handle_free_data);
 }

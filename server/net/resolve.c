@@ -21,6 +21,7 @@
 #include <string.h>
 #include <sys/queue.h>
 
+#include "server/base/handle.h"
 #include "server/net/hosts_file.h"
 
 enum {
@@ -199,11 +200,6 @@ static int status_from_ares(int status)
 
 /* --- sockets --- */
 
-static void watcher_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 static void watcher_on_ready(uv_poll_t *poll, int status, int events)
 {
     const struct watcher *watcher = poll->data;
@@ -254,7 +250,7 @@ static void resolve_on_socket(void *context, ares_socket_t fd, int readable, int
     }
     if (events == 0) {
         LIST_REMOVE(watcher, entry);
-        uv_close((uv_handle_t *)&watcher->poll, watcher_on_closed);
+        uv_close((uv_handle_t *)&watcher->poll, handle_free_data);
     } else {
         watcher->events = events;
         /* This fails only if another handle polls the same socket. */

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/handle.h"
 #include "server/base/log.h"
 #include "server/gossip/pool.h"
 #include "server/replica/replica.h"
@@ -78,11 +79,6 @@ static void coordinates_on_timer(uv_timer_t *timer)
     coordinates_flush(timer->data);
 }
 
-static void coordinates_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void coordinate_batch_free(struct coordinate_batch *coordinates)
 {
     if (coordinates == NULL) {
@@ -91,7 +87,7 @@ void coordinate_batch_free(struct coordinate_batch *coordinates)
     for (size_t i = 0; i < coordinates->count; i++) {
         free(coordinates->pending[i].node);
     }
-    uv_close((uv_handle_t *)&coordinates->timer, coordinates_on_closed);
+    uv_close((uv_handle_t *)&coordinates->timer, handle_free_data);
 }
 
 struct coordinate_batch *coordinate_batch_new(uv_loop_t *loop, struct replica *replica)

@@ -11,6 +11,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "server/base/handle.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/forward/upstream.h"
@@ -235,17 +236,12 @@ struct final_copy *final_copy_new(const struct final_copy_options *options,
     return copy;
 }
 
-static void final_copy_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void final_copy_free(struct final_copy *copy)
 {
     if (copy != NULL) {
         upstream_free(copy->consul);
         upstream_free(copy->self);
         buffer_deinit(&copy->snapshot);
-        uv_close((uv_handle_t *)&copy->timer, final_copy_on_closed);
+        uv_close((uv_handle_t *)&copy->timer, handle_free_data);
     }
 }

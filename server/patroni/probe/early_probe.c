@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "server/base/handle.h"
 #include "server/check/probe.h"
 #include "server/net/port_watch.h"
 #include "server/patroni/keys/patroni_api.h"
@@ -127,11 +128,6 @@ struct early_report early_probe_report(const struct early_probe *probe, uint64_t
     return report;
 }
 
-static void probe_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void early_probe_stop(struct early_probe *probe)
 {
     if (probe == NULL) {
@@ -141,5 +137,5 @@ void early_probe_stop(struct early_probe *probe)
         probe_cancel(probe->request);
     }
     port_watch_stop(probe->watch);
-    uv_close((uv_handle_t *)&probe->timer, probe_on_closed);
+    uv_close((uv_handle_t *)&probe->timer, handle_free_data);
 }

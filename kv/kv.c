@@ -6,6 +6,7 @@
 #include <endian.h>
 
 #include "kv/journal_hook.h"
+#include "kv/store_internal.h"
 
 /* A record consists of flags, LockIndex, CreateIndex and ModifyIndex (u64 each), the session ID,
  * and then the value. */
@@ -119,18 +120,6 @@ void kv_scan_end(struct kv_scan *scan)
     store_scan_end(&scan->scan);
 }
 
-static int kv_tombstone_decode(struct slice record, uint64_t *index)
-{
-    struct reader reader = reader_from(record);
-    const uint64_t decoded = reader_u64(&reader);
-
-    if (!reader_done(&reader)) {
-        return STORE_ECORRUPT;
-    }
-    *index = decoded;
-    return STORE_OK;
-}
-
 int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer *from, size_t max,
                        uint64_t *index, bool *more)
 {
@@ -147,7 +136,7 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
     while (count < max && (rc = store_scan_next(&scan, &key, &record)) == 0) {
         uint64_t deleted;
 
-        rc = kv_tombstone_decode(record, &deleted);
+        rc = store_number_decode(record, &deleted);
         if (rc != 0) {
             break;
         }
@@ -555,7 +544,7 @@ static int kv_tombstone_reap(struct store_txn *txn, struct slice key, struct sli
 {
     const uint64_t *index = context;
     uint64_t deleted;
-    const int rc = kv_tombstone_decode(record, &deleted);
+    const int rc = store_number_decode(record, &deleted);
 
     if (rc != 0) {
         return rc;

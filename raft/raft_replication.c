@@ -4,7 +4,6 @@
 #include "raft/raft_internal.h"
 
 #include <assert.h>
-#include <string.h>
 
 /* --- follower --- */
 

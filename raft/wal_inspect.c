@@ -2,7 +2,6 @@
 
 #include "raft/wal_inspect.h"
 
-#include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>

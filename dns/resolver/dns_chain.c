@@ -1,8 +1,6 @@
 /* Follows CNAME chains, which arise when a node or service is registered with a host name as its
  * address (NOTES-dns-cli, section 5). */
 
-#include <string.h>
-
 #include "dns/resolver/dns_resolver.h"
 
 /* The state of a CNAME chain while its names are resolved one after another. */

@@ -1,7 +1,6 @@
 /* Resolves names outside the DNS threads, without any effect on counters or on a mirror. */
 
 #include <arpa/inet.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

@@ -5,7 +5,6 @@
 #include <assert.h>
 #include <netinet/in.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/util/errmsg.h"
 #include "server/net/resolve.h"

@@ -2,7 +2,6 @@
  * that combines them. Parsing and evaluation use explicit stacks, so neither is recursive. */
 
 #include <assert.h>
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

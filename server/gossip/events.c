@@ -5,7 +5,6 @@
 #include <assert.h>
 #include <stddef.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/util/macros.h"
 #include "server/base/pack.h"

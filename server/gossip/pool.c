@@ -3,7 +3,6 @@
 #include "server/gossip/pool.h"
 
 #include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>

@@ -4,7 +4,6 @@
  * Heartbeats, the Raft log and other clients are served in between. */
 
 #include <assert.h>
-#include <string.h>
 
 #include "kv/util/units.h"
 #include "server/http/http_internal.h"

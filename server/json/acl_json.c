@@ -3,8 +3,6 @@
 #include "server/json/acl_json.h"
 
 #include <openssl/sha.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "kv/util/macros.h"

@@ -10,7 +10,6 @@
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
-#include "server/json/catalog_json.h"
 #include "server/json/service_json.h"
 #include "server/state/check_schedule.h"
 #include "server/state/validate.h"

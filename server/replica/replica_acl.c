@@ -16,7 +16,6 @@
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "server/base/file.h"
 #include "server/base/file_queue.h"

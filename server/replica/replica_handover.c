@@ -6,7 +6,6 @@
 #include <assert.h>
 
 #include "server/base/log.h"
-#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_peer_status.h"
 #include "server/replica/replica_space.h"

@@ -10,7 +10,6 @@
 #include "server/replica/replica_peer_status.h"
 
 #include <assert.h>
-#include <string.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"

@@ -15,7 +15,6 @@
 #include "server/replica/replica_primary.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_succession.h"
-#include "server/replica/replica_write.h"
 
 #define SESSION_LOG "agent.server.session"
 

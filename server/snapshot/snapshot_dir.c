@@ -1,7 +1,6 @@
 /* Manages the snapshot directory: file names, listing and pruning. */
 
 #include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,6 @@
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/catalog/catalog_fields.h"
 #include "kv/util/macros.h"

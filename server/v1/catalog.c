@@ -1,7 +1,6 @@
 /* Implements the read endpoints of /v1/catalog/. The write endpoints are in catalog_register.c. */
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/catalog/catalog.h"
 #include "server/json/catalog_json.h"

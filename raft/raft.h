@@ -112,6 +112,9 @@ struct raft_configuration {
     struct raft_server servers[RAFT_SERVERS_MAX];
 };
 
+/* Returns the server with this ID, which points into `configuration`, or NULL. */
+const struct raft_server *raft_configuration_find(const struct raft_configuration *configuration,
+                                                  raft_id id);
 /* Encodes a valid configuration, without its index, into `out`, which must hold
  * RAFT_CONFIGURATION_BYTES_MAX bytes. Returns the encoded size. Cannot fail. */
 size_t raft_configuration_encode(const struct raft_configuration *configuration, void *out);

@@ -254,8 +254,6 @@ uint64_t raft_quorum_value(uint64_t *values, size_t count);
 /* --- raft_configuration.c --- */
 
 bool raft_configuration_valid(const struct raft_configuration *configuration);
-const struct raft_server *raft_configuration_find(const struct raft_configuration *configuration,
-                                                  raft_id id);
 bool raft_configuration_is_voter(const struct raft_configuration *configuration, raft_id id);
 
 /* Returns RAFT_EINVAL unless the configuration `to` differs from `from` in exactly one server, and

@@ -149,14 +149,8 @@ void replica_autopilot_tick(struct replica *replica, uint64_t now_ms)
 
 static const struct raft_server *autopilot_server(const struct replica *replica, raft_id id)
 {
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        if (configuration->servers[i].id == id) {
-            return &configuration->servers[i];
-        }
-    }
-    return NULL; /* The server was removed since the last health check. */
+    /* The server may have been removed since the last health check. */
+    return raft_configuration_find(raft_configuration(replica->raft), id);
 }
 
 static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, uint64_t now_ms)

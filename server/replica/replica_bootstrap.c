@@ -236,12 +236,8 @@ static bool bootstrap_is_wanted(const struct replica *replica, const struct uuid
     const struct membership *membership = replica->membership;
     const struct member *member = membership_find(membership, node_id);
 
-    for (size_t i = 0; i < configuration->count; i++) {
-        if (configuration->servers[i].id == peers_id(node_id)) {
-            return true;
-        }
-    }
-    return member != NULL && member->status == MEMBER_ALIVE;
+    return raft_configuration_find(configuration, peers_id(node_id)) != NULL ||
+           (member != NULL && member->status == MEMBER_ALIVE);
 }
 
 /* Closes the links to servers that are neither in the configuration nor live members. */

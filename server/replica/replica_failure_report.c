@@ -76,14 +76,7 @@ void replica_failure_report_announce_to(struct replica *replica, raft_id id)
 
 static bool failure_report_is_server(const struct replica *replica, raft_id id)
 {
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        if (configuration->servers[i].id == id) {
-            return true;
-        }
-    }
-    return false;
+    return raft_configuration_find(raft_configuration(replica->raft), id) != NULL;
 }
 
 /* Returns the slot for the report of server `id`. A server that reports for the first time gets a

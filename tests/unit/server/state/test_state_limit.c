@@ -219,7 +219,6 @@ static void a_limit_below_the_size_leaves_a_reserve(void **state)
     machine_close(&machine);
 }
 
-/* Version 0.4.0 writes to the store without keeping its size. */
 static void the_first_limit_counts_the_existing_records(void **state)
 {
     struct machine machine;
@@ -227,7 +226,6 @@ static void the_first_limit_counts_the_existing_records(void **state)
     (void)state;
     machine_open(&machine, 0);
     assert_true(put(&machine, text("a"), FILLER_BYTES_MAX) && put(&machine, filler(999), 400000));
-    machine.txn.growth_bytes = 0;
     machine_commit(&machine);
     command_encode_state_limit(&machine.command, FEATURE_LEVEL_0_5, SMALL_LIMIT);
     assert_true(machine_apply(&machine));

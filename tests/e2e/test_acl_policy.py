@@ -82,7 +82,9 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
                 30,
             )
             assert is_closed(weak)
-        assert lookup(weak, "consul.service.consul") == "SERVFAIL"
+        # While it relays, the server denies the name, as a client agent without a token does.
+        assert lookup(weak, "consul.service.consul") in ("NXDOMAIN", "SERVFAIL")
+        wait_for("its own data", lambda: lookup(weak, "consul.service.consul") == "SERVFAIL", 30)
 
         # The server stays closed when it starts alone, and when it leads.
         leader.kill()

@@ -35,7 +35,8 @@ missing_packages() {
 
 # install_packages LOG PACKAGE...: installs the packages that are missing and writes apt's output
 # to LOG. If that fails, or the user is not root, it names them on stderr and returns 1. On a system
-# without apt it returns 0, because CMake reports any library that is missing.
+# without apt it returns 0, because CMake reports any library that is missing. The variable
+# install_command replaces the command that is suggested to an ordinary user.
 install_packages() (
     log=$1
     shift
@@ -46,7 +47,7 @@ install_packages() (
     missing=$(missing_packages "$@")
     [ -n "$missing" ] || return 0
     if [ "$(id -u)" -ne 0 ]; then
-        echo "Packages are missing. Run as root: apt-get install$missing" >&2
+        echo "Packages are missing. Run as root: ${install_command:-apt-get install$missing}" >&2
         return 1
     fi
     # A fresh system has no package lists, so the choice between alternatives is made again. If an
@@ -54,14 +55,25 @@ install_packages() (
     apt-get update -q >"$log" 2>&1 || true
     missing=$(missing_packages "$@")
     echo "Installing:$missing"
+    temporary_files=
+    trap 'rm -f $temporary_files' EXIT
+    trap 'exit 130' INT TERM HUP
     # Keep the packages' services from starting: they would occupy ports that the tests need.
     if [ ! -e /usr/sbin/policy-rc.d ]; then
-        trap 'rm -f /usr/sbin/policy-rc.d' EXIT
-        trap 'exit 130' INT TERM HUP
+        temporary_files=/usr/sbin/policy-rc.d
         printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
         chmod +x /usr/sbin/policy-rc.d
     fi
-    export DEBIAN_FRONTEND=noninteractive
+    # PostgreSQL's package would create a cluster, which would then start at every boot.
+    case "$missing " in *" postgresql "*)
+        setting=/etc/postgresql-common/createcluster.d/proconsul.conf
+        temporary_files="$temporary_files $setting"
+        install -d ${setting%/*}
+        echo "create_main_cluster = false" >$setting
+        ;;
+    esac
+    # If a library is upgraded, needrestart could restart a running database.
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
     apt-get install -q -y --no-install-recommends $missing >>"$log" 2>&1 && return 0
     tail -n 20 "$log" >&2
     echo "apt-get failed to install:$missing (see $log)" >&2

@@ -129,7 +129,12 @@ class Node:
                 stderr=log,
                 cwd=self.dir,
                 **run_as_owner(self.dir),
-                env={"PATH": "/usr/bin:/bin", "HOME": self.dir, "LC_ALL": "C.UTF-8"},
+                env={
+                    "PATH": "/usr/bin:/bin",
+                    "HOME": self.dir,
+                    "LC_ALL": "C.UTF-8",
+                    "PYTHONPATH": os.environ.get("PYTHONPATH", ""),  # set by recent_patroni
+                },
                 start_new_session=True,
             )
 

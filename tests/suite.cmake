@@ -197,7 +197,7 @@ proconsul_recording(cli system run-cli)
 
 # --- tests in Python ---
 # These files take a minute or more.
-string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|disk|doctor|explain|failure_detection|"
+string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
               "fleet|linearizable|network|package|patroni|pause|soak|tls|upgrade|.*guides?)[.]py$")
 # The fixtures that a test needs, by the name of the test.
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)

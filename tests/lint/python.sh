@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks all Python files under tests/ with black and flake8. With --fix, it first formats them. It
+# Checks all Python files with black and flake8. With --fix, it first formats them. It
 # needs the packages black and python3-flake8.
 #
 # The style of black changes every year, and the sources follow the version in Debian 12. On a
@@ -18,7 +18,7 @@ esac
 
 # Prints the modules, and the scripts without an extension whose first line names Python.
 python_files() {
-    find tests -type f -name '*.py'
+    find server tests -type f -name '*.py'
     find tests -type f ! -name '*.*' \
         -exec awk '/^#!.*python/ { print FILENAME } { nextfile }' {} +
 }

@@ -147,6 +147,7 @@ class Site(Group):
         assert self.held_keys(target) == {"leader", self.primary.name}
         # The operator need not hurry, so the replicas must see the old lock expire.
         wait_for("the old lock to expire", lambda: "leader" not in self.held_keys(source), 120)
+        self.wait_standby()  # Replication must be synchronous in the meantime too.
         for node in self.nodes:
             if node is not self.primary:
                 node.move_to(target)

@@ -346,7 +346,7 @@ const char *port_remote_objection(const struct trust *trust, const struct stream
     char name[PORT_NAME_BYTES];
 
     trust_server_name(trust, datacenter, name);
-    /* If the gossip key is required, guest_objection has admitted the peer only with it. */
+    /* If the gossip key is required, the peer has it, or verify_server_hostname is set. */
     return server_objection(trust, stream, name, trust->key_incoming);
 }
 
@@ -359,11 +359,12 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
     if (trust->verify_incoming && !certified) {
         return "Non-TLS connection attempted with VerifyIncoming set";
     }
-    /* A required certificate replaces the gossip key for Consul's protocols, which cannot prove the
-     * key. For Proconsul's own protocols, only a server's certificate of this datacenter does. */
-    const bool own = protocol == PORT_BYTE_LINK || protocol == PORT_BYTE_AGENT;
-    const bool vouched = trust->verify_incoming && protocol != PORT_BYTE_REMOTE &&
-                         (!own || tls_peer_is(guest->stream.tls, trust->server_name));
+    /* A required certificate replaces the gossip key, which Consul's protocols cannot prove and any
+     * member can change. For Proconsul's own protocols, the certificate's role must be clear. */
+    const bool vouched =
+        trust->verify_incoming &&
+        (protocol <= PORT_BYTE_GRPC || trust->verify_server_hostname ||
+         (protocol != PORT_BYTE_REMOTE && tls_peer_is(guest->stream.tls, trust->server_name)));
 
     if (trust->key_incoming && !guest->keyed && !vouched) {
         struct sockaddr_storage from;

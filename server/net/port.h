@@ -62,7 +62,8 @@ struct trust {
     struct tls_context *keyed;
     struct tls_keys keys;
     /* Incoming connections must authenticate with the gossip key. If verify_incoming is set, this
-     * applies neither to Consul's protocols nor to peers with a server's certificate. */
+     * applies neither to Consul's protocols nor to peers with a server's certificate. With
+     * verify_server_hostname as well, it applies to nobody. */
     bool key_incoming;
     bool key_outgoing;        /* Outgoing connections authenticate with the gossip key. */
     struct cidr_list allowed; /* Networks that may connect. */

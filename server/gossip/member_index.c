@@ -169,6 +169,11 @@ static bool is_replaced_by(const struct entry *entry, const struct entry *other)
     if (alive != is_alive(&other->member)) {
         return !alive;
     }
+    /* One of two nodes at the same address has a wrong advertise_addr or has been replaced. The
+     * probes will show which. */
+    if (alive && !key_equal(&entry->member, &other->member, MEMBER_INDEX_ID)) {
+        return false;
+    }
     /* If two live members at different addresses have the same node id, the one that appeared later
      * is a clone and stays hidden. In all other cases the most recent member replaces the earlier
      * ones. */

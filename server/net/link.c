@@ -634,6 +634,16 @@ static void link_try(struct link *link)
     }
 }
 
+bool link_redirect(struct link *link, const char *address, uint16_t default_port)
+{
+    if (!address_parse(address, default_port, link->host_name, sizeof(link->host_name),
+                       &link->port)) {
+        return false;
+    }
+    link_endpoint(link->address, sizeof(link->address), link->host_name, link->port);
+    return true;
+}
+
 int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
               const struct link_identity *self, const struct link_handlers *handlers,
               struct link **out, struct errmsg *err)
@@ -643,13 +653,11 @@ int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
     if (link == NULL) {
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
-    if (!address_parse(address, default_port, link->host_name, sizeof(link->host_name),
-                       &link->port)) {
+    if (!link_redirect(link, address, default_port)) {
         link_free(link);
         return errmsg_set(err, STORE_EIO, "invalid address '%s': expected host or host:port",
                           address);
     }
-    link_endpoint(link->address, sizeof(link->address), link->host_name, link->port);
     /* Connect from the timer, so that no handler runs inside this call. */
     (void)uv_timer_start(&link->timer, link_on_timer, 0, 0);
     *out = link;

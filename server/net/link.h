@@ -97,6 +97,9 @@ struct link_handlers {
 int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
               const struct link_identity *self, const struct link_handlers *handlers,
               struct link **out, struct errmsg *err);
+/* Makes the next connection attempts of an outgoing link go to `address`, which is as for
+ * link_dial. Returns false if the address is invalid. */
+bool link_redirect(struct link *link, const char *address, uint16_t default_port);
 /* Closes the link without calling on_down. The memory is released in a later loop iteration.
  * Accepts NULL. */
 void link_free(struct link *link);

@@ -23,6 +23,7 @@ struct peer {
     raft_id id; /* 0 if the slot is free */
     struct link *link;
     char address[96];
+    char spare[96]; /* the address to try if `address` fails; the two are normally equal */
     enum feature_level supported_level; /* from the last accepted hello; 0 if there was none */
     bool same_cluster;                  /* that hello had this server's cluster ID */
     bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
@@ -78,19 +79,61 @@ static bool peers_has_cluster_id(const struct peers *peers, const struct link_id
            uuid_equal(&peers->self.cluster_id, &identity->cluster_id);
 }
 
+static bool peers_advertises(const struct link_identity *identity, const char *address)
+{
+    char advertised[96];
+
+    link_endpoint(advertised, sizeof(advertised), identity->address, identity->server_port);
+    return strcmp(advertised, address) == 0;
+}
+
+/* Replaces the peer's link with a new one. The results are those of link_dial. */
+static int peers_dial(struct peers *peers, struct peer *peer, const char *address,
+                      struct errmsg *err)
+{
+    struct link *old = peer->link;
+    const int rc = link_dial(peers->loop, address, peers->self.server_port, &peers->self,
+                             &peers->dialled, &peer->link, err);
+
+    if (rc == 0) {
+        link_free(old);
+    }
+    return rc;
+}
+
+/* Makes the next connection attempt go to the peer's other address. */
+static void peers_swap(const struct peers *peers, struct peer *peer)
+{
+    const struct peer before = *peer;
+
+    if (link_redirect(peer->link, peer->spare, peers->self.server_port)) {
+        memcpy(peer->address, before.spare, sizeof(peer->address));
+        memcpy(peer->spare, before.address, sizeof(peer->spare));
+    }
+}
+
+static void peers_on_failed(void *context, struct link *link, const char *reason)
+{
+    (void)reason;
+    peers_swap(context, peers_find_link(context, link));
+}
+
 static void peers_on_up(void *context, struct link *link, const struct link_identity *identity)
 {
     struct peers *peers = context;
     struct peer *peer = peers_find_link(peers, link);
 
     assert(peer != NULL);
-    if (peers_id(&identity->id) != peer->id) {
+    /* A false address may relay the connection to the real server, and could then interrupt it. */
+    if (peers_id(&identity->id) != peer->id ||
+        (strcmp(peer->address, peer->spare) != 0 && !peers_advertises(identity, peer->address))) {
         if (!peer->mistaken) {
             log_write(LOG_WARN, LOG_MODULE,
                       "a different server responded at a peer's address: address=%s answered=%s",
                       peer->address, identity->name);
         }
         peer->mistaken = true;
+        peers_swap(peers, peer);
         link_reject(link, "a different server responded at this address");
         return;
     }
@@ -169,13 +212,11 @@ static bool peers_is_impostor(const struct peers *peers, const struct link_ident
 {
     const raft_id id = peers_id(&identity->id);
     const struct peer *peer = peers_find(peers, id);
-    char address[sizeof(peer->address)];
 
     if (id == peers_id(&peers->self.id)) {
         return true;
     }
-    link_endpoint(address, sizeof(address), identity->address, identity->server_port);
-    return peer != NULL && strcmp(peer->address, address) != 0;
+    return peer != NULL && !peers_advertises(identity, peer->address);
 }
 
 /* Accepts or refuses an incoming link. Such a link is used only to receive frames. A refused link
@@ -184,7 +225,15 @@ static void peers_on_incoming_up(void *context, struct link *link,
                                  const struct link_identity *identity)
 {
     struct peers *peers = context;
+    struct peer *peer = peers_find(peers, peers_id(&identity->id));
+    struct errmsg ignored;
 
+    /* The server has settled which address is right, so the other one need not time out first. */
+    if (peer != NULL && peers_is_impostor(peers, identity) &&
+        peers_advertises(identity, peer->spare) && !link_delivers(peer->link) &&
+        peers_dial(peers, peer, peer->spare, &ignored) == 0) {
+        peers_swap(peers, peer);
+    }
     if (peers_is_impostor(peers, identity)) {
         link_set_context(link, peers);
         link_reject(link, "its node ID belongs to another server");
@@ -220,6 +269,7 @@ int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct 
     peers->dialled = (struct link_handlers){.context = peers,
                                             .on_up = peers_on_up,
                                             .on_down = peers_on_down,
+                                            .on_failed = peers_on_failed,
                                             .on_frame = peers_on_frame,
                                             .on_refused = peers_on_refused};
     peers->incoming = (struct link_handlers){.context = peers,
@@ -258,33 +308,42 @@ struct port *peers_port(const struct peers *peers)
     return peers->port;
 }
 
-int peers_set(struct peers *peers, raft_id id, const char *address, struct errmsg *err)
+/* Returns whether a link may stay as it is when the peer has the two given addresses. */
+static bool peers_keeps(const struct peer *peer, const char *address, const char *hint)
+{
+    if (link_is_up(peer->link) && strcmp(address, hint) != 0) {
+        return peers_advertises(link_peer(peer->link), peer->address);
+    }
+    return strcmp(peer->address, address) == 0 || strcmp(peer->address, hint) == 0;
+}
+
+int peers_set(struct peers *peers, raft_id id, const char *address, const char *hint,
+              struct errmsg *err)
 {
     struct peer *peer = peers_find(peers, id);
-    struct link *link;
-    int rc;
+    const bool known = peer != NULL;
 
     assert(id != 0);
-    if (peer != NULL && peer->link != NULL && strcmp(peer->address, address) == 0) {
-        return 0;
-    }
-    if (peer == NULL && peers->count == PEERS_MAX) {
+    if (!known && peers->count == PEERS_MAX) {
         return errmsg_set(err, STORE_ENOMEM, "too many servers (limit %d)", PEERS_MAX);
     }
-    rc = link_dial(peers->loop, address, peers->self.server_port, &peers->self, &peers->dialled,
-                   &link, err);
-    if (rc != 0) {
-        return rc;
+    if (!known) {
+        peer = &peers->peers[peers->count];
     }
-    if (peer == NULL) {
-        assert(peers->count < PEERS_MAX);
-        peer = &peers->peers[peers->count++];
+    if (!known || !peers_keeps(peer, address, hint)) {
+        const int rc = peers_dial(peers, peer, address, err);
+
+        if (rc != 0) {
+            return rc;
+        }
+        (void)snprintf(peer->address, sizeof(peer->address), "%s", address);
+    }
+    if (!known) {
         peer->id = id;
-    } else {
-        link_free(peer->link);
+        peers->count++;
     }
-    peer->link = link;
-    (void)snprintf(peer->address, sizeof(peer->address), "%s", address);
+    (void)snprintf(peer->spare, sizeof(peer->spare), "%s",
+                   strcmp(peer->address, address) == 0 ? hint : address);
     return 0;
 }
 
@@ -317,6 +376,16 @@ bool peers_is_up(const struct peers *peers, raft_id id)
     const struct peer *peer = peers_find(peers, id);
 
     return peer != NULL && peer->link != NULL && link_is_up(peer->link);
+}
+
+bool peers_confirms(const struct peers *peers, raft_id id, const char *name, const char *address)
+{
+    if (!peers_is_up(peers, id)) {
+        return false;
+    }
+    const struct link_identity *identity = link_peer(peers_find(peers, id)->link);
+
+    return strcmp(identity->name, name) == 0 && peers_advertises(identity, address);
 }
 
 bool peers_reaches(const struct peers *peers, raft_id id)

@@ -47,10 +47,12 @@ void peers_free(struct peers *peers);
  * peers_free. */
 struct port *peers_port(const struct peers *peers);
 
-/* Makes sure that there is an outgoing link to server `id` at `address` ("ip:port"). A link to an
- * older address of that server is replaced. Returns 0 on success. Returns an error code and sets
- * `err` if the link cannot be created or there are already PEERS_MAX links. */
-int peers_set(struct peers *peers, raft_id id, const char *address, struct errmsg *err);
+/* Makes sure that there is an outgoing link to server `id` at `address` ("ip:port"). `hint` is the
+ * server's address according to gossip. If the two differ, a working link stays, and a broken one
+ * tries them in turn. Returns 0 on success. Returns an error code and sets `err` if the link cannot
+ * be created or there are already PEERS_MAX links. */
+int peers_set(struct peers *peers, raft_id id, const char *address, const char *hint,
+              struct errmsg *err);
 /* Closes the outgoing link to a server without calling on_down. Does nothing if there is no such
  * link. Must not be called from a callback of that link. */
 void peers_forget(struct peers *peers, raft_id id);
@@ -59,6 +61,9 @@ void peers_forget(struct peers *peers, raft_id id);
 size_t peers_list(const struct peers *peers, raft_id *out);
 /* Returns whether the outgoing link to server `id` is connected. */
 bool peers_is_up(const struct peers *peers, raft_id id);
+/* Returns whether that link is connected, and the server has introduced itself on it with this name
+ * and address ("ip:port"). */
+bool peers_confirms(const struct peers *peers, raft_id id, const char *name, const char *address);
 /* Returns true if the link to server `id` is up and delivers its frames (link_delivers). */
 bool peers_reaches(const struct peers *peers, raft_id id);
 /* Returns link_queue_bytes for the link to server `id`, or 0 if that link is not connected. */

@@ -159,6 +159,14 @@ static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, u
            replica->autopilot.config.server_stabilization_time_ns / NS_PER_MS;
 }
 
+bool replica_autopilot_is_dead(struct replica *replica, raft_id id)
+{
+    const struct replica_watched *watched = autopilot_find(replica, id);
+
+    return replica->autopilot.term == replica->term && watched != NULL && watched->dead_ms != 0 &&
+           autopilot_stable(replica, watched->dead_ms, replica_now_ms(replica));
+}
+
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms)
 {
     assert(replica->role == RAFT_LEADER);

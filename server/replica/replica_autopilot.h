@@ -41,6 +41,8 @@ void replica_autopilot_tick(struct replica *replica, uint64_t now_ms);
  * server to remove. Both return 0 if there is none. */
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms);
 raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms);
+/* Returns whether a server has been dead for server_stabilization_time. */
+bool replica_autopilot_is_dead(struct replica *replica, raft_id id);
 /* Appends the autopilot health report in the format that replica_health_decode reads. */
 void replica_health_encode(struct replica *replica, struct buffer *out);
 

@@ -228,16 +228,11 @@ void replica_bootstrap_consider(struct replica *replica)
     }
 }
 
-/* Returns whether to dial a server. A server is dialled if it is in the Raft configuration, or if
- * it is a live member that may be added. */
-static bool bootstrap_is_wanted(const struct replica *replica, const struct uuid *node_id)
+static bool bootstrap_is_configured(const struct replica *replica, raft_id id)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
-    const struct membership *membership = replica->membership;
-    const struct member *member = membership_find(membership, node_id);
 
-    return raft_configuration_find(configuration, peers_id(node_id)) != NULL ||
-           (member != NULL && member->status == MEMBER_ALIVE);
+    return raft_configuration_find(configuration, id) != NULL;
 }
 
 /* Closes the links to servers that are neither in the configuration nor live members. */
@@ -245,17 +240,12 @@ void replica_bootstrap_forget(struct replica *replica)
 {
     raft_id dialled[PEERS_MAX];
     const size_t count = peers_list(replica->peers, dialled);
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
 
     for (size_t i = 0; i < count; i++) {
         const struct member *member = replica_member(replica, dialled[i]);
-        bool wanted =
-            dialled[i] == replica->leader || (member != NULL && member->status == MEMBER_ALIVE);
 
-        for (size_t at = 0; at < configuration->count; at++) {
-            wanted = wanted || configuration->servers[at].id == dialled[i];
-        }
-        if (!wanted) {
+        if (dialled[i] != replica->leader && !bootstrap_is_configured(replica, dialled[i]) &&
+            (member == NULL || member->status != MEMBER_ALIVE)) {
             peers_forget(replica->peers, dialled[i]);
         }
     }
@@ -270,15 +260,18 @@ void replica_bootstrap_dial(struct replica *replica)
 
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
+        const struct member *member = replica_member(replica, server->id);
         struct replica_server_info info;
+        char hint[sizeof(info.address)];
 
-        if (server->id == replica->id || !replica_server_info(server, &info) ||
-            membership_find(membership, &info.node_id) != NULL) {
-            /* Skip this server itself and unreadable entries. Also skip servers that gossip knows:
-             * the loop below dials them at their gossip address, which is more recent. */
+        if (server->id == replica->id || !replica_server_info(server, &info)) {
             continue;
         }
-        if (peers_set(replica->peers, server->id, info.address, &err) != 0) {
+        memcpy(hint, info.address, sizeof(hint));
+        if (member != NULL) {
+            link_endpoint(hint, sizeof(hint), member->address, member->server_port);
+        }
+        if (peers_set(replica->peers, server->id, info.address, hint, &err) != 0) {
             log_write(LOG_ERROR, REPLICA_LOG, "cannot dial server: name=%s error=\"%s\"", info.name,
                       err.text);
         }
@@ -287,12 +280,12 @@ void replica_bootstrap_dial(struct replica *replica)
         const struct member *member = membership_at(membership, i);
         char address[96];
 
-        if (member->self || member->server_port == 0 ||
-            !bootstrap_is_wanted(replica, &member->id)) {
+        if (member->self || member->server_port == 0 || member->status != MEMBER_ALIVE ||
+            bootstrap_is_configured(replica, peers_id(&member->id))) {
             continue;
         }
         link_endpoint(address, sizeof(address), member->address, member->server_port);
-        if (peers_set(replica->peers, peers_id(&member->id), address, &err) != 0) {
+        if (peers_set(replica->peers, peers_id(&member->id), address, address, &err) != 0) {
             log_write(LOG_ERROR, REPLICA_LOG, "cannot dial server: name=%s error=\"%s\"",
                       member->name, err.text);
         }

@@ -213,7 +213,7 @@ static bool membership_responds(const struct replica *replica, raft_id id)
 
 /* Removes one server that has left the cluster. The leader does not remove itself here;
  * replica_leave does that. A server that still responds stays, because blocked gossip may have
- * missed its return. */
+ * missed its return. With ACLs, a forged leave must not remove one that merely restarts. */
 static bool membership_remove_left(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -225,6 +225,8 @@ static bool membership_remove_left(struct replica *replica)
                                          : membership_is_pruned(replica, server->id);
 
         if (left && server->id != replica->id && !membership_responds(replica, server->id) &&
+            (replica_acl_restrictions(replica) == 0 ||
+             replica_autopilot_is_dead(replica, server->id)) &&
             membership_take_out(replica, server, "removing a server that left")) {
             return true;
         }
@@ -253,21 +255,17 @@ static bool membership_update(struct replica *replica, const struct member *memb
     return true;
 }
 
-/* Removes an old server that has the same address as the new server `id`, on the assumption that
- * the new server replaces the old one. A server that gossip reports as alive is never removed, no
- * matter which address the new server claims. */
+/* Removes an old server at whose address the new server `id` has responded. */
 static bool membership_remove_namesake(struct replica *replica, raft_id id, const char *endpoint)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
 
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
-        const struct member *member = replica_member(replica, server->id);
         struct replica_server_info info;
 
         if (server->id == id || server->id == replica->id || !replica_server_info(server, &info) ||
-            strcmp(info.address, endpoint) != 0 ||
-            (member != NULL && member->status == MEMBER_ALIVE)) {
+            strcmp(info.address, endpoint) != 0) {
             continue;
         }
         if (membership_take_out(replica, server, "removing a server with duplicate address")) {
@@ -356,13 +354,14 @@ static bool membership_alive(struct replica *replica, const struct member *membe
     char endpoint[96];
 
     link_endpoint(endpoint, sizeof(endpoint), member->address, member->server_port);
+    /* Any member can gossip about a server. Only our outgoing link verifies its certificate. */
+    if (!member->self && !peers_confirms(replica->peers, id, member->name, endpoint)) {
+        return false;
+    }
     if (membership_find_server(&configuration, id) != NULL) {
         return membership_update(replica, member, endpoint);
     }
-    /* Add a server only once our outgoing link to it is up, because only that link verifies that
-     * the member has a server certificate. */
-    if (member->self || !peers_is_up(replica->peers, id) ||
-        membership_is_banned(replica, id, now_ms) ||
+    if (member->self || membership_is_banned(replica, id, now_ms) ||
         membership_is_foreign(replica, member, now_ms)) {
         return false;
     }

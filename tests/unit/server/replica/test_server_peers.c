@@ -205,8 +205,9 @@ static void raft_messages_are_accepted_only_from_the_cluster(void **state)
         fixture->ups = fixture->frames = fixture->peer_downs = 0;
         listen_for_peers(fixture);
         if (cases[i].dialled) {
-            assert_int_equal(
-                peers_set(fixture->peers, peers_id(&fixture->speaker.id), "127.0.0.1:2", &err), 0);
+            assert_int_equal(peers_set(fixture->peers, peers_id(&fixture->speaker.id),
+                                       "127.0.0.1:2", "127.0.0.1:2", &err),
+                             0);
         }
         fixture->speaker.cluster_id = (struct uuid){.bytes = {cases[i].cluster}};
         dial(fixture);

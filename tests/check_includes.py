@@ -218,7 +218,8 @@ MODULES = (
         BASE + " server/net/port.h server/config server/gossip server/forward server/replica"
         " server/reconcile server/consul/subscribe server/feed server/query/query_dns.h"
         " server/mirror server/sync server/consul/migrate server/consul/rpc server/federation"
-        " server/acl server/auto_encrypt server/backup server/report server/v1 server/daemon",
+        " server/acl server/auto_encrypt server/backup server/report server/v1 server/daemon"
+        " server/net/address.h",
     ),
     ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
     (

@@ -239,7 +239,14 @@ static const struct member *certificate_next_server(struct client_certificate *c
 {
     const struct membership *membership = certificate->options.membership;
     const size_t count = membership_count(membership);
+    const struct member *peers;
+    const size_t peer_count = membership_peers(membership, &peers);
 
+    /* Gossip may name only false servers, so every other attempt goes to a confirmed one. */
+    if (peer_count > 0 && !certificate->options.trust->lacks_ca &&
+        certificate->attempts++ % 2 == 1) {
+        return &peers[(certificate->spread + certificate->attempts / 2) % peer_count];
+    }
     for (size_t left = count; left > 0; left--) {
         const struct member *member = membership_at(membership, certificate->next_server++ % count);
 

@@ -66,6 +66,7 @@ struct client_certificate {
     uint64_t pause_ms;      /* the pause between renewals that keep failing */
     uint64_t started_ms;    /* when client_certificate_start was called (uv_now) */
     size_t next_saved;      /* selects among the saved servers if gossip knows no live one */
+    size_t attempts;        /* counts the choices of a server */
     size_t next_server;     /* selects the server for the next request */
     struct buffer key, call, reply;
     struct stream stream;

@@ -18,6 +18,7 @@
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/process.h"
 #include "server/net/activation.h"
+#include "server/net/address.h"
 #include "server/net/reload_socket.h"
 
 enum {
@@ -210,6 +211,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .metrics = daemon->metrics,
     };
 
+    daemon->behind_nat = address_is_foreign(config->advertise_addr);
     if (cluster_id != NULL) {
         options.self.cluster_id = *cluster_id;
     }

@@ -147,7 +147,8 @@ struct daemon {
     uint64_t certificates_due_ms; /* when to log certificate problems again */
     struct v1 v1; /* the state and the borrowed components that the /v1/ HTTP endpoints use */
     bool stopping;
-    bool leaving; /* the node is leaving the cluster permanently */
+    bool behind_nat; /* advertise_addr was no address of this host at the start */
+    bool leaving;    /* the node is leaving the cluster permanently */
 };
 
 /* Runs the process until SIGTERM or SIGINT. Takes ownership of `config`. `daemon` must be zeroed,

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/hash.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -382,12 +383,18 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
 
 /* --- deferred work --- */
 
-static void remember_server(struct buffer *text, const struct member *server)
+void membership_put_peer(struct buffer *out, const char *id, const char *name, const char *address,
+                         uint16_t port)
+{
+    buffer_printf(out, SERF_PEER_PREFIX "%s %s %s %u\n", id, name, address, port);
+}
+
+static void remember_server(struct buffer *text, const char *prefix, const struct member *server)
 {
     char id[UUID_TEXT_BYTES + 1];
 
     uuid_format(&server->id, id);
-    buffer_printf(text, SERF_SERVER_PREFIX "%s %s %s %u\n", id, server->name, server->address,
+    buffer_printf(text, "%s%s %s %s %u\n", prefix, id, server->name, server->address,
                   server->server_port);
 }
 
@@ -406,12 +413,12 @@ static void remember(struct membership *membership)
             link_endpoint(endpoint, sizeof(endpoint), member->address, member->serf_port);
             buffer_printf(&text, "alive: %s %s\n", member->name, endpoint);
             if (member->server_port != 0) {
-                remember_server(&text, member);
+                remember_server(&text, SERF_SERVER_PREFIX, member);
             }
         }
     }
     for (size_t i = 0; i < membership->saved_server_count && text.size > 0; i++) {
-        remember_server(&text, &membership->saved_servers[i]);
+        remember_server(&text, SERF_SERVER_PREFIX, &membership->saved_servers[i]);
     }
     if (text.size > 0) {
         confirm_keys(membership);
@@ -422,6 +429,9 @@ static void remember(struct membership *membership)
     /* If no other member is known, keep the old file, because its addresses may still help this
      * node to rejoin after a restart. */
     if (text.size > 0) {
+        for (size_t i = 0; i < membership->peer_count; i++) {
+            remember_server(&text, SERF_PEER_PREFIX, &membership->peers[i]);
+        }
         binding_save(&membership->client.binding, &text);
         buffer_printf(&text, "event-clock: %llu\n",
                       (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);
@@ -663,34 +673,73 @@ static int read_networks(struct membership *membership, const struct membership_
     return 0;
 }
 
-static void load_servers(struct membership *membership, struct slice snapshot, bool after_leave)
+/* Reads the servers on the lines of one kind into `out`, and returns their number. Sets `*left` if
+ * this member has left. */
+static size_t read_servers(const struct membership *membership, struct slice snapshot,
+                           enum serf_record_kind kind, struct member out[SAVED_SERVERS_MAX],
+                           bool *left)
 {
     struct serf_record record;
     uint16_t serf_port = membership->identity.serf_port;
     char host[sizeof(membership->identity.address)];
     char endpoint[96];
     size_t count = 0;
-    bool left = false;
 
     while (serf_snapshot_next(&snapshot, &record)) {
         struct member server = {.id = record.id,
                                 .serf_port = serf_port,
                                 .server_port = record.port,
-                                .status = MEMBER_FAILED};
+                                .status = kind == SERF_RECORD_PEER ? MEMBER_ALIVE : MEMBER_FAILED};
 
-        left |= record.kind == SERF_RECORD_LEAVE && !after_leave;
+        *left |= record.kind == SERF_RECORD_LEAVE;
         /* The line before that of a server has its gossip port. */
         if (record.kind == SERF_RECORD_ALIVE &&
             slice_copy_text(record.address, endpoint, sizeof(endpoint))) {
             (void)address_parse(endpoint, serf_port, host, sizeof(host), &serf_port);
-        } else if (record.kind == SERF_RECORD_SERVER && count < SAVED_SERVERS_MAX &&
+        } else if (record.kind == kind && count < SAVED_SERVERS_MAX &&
                    slice_copy_text(record.name, server.name, sizeof(server.name)) &&
                    slice_copy_text(record.address, server.address, sizeof(server.address))) {
-            membership->saved_servers[count++] = server;
+            out[count++] = server;
         }
     }
-    membership->saved_server_count = left ? 0 : count;
-    membership->scanned_server_count = count;
+    return count;
+}
+
+static void load_servers(struct membership *membership, struct slice snapshot,
+                         const struct membership_options *options)
+{
+    bool left = false;
+
+    membership->scanned_server_count =
+        read_servers(membership, snapshot, SERF_RECORD_SERVER, membership->saved_servers, &left);
+    const bool stays_away = left && !options->rejoin_after_leave;
+
+    if (!stays_away) {
+        membership->saved_server_count = membership->scanned_server_count;
+    }
+    if (options->acls && (!stays_away || options->join_count > 0)) {
+        membership->peer_count =
+            read_servers(membership, snapshot, SERF_RECORD_PEER, membership->peers, &left);
+    }
+}
+
+void membership_confirm_servers(struct membership *membership, struct slice text)
+{
+    const uint64_t hash = hash_slice(HASH_INITIAL, text);
+    bool left = false;
+
+    membership->peer_count =
+        read_servers(membership, text, SERF_RECORD_PEER, membership->peers, &left);
+    if (hash != membership->peers_hash) {
+        membership->peers_hash = hash;
+        membership_save_now(membership);
+    }
+}
+
+size_t membership_peers(const struct membership *membership, const struct member **out)
+{
+    *out = membership->peers;
+    return membership->peer_count;
 }
 
 /* Reads serf/local.snapshot. The results are those of serf_dir_read_members(). */
@@ -711,7 +760,7 @@ static int load_members(struct membership *membership, const struct membership_o
     if (membership_is_reconfigured(membership)) {
         *known_count = 0;
     } else {
-        load_servers(membership, buffer_slice(&text), options->rejoin_after_leave);
+        load_servers(membership, buffer_slice(&text), options);
     }
     buffer_deinit(&text);
     return ok ? 0 : errmsg_set(err, -1, "out of memory");

@@ -197,6 +197,16 @@ const struct member *membership_find_name(const struct membership *membership, s
  * them. */
 size_t membership_saved_servers(const struct membership *membership, const struct member **out);
 
+/* Appends one server of the Raft configuration to a text for membership_confirm_servers. */
+void membership_put_peer(struct buffer *out, const char *id, const char *name, const char *address,
+                         uint16_t port);
+/* Replaces the result of membership_peers with the servers in `text`, and saves them for the next
+ * start. Skips malformed lines. Borrows `text`. */
+void membership_confirm_servers(struct membership *membership, struct slice text);
+/* Like membership_saved_servers, for the servers that were last confirmed. Gossip does not affect
+ * them, and their status is MEMBER_ALIVE. */
+size_t membership_peers(const struct membership *membership, const struct member **out);
+
 /* Joins the pool through `address` ("host" or "host:port"), for /v1/agent/join. `done` is called
  * once, with NULL on success or an error text. See pool_join() for details. */
 void membership_join(struct membership *membership, const char *address,

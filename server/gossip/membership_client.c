@@ -58,6 +58,7 @@ static void bind_to(struct membership *membership, const struct uuid *id, const 
     membership_cluster_id(membership, id);
     if (moves) {
         membership->saved_server_count = membership->scanned_server_count = 0;
+        membership->peer_count = 0;
         pool_rejoin(membership->pool, address);
         membership_report_back(membership);
     }

@@ -63,6 +63,9 @@ struct membership {
     size_t saved_server_count;
     /* Like saved_server_count, but a graceful leave does not make it 0. */
     size_t scanned_server_count;
+    struct member peers[SAVED_SERVERS_MAX]; /* See membership_peers. */
+    size_t peer_count;
+    uint64_t peers_hash; /* of the text that they came from */
     struct membership_client client;
     /* A timer that delivers member changes to on_change after the gossip core has returned.
      * on_change may call the core, which must not be called from inside its own callbacks. */

@@ -17,7 +17,7 @@ static struct serf_record parse_alive(struct slice text)
 }
 
 /* Parses "ID NAME IP PORT". */
-static struct serf_record parse_server(struct slice text)
+static struct serf_record parse_server(struct slice text, enum serf_record_kind kind)
 {
     const struct serf_record last = parse_alive(text);
     struct serf_record record = parse_alive(last.name);
@@ -28,7 +28,7 @@ static struct serf_record parse_server(struct slice text)
         !decimal_parse(last.address, UINT16_MAX, &port)) {
         return (struct serf_record){.kind = SERF_RECORD_OTHER};
     }
-    record.kind = SERF_RECORD_SERVER;
+    record.kind = kind;
     record.name =
         slice_from(record.name.data + UUID_TEXT_BYTES + 1, record.name.size - UUID_TEXT_BYTES - 1);
     record.port = (uint16_t)port;
@@ -59,7 +59,10 @@ static struct serf_record parse_line(struct slice line)
         return parse_alive(line);
     }
     if (slice_take_prefix(&line, SLICE_LITERAL(SERF_SERVER_PREFIX))) {
-        return parse_server(line);
+        return parse_server(line, SERF_RECORD_SERVER);
+    }
+    if (slice_take_prefix(&line, SLICE_LITERAL(SERF_PEER_PREFIX))) {
+        return parse_server(line, SERF_RECORD_PEER);
     }
     if (slice_take_prefix(&line, SLICE_LITERAL(SERF_CLUSTER_PREFIX))) {
         return parse_cluster(line);

@@ -12,6 +12,7 @@
 
 /* Only Proconsul writes these lines. Consul takes them for comments. */
 #define SERF_SERVER_PREFIX "# server: "
+#define SERF_PEER_PREFIX "# peer: "
 #define SERF_CLUSTER_PREFIX "# cluster: "
 #define SERF_NEIGHBOR_PREFIX "# neighbor: "
 
@@ -22,6 +23,7 @@ enum serf_record_kind {
     SERF_RECORD_LEAVE,       /* "leave": this node has left the pool. */
     SERF_RECORD_EVENT_CLOCK, /* "event-clock: TIME": the Lamport time of the last user event. */
     SERF_RECORD_SERVER, /* "# server: ID NAME IP PORT": a Proconsul server and its server port. */
+    SERF_RECORD_PEER,   /* "# peer: ID NAME IP PORT": the same, from the Raft configuration. */
     /* "# cluster: ID HASH": a client agent's cluster, and a hash of its join addresses. */
     SERF_RECORD_CLUSTER,
     SERF_RECORD_NEIGHBOR, /* "# neighbor: ID": another cluster that a client agent has met. */

@@ -2,8 +2,12 @@
 
 #include "server/net/address.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
+
+#include "server/net/stream.h"
 
 bool address_split(struct slice text, struct slice *host, struct slice *port)
 {
@@ -57,4 +61,23 @@ bool address_parse(const char *text, uint16_t default_port, char *host, size_t h
     }
     *port = (uint16_t)number;
     return true;
+}
+
+bool address_is_foreign(const char *ip)
+{
+    struct sockaddr_storage address;
+
+    if (stream_address(ip, 0, &address) != 0) {
+        return false;
+    }
+    const int fd = socket(address.ss_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+
+    if (fd < 0) {
+        return false;
+    }
+    const bool foreign =
+        bind(fd, (const struct sockaddr *)&address, sizeof(address)) != 0 && errno == EADDRNOTAVAIL;
+
+    (void)close(fd);
+    return foreign;
 }

@@ -21,4 +21,7 @@ bool address_split(struct slice text, struct slice *host, struct slice *port);
 bool address_parse(const char *text, uint16_t default_port, char *host, size_t host_bytes,
                    uint16_t *port);
 
+/* Returns true if `ip` is no address of this host. Returns false after an error. */
+bool address_is_foreign(const char *ip);
+
 #endif

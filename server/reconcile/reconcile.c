@@ -13,6 +13,7 @@
 #include "server/base/metrics.h"
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
+#include "server/state/acl.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
@@ -263,6 +264,77 @@ static void reconcile_report_failures(struct reconcile *reconcile, uint64_t now_
     buffer_deinit(&ids);
 }
 
+/* --- evidence that outranks gossip --- */
+
+static void reconcile_doubt(struct reconcile *reconcile)
+{
+    const uint64_t due_ms = uv_now(reconcile->options.loop) + RECONCILE_DOUBT_MS;
+
+    if (due_ms < reconcile->wake_ms) {
+        reconcile->wake_ms = due_ms;
+    }
+}
+
+static bool reconcile_is_live(void *context, const struct catalog_node *node)
+{
+    struct reconcile *reconcile = context;
+    const uint64_t now_ms = uv_now(reconcile->options.loop);
+    uint64_t live_ms = REPLICA_AGENT_LIVE_MS;
+    struct uuid id;
+
+    if (!uuid_parse(node->id, &id)) {
+        return false;
+    }
+    const struct member *member = membership_find(reconcile->options.membership, &id);
+    const uint64_t heard_ms =
+        replica_agent_contact(reconcile->options.replica, node->name, &id).heard_ms;
+
+    /* Gossip that a later heartbeat has refuted is no evidence, and a short loss of the connection
+     * alone must not fail a node. */
+    if (member == NULL ||
+        (member->status != MEMBER_ALIVE && member->changed_ms + RECONCILE_DOUBT_MS < heard_ms)) {
+        live_ms = RECONCILE_UNSEEN_MS;
+    }
+    /* A server that has just started may not have heard from every agent yet. */
+    const bool live = (heard_ms != 0 && duration_since_ms(heard_ms, now_ms) < live_ms) ||
+                      duration_since_ms(reconcile->started_ms, now_ms) < REPLICA_AGENT_LIVE_MS;
+
+    if (live) {
+        reconcile_doubt(reconcile);
+    }
+    return live;
+}
+
+static bool reconcile_is_synced(void *context, const struct catalog_node *node)
+{
+    const struct reconcile *reconcile = context;
+    struct replica_contact contact = {0};
+    struct uuid id;
+
+    if (uuid_parse(node->id, &id)) {
+        contact = replica_agent_contact(reconcile->options.replica, node->name, &id);
+    }
+    return contact.steady && duration_since_ms(contact.heard_ms, uv_now(reconcile->options.loop)) <
+                                 REPLICA_AGENT_LIVE_MS;
+}
+
+static bool reconcile_is_peer(const struct reconcile *reconcile, const struct member *member,
+                              const char *id)
+{
+    struct replica_peer peers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
+    char address[REPLICA_ADDRESS_BYTES];
+
+    link_endpoint(address, sizeof(address), member->address, member->server_port);
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(peers[i].id, id) == 0 && strcmp(peers[i].name, member->name) == 0 &&
+            strcmp(peers[i].address, address) == 0) {
+            return peers[i].connected;
+        }
+    }
+    return false;
+}
+
 /* --- comparing --- */
 
 static enum reconcile_gossip_status reconcile_gossip_status(const struct member *member)
@@ -346,6 +418,11 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         .members = members,
         .orphans = &reconcile->orphans,
         .session_check_grace_ms = reconcile->options.limits.session_check_grace_ms,
+        .acls = reconcile->options.acl->enabled,
+        .site = reconcile->options.acl->tokens[ACL_USE_SITE_KEY][0] != '\0',
+        .context = reconcile,
+        .is_live = reconcile_is_live,
+        .is_synced = reconcile_is_synced,
     };
     bool whole = true;
 
@@ -364,6 +441,12 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
             .server_port = member->server_port,
         };
         reconcile_evaluate_member(reconcile, member, now_ms, out);
+        if (view.acls && out->status == CATALOG_MEMBER_ALIVE && out->server_port != 0) {
+            out->peer = reconcile_is_peer(reconcile, member, ids[i]);
+            if (!out->peer) {
+                reconcile_doubt(reconcile); /* It may be about to be added. */
+            }
+        }
     }
     /* This server is always a member, so the count is 0 only if memory ran out. The next comparison
      * then tries again. */
@@ -457,7 +540,8 @@ void reconcile_set_limits(struct reconcile *reconcile, const struct reconcile_li
 void reconcile_start(struct reconcile *reconcile, const struct reconcile_options *options)
 {
     assert(!reconcile->running);
-    *reconcile = (struct reconcile){.options = *options, .running = true};
+    *reconcile = (struct reconcile){
+        .options = *options, .running = true, .started_ms = uv_now(options->loop)};
     (void)uv_timer_init(options->loop, &reconcile->timer); /* uv_timer_init() cannot fail. */
     reconcile->timer.data = reconcile;
     reconcile_soon(reconcile);

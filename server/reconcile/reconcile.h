@@ -13,6 +13,7 @@
 #include "kv/util/buffer.h"
 #include "server/reconcile/reconcile_rules.h"
 
+struct acl_settings;
 struct membership;
 struct metrics;
 struct replica;
@@ -27,6 +28,8 @@ enum {
     /* Maximum number of gossip joins that a server attempts, in one comparison of the members with
      * the catalog, to reach catalog nodes that its gossip does not know. */
     RECONCILE_SEEK_MAX = 8,
+    /* Interval of the comparisons while better evidence contradicts gossip. */
+    RECONCILE_DOUBT_MS = 500,
 };
 
 /* The settings that can change at run time. They hold the configuration keys session_check_grace
@@ -44,6 +47,7 @@ struct reconcile_options {
     struct store *store;
     struct metrics *metrics;
     const char *datacenter;
+    const struct acl_settings *acl;
     struct reconcile_limits limits;
 };
 
@@ -52,6 +56,7 @@ struct reconcile {
     struct reconcile_options options;
     uv_timer_t timer;
     bool running;
+    uint64_t started_ms;
     struct reconcile_proposal *proposals;
     unsigned in_flight; /* Number of proposed Raft commands that await their result. */
     bool again; /* True if another comparison with the catalog must run once in_flight reaches 0. */

@@ -169,6 +169,36 @@ static struct catalog_service reconcile_service(const struct reconcile_member *m
     };
 }
 
+/* Returns whether gossip is reason enough to give `member` this status. Anyone with the gossip key
+ * can say anything about any member, so with ACLs it cannot overrule what a token has authorized.
+ */
+static bool reconcile_admits(const struct reconcile_comparison *comparison,
+                             const struct reconcile_member *member,
+                             enum catalog_member_status status)
+{
+    const struct reconcile_view *view = comparison->view;
+    struct catalog_node node, other;
+
+    if (!view->acls) {
+        return true;
+    }
+    const int rc = catalog_node_get(comparison->txn, member->name, &node);
+
+    if (status != CATALOG_MEMBER_ALIVE) {
+        return rc == STORE_OK && !view->is_live(view->context, &node);
+    }
+    if (member->peer || (rc == STORE_OK && slice_equal_nocase(node.id, member->id))) {
+        return true;
+    }
+    if (view->site ||
+        catalog_node_get_by_id(comparison->txn, member->id, &other) != STORE_ENOTFOUND) {
+        return false;
+    }
+    /* As in Consul, an agent without a token gets a node, also when it returns after a leave. */
+    return rc == STORE_ENOTFOUND ||
+           (rc == STORE_OK && node.id.size == 0 && slice_equal(node.address, member->address));
+}
+
 /* Checks whether the catalog already shows `status` for the member. If not, builds the Raft command
  * that sets it and passes that command to the `say` callback. */
 static void reconcile_member_is(struct reconcile_comparison *comparison,
@@ -198,13 +228,15 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
                  .datacenter = slice_from_text(comparison->view->datacenter),
                  .tagged_addresses = STRINGS_NULL,
                  .meta = STRINGS_NULL},
-        .has_service = alive && member->server_port != 0,
+        .has_service =
+            alive && member->server_port != 0 && (member->peer || !comparison->view->acls),
         .service = reconcile_service(member, &meta),
         .check_count = 1,
         .checks = buffer_slice(&checks),
     };
     if (!checks.failed && !meta.failed && comparison->proposals < RECONCILE_PROPOSALS_MAX &&
-        !catalog_member_is_current(comparison->txn, status, &registration)) {
+        !catalog_member_is_current(comparison->txn, status, &registration) &&
+        reconcile_admits(comparison, member, status)) {
         comparison->proposals++;
         command_encode_member(&command, status, &registration);
         comparison->findings->say(comparison->findings->context, status, member->name, &command);
@@ -329,16 +361,21 @@ static void reconcile_orphan(struct reconcile_comparison *comparison,
 {
     const struct reconcile_member orphan = {
         .id = node->id, .name = node->name, .address = node->address};
+    const uint32_t heir = *reconcile_slot(comparison, &comparison->living, node->name);
     struct catalog_check check;
     enum catalog_member_status status;
 
     if (catalog_check_get(comparison->txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
                           &check) != STORE_OK ||
-        *reconcile_slot(comparison, &comparison->living, node->name) != 0) {
+        (heir != 0 && reconcile_admits(comparison, &comparison->view->members[heir - 1],
+                                       CATALOG_MEMBER_ALIVE))) {
         return;
     }
     if (node->id.size == 0) {
         status = catalog_node_is_retired(comparison->txn, node) ? CATALOG_MEMBER_GONE : 0;
+    } else if (heir != 0) {
+        /* The host has been replaced. Its new agent can register once the old node is critical. */
+        status = CATALOG_MEMBER_FAILED;
     } else {
         status = *reconcile_slot(comparison, &comparison->by_id, node->id) != 0
                      /* A member has this node's id but another name, so the node was renamed and
@@ -371,11 +408,13 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
     }
 }
 
-/* Looks for orphans, which are catalog nodes without a gossip member. The scan continues even after
+/* Looks for orphans, which are catalog nodes without a gossip member, and for nodes that only
+ * their heartbeats show to be alive. The scan continues even after
  * the limit on proposed changes (RECONCILE_PROPOSALS_MAX) is reached. Each scan rebuilds the list
  * of orphans, so stopping early would reset the timers of the remaining ones. */
 static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
 {
+    const struct reconcile_view *view = comparison->view;
     struct catalog_scan scan;
     struct catalog_node node;
 
@@ -384,10 +423,18 @@ static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
     }
     while (catalog_nodes_next(&scan, &node) == STORE_OK) {
         const uint32_t position = *reconcile_slot(comparison, &comparison->by_id, node.id);
+        const struct reconcile_member own = {
+            .id = node.id, .name = node.name, .address = node.address};
+        const struct reconcile_member *member = &own;
 
-        if (position == 0 ||
-            !slice_equal_nocase(comparison->view->members[position - 1].name, node.name)) {
+        if (position != 0 && slice_equal_nocase(view->members[position - 1].name, node.name)) {
+            member = &view->members[position - 1];
+        } else {
             reconcile_orphan(comparison, &node);
+        }
+        if (view->acls && (member->status != CATALOG_MEMBER_ALIVE || member->unsynced) &&
+            view->is_synced(view->context, &node)) {
+            reconcile_member_is(comparison, &own, CATALOG_MEMBER_ALIVE);
         }
     }
     catalog_scan_end(&scan);

@@ -80,6 +80,7 @@ struct reconcile_member {
     /* `status` and `unsynced` are copied from the result of reconcile_evaluate. */
     enum catalog_member_status status;
     bool unsynced;
+    bool peer; /* A connected Raft peer has this id, name and address. */
 };
 
 /* Records when each "orphan" was first noticed. An orphan is a catalog node for which gossip has no
@@ -100,6 +101,14 @@ struct reconcile_view {
     size_t server_count;
     struct reconcile_orphans *orphans;
     uint64_t session_check_grace_ms;
+    /* The rest is set only with ACLs, which make gossip a mere hint. */
+    bool acls;
+    bool site; /* Every agent has a token, so gossip need not create nodes either. */
+    void *context;
+    /* Returns whether the node's heartbeats refute that it has failed or left. */
+    bool (*is_live)(void *context, const struct catalog_node *node);
+    /* Returns whether they also show that the node's records are current. */
+    bool (*is_synced)(void *context, const struct catalog_node *node);
 };
 
 /* The callbacks through which reconcile_compare reports its results. Their arguments are borrowed

@@ -301,6 +301,25 @@ bool message_get_unreached(struct slice payload, struct message_unreached *out)
     return true;
 }
 
+void message_put_heartbeat(struct buffer *out, const struct message_heartbeat *heartbeat)
+{
+    buffer_append(out, heartbeat->id.bytes, UUID_BYTES);
+    buffer_put_u64(out, heartbeat->node);
+    buffer_put_u8(out, heartbeat->state);
+}
+
+bool message_next_heartbeat(struct reader *it, struct message_heartbeat *out)
+{
+    const struct slice id = reader_bytes(it, UUID_BYTES);
+
+    out->node = reader_u64(it);
+    out->state = reader_u8(it);
+    if (!it->failed) {
+        memcpy(out->id.bytes, id.data, UUID_BYTES);
+    }
+    return !it->failed;
+}
+
 bool message_failure_report_valid(struct slice payload)
 {
     if (payload.size % UUID_BYTES != 0) {

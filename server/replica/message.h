@@ -68,6 +68,8 @@ enum message_type {
     MESSAGE_UNREACHED,
     /* The sender's message_state_report. It is sent after each MESSAGE_VITALS. */
     MESSAGE_STATE_REPORT,
+    /* A message_heartbeat for each agent that the sender has just heard from. */
+    MESSAGE_AGENT_HEARTBEATS,
 };
 
 enum {
@@ -183,6 +185,16 @@ struct message_unreached {
 void message_put_unreached(struct buffer *out, const struct message_unreached *unreached);
 /* Decodes a MESSAGE_UNREACHED. Returns false, and leaves `*out` unchanged, if it is malformed. */
 bool message_get_unreached(struct slice payload, struct message_unreached *out);
+
+struct message_heartbeat {
+    uint64_t node; /* a hash of the node's name */
+    struct uuid id;
+    uint8_t state; /* enum replica_agent_state */
+};
+/* Appends one item of a MESSAGE_AGENT_HEARTBEATS. */
+void message_put_heartbeat(struct buffer *out, const struct message_heartbeat *heartbeat);
+/* Decodes the next item. Returns false if no complete one is left. */
+bool message_next_heartbeat(struct reader *it, struct message_heartbeat *out);
 
 /* Returns whether `payload` is a valid MESSAGE_FAILURE_REPORT, which consists of 16-byte node IDs
  * in strictly ascending order. */

@@ -15,6 +15,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_acl.h"
+#include "server/replica/replica_agents.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_bootstrap.h"
@@ -503,6 +504,7 @@ static void replica_end_iteration(struct replica *replica)
         replica_disk_tick(replica, now_ms);
         replica_space_tick(replica, now_ms);
         replica_failure_report_tick(replica, now_ms);
+        replica_agents_tick(replica);
         replica_peer_status_tick(replica, now_ms);
     }
     /* Send the queued messages and start the log write before applying entries, so that replication
@@ -666,6 +668,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
     case MESSAGE_FEATURE_LEVEL:
         replica_on_feature_level(replica, from, payload);
         break;
+    case MESSAGE_AGENT_HEARTBEATS:
+        replica_on_agent_heartbeats(replica, payload);
+        break;
     case MESSAGE_FAILURE_REPORT:
         replica_on_failure_report(replica, from, payload);
         break;
@@ -794,6 +799,7 @@ int replica_open(const struct replica_options *options, struct replica **out, st
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
     replica->options = *options;
+    TAILQ_INIT(&replica->agents.by_age);
     replica_read_init(replica);
     replica_operator_init(replica);
     replica->id = peers_id(&options->self.id);
@@ -932,6 +938,7 @@ void replica_free(struct replica *replica)
     replica_session_deinit(replica);
     replica_succession_deinit(replica);
     replica_failure_report_deinit(replica);
+    replica_agents_deinit(replica);
     replica_journal_deinit(replica);
     replica_write_deinit(replica);
     buffer_deinit(&replica->scratch);

@@ -139,6 +139,36 @@ void replica_report_failures(struct replica *replica, struct slice ids);
 size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
                                  size_t *voters, struct buffer *names);
 
+/* --- agent heartbeats, which exist only with ACLs --- */
+
+/* What an agent says about itself. The values are part of the protocol. */
+enum replica_agent_state {
+    REPLICA_AGENT_LEAVING,  /* It is leaving the cluster, or has lost its address. */
+    REPLICA_AGENT_UNSYNCED, /* Its records in the catalog may be out of date. */
+    REPLICA_AGENT_SYNCED,
+};
+
+/* An agent is live for this long after a heartbeat. Gossip needs longer to detect a dead host. */
+enum { REPLICA_AGENT_LIVE_MS = 4500 };
+
+/* What the heartbeats that any server has received say about an agent. */
+struct replica_contact {
+    uint64_t heard_ms; /* when the last one arrived (uv_now), or 0 if the agent is leaving */
+    bool steady; /* They have said REPLICA_AGENT_SYNCED for seconds, so they are no delayed ones. */
+};
+
+/* Records a heartbeat, and passes it on to the other servers. The caller must have verified that
+ * the sender may write `node`. Borrows its arguments. The heartbeat is lost if memory runs out. */
+void replica_hear_agent(struct replica *replica, struct slice node, const struct uuid *id,
+                        enum replica_agent_state state);
+/* Returns the contact with the agent that has this name and node ID. It is zero if there has been
+ * none in the last minute. */
+struct replica_contact replica_agent_contact(const struct replica *replica, struct slice node,
+                                             const struct uuid *id);
+/* Appends the servers of the Raft configuration for membership_confirm_servers. Appends nothing if
+ * this server has no leader, because it may have been removed. */
+void replica_put_servers(const struct replica *replica, struct buffer *out);
+
 /* --- errors --- */
 
 /* Reasons why a request to the replica can fail. */

@@ -25,6 +25,7 @@
 #include "server/replica/peers.h"
 #include "server/replica/replica.h"
 #include "server/replica/replica_acl.h"
+#include "server/replica/replica_agents.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_autopilot.h"
 #include "server/replica/replica_catch_up.h"
@@ -160,6 +161,7 @@ struct replica {
     struct replica_recovery recovery;               /* replica_recover.c */
     struct replica_hand_over hand_over;             /* replica_handover.c */
     struct replica_peer_statuses peer_statuses;     /* replica_peer_status.c */
+    struct replica_agents agents;                   /* replica_agents.c */
     struct replica_failure_reports failure_reports; /* replica_failure_report.c */
     struct replica_operators operators;             /* replica_operator.c */
     struct replica_autopilot autopilot;             /* replica_autopilot.c */

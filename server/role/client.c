@@ -12,8 +12,15 @@
 #include "server/reconcile/coordinate_batch.h"
 #include "server/report/client_report.h"
 #include "server/role/client_dns.h"
+#include "server/role/contact.h"
 #include "server/sync/client_catalog.h"
 #include "server/sync/client_ties.h"
+
+enum {
+    CLIENT_HEARTBEAT_MS = 1500, /* Every second tick sends a heartbeat. */
+    /* The agent ignores gossip about the servers for this long after a server has listed them. */
+    CLIENT_CONFIRMED_MS = 5000,
+};
 
 struct client {
     struct daemon daemon;
@@ -24,52 +31,17 @@ struct client {
     struct client_dns *dns; /* NULL if DNS is off */
     struct client_report report;
     size_t server_count; /* membership_server_count at the last update of `upstream` */
-    bool has_ticked;     /* Gossip has had about a second to find the servers. */
+    enum contact_sources sources;
+    struct upstream_call *heartbeat; /* the one in progress, or NULL */
+    uint64_t heartbeat_due_ms;
+    uint64_t confirmed_until_ms;
 };
-
-static struct upstream_server client_server_of(const struct member *member)
-{
-    return (struct upstream_server){.id = member->id,
-                                    .name = member->name,
-                                    .address = member->address,
-                                    .port = member->server_port,
-                                    .doubtful = member->status == MEMBER_FAILED};
-}
-
-/* Lists the servers that have not left, and returns their number. The failed ones come last, so
- * that they cannot displace a live one. */
-static size_t client_list_servers(const struct client *client,
-                                  struct upstream_server out[UPSTREAM_SERVERS_MAX])
-{
-    const struct membership *membership = client->daemon.membership;
-    const struct member *saved;
-    const size_t saved_count =
-        client->has_ticked ? membership_saved_servers(membership, &saved) : 0;
-    size_t count = 0;
-
-    for (int failed = 0; failed <= 1; failed++) {
-        for (size_t i = 0; i < membership_server_count(membership) && count < UPSTREAM_SERVERS_MAX;
-             i++) {
-            const struct member *member = membership_at(membership, i);
-
-            if (member->server_port != 0 && member->status != MEMBER_LEFT &&
-                (member->status == MEMBER_FAILED) == failed) {
-                out[count++] = client_server_of(member);
-            }
-        }
-    }
-    for (size_t i = 0; i < saved_count && count < UPSTREAM_SERVERS_MAX; i++) {
-        out[count++] = client_server_of(&saved[i]);
-    }
-    return count;
-}
 
 /* Called when the gossip members change. Passes the servers to the upstream module, which manages
  * this agent's connection to a server and finds out which of them respond. */
 static void client_on_member(void *context, const struct member *changed)
 {
     struct client *client = context;
-    struct upstream_server servers[UPSTREAM_SERVERS_MAX];
 
     if (client->daemon.membership == NULL) {
         /* Gossip is still starting. client_start calls this function again once it has started. */
@@ -89,7 +61,48 @@ static void client_on_member(void *context, const struct member *changed)
         return;
     }
     upstream_set_cluster(client->upstream, membership_cluster(client->daemon.membership));
-    upstream_set_servers(client->upstream, servers, client_list_servers(client, servers));
+    contact_set_servers(client->upstream, client->daemon.membership, client->sources);
+}
+
+static void client_on_heartbeat(void *context, const struct upstream_response *response)
+{
+    struct client *client = context;
+
+    client->heartbeat = NULL;
+    if (response->status == 200 && response->body.size > 0) {
+        membership_confirm_servers(client->daemon.membership, response->body);
+        client->confirmed_until_ms = uv_now(client->daemon.loop) + CLIENT_CONFIRMED_MS;
+    }
+}
+
+static void client_cancel_heartbeat(struct client *client)
+{
+    if (client->heartbeat != NULL) {
+        upstream_cancel(client->heartbeat);
+        client->heartbeat = NULL;
+    }
+}
+
+/* Proves to the servers with the agent's token that this node is alive. */
+static void client_send_heartbeat(struct client *client)
+{
+    const struct daemon *daemon = &client->daemon;
+    char id[UUID_TEXT_BYTES + 1], target[96];
+
+    if (!daemon->config->acl.enabled || upstream_server_name(client->upstream) == NULL) {
+        return;
+    }
+    uuid_format(&daemon->node_id, id);
+    (void)snprintf(target, sizeof(target), "/v1/internal/heartbeat?id=%s&state=%d", id,
+                   (int)contact_state(daemon));
+    const struct upstream_request request = {
+        .method = "GET",
+        .target = slice_from_text(target),
+        .token = acl_secret_for(&daemon->config->acl, ACL_USE_AGENT)};
+
+    client_cancel_heartbeat(client);
+    client->heartbeat = upstream_call(client->upstream, &request, client_on_heartbeat, client);
+    client->heartbeat_due_ms = uv_now(daemon->loop) + CLIENT_HEARTBEAT_MS;
 }
 
 /* Called when gossip regains contact after a network outage. Reconnects to a server immediately,
@@ -111,6 +124,7 @@ static void client_refresh(void *context)
 
     client_dns_refresh(client->dns);
     client_ties_refresh(&client->ties);
+    client_send_heartbeat(client);
 }
 
 static int client_install_certificate(void *context, const struct issued_certificate *issued,
@@ -152,6 +166,7 @@ static int client_start(void *context, struct errmsg *err)
                                              .trust = &daemon->trust,
                                              .hold_ms = config->rpc_hold_timeout_ms};
 
+    client->sources = CONTACT_GOSSIP; /* Gossip gets about a second to find the servers. */
     if (upstream_new(&options, &client->upstream, err) != 0 ||
         daemon_start_events(daemon, err) != 0 || daemon_start_membership(daemon, NULL, err) != 0) {
         return -1;
@@ -192,6 +207,7 @@ static void client_stop(void *context)
     struct daemon *daemon = &client->daemon;
 
     daemon_stop_monitor(daemon);
+    client_cancel_heartbeat(client);
     client_certificate_stop(&client->certificate);
     client_ties_stop(&client->ties);
     daemon_stop_agent(daemon);
@@ -217,6 +233,7 @@ static void client_end(void *context)
     struct client *client = context;
 
     if (client->daemon.leaving) {
+        client_send_heartbeat(client);
         agent_retire(client->daemon.agent);
         membership_leave(client->daemon.membership, client_on_left, client);
     } else {
@@ -260,10 +277,15 @@ static void client_publish_coordinate(void *context)
 static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;
+    const uint64_t now_ms = uv_now(client->daemon.loop);
+    const bool confirmed = now_ms < client->confirmed_until_ms;
 
-    if (!client->has_ticked) {
-        client->has_ticked = true;
+    if (confirmed || client->sources != CONTACT_SAVED) {
+        client->sources = confirmed ? CONTACT_CONFIRMED : CONTACT_SAVED;
         client_on_member(client, NULL);
+    }
+    if (client->heartbeat == NULL && now_ms >= client->heartbeat_due_ms) {
+        client_send_heartbeat(client);
     }
     upstream_tick(client->upstream);
     membership_client_tick(client->daemon.membership,

@@ -11,6 +11,7 @@
 #include "server/feed/subscription.h"
 #include "server/net/port.h"
 #include "server/reconcile/coordinate_batch.h"
+#include "server/role/contact.h"
 #include "server/v1/acl_secondary.h"
 
 static void server_on_member(void *context, const struct member *member)
@@ -386,6 +387,7 @@ static int server_start(void *context, struct errmsg *err)
                                                 .store = server->store,
                                                 .metrics = daemon->metrics,
                                                 .datacenter = daemon->config->datacenter,
+                                                .acl = &daemon->config->acl,
                                                 .limits = server_reconcile_limits(daemon->config)});
     server->catalog = (struct server_catalog){.loop = daemon->loop,
                                               .config = daemon->config,
@@ -491,11 +493,30 @@ static void server_on_left(void *context)
     }
 }
 
+/* Does for this server's own node what a client agent's heartbeat does. */
+static void server_heartbeat(struct server *server)
+{
+    const struct daemon *daemon = &server->daemon;
+    struct buffer servers = {0};
+
+    if (!daemon->config->acl.enabled) {
+        return;
+    }
+    replica_hear_agent(server->replica, slice_from_text(daemon->config->node_name),
+                       &daemon->node_id, contact_state(daemon));
+    replica_put_servers(server->replica, &servers);
+    if (servers.size > 0 && !servers.failed) {
+        membership_confirm_servers(daemon->membership, buffer_slice(&servers));
+    }
+    buffer_deinit(&servers);
+}
+
 static void server_end(void *context)
 {
     struct server *server = context;
 
     if (server->daemon.leaving) {
+        server_heartbeat(server);
         server->leaves_pending = 2;
         wan_leave(server->wan, server_on_left, server);
         replica_leave(server->replica, server_on_left, server);
@@ -541,6 +562,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     struct replica_freshness freshness;
 
     server_acl_tick(&server->acl);
+    server_heartbeat(server);
     server_ca_tick(&server->ca);
     if (server->backup != NULL) {
         backup_tick(server->backup);

@@ -11,6 +11,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/mirror/remote_dns.h"
+#include "server/role/contact.h"
 
 enum {
     /* A server whose store may be this old looks for a current one. The time is twice the idle
@@ -82,26 +83,12 @@ static void delegate_release_waiters(struct server_delegate *delegate)
 
 static void delegate_list_servers(struct server_delegate *delegate)
 {
-    const struct membership *membership = delegate->daemon->membership;
-    struct upstream_server servers[UPSTREAM_SERVERS_MAX];
-    size_t count = 0;
-
-    for (size_t i = 0; i < membership_server_count(membership) && count < UPSTREAM_SERVERS_MAX;
-         i++) {
-        const struct member *member = membership_at(membership, i);
-
-        if (delegate->listed && !member->self && member->server_port != 0 &&
-            member->status != MEMBER_LEFT) {
-            servers[count++] =
-                (struct upstream_server){.id = member->id,
-                                         .name = member->name,
-                                         .address = member->address,
-                                         .port = member->server_port,
-                                         .doubtful = member->status == MEMBER_FAILED};
-        }
-    }
     upstream_set_cluster(delegate->upstream, replica_cluster_id(delegate->replica));
-    upstream_set_servers(delegate->upstream, servers, count);
+    if (delegate->listed) {
+        contact_set_servers(delegate->upstream, delegate->daemon->membership, CONTACT_GOSSIP);
+    } else {
+        upstream_set_servers(delegate->upstream, NULL, 0);
+    }
 }
 
 void server_delegate_members_changed(struct server_delegate *delegate)

@@ -11,6 +11,7 @@
 
 #include "kv/catalog/catalog_fields.h"
 #include "kv/catalog/primary.h"
+#include "kv/util/decimal.h"
 #include "server/base/wall.h"
 #include "server/json/catalog_json.h"
 #include "server/state/command.h"
@@ -524,6 +525,25 @@ static void internal_restarted(struct http_request *request)
     }
 }
 
+/* Takes an agent's heartbeat, and lists the servers. It is a GET so that it needs no leader. An
+ * agent without a token gets an empty response, because a 403 would be logged every two seconds. */
+static void internal_heartbeat(struct http_request *request)
+{
+    struct replica *replica = v1_of(request)->replica;
+    struct buffer servers = {0};
+    struct uuid id;
+    uint64_t state;
+
+    if (caller_may(&request->caller, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE) &&
+        uuid_parse(http_param_value(request, "id"), &id) &&
+        decimal_parse(http_param_value(request, "state"), REPLICA_AGENT_SYNCED, &state)) {
+        replica_hear_agent(replica, v1_node_of(request), &id, (enum replica_agent_state)state);
+        replica_put_servers(replica, &servers);
+    }
+    http_reply_buffer(request, 200, "text/plain", NULL, &servers);
+    buffer_deinit(&servers);
+}
+
 /* Takes an agent's report on the primaries that it probes, and lists those that it is to probe. */
 static void internal_probes(struct http_request *request)
 {
@@ -575,6 +595,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_note, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/restarted", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_restarted, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/heartbeat", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = internal_heartbeat, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/probes", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_probes, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_NAMES,

@@ -88,6 +88,27 @@ def test_an_agent_reconnects_from_a_new_address_over_a_path_that_drops_large_pac
         assert "bind_addr is no longer an address of this host" in agent.log()
 
 
+@pytest.mark.deep
+def test_heartbeats_do_not_keep_a_lost_address_in_dns():
+    cluster = NetworkCluster(1)
+    cluster.extra = {**PATIENT, "client_addr": "0.0.0.0", "acl": {"enabled": True}}
+    server, agent = cluster.servers[0], NetworkAgent(cluster, 100)
+    cluster.agents.append(agent)
+    path = "/v1/health/node/" + agent.name
+    with cluster:
+        agent.start()
+        wait_for("the agent", lambda: agent.get_json(path), 60)
+        # A join over TCP would make the member alive for a moment.
+        run("ip", "-n", agent.namespace, "rule", "add", "dport", "8301", "prohibit")
+        run("ip", "-n", agent.namespace, "addr", "flush", "dev", "eth0")
+        agent.address = SUBNET + "101"
+        run("ip", "-n", agent.namespace, "addr", "add", agent.address + "/24", "dev", "eth0")
+        wait_for("the failure", lambda: agent.get_json(path)[0]["Status"] == "critical", 90)
+        # Heartbeats would bring the node back within this time.
+        index = server.request("GET", path)[1]["X-Consul-Index"]
+        assert server.get_json(f"{path}?wait=16s&index={index}")[0]["Status"] == "critical"
+
+
 @pytest.mark.parametrize("prefix", ["2a00:1::", "fd00:1::"])
 def test_the_files_of_a_site_work_without_ipv4(tmp_path, prefix):
     options = ["-config-dir", tmp_path / "site", "-data-dir", tmp_path / "data"]

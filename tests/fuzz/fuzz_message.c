@@ -96,6 +96,10 @@ static void check_rpc(struct slice payload)
     (void)message_get_state_report(payload, &(struct message_state_report){0});
     (void)message_get_unreached(payload, &(struct message_unreached){0});
     (void)message_failure_report_valid(payload);
+    struct reader it = reader_from(payload);
+
+    while (message_next_heartbeat(&it, &(struct message_heartbeat){0})) {
+    }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

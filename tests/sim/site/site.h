@@ -220,6 +220,11 @@ void fault_move(void);
 /* Gives a server's address to the second cluster's server, and then stops all other servers. */
 void fault_reuse(void);
 
+/* --- site_forge.c --- */
+
+/* Lets the last application host forge gossip about all other hosts. */
+void fault_forge(void);
+
 /* --- site_check.c --- */
 
 enum check {
@@ -249,6 +254,7 @@ enum check {
     CHECK_DURABLE,
     CHECK_NEEDLESS,
     CHECK_EARLY,
+    CHECK_ISOLATION,
     CHECKS
 };
 

@@ -59,6 +59,7 @@ static struct {
     [CHECK_DEMOTION] = {.name = "demotion"},
     [CHECK_ELECTION] = {.name = "election", .allowed = 60 * SECOND},
     [CHECK_CLUSTER] = {.name = "cluster"},
+    [CHECK_ISOLATION] = {.name = "isolation"},
     [CHECK_DURABLE] = {.name = "durable"},
     [CHECK_NEEDLESS] = {.name = "needless"},
     [CHECK_EARLY] = {.name = "early"},

@@ -987,6 +987,7 @@ static struct fault server_faults[] = {
     {"reuse", fault_reuse, KIND_ALONE},     {"suspend", fault_suspend, KIND_ALONE},
     {"replace", fault_replace, KIND_ALONE}, {"fence", fault_fence, KIND_ALONE},
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
+    {"forge", fault_forge, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last five run only if they are selected. */
@@ -1051,6 +1052,7 @@ void fault_prepare(void)
         site.rule = true;
         site.setup = SETUP_AGENTS;
     }
+    site.acl |= fault != NULL && fault->inject == fault_forge;
     site.starved = fault != NULL && fault->inject == fault_starve;
     site.snapshots =
         fault != NULL && (fault->inject == fault_commit || fault->inject == fault_power);

@@ -291,6 +291,21 @@ void replica_exchange_probes(struct replica *replica, struct slice node, struct 
     buffer_put_u64(out, 0);
 }
 
+void replica_hear_agent(struct replica *replica, struct slice node, const struct uuid *id,
+                        enum replica_agent_state state)
+{
+    (void)replica;
+    (void)node;
+    (void)id;
+    (void)state;
+}
+
+void replica_put_servers(const struct replica *replica, struct buffer *out)
+{
+    (void)replica;
+    (void)out;
+}
+
 bool replica_may_hold_reads(const struct replica *replica)
 {
     (void)replica;

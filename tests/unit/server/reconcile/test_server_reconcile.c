@@ -125,12 +125,26 @@ size_t replica_failure_reporters(const struct replica *replica, const struct uui
     return count;
 }
 
+/* --- fake heartbeats, which only node2 sends --- */
+
+static struct replica_contact contact;
+
+struct replica_contact replica_agent_contact(const struct replica *replica, struct slice node,
+                                             const struct uuid *id)
+{
+    (void)replica;
+    return slice_equal(node, SLICE_LITERAL("node2")) && id->bytes[0] == 2
+               ? contact
+               : (struct replica_contact){0};
+}
+
 /* --- fixture: node1 is this server and node2 is another server --- */
 
 struct fixture {
     struct http_fixture http;
     struct membership membership;
     struct reconcile reconcile;
+    struct acl_settings acl;
 };
 
 static int setup(void **state)
@@ -157,6 +171,7 @@ static int setup(void **state)
                                               .replica = &fixture->http.replica,
                                               .membership = &fixture->membership,
                                               .store = fixture->http.server.store,
+                                              .acl = &fixture->acl,
                                               .datacenter = "dc1"};
     reconcile_start(&fixture->reconcile, &options);
     *state = fixture;
@@ -532,6 +547,89 @@ static void results_may_arrive_after_the_stop(void **state)
     assert_string_equal(service_has(fixture, "node2"), "consul consul  8300");
 }
 
+/* --- with ACLs --- */
+
+#define PASSING "passing: Agent alive and reachable"
+#define CRITICAL "critical: Agent not live or unreachable"
+
+/* Registers both nodes, and then enables ACLs. Returns node2, whose heartbeats go on arriving. */
+static struct member *enable_acls(struct fixture *fixture)
+{
+    look_at_servers(fixture);
+    fixture->acl.enabled = true;
+    fixture->reconcile.started_ms -= REPLICA_AGENT_LIVE_MS;
+    contact = (struct replica_contact){.heard_ms = uv_now(&fixture->http.loop)};
+    return &fixture->membership.members[1];
+}
+
+static void gossip_changes_nothing_about_a_live_node(void **state)
+{
+    static const struct member lies[] = {
+        {.id = {{2}}, .name = "node2", .address = "10.0.0.2", .status = MEMBER_LEFT},
+        {.id = {{2}}, .name = "NODE2", .address = "10.0.0.2", .status = MEMBER_LEFT},
+        {.id = {{2}}, .name = "node2", .address = "10.0.0.2", .status = MEMBER_FAILED},
+        {.id = {{2}}, .name = "node2", .address = "10.0.0.9", .status = MEMBER_ALIVE},
+        {.id = {{9}}, .name = "node2", .address = "10.0.0.9", .status = MEMBER_ALIVE},
+        {.id = {{2}}, .name = "other", .address = "10.0.0.9", .status = MEMBER_ALIVE},
+        {.id = {{2}}, .name = "node2", .server_port = 1, .status = MEMBER_ALIVE},
+    };
+    struct fixture *fixture = *state;
+    struct member *member = enable_acls(fixture);
+    const uint64_t index = fixture->http.replica.index;
+
+    for (size_t i = 0; i < sizeof(lies) / sizeof(lies[0]); i++) {
+        *member = lies[i];
+        reported_by_others.bytes[0] = member->status == MEMBER_FAILED ? 2 : 0;
+        contact.heard_ms = uv_now(&fixture->http.loop);
+        look_at_servers(fixture);
+        if (fixture->http.replica.index != index) {
+            fail_msg("lie %zu has changed the catalog", i);
+        }
+    }
+}
+
+static void a_node_fails_only_if_gossip_and_heartbeats_agree(void **state)
+{
+    struct fixture *fixture = *state;
+    struct member *member = enable_acls(fixture);
+
+    contact.heard_ms -= REPLICA_AGENT_LIVE_MS;
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "node2"), PASSING);
+
+    /* The last heartbeat has refuted an earlier failure, but not a later one. */
+    reported_by_others = member->id;
+    member->status = MEMBER_FAILED;
+    member->changed_ms = contact.heard_ms - 2000;
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "node2"), PASSING);
+    member->changed_ms = contact.heard_ms + 2000;
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "node2"), CRITICAL);
+
+    /* The node returns without gossip, but only when its records are current. */
+    contact.heard_ms = uv_now(&fixture->http.loop);
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "node2"), CRITICAL);
+    contact.steady = true;
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "node2"), PASSING);
+}
+
+static void gossip_creates_no_node_on_a_generated_site(void **state)
+{
+    struct fixture *fixture = *state;
+
+    *enable_acls(fixture) =
+        (struct member){.id = {{3}}, .name = "new", .address = "10.0.0.3", .status = MEMBER_ALIVE};
+    fixture->acl.tokens[ACL_USE_SITE_KEY][0] = 'k';
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "new"), "");
+    fixture->acl.tokens[ACL_USE_SITE_KEY][0] = '\0';
+    look_at_servers(fixture);
+    assert_string_equal(health_has(fixture, "new"), PASSING);
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -545,6 +643,9 @@ int main(int argc, char **argv)
         TEST(a_follower_reports_a_node_that_gossip_does_not_know),
         cmocka_unit_test(members_are_evaluated_from_the_known_facts),
         TEST(results_may_arrive_after_the_stop),
+        TEST(gossip_changes_nothing_about_a_live_node),
+        TEST(a_node_fails_only_if_gossip_and_heartbeats_agree),
+        TEST(gossip_creates_no_node_on_a_generated_site),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -231,6 +231,7 @@ MODULES = (
         "server/cli",
         "cli.h",
         BASE + " raft session server/net server/pki server/regex server/snapshot server/config"
+        " server/patroni/keys server/state/feature_level.h"
         " server/json server/check server/agent server/state/site_token.h server/consul/snapshot"
         " server/daemon/preflight.h server/role server/cli/core server/cli/migrate"
         " server/patroni/keys",

@@ -369,8 +369,8 @@ static const struct cli_command operator_commands[] = {
 
 static const struct cli_option snapshot_restore_options[] = {
     {"dry-run", CLI_SWITCH, NULL,
-     "Lists the locks that would change hands, and restores nothing. Pause and stop Patroni before "
-     "you restore a snapshot that changes its locks."},
+     "Shows the effect on each Patroni cluster and the locks that would change hands, and restores "
+     "nothing."},
     {"without-acls", CLI_SWITCH, NULL,
      "Restores the snapshot even if this cluster has weaker ACL settings than the one that saved "
      "it, or if the snapshot has no tokens to replace this cluster's."},

@@ -11,7 +11,9 @@
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/cli_inspect.h"
+#include "server/patroni/keys/patroni_read.h"
 #include "server/snapshot/archive.h"
+#include "server/state/feature_level.h"
 #include "session/session.h"
 
 enum {
@@ -431,16 +433,55 @@ static bool locks_add(json_t *locks, json_t *sessions, enum store_table table, s
     return added;
 }
 
-json_t *cli_inspect_locks(struct archive *archive, struct errmsg *err)
+/* Adds a KV record to the contents if it may be Patroni's. Returns false if memory runs out. */
+static bool contents_add_key(struct cli_contents *contents, struct slice key, struct slice value)
+{
+    struct kv_entry entry;
+    struct slice prefix, suffix;
+    struct buffer text = {0};
+
+    if (!patroni_key_split(key, &prefix, &suffix) ||
+        kv_entry_decode(key, value, &entry) != STORE_OK) {
+        return true;
+    }
+    put_name(&text, prefix);
+    buffer_append_char(&text, '\0');
+    const size_t name_at = text.size + strlen("/");
+
+    put_name(&text, suffix);
+    buffer_append_char(&text, '\0');
+    bool added = !text.failed;
+
+    if (added && json_object_get(contents->keys, text.data) == NULL) {
+        added = json_object_set_new_nocheck(contents->keys, text.data, json_object()) == 0;
+    }
+    if (added && patroni_initializes(&entry, &prefix)) {
+        added = json_object_set_nocheck(contents->clusters, text.data, json_null()) == 0;
+    }
+    added = added && json_object_set_new_nocheck(
+                         json_object_get(contents->keys, text.data), text.data + name_at,
+                         json_stringn_nocheck(entry.value.data, entry.value.size)) == 0;
+    buffer_deinit(&text);
+    return added;
+}
+
+bool cli_contents_read(struct archive *archive, struct cli_contents *out, struct errmsg *err)
 {
     json_t *locks = json_object(), *sessions = json_object();
     enum store_table table;
     struct slice key, value;
-    int rc = locks != NULL && sessions != NULL ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+    int rc;
 
-    while (rc == SNAPSHOT_OK &&
-           (rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
-        rc = locks_add(locks, sessions, table, key, value) ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+    *out = (struct cli_contents){.locks = locks, .keys = json_object(), .clusters = json_object()};
+    while ((rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
+        if (!locks_add(locks, sessions, table, key, value) ||
+            (table == STORE_KV && !contents_add_key(out, key, value))) {
+            rc = errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
+            break;
+        }
+        if (table == STORE_SETTING && slice_equal(key, FEATURE_LEVEL_KEY) && value.size == 1) {
+            out->spares_patroni = value.data[0] >= FEATURE_LEVEL_0_6;
+        }
     }
     for (void *at = json_object_iter(locks); at != NULL; at = json_object_iter_next(locks, at)) {
         json_t *holder = json_object_get(sessions, json_string_value(json_object_iter_value(at)));
@@ -450,12 +491,12 @@ json_t *cli_inspect_locks(struct archive *archive, struct errmsg *err)
         }
     }
     json_decref(sessions);
-    if (rc == SNAPSHOT_ENOTFOUND) {
-        return locks;
-    }
-    if (rc == SNAPSHOT_ENOMEM) {
-        (void)errmsg_set(err, rc, "out of memory");
-    }
-    json_decref(locks);
-    return NULL;
+    return rc == SNAPSHOT_ENOTFOUND;
+}
+
+void cli_contents_deinit(struct cli_contents *contents)
+{
+    json_decref(contents->locks);
+    json_decref(contents->keys);
+    json_decref(contents->clusters);
 }

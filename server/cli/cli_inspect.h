@@ -29,10 +29,19 @@ bool cli_inspect(struct archive *archive, const struct cli_inspect_options *opti
  * record to stdout as one line of JSON. Ownership and errors are as for cli_inspect. */
 bool cli_decode(struct archive *archive);
 
-/* Reads the remaining records of the archive and returns its locks as a JSON object. It maps each
- * locked key to a description of the session that holds it, with control characters escaped in
- * both. The caller releases the result with json_decref(). Returns NULL with a message in `err` if
- * the archive cannot be read or memory runs out. */
-json_t *cli_inspect_locks(struct archive *archive, struct errmsg *err);
+/* What `snapshot restore` compares. Control characters are escaped in all names. */
+struct cli_contents {
+    json_t *locks;    /* maps each locked key to a description of the session that holds it */
+    json_t *keys;     /* maps a prefix to the names and values of the keys that may be Patroni's */
+    json_t *clusters; /* has a member for the prefix of each Patroni cluster */
+    bool spares_patroni; /* The archive is from servers on which a restore spares Patroni. */
+};
+
+/* Reads the remaining records of the archive into `out`, which the caller frees with
+ * cli_contents_deinit in any case. Returns false with a message in `err` if the archive cannot be
+ * read or memory runs out. */
+bool cli_contents_read(struct archive *archive, struct cli_contents *out, struct errmsg *err);
+/* Frees the contents, which may also be zeroed. */
+void cli_contents_deinit(struct cli_contents *contents);
 
 #endif

@@ -246,41 +246,80 @@ int cli_snapshot_save(const struct cli_call *call)
     return status;
 }
 
-/* Verifies the snapshot file `fd` and returns a new JSON object that maps each locked key to a
- * description of its holder. Returns NULL with a message in `err` on failure. */
-static json_t *locks_of_file(int fd, struct errmsg *err)
+/* Verifies and reads the snapshot file `fd`. Returns false with a message in `err` on failure. */
+static bool contents_of_file(int fd, struct cli_contents *out, struct errmsg *err)
 {
     struct consul_import import = consul_import_begin("");
     struct archive *archive = NULL;
-    json_t *locks = archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX,
-                                 &import.archive, &archive, err) == SNAPSHOT_OK
-                        ? cli_inspect_locks(archive, err)
-                        : NULL;
+    const bool done = archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX,
+                                   &import.archive, &archive, err) == SNAPSHOT_OK &&
+                      cli_contents_read(archive, out, err);
 
     archive_free(archive);
-    return locks;
+    return done;
 }
 
-/* Returns a new JSON object that maps each key that is currently locked in the cluster to a
- * description of its holder, or NULL with a message in `err`. The locks are read from a new
- * snapshot instead of a KV listing. A token that may restore snapshots may lack permission to read
- * keys, and a listing would silently omit those keys. */
-static json_t *locks_of_cluster(const struct cli_call *call, struct errmsg *err)
+/* Like contents_of_file, for a new snapshot of the cluster. A token that may restore snapshots may
+ * lack permission to read keys, and a listing would silently omit those keys. */
+static bool contents_of_cluster(const struct cli_call *call, struct cli_contents *out,
+                                struct errmsg *err)
 {
     struct cli_request request = {
         .method = "GET", .path = "/v1/snapshot", .body_fd = -1, .progress = "KiB received"};
     struct cli_response response = {0};
 
     if (archive_file_open(temporary_directory(), &request.response_fd, err) != SNAPSHOT_OK) {
-        return NULL;
+        return false;
     }
-    json_t *locks = cli_send(call, &request, &response, err) == 0
-                        ? locks_of_file(request.response_fd, err)
-                        : NULL;
+    const bool done = cli_send(call, &request, &response, err) == 0 &&
+                      contents_of_file(request.response_fd, out, err);
 
     (void)close(request.response_fd); /* The file is temporary, so an error loses nothing. */
     buffer_deinit(&response.body);
-    return locks;
+    return done;
+}
+
+/* Prints what a restore does to one Patroni cluster (server/state/restore_patroni.c). Removes the
+ * locks that the restore spares from both contents. */
+static void print_cluster(const char *prefix, struct cli_contents *now, struct cli_contents *saved)
+{
+    json_t *current = json_object_get(now->keys, prefix);
+    json_t *old = json_object_get(saved->keys, prefix);
+    json_t *all = json_object(), *value;
+    const char *name;
+    char key[SNAPSHOT_PATH_BYTES_MAX];
+    size_t count = 0;
+
+    (void)json_object_update(all, current); /* Either side may lack the cluster. */
+    (void)json_object_update(all, old);
+    (void)printf("Patroni cluster %s\n  Keys that differ in the snapshot:", prefix);
+    json_object_foreach(all, name, value)
+    {
+        if (!json_equal(json_object_get(current, name), json_object_get(old, name))) {
+            (void)printf("%s %s", count++ > 0 ? "," : "", name);
+        }
+        if (now->spares_patroni) {
+            (void)snprintf(key, sizeof(key), "%s/%s", prefix, name);
+            (void)json_object_del(now->locks, key);
+            (void)json_object_del(saved->locks, key);
+        }
+    }
+    json_decref(all);
+    (void)puts(count == 0 ? " none" : "");
+    if (!now->spares_patroni) {
+        (void)puts("  These keys GO BACK IN TIME, which can lose database rows. Only servers that "
+                   "all run\n"
+                   "  version 0.6.0 or later keep them. See docs/how-to/backup.md#older-servers.");
+    } else if (json_object_get(current, "config") != NULL ||
+               json_object_get(current, "leader") != NULL) {
+        (void)puts("  The cluster keeps its current keys, so none goes back in time.");
+    } else {
+        (void)puts(
+            "  The keys config, history and initialize go back in time, and the others are "
+            "dropped.\n"
+            "  The cluster is PAUSED until you have confirmed its configuration and its primary.\n"
+            "  See docs/how-to/recovery.md#bring-back-a-patroni-cluster.");
+    }
 }
 
 static void put_lock_row(struct buffer *table, const char *key, const json_t *now,
@@ -324,28 +363,39 @@ static int print_lock_changes(const struct cli_call *call, json_t *now, json_t *
         cli_print_table(call, &table, 3);
         (void)printf("\nIf Patroni uses any of these locks, pause and stop it before you restore. "
                      "Otherwise, two\nnodes can accept writes at the same time. See "
-                     "docs/how-to/backup.md#restore-a-snapshot.\n"
+                     "docs/how-to/backup.md#older-servers.\n"
                      "This was a dry run. Nothing was restored.\n");
     }
     buffer_deinit(&table);
     return status;
 }
 
-/* Reports how restoring the snapshot file `fd` would change the locks. Returns the exit status. */
-static int restore_dry_run(const struct cli_call *call, int fd)
+/* Reports how restoring the snapshot file `fd` affects Patroni, and in a dry run also the other
+ * locks. Returns the exit status of a dry run. */
+static int restore_preview(const struct cli_call *call, int fd, bool dry_run)
 {
+    struct cli_contents now = {0}, saved = {0};
     struct errmsg err = {""};
-    json_t *restored = locks_of_file(fd, &err);
-    json_t *now = restored != NULL ? locks_of_cluster(call, &err) : NULL;
-    const int status = now != NULL ? print_lock_changes(call, now, restored) : 1;
+    const bool valid = contents_of_file(fd, &saved, &err);
+    const bool wanted = valid && (dry_run || json_object_size(saved.clusters) > 0);
+    int status = 1;
 
-    if (now == NULL) {
+    if (wanted && contents_of_cluster(call, &now, &err)) {
+        const char *prefix;
+        json_t *value;
+
+        (void)json_object_update(now.clusters, saved.clusters);
+        json_object_foreach(now.clusters, prefix, value)
+        {
+            print_cluster(prefix, &now, &saved);
+        }
+        status = dry_run ? print_lock_changes(call, now.locks, saved.locks) : 0;
+    } else if (wanted || dry_run) {
         (void)fprintf(stderr, "Error %s: %s\n",
-                      restored == NULL ? "verifying snapshot" : "reading the current locks",
-                      err.text);
+                      valid ? "reading the current locks" : "verifying snapshot", err.text);
     }
-    json_decref(now);
-    json_decref(restored);
+    cli_contents_deinit(&now);
+    cli_contents_deinit(&saved);
     return status;
 }
 
@@ -388,9 +438,11 @@ int cli_snapshot_restore(const struct cli_call *call)
         (void)fprintf(stderr, "Error opening snapshot file: open %s: %s\n", path, text);
         return 1;
     }
-    if (cli_option_on(call, "dry-run")) {
-        const int status = restore_dry_run(call, request.body_fd);
+    /* The servers decide whether to accept the file, so a failed preview stops no restore. */
+    const bool dry_run = cli_option_on(call, "dry-run");
+    const int status = restore_preview(call, request.body_fd, dry_run);
 
+    if (dry_run) {
         (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
         return status;
     }

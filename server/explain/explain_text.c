@@ -43,8 +43,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
                                "rejected {Detail} requests"),
     [JOURNAL_SERVER_UNREACHABLE] = "{Server} lost its connection to {Node}",
     [JOURNAL_SERVERS_CHANGED] = "The set of servers changed to {Detail}",
-    [JOURNAL_STATE_RESTORED] =
-        "A snapshot was restored, replacing all locks, sessions and services",
+    [JOURNAL_STATE_RESTORED] = "A snapshot was restored",
     [JOURNAL_SENDER_MUTED] =
         ("The client at {Address}[ (agent {Agent})] sent too many lock and session requests. The "
          "journal omitted these requests until the rate dropped, but still recorded lost locks"),

@@ -4,8 +4,6 @@
 
 #include "server/state/command_internal.h"
 
-#define FEATURE_LEVEL_KEY SLICE_LITERAL("feature-level")
-
 int feature_level_get(struct store_txn *txn, enum feature_level *out)
 {
     struct slice value;

@@ -8,6 +8,9 @@
 #include "kv/store.h"
 #include "kv/util/feature_level.h"
 
+/* The key of the record in STORE_SETTING. Its value is one byte. */
+#define FEATURE_LEVEL_KEY SLICE_LITERAL("feature-level")
+
 /* Gets the cluster's level, which is FEATURE_LEVEL_0_4 until one is stored. The level exceeds
  * FEATURE_LEVEL_MAX only in a state that a later version wrote. Returns 0 or a store error. */
 int feature_level_get(struct store_txn *txn, enum feature_level *out);

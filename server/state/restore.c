@@ -32,7 +32,6 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value)
 {
-    assert(restore_takes(table) || table == STORE_SETTING);
     buffer_put_u32(out, (uint32_t)key.size + 1);
     buffer_put_u8(out, (uint8_t)table);
     buffer_append_slice(out, key);
@@ -295,7 +294,7 @@ static void cursor_next(struct restore_cursor *cursor)
 }
 
 /* Lists the keys that the table has in either state, except for plain records that are the same in
- * both. */
+ * both and are not Patroni's. */
 static int plan_table(struct restore_plan *plan, struct store_txn *txn,
                       const struct restore_table *rules)
 {
@@ -317,7 +316,8 @@ static int plan_table(struct restore_plan *plan, struct store_txn *txn,
             same = slice_equal(old.value, staged.value);
             cursor_next(&old);
         }
-        if (!same || rules->is_plain == NULL || !rules->is_plain(key, staged.value)) {
+        if (!same || rules->is_plain == NULL || !rules->is_plain(key, staged.value) ||
+            restore_is_patroni_key(key)) {
             buffer_put_string(keys, key);
         }
         if (plan->hashes) {
@@ -533,7 +533,7 @@ static int record_replace(struct store_txn *txn, const struct restore_table *rul
         if (rc == STORE_OK && rules->deleted != NULL) {
             rc = rules->deleted(txn, key, index);
         }
-        return rc;
+        return store_ignore_missing(rc); /* A record of Patroni may be in neither state by now. */
     }
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
@@ -636,6 +636,9 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     }
     if (rc == 0 && origin->index > 0) {
         rc = origin_apply(txn, origin, &index);
+    }
+    if (rc == 0) {
+        rc = restore_spare_patroni(txn, index, plan.keys);
     }
     if (rc == 0) {
         rc = state_replace(txn, &plan, index, stamp, origin->index > 0);

@@ -45,8 +45,8 @@ bool restore_takes(enum store_table table);
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value);
 
 /* Appends a record to a chunk of restore data. The record is encoded as two strings. The first
- * holds the table number (one byte) and the key, and the second holds the value. Only an import
- * may pass STORE_SETTING, which the archive reads and does not pass on. Sets out->failed if memory
+ * holds the table number (one byte) and the key, and the second holds the value. A chunk is
+ * valid only if restore_takes accepts all of its tables. Sets out->failed if memory
  * runs out. */
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value);

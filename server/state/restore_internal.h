@@ -63,4 +63,14 @@ const struct restore_table *restore_table_find(enum store_table table);
 int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
                        struct slice *value);
 
+/* Edits the verified records in STORE_STAGED, so that each Patroni cluster keeps its current state.
+ * A cluster that only the backup has is paused, and gets no leader.
+ * `keys` lists, as strings, the keys of each table that the restore will visit. The function
+ * examines only these, and appends those that it creates. Returns 0 or a store error. */
+int restore_spare_patroni(struct store_txn *txn, uint64_t index,
+                          struct buffer keys[STORE_TABLE_COUNT]);
+/* Returns true if restore_spare_patroni must see this KV key even if the backup has the same
+ * record. */
+bool restore_is_patroni_key(struct slice key);
+
 #endif

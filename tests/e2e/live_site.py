@@ -492,23 +492,23 @@ class Site(NetworkCluster):
         )
         return self.wait_primary(next(host for host in self.of("db") if host is not old))
 
-    def restore(self, primary, token, then=lambda token: token, where=None):
-        """Follows the steps of a restore from the fourth on. `then` runs directly after that step,
-        and returns the token for the next. The commands run on the host `where`, or on the
-        application host."""
-        where = where or self.app
-        where.run(guide("backup", "restore"), token)
-        where.run(guide("backup", "delete-leader", SCOPE="patroni"), then(token))
-        cycles = primary.patroni_log().count("the leader with the lock")
-        primary.run("systemctl start patroni")
-        wait_for(
-            "the leader",
-            lambda: primary.patroni_log().count("the leader with the lock") > cycles,
-            120,
+    def bring_back(self, primary, member):
+        """Brings back the Patroni cluster that a restore has paused."""
+
+        def step(command, message):
+            count = primary.patroni_log().count(message)
+            primary.run(command)
+            wait_for(message, lambda: primary.patroni_log().count(message) > count, 120)
+
+        step("systemctl start patroni", "PAUSE: postgres is not running")
+        step(
+            guide("recovery", "start-postgres", SCOPE="patroni", MEMBER=member), "PAUSE: no action"
         )
+        step(guide("recovery", "promote", MEMBER=member), "the leader with the lock")
         for host in self.of("db"):
             if host is not primary:
                 host.run("systemctl start patroni")
+        primary.run(guide("recovery", "resume"))
         self.wait_primary(primary)
 
     def restore_after_a_switchover(self, token, after_save=lambda: None):
@@ -518,13 +518,11 @@ class Site(NetworkCluster):
         after_save()
         primary = self.switch_over()
         started = primary.sql("SELECT pg_postmaster_start_time()")
-        assert "service/patroni/leader" in self.app.run(
-            "proconsul snapshot restore -dry-run backup.snap", token
-        )
+        assert "keeps its current keys" in self.app.run(guide("backup", "dry-run"), token)
         primary.run(guide("backup", "pause"))
-        for host in self.of("db"):
-            host.run("systemctl stop patroni")
-        self.restore(primary, token)
+        self.app.run(guide("backup", "restore"), token)
+        primary.run(guide("backup", "resume"))
+        self.wait_primary(primary)
         assert primary.sql("SELECT pg_postmaster_start_time()") == started
 
     def lose_servers(self, servers):
@@ -545,6 +543,7 @@ class Site(NetworkCluster):
         """Rebuilds the cluster from a backup that names the former primary."""
         self.app.run(guide("backup", "save"), self.management)
         self.switch_over()
+        member = self.app.run("proconsul kv get service/patroni/leader", self.management).strip()
         servers = self.of("server")
         primary = self.lose_servers(servers)
         for host in self.of("db"):
@@ -553,5 +552,8 @@ class Site(NetworkCluster):
             start(server)
         shutil.copy(self.app.directory / "backup.snap", servers[0].directory)
         wait_for("a leader", lambda: servers[0].api("/v1/status/leader"), 120)
-        self.restore(primary, token(servers[0]), then, servers[0])
+        secret = token(servers[0])
+        assert "PAUSED" in servers[0].run(guide("recovery", "restore"), secret)
+        then(secret)
+        self.bring_back(primary, member)
         self.wait_servers()

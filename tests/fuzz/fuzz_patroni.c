@@ -5,6 +5,8 @@
 #include <assert.h>
 
 #include "server/base/json.h"
+#include "server/patroni/keys/patroni_json.h"
+#include "server/patroni/keys/patroni_read.h"
 #include "server/patroni/status/patroni_scan.h"
 #include "server/state/command.h"
 
@@ -80,6 +82,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     assert(rc == 0 && status != NULL);
     assert(memcmp(shown.has, counted.has, sizeof(shown.has)) == 0);
     json_decref(status);
+    buffer_clear(&out);
+    patroni_config_pause(&out, input);
+    assert(patroni_json_is_object(buffer_slice(&out)));
+    (void)patroni_key_split(input, &(struct slice){0}, &(struct slice){0});
     buffer_deinit(&out);
     store_write_abort(&txn);
     return 0;

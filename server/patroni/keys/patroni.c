@@ -263,6 +263,27 @@ bool patroni_is_paused(enum feature_level level, struct slice value)
     return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
 }
 
+void patroni_config_pause(struct buffer *out, struct slice config)
+{
+    const struct slice old = patroni_json_get(config, "pause");
+
+    if (!patroni_json_is_object(config) || memchr(config.data, ':', config.size) == NULL) {
+        buffer_append_text(out, "{\"pause\":true}");
+    } else if (old.size > 0 && !slice_equal(old, PATRONI_JSON_UNCLEAR)) {
+        const size_t offset = (size_t)(old.data - config.data);
+
+        buffer_append(out, config.data, offset);
+        buffer_append_text(out, "true");
+        buffer_append_slice(out, text_after(config, offset + old.size));
+    } else {
+        /* If the name occurs twice, Patroni uses the last value. */
+        const char *end = memrchr(config.data, '}', config.size);
+
+        buffer_append(out, config.data, (size_t)(end - config.data));
+        buffer_append_text(out, ",\"pause\":true}");
+    }
+}
+
 enum patroni_sync_mode patroni_sync_mode(struct slice config)
 {
     const struct slice mode = patroni_json_get(config, "synchronous_mode");

@@ -61,6 +61,9 @@ bool patroni_member_is_standby_leader(enum feature_level level, struct slice val
 struct slice patroni_member_address(enum feature_level level, struct slice value);
 /* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */
 bool patroni_is_paused(enum feature_level level, struct slice value);
+/* Appends `config`, the JSON in a "config" key, with "pause" turned on. Sets out->failed if memory
+ * runs out. */
+void patroni_config_pause(struct buffer *out, struct slice config);
 
 enum patroni_sync_mode { PATRONI_SYNC_OFF, PATRONI_SYNC_ON, PATRONI_SYNC_QUORUM };
 /* Returns the synchronous_mode in `config`, the JSON in a cluster's "config" key. */

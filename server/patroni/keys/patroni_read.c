@@ -2,9 +2,50 @@
 
 #include "server/patroni/keys/patroni_read.h"
 
+#include "kv/util/macros.h"
+#include "server/patroni/keys/patroni_json.h"
 #include "session/session.h"
 
 enum { SESSION_KEYS_MAX = 2 }; /* Patroni's session holds its member key and the leader key. */
+
+/* The upper half of a system identifier is the Unix time of initdb. This one is from 2004. */
+#define SYSTEM_ID_MIN (UINT64_C(1) << 62)
+
+bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+{
+    const struct slice suffixes[] = {SLICE_LITERAL("/optime/leader"),
+                                     SLICE_LITERAL("/failsafe"),
+                                     PATRONI_LEADER,
+                                     PATRONI_INITIALIZE,
+                                     PATRONI_CONFIG,
+                                     PATRONI_STATUS,
+                                     PATRONI_SYNC,
+                                     PATRONI_FAILOVER,
+                                     PATRONI_HISTORY};
+    const char *slash = memrchr(key.data, '/', key.size);
+
+    if (slash == NULL) {
+        return false;
+    }
+    *prefix = slice_from(key.data, (size_t)(slash + 1 - key.data));
+    /* A member may be called "sync", but "service/members/sync" is of the cluster "members". */
+    bool found = slice_take_suffix(prefix, PATRONI_MEMBERS) &&
+                 !slice_equal(*prefix, SLICE_LITERAL("service"));
+
+    for (size_t i = 0; !found && i < ARRAY_COUNT(suffixes); i++) {
+        *prefix = key;
+        found = slice_take_suffix(prefix, suffixes[i]);
+    }
+    *suffix = slice_from(key.data + prefix->size, key.size - prefix->size);
+    return found;
+}
+
+bool patroni_initializes(const struct kv_entry *entry, struct slice *prefix)
+{
+    *prefix = entry->key;
+    return prefix->size <= PRIMARY_KEY_BYTES_MAX && slice_take_suffix(prefix, PATRONI_INITIALIZE) &&
+           patroni_json_number(entry->value) >= SYSTEM_ID_MIN;
+}
 
 struct slice patroni_key(struct patroni_key *key, struct slice prefix, struct slice suffix,
                          struct slice name)

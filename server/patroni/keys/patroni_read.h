@@ -14,6 +14,14 @@
 #define PATRONI_STATUS SLICE_LITERAL("/status")
 #define PATRONI_SYNC SLICE_LITERAL("/sync")
 #define PATRONI_FAILOVER SLICE_LITERAL("/failover")
+#define PATRONI_HISTORY SLICE_LITERAL("/history")
+
+/* Returns true if `key` is named like one of Patroni's. It then splits the key into the cluster's
+ * prefix and the rest, which starts with a slash. Both borrow from `key`. */
+bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix);
+/* Returns true if `entry` is an "initialize" key with a system identifier of PostgreSQL, which
+ * identifies a cluster even if no member is running. `*prefix` then borrows from its key. */
+bool patroni_initializes(const struct kv_entry *entry, struct slice *prefix);
 
 struct patroni_key {
     char text[PRIMARY_KEY_BYTES_MAX];

@@ -35,7 +35,7 @@ static void claim_encode(struct buffer *out, const struct claim *claim)
     buffer_put_string(out, journal_cut(claim->address));
 }
 
-static bool claim_decode(struct slice key, struct slice value, struct claim *out)
+bool claim_decode(struct slice key, struct slice value, struct claim *out)
 {
     struct reader name = reader_from(key), it = reader_from(value);
 

@@ -50,6 +50,8 @@ int claim_scan_next(struct primary_scan *scan, struct claim *out);
 /* Returns 0 if the member has a claim in this state, and STORE_ENOTFOUND if it has not. */
 int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
                struct slice member);
+/* Decodes a STORE_CLAIM record, from which `out` borrows. Returns false if it is malformed. */
+bool claim_decode(struct slice key, struct slice value, struct claim *out);
 /* Returns true if a STORE_CLAIM record from a backup is well-formed. */
 bool claim_record_valid(struct slice key, struct slice value);
 

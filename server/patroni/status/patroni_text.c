@@ -82,7 +82,8 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
 {
     if (cluster->health->paused) {
         return "The cluster is paused, so no replica will take over, and PostgreSQL may still be "
-               "running. Start Patroni on the primary before you resume the cluster.";
+               "running. Start Patroni on the primary before you resume the cluster. After a "
+               "rebuild, follow docs/how-to/recovery.md#bring-back-a-patroni-cluster.";
     }
     if (cluster->subject[PATRONI_NO_PRIMARY].size > 0) {
         return "Nobody holds the leader lock, but DNS still names %s. Check whether that member "

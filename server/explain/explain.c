@@ -205,6 +205,30 @@ static int compare_clues(const void *left, const void *right)
                                     : (a->id > b->id) - (a->id < b->id);
 }
 
+/* Returns true if the client of the entry's session is known to run on another host than the
+ * session's node. The end of a session may lack the address, so earlier events are searched too. */
+static bool inquiry_is_remote(const struct inquiry *inquiry, const struct event *event,
+                              const struct journal_entry *entry)
+{
+    struct slice address =
+        entry->cause == JOURNAL_TTL_EXPIRED ? entry->text[JOURNAL_ADDRESS] : SLICE_EMPTY;
+    struct catalog_node node;
+
+    while (address.size == 0 && entry->text[JOURNAL_SESSION].size > 0 && event > inquiry->events) {
+        const struct journal_entry earlier = inquiry_get(inquiry, (--event)->id);
+
+        if (slice_equal(earlier.text[JOURNAL_SESSION], entry->text[JOURNAL_SESSION])) {
+            address = earlier.text[JOURNAL_ADDRESS];
+        }
+    }
+    if (address.size == 0 || slice_equal(address, SLICE_LITERAL("127.0.0.1")) ||
+        slice_equal(address, SLICE_LITERAL("::1"))) {
+        return false;
+    }
+    return catalog_node_get(inquiry->txn, entry->text[JOURNAL_NODE], &node) != STORE_OK ||
+           !slice_equal(node.address, address);
+}
+
 /* Finds the journal entries that may explain found->entry, such as an outage of its node or a
  * leader election, and stores them and the conclusion in `found`. */
 static void inquiry_match(struct inquiry *inquiry, const struct event *event,
@@ -244,6 +268,11 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
     }
     found->election = inquiry_get(inquiry, election);
     found->missed = inquiry_get(inquiry, missed);
+    found->remote =
+        found->findings.blame == BLAME_SERVER && inquiry_is_remote(inquiry, event, entry);
+    /* The winner had not seen a leader since its start, although the cluster is not new. */
+    found->restarted =
+        found->election.since_ms == 0 && found->election.time_ms > inquiry->begins_ms + SLACK_MS;
     found->sees_node =
         caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY);
 }

@@ -68,6 +68,8 @@ struct explain_case {
     struct journal_entry election; /* the entry of a leader election shortly before `entry` */
     /* A server's report about a period without a leader that ended at about the time of `entry`. */
     struct journal_entry missed;
+    bool remote;    /* The session's client is known to run on another host than its node. */
+    bool restarted; /* `election` ended a period in which the servers were not running. */
     bool sees_node; /* The caller may read the node, so no related entry was hidden by ACLs. */
 };
 

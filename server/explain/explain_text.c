@@ -154,6 +154,10 @@ static const struct diagnosis outage = {
     "Find out why several servers were unavailable at the same time. Locks do not expire while "
     "quorum is lost, but Patroni demotes the primary after retry_timeout unless failsafe_mode is "
     "on."};
+static const struct diagnosis site_down = {
+    "site-down", "the servers had been down, and have restarted",
+    "Look for a cause that affected the whole site, such as a power failure. The journal has no "
+    "entries for that time, so check the hosts' own logs."};
 
 /* --- expanding templates --- */
 
@@ -246,6 +250,11 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
         (entry->since_ms == 0 || is_outage(entry))) {
         return &outage;
     }
+    /* A session that was renewed after the restart has expired for another reason. */
+    if (found->restarted && entry->since_ms == 0 &&
+        (entry->kind == JOURNAL_LEADER_ELECTED || entry->cause == JOURNAL_TTL_EXPIRED)) {
+        return &site_down;
+    }
     if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
         return &omitted;
     }
@@ -273,7 +282,7 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     case BLAME_HOST:
         return &unreachable;
     case BLAME_SERVER:
-        return entry->kind == JOURNAL_MEMBER_FAILED ? &unreachable : &server_gone;
+        return found->remote ? &server_gone : &unreachable;
     case BLAME_LOSS:
         return &lossy;
     case BLAME_UNKNOWN:
@@ -406,6 +415,10 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_line(out, found, entry,
                  "The request came from {Address}[, through agent {Agent}][, with token "
                  "{Accessor}][ ({Token})].");
+    }
+    if (found->restarted &&
+        (entry->kind == JOURNAL_LOCK_LOST || entry->kind == JOURNAL_LOCK_RELEASED)) {
+        put_line(out, found, &found->election, "The servers came back from an outage[ {When}].");
     }
     if (diagnosis == &flapping) {
         json_next(out);

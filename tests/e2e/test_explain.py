@@ -254,7 +254,7 @@ def test_host_agent_and_server_outages_are_explained(site):
     site.cut(cut.server)
     paused.signal(signal.SIGSTOP)
     served.server.kill()
-    assert "could not reach it" in explained(site, "server-gone", served.key)
+    assert "could not reach it" in explained(site, "host-unreachable", served.key)
     served.server.start()
     words = explained(site, "host-unreachable", cut.key)
     # The second text appears if the killed server-5 was the leader.

@@ -10,6 +10,20 @@ groups:
         annotations:
           summary: "Prometheus cannot reach {{ $labels.instance }}."
           page: docs/how-to/troubleshooting.md#the-agent-does-not-start-or-exits
+      - alert: ProconsulAllServersDown
+        expr: absent(consul_raft_term{job="proconsul"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot reach any server. If they are down, Patroni has demoted its primaries."
+          page: docs/how-to/recovery.md#recover-from-the-loss-of-servers
+      - alert: ProconsulNoLeaderMetrics
+        expr: absent(consul_patroni_clusters{job="proconsul"}) and on (job) consul_raft_term
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server reports the leader's metrics, so the alerts for Patroni cannot fire. There is no leader, or Prometheus does not reach it."
+          page: docs/how-to/troubleshooting.md#the-cluster-has-no-leader
       - alert: ProconsulNoLeader
         expr: increase(consul_raft_time_without_leader[1m]) > 5000
         labels: {severity: critical}
@@ -49,7 +63,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} Patroni clusters have no replica left. The web UI shows which ones."
+          summary: "{{ $value }} Patroni clusters have no replica that could take over. The web UI shows which ones."
           page: docs/reference/patroni-status.md#replicas
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1
@@ -66,10 +80,10 @@ groups:
           summary: "A server is unreachable or has fallen behind. /v1/operator/autopilot/health shows which one."
           page: docs/how-to/servers.md#check-the-cluster
       - alert: ProconsulElections
-        expr: max by (job) (changes(consul_raft_term[15m])) > 3
+        expr: sum by (job) (increase(consul_raft_unplanned_elections[15m])) > 3.5
         labels: {severity: warning}
         annotations:
-          summary: "There were more than three elections in 15 minutes. Check the servers' disks and network."
+          summary: "There were more than three unplanned elections in 15 minutes. Check the servers' disks and network."
           page: docs/how-to/troubleshooting.md#the-leader-changes-often-or-writes-are-slow
       - alert: ProconsulMemberFailed
         expr: max by (job) (consul_members_failed) > 0

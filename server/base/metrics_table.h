@@ -183,6 +183,8 @@ METRIC(RAFT_TIME_WITHOUT_LEADER, COUNTER, "raft.time_without_leader", "",
        "Milliseconds during which this server knew of no leader")
 METRIC(RAFT_HEARTBEAT_TIMEOUT, COUNTER, "raft.transition.heartbeat_timeout", "",
        "Times that this server timed out waiting for the leader's heartbeat")
+METRIC(RAFT_UNPLANNED_ELECTIONS, COUNTER, "raft.unplanned_elections", "",
+       "Times that this server became the leader without a handover")
 METRIC(RAFT_VERIFY_LEADER, COUNTER, "raft.verify_leader", "",
        "Times that this server confirmed its leadership with a quorum for consistent reads")
 METRIC(RPC_CONSISTENT_READ, SAMPLE, "rpc.consistentRead", "",

@@ -257,6 +257,9 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
         buffer_deinit(&journal->heard);
     }
     if (leader == replica->id) {
+        if (journal->cause != JOURNAL_HANDED_OVER) {
+            metrics_count(replica->options.metrics, METRIC_RAFT_UNPLANNED_ELECTIONS, 1);
+        }
         note.kind = JOURNAL_LEADER_ELECTED;
         if (journal->former != 0 && journal->former != leader) {
             note.cause = journal->cause;

@@ -130,15 +130,27 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         disk.fill(80 * 1024)  # The alert fires below an eighth of this volume.
         fire("DiskFilling")
         disk.clear()
-        fire(
-            "Elections",
-            lambda: cluster.wait_leader().request("POST", "/v1/operator/raft/transfer-leader"),
-        )
+
+        def hand_over():
+            cluster.wait_leader().request("POST", "/v1/operator/raft/transfer-leader")
+            return send_query("changes(consul_raft_term[15m]) > 5")
+
+        def freeze_leader():
+            leader = cluster.wait_leader()
+            leader.pause()
+            other = two if leader is one else one
+            wait_for(
+                "an election", lambda: other.leader() not in ("", leader.address + ":8300"), 60
+            )
+            leader.resume()
+
+        wait_for("several handovers", hand_over, 120)
+        assert "Elections" not in firing()
+        fire("Elections", freeze_leader)
         three.kill()
         fire("Down NoServerToSpare ServerUnhealthy MemberFailed")
         two.kill()
-        fire("NoLeader StaleDNS")
-        assert not left
+        fire("NoLeader NoLeaderMetrics StaleDNS")
         line = wait_for(
             "the log message about the lost quorum",
             lambda: re.search(
@@ -151,13 +163,18 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         assert two.name in line[1] and three.name in line[1]
         assert "## " + line[3].replace("-", " ") in pathlib.Path(ROOT, line[2]).read_text().lower()
 
-        two.start()
-        three.start()
+        one.kill()
+        fire("AllServersDown")
+        assert not left
+
+        cluster.start()
         wait_for(
             "the alerts to clear",
             lambda: not firing()
             & {
                 "Down",
+                "AllServersDown",
+                "NoLeaderMetrics",
                 "NoServerToSpare",
                 "ServerUnhealthy",
                 "MemberFailed",

@@ -45,7 +45,7 @@ struct audit {
     /* A full round asks all hosts, and only its findings may wait to be confirmed. The first round
      * is full. So is the first one in which this server is current. */
     bool full, was_current;
-    uint64_t full_ms;              /* when the last full round ended */
+    uint64_t full_ms;              /* when the last full round began */
     struct audit_findings pending; /* findings that have not lasted long enough yet */
     struct result running;
 
@@ -77,6 +77,7 @@ static void round_deinit(struct audit_round *round)
     buffer_deinit(&round->clusters);
     buffer_deinit(&round->next_check);
     json_decref(round->roles);
+    json_decref(round->switching);
     json_decref(round->names);
     *round = (struct audit_round){0};
 }
@@ -121,7 +122,7 @@ static void round_ask_hosts(struct audit *audit)
 /* Returns for how long a finding must last in this audit. */
 static uint64_t finding_settle_ms(const struct audit *audit, const char *id, const json_t *finding)
 {
-    const uint64_t usual_ms = audit_settle_ms(finding);
+    const uint64_t usual_ms = audit_settle_ms(finding, audit->round.switching);
     const uint64_t settle_ms =
         usual_ms < audit->running.settle_ms ? usual_ms : audit->running.settle_ms;
     const bool known = audit_age_ms(audit, settle_ms) < MEMORY_MS &&
@@ -141,7 +142,7 @@ static void round_conclude(struct audit *audit)
 
     if (audit->full) {
         audit_hosts_compare(round);
-        audit->full_ms = now_ms;
+        audit->full_ms = audit->round_ms;
         audit->running.host_count = round->report_count;
         audit->running.cluster_count = round->cluster_count;
     }
@@ -258,7 +259,11 @@ static uint64_t audit_step(struct audit *audit)
         round_conclude(audit);
         if (json_object_size(audit->pending.map) > 0) {
             audit->phase = PHASE_PAUSE;
-            return ROUND_PAUSE_MS;
+            if (!audit->full || audit->running.settle_ms < AUDIT_BRIEF_MS) {
+                return ROUND_PAUSE_MS;
+            }
+            /* An earlier round could confirm nothing, and a slow host would delay the next one. */
+            return duration_until_ms(audit->full_ms + AUDIT_BRIEF_MS, now_ms);
         }
         audit_finish(audit);
         break;

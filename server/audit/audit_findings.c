@@ -10,8 +10,6 @@
 #include "server/base/json.h"
 
 enum {
-    /* An election or a reconnection is over after this time. */
-    BRIEF_MS = 3000,
     NODES_NAMED_MAX = 5, /* A summary names this many nodes, and counts the rest. */
     NEEDS_REPORTED_MAX = 4,
 };
@@ -24,8 +22,8 @@ enum {
     PUBLIC = 1 << 1,     /* It names only servers, so operator:read is enough to see it. */
     REPORTED = 1 << 2,   /* A host finds it, and sends it in its report. */
     ASKED = 1 << 3,      /* The server finds it while it serves a host's requests. */
-    BRIEF = 1 << 4,      /* It must last for BRIEF_MS. */
-    SWITCHOVER = 1 << 5, /* It must last for AUDIT_SETTLE_MS. */
+    BRIEF = 1 << 4,      /* It must last for AUDIT_BRIEF_MS. */
+    SWITCHOVER = 1 << 5, /* Like BRIEF, but during a switchover for AUDIT_SETTLE_MS. */
     LEADERLESS = 1 << 6, /* Every host has it while there is no leader. */
     VARYING = 1 << 7,    /* Its detail changes while the problem lasts. */
 };
@@ -41,11 +39,16 @@ static const struct kind {
                           "No cluster has formed yet.",
                           "Start the number of servers set in bootstrap_expect, and check their "
                           "retry_join."},
-    [AUDIT_NO_LEADER] = {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF,
-                         "The cluster has no leader.",
-                         "All writes fail, and Patroni will demote its primaries. Make sure that "
-                         "more than half of the servers are running and can reach each other."},
+    [AUDIT_NO_LEADER] =
+        {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The cluster has no leader.",
+         "All writes fail, and Patroni will demote its primaries. Make sure that "
+         "more than half of the servers are running and can reach each other. If they are "
+         "permanently lost, follow docs/how-to/recovery.md#recover-from-a-lost-majority."},
     [AUDIT_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
+    [AUDIT_ADDRESS_CHANGED] =
+        {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of %s.",
+         "The other members cannot reach that host. Correct its bind_addr and advertise_addr "
+         "unless they are templates, and restart its agent."},
     [AUDIT_SERVER_DOWN] = {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
                            "Start the server or fix its network. If it is permanently lost, remove "
                            "it with proconsul force-leave."},
@@ -98,11 +101,9 @@ static const struct kind {
                                       "Datacenter %s is unreachable.",
                                       "Check its servers and the WAN link. If it is permanently "
                                       "lost, remove its servers with proconsul force-leave -wan."},
-    [AUDIT_MEMBER_FAILED] =
-        {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
-         "Start the agent or fix its network. Restart it if the host's address is no longer the "
-         "one in proconsul members. If the host is permanently lost, "
-         "remove it with proconsul force-leave."},
+    [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
+                             "Start the agent or fix its network. If the host is permanently lost, "
+                             "remove it with proconsul force-leave."},
     [AUDIT_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on %n did not report.",
                            "Check that the agent is running and is not overloaded, and that UDP on "
                            "the gossip port is open between it and %s."},
@@ -129,6 +130,9 @@ static const struct kind {
                              "The clock of %n differs from that of %s.",
                              "Certificates, tokens that expire and the journal depend on the time. "
                              "Check NTP on these hosts."},
+    [AUDIT_RELOAD_FAILED] = {"reload-failed", WARNING, REPORTED, "The last reload on %n failed.",
+                             "The agent uses its previous configuration, and may not start again. "
+                             "Run proconsul reload on that host to see the error, and correct it."},
     [AUDIT_RESTART_PENDING] = {"restart-pending", WARNING, REPORTED,
                                "The configuration of %n has changes that need a restart.",
                                "Restart the agents one at a time, or undo the changes of%s."},
@@ -196,11 +200,11 @@ static const struct kind {
                               "Patroni cluster %c has a ttl below loop_wait + 2 * retry_timeout.",
                               "The lock can expire while the primary is still running. Raise ttl "
                               "to at least %s with patronictl edit-config."},
-    [AUDIT_PATRONI_NO_CANDIDATE] = {"patroni-no-candidate", WARNING, SWITCHOVER,
-                                    "Patroni cluster %c has no replica that may take over.",
-                                    "Each running replica has the tag nofailover or a "
-                                    "failover_priority of 0. Start another replica, or remove the "
-                                    "tag from one."},
+    [AUDIT_PATRONI_DENIED] =
+        {"patroni-denied", WARNING, REPORTED,
+         "Requests that Patroni sends to the agent on %s are denied.",
+         "That member cannot hold the lock or register its service. Correct consul.token in "
+         "Patroni, or the token's policy. The log of %n names the missing permission."},
     [AUDIT_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
                               "Patroni does not fail over until you run patronictl resume."},
     [AUDIT_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
@@ -304,15 +308,16 @@ void audit_findings_deinit(struct audit_findings *findings)
     *findings = (struct audit_findings){0};
 }
 
-uint64_t audit_settle_ms(const json_t *finding)
+uint64_t audit_settle_ms(const json_t *finding, const json_t *switching)
 {
     const unsigned flags = kind_of(finding)->flags;
 
-    /* A switchover does not make a cluster unprotected, but the start of a member briefly does. */
-    if ((flags & BRIEF) || problem_text(finding, "Reason").size > 0) {
-        return BRIEF_MS;
+    if ((flags & SWITCHOVER) &&
+        (json_object_get(switching, json_get_text(finding, "LeaderKey")) != NULL ||
+         json_object_get(switching, json_get_text(finding, "Node")) != NULL)) {
+        return AUDIT_SETTLE_MS;
     }
-    return flags & SWITCHOVER ? AUDIT_SETTLE_MS : 0;
+    return flags & (BRIEF | SWITCHOVER) ? AUDIT_BRIEF_MS : 0;
 }
 
 const char *audit_reporter(const json_t *finding)

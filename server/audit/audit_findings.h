@@ -15,8 +15,9 @@
 enum {
     AUDIT_FINDINGS_MAX = 8192,    /* A set ignores further findings, and records that it did. */
     AUDIT_DETAIL_BYTES_MAX = 600, /* A longer detail is truncated. */
-    /* A problem that a switchover also causes is reported only if it lasts this long. The alerts
-     * for Patroni clusters wait for the same time. */
+    AUDIT_BRIEF_MS = 3000,        /* An election or a reconnection is over after this time. */
+    /* During a switchover, the problems that it causes are reported only if they last this long.
+     * The alerts for Patroni clusters wait for the same time. */
     AUDIT_SETTLE_MS = 30 * 1000,
 };
 
@@ -25,6 +26,7 @@ enum audit_kind {
     AUDIT_NO_CLUSTER,
     AUDIT_NO_LEADER,
     AUDIT_PATRONI_STATUS, /* one of the problems that patroni_evaluate reports */
+    AUDIT_ADDRESS_CHANGED,
     AUDIT_SERVER_DOWN,
     AUDIT_SERVER_LINK,
     AUDIT_NO_TOLERANCE,
@@ -48,6 +50,7 @@ enum audit_kind {
     AUDIT_HOST_STARVED,
     AUDIT_HOST_FILE,
     AUDIT_CLOCK_DIFFERS,
+    AUDIT_RELOAD_FAILED,
     AUDIT_RESTART_PENDING,
     AUDIT_CERTIFICATE_INVALID,
     AUDIT_CERTIFICATE_EXPIRING,
@@ -67,7 +70,7 @@ enum audit_kind {
     AUDIT_DNS_TTL,
     AUDIT_PATRONI_SERF_HEALTH,
     AUDIT_PATRONI_TIMING,
-    AUDIT_PATRONI_NO_CANDIDATE,
+    AUDIT_PATRONI_DENIED,
     AUDIT_PATRONI_PAUSED,
     AUDIT_EARLY_NOT_ARMED,
     AUDIT_EARLY_ARMED,
@@ -107,8 +110,9 @@ void audit_need(json_t *needs, enum caller_resource resource, struct slice name)
 /* Frees the findings and leaves the set empty. */
 void audit_findings_deinit(struct audit_findings *findings);
 
-/* Returns for how many milliseconds the finding must last before it is reported. */
-uint64_t audit_settle_ms(const json_t *finding);
+/* Returns for how many milliseconds the finding must last before it is reported. The object
+ * `switching`, which may be NULL, has the leader keys and nodes that are in a switchover. */
+uint64_t audit_settle_ms(const json_t *finding, const json_t *switching);
 /* Returns the node whose report is needed to see the finding again, or NULL. The string is borrowed
  * from the finding. */
 const char *audit_reporter(const json_t *finding);

@@ -20,8 +20,8 @@ enum {
     CALLS_AT_FIRST = 16,
     CALLS_PER_STEP = 2,
     CALL_REPEAT_MS = 500,
-    SILENCE_MS = 10 * 1000, /* A host has this long for its first request. */
-    REPORT_MS = 15 * 1000,  /* It then has this long to send its report. */
+    SILENCE_MS = 3 * 1000, /* A host has this long for its first request. */
+    REPORT_MS = 15 * 1000, /* It then has this long to send its report. */
     CLOCK_TOLERANCE_MS = 2000,
     HOST_FINDINGS_MAX = 32, /* Further findings in a report are ignored. */
     SETTINGS_MAX = 128,     /* A report with more settings is refused. */

@@ -39,6 +39,7 @@ struct audit_round {
     size_t clusters_at;     /* the offset of the next one */
     size_t cluster_count;
     json_t *roles; /* has the members "primary NODE" and "replica NODE" for all Patroni members */
+    json_t *switching; /* has the leader keys and the nodes of the clusters in a switchover */
     /* Maps the DNS name of each healthy primary to its Node, Service and Answer. */
     json_t *names;
     void *next_name; /* the iterator of `names` at the first one without an answer */

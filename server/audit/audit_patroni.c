@@ -8,6 +8,7 @@
 #include "dns/dns.h"
 #include "server/audit/audit_internal.h"
 #include "server/base/json.h"
+#include "server/base/wall.h"
 #include "server/config/config.h"
 #include "server/patroni/keys/patroni_json.h"
 #include "server/patroni/keys/patroni_read.h"
@@ -17,6 +18,7 @@
 enum {
     STEP_CLUSTERS = 16,
     STEP_NAMES = 128,
+    JOURNAL_ENTRIES_MAX = 4096,
     VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
     MEMBERS_MAX = 64,            /* The settings of further members are not checked. */
     /* Patroni's defaults (patroni/config.py), in seconds. */
@@ -88,19 +90,6 @@ static void cluster_check_early_failover(const struct cluster *cluster)
     }
 }
 
-/* Returns false if the tags in a member key exclude that member from a failover. */
-static bool member_may_lead(const struct kv_entry *entry)
-{
-    const struct slice tags = patroni_json_get(entry_json(entry), "tags");
-    const struct slice nofailover = patroni_json_get(tags, "nofailover");
-    const struct slice priority = patroni_json_get(tags, "failover_priority");
-
-    if (nofailover.size > 0) {
-        return !patroni_json_is(nofailover, PATRONI_JSON_YES);
-    }
-    return priority.size == 0 || patroni_json_number(priority) > 0;
-}
-
 static void cluster_note_role(const struct cluster *cluster, bool leads, const json_t *member)
 {
     char role[AUDIT_DETAIL_BYTES_MAX];
@@ -110,12 +99,47 @@ static void cluster_note_role(const struct cluster *cluster, bool leads, const j
     (void)json_object_set_nocheck(cluster->round->roles, role, json_null());
 }
 
+/* Adds the clusters whose lock a switchover has recently released to round->switching. */
+static void round_find_switchovers(struct audit_round *round, struct store_txn *txn)
+{
+    struct journal_scan scan;
+    struct journal_entry entry;
+    char key[JOURNAL_TEXT_BYTES_MAX + 1];
+
+    round->switching = json_object();
+    if (journal_scan_begin(&scan, txn, 0, wall_now_ms() - AUDIT_SETTLE_MS) != STORE_OK) {
+        return;
+    }
+    for (int i = 0; i < JOURNAL_ENTRIES_MAX && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
+        if (entry.cause == JOURNAL_SWITCHOVER &&
+            slice_copy_text(entry.text[JOURNAL_KEY], key, sizeof(key))) {
+            (void)json_object_set_nocheck(round->switching, key, json_null());
+        }
+    }
+    store_scan_end(&scan.scan);
+}
+
+/* Returns true if a switchover is in progress, and then adds the cluster to round->switching. */
+static bool cluster_is_switching(const struct cluster *cluster)
+{
+    json_t *switching = cluster->round->switching;
+    struct kv_entry entry;
+
+    if (patroni_get(cluster->txn, cluster->prefix, PATRONI_FAILOVER, SLICE_EMPTY, &entry) ==
+            STORE_OK &&
+        patroni_json_get(entry_json(&entry), "leader").size > 0 &&
+        patroni_json_get(entry_json(&entry), "scheduled_at").size == 0) {
+        (void)json_object_set_nocheck(switching, cluster->subject.leader_key, json_null());
+    }
+    return json_object_get(switching, cluster->subject.leader_key) != NULL;
+}
+
 static void cluster_check_members(const struct cluster *cluster)
 {
     struct audit_findings *findings = &cluster->round->findings;
     const json_t *members = json_object_get(cluster->status, "Members");
     struct buffer fragile = {0}; /* the members whose session depends on serfHealth */
-    size_t replicas = 0, candidates = 0;
+    const bool switching = cluster_is_switching(cluster);
 
     for (size_t i = 0; i < json_array_size(members) && i < MEMBERS_MAX; i++) {
         const json_t *member = json_array_get(members, i);
@@ -124,6 +148,10 @@ static void cluster_check_members(const struct cluster *cluster)
         struct kv_entry entry;
         struct session session;
 
+        if (switching) {
+            (void)json_object_set_nocheck(cluster->round->switching, json_get_text(member, "Node"),
+                                          json_null());
+        }
         cluster_note_role(cluster, leads, member);
         cluster_need_key(cluster, PATRONI_MEMBERS, name);
         if (patroni_get(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) != STORE_OK ||
@@ -134,17 +162,10 @@ static void cluster_check_members(const struct cluster *cluster)
             buffer_append_text(&fragile, fragile.size > 0 ? ", " : "");
             buffer_append_slice(&fragile, name);
         }
-        if (!leads && patroni_member_replicates(FEATURE_LEVEL_MAX, entry.value)) {
-            replicas++;
-            candidates += candidates == 0 && member_may_lead(&entry);
-        }
     }
     if (fragile.size > 0) {
         audit_add(findings, AUDIT_PATRONI_SERF_HEALTH, cluster->subject, "%.*s", (int)fragile.size,
                   fragile.data);
-    }
-    if (replicas > 0 && candidates == 0) {
-        audit_add(findings, AUDIT_PATRONI_NO_CANDIDATE, cluster->subject, "%s", "");
     }
     buffer_deinit(&fragile);
 }
@@ -283,6 +304,9 @@ static int clusters_check(struct audit_round *round)
 
     if (rc != STORE_OK) {
         return rc;
+    }
+    if (round->switching == NULL) {
+        round_find_switchovers(round, &txn);
     }
     for (int i = 0; i < STEP_CLUSTERS && reader.at < reader.end; i++) {
         const struct slice json = reader_string(&reader);

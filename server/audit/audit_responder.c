@@ -22,8 +22,8 @@
 
 enum {
     SESSIONS_MAX = 16,
-    /* This exceeds the timeout of one attempt, so that the report can say why it failed. */
-    CONNECT_MS = 7000,
+    /* The report of a failure must arrive before the server gives up on this host. */
+    CONNECT_MS = 1700,
     CALL_MS = 8000,
     NAMES_BYTES_MAX = 2 * 1024 * 1024, /* maximum size of the list of the primaries' names */
     STEP_NAMES = 128,

@@ -2,7 +2,6 @@
 
 #include <inttypes.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
@@ -98,7 +97,8 @@ static void print_audit(const json_t *audit)
 
 static int doctor_fail(const struct cli_call *call, int status, const char *reason)
 {
-    const char *advice = "Check that the agent is running and can reach a server.";
+    const char *advice = "Check that the agent is running and can reach a server. If the servers "
+                         "are lost, see docs/how-to/recovery.md.";
 
     if (status == 404) {
         reason = "the agent or server that responded runs Consul";
@@ -128,9 +128,6 @@ int cli_doctor(const struct cli_call *call)
     if (cli_option(call, "settle") != NULL) {
         (void)snprintf(path + strlen(path), sizeof(path) - strlen(path), "&settle=%" PRId64 "ns",
                        cli_option_duration(call, "settle", 0));
-    }
-    if (isatty(STDERR_FILENO)) {
-        (void)fprintf(stderr, "Auditing the site. Confirming a problem takes up to 30 s.\n");
     }
     json_t *audit = cli_fetch_next(call, path, DOCTOR_TIMEOUT_S, &response, &err);
     json_t *findings = json_object_get(audit, "Findings");

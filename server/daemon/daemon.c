@@ -296,6 +296,7 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
     struct errmsg cause;
 
     log_write(LOG_INFO, "agent", "Reloading configuration...");
+    daemon->reload_failed = true;
     if (config_reload(daemon->config, &config, err) != 0) {
         log_write(LOG_ERROR, "agent", "Reload failed, keeping the previous configuration: %s",
                   err->text);
@@ -314,6 +315,7 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
         config_free(config);
         return -1;
     }
+    daemon->reload_failed = false;
     log_level_set(config->reloadable.log_level);
     daemon_security_reload(daemon, config, &certificates);
     daemon->role->reload(daemon->context, config);

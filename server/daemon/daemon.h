@@ -139,6 +139,7 @@ struct daemon {
     struct daemon_loss loss;
     struct audit_responder responder; /* Its loop is NULL unless it is running. */
     struct buffer unapplied;          /* the keys whose change at the last reload needs a restart */
+    bool reload_failed;
     struct http_tls https;
     struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */

@@ -120,6 +120,41 @@ static void inspect_machine(const struct daemon *daemon, struct audit_findings *
     }
 }
 
+/* Adds a finding whose detail names another node. */
+static void add_about(struct audit_findings *findings, enum audit_kind kind, const char *node,
+                      const char *more)
+{
+    const struct audit_subject subject = {.needs = json_array()};
+
+    audit_need(subject.needs, RESOURCE_NODE, slice_from_text(node));
+    audit_add(findings, kind, subject, "%s%s", node, more);
+    json_decref(subject.needs);
+}
+
+/* A host whose address has changed receives no call for a report, but it still connects to a
+ * server. A live member is exempt, because its host may have several addresses. */
+static void inspect_clients(const struct daemon *daemon, struct audit_findings *findings)
+{
+    const char *denied = http_server_denied_patroni(daemon->http);
+    char ip[INET6_ADDRSTRLEN], text[AUDIT_DETAIL_BYTES_MAX];
+    struct sockaddr_storage from;
+
+    if (denied != NULL) {
+        add_about(findings, AUDIT_PATRONI_DENIED, denied, "");
+    }
+    for (size_t i = 0; i < membership_count(daemon->membership); i++) {
+        const struct member *member = membership_at(daemon->membership, i);
+
+        if (member->status == MEMBER_FAILED &&
+            http_server_agent_address(daemon->http, member->name, &from) &&
+            uv_ip_name((struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
+            strcmp(ip, member->address) != 0) {
+            (void)snprintf(text, sizeof(text), " has changed from %s to %s", member->address, ip);
+            add_about(findings, AUDIT_ADDRESS_CHANGED, member->name, text);
+        }
+    }
+}
+
 /* The most important findings come first, because a short report omits the last ones. */
 static void audit_inspect(void *context, struct audit_findings *findings)
 {
@@ -133,6 +168,13 @@ static void audit_inspect(void *context, struct audit_findings *findings)
     }
     if (daemon->agent != NULL) {
         inspect_registrations(daemon->agent, findings);
+    }
+    /* The error is not reported, because it can quote a secret from the configuration. */
+    if (daemon->reload_failed) {
+        audit_add(findings, AUDIT_RELOAD_FAILED, host, "%s", "");
+    }
+    if (daemon->http != NULL) {
+        inspect_clients(daemon, findings);
     }
     if (daemon->unapplied.size > 0) {
         audit_add(findings, AUDIT_RESTART_PENDING, host, "%.*s", (int)daemon->unapplied.size,

@@ -260,6 +260,14 @@ void http_server_take(struct http_server *http, struct stream *stream,
  * list and an empty list. */
 bool http_is_call(const struct http_request *request);
 
+/* Gets the source address of the newest connection from the agent `node`. Returns false if that
+ * agent is not connected. */
+bool http_server_agent_address(const struct http_server *http, const char *node,
+                               struct sockaddr_storage *out);
+/* If a request of Patroni has got status 403 in the last 30 seconds, returns the node to which the
+ * last such request was sent, and otherwise NULL. The string is valid until the next response. */
+const char *http_server_denied_patroni(const struct http_server *http);
+
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
  * this agent's own HTTP port. The string is valid until the response is sent. */
 const char *http_agent_node(const struct http_request *request);

@@ -397,6 +397,20 @@ static void agent_new(struct http_server *http, struct stream *stream,
     }
 }
 
+bool http_server_agent_address(const struct http_server *http, const char *node,
+                               struct sockaddr_storage *out)
+{
+    const struct http_agent *agent;
+
+    LIST_FOREACH(agent, &http->agents, entry)
+    {
+        if (!agent->remote && strcmp(agent->node, node) == 0) {
+            return stream_peer(mux_conn_socket(agent->mux_conn), out) == 0;
+        }
+    }
+    return false;
+}
+
 void http_server_take(struct http_server *http, struct stream *stream,
                       const struct http_adapter *adapter, void *context)
 {

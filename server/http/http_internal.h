@@ -467,6 +467,8 @@ struct http_server {
     uint64_t tokens_seed;        /* Hash seed for the token cache. */
     struct caller_denial denial; /* The last denied permission of any request. */
     struct rate_bucket failures; /* Limits the rate at which failed requests are logged. */
+    char denied_node[256];       /* See http_server_denied_patroni. */
+    uint64_t denied_until_ms;
 
     /* State for serving the client agents that connect to the server port (http_agents.c). */
     bool serves_agents;

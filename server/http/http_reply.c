@@ -273,6 +273,23 @@ static bool reply_cut_values(const struct http_request *request, struct slice *e
     return any;
 }
 
+static void reply_note_denial(const struct http_request *request)
+{
+    enum { REMEMBERED_MS = 30 * 1000 }; /* Three times Patroni's default loop_wait. */
+    struct http_server *http = request->conn->http;
+
+    if (slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL("Patroni/")) &&
+        slice_copy_text(http_evidence(request).text[JOURNAL_AGENT], http->denied_node,
+                        sizeof(http->denied_node))) {
+        http->denied_until_ms = uv_now(http->options.loop) + REMEMBERED_MS;
+    }
+}
+
+const char *http_server_denied_patroni(const struct http_server *http)
+{
+    return uv_now(http->options.loop) < http->denied_until_ms ? http->denied_node : NULL;
+}
+
 /* Logs a failed request. To keep secrets out of the log, it omits the query, the end of a path
  * under /v1/acl/, and any error details that might quote a token, a key or a query parameter. */
 static void reply_log_failure(const struct http_request *request, int status, struct slice error)
@@ -289,6 +306,9 @@ static void reply_log_failure(const struct http_request *request, int status, st
     const char *agent = http_agent_node(request);
     size_t url_size = acl ? strlen("/v1/acl/") : request->path.size, error_size = 0;
 
+    if (status == 403) {
+        reply_note_denial(request);
+    }
     if (!rate_take(&request->conn->http->failures, &lines, uv_hrtime())) {
         return;
     }

@@ -96,7 +96,10 @@ def test_every_finding_is_documented_and_caused_by_a_test():
         )
     )
     tests = "".join(path.read_text() for path in pathlib.Path(ROOT, "tests").glob("*/test_*.py"))
-    assert codes - set(" ".join(re.findall(r'finds\(\s*[^"\n]*\s*"([a-z -]+)"', tests)).split()) == set()
+    assert (
+        codes - set(" ".join(re.findall(r'finds\(\s*[^"\n]*\s*"([a-z -]+)"', tests)).split())
+        == set()
+    )
 
 
 def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
@@ -259,7 +262,7 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
         "session/create", Name="pg-pg3", Node=third.node, Behavior="delete", LockDelay="0s"
     )["ID"]
     third.report("replica", "stopped")
-    found = finds(server, "patroni-timing patroni-paused patroni-no-candidate patroni-serf-health")
+    found = finds(server, "patroni-timing patroni-paused patroni-no-replica patroni-serf-health")
     assert (
         "at least 30 " in found["patroni-timing"]["Advice"]
         and " on pg3." in found["patroni-serf-health"]["Advice"]
@@ -302,6 +305,7 @@ def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
         return server.log().count("client agent disconnected: node=" + server.name)
 
     with reloaded(server, log_level="debug"), concurrent.futures.ThreadPoolExecutor() as pool:
+        old.write("kv/service/shop/failover", leader=old.name)
         old.report("primary", "stopping")
         old.register("primary", "connection refused")
         before = rounds()

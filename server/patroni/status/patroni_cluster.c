@@ -14,12 +14,18 @@ enum {
     /* Parsing takes most of the time, so a value counts as one record for this many bytes. */
     PARSED_BYTES_PER_RECORD = 128,
     SEARCHED_BYTES_PER_RECORD = 1024,
+    DEFAULT_LAG_BYTES_MAX = 1024 * 1024, /* Patroni's default for maximum_lag_on_failover */
+    /* The WAL that a primary is assumed to write at most between two reports of a replica. */
+    UNREPORTED_BYTES = 16 * 1024 * 1024,
 };
 
 /* What the keys "config", "sync" and "status" say about replication. */
 struct replication {
-    json_t *standbys;  /* The string "sync_standby" if synchronous_mode is on, or NULL. */
-    uint64_t position; /* The leader's position in the WAL, or 0 if it is unknown. */
+    json_t *standbys;        /* The string "sync_standby" if synchronous_mode is on, or NULL. */
+    uint64_t position;       /* The leader's position in the WAL, or 0 if it is unknown. */
+    uint64_t position_index; /* The Raft index at which the leader reported it. */
+    uint64_t lag_bytes_max;
+    bool standbys_only; /* Patroni promotes only a synchronous standby. */
 };
 
 /* Returns the member `name` of the JSON object `value`, and counts the work. */
@@ -33,16 +39,18 @@ static struct slice cluster_parse(struct patroni_cluster *cluster, struct slice 
     return patroni_json_get(value, name);
 }
 
-/* Gets the value of one of the cluster's keys. It is empty if the caller may not see the key. */
+/* Gets one of the cluster's keys. Its value is empty if the caller may not see the key. */
 static int cluster_get(const struct patroni_cluster *cluster, struct slice suffix,
-                       struct slice *value)
+                       struct kv_entry *entry)
 {
     struct patroni_key bytes;
-    struct kv_entry entry;
     const struct slice key = patroni_key(&bytes, cluster->prefix, suffix, SLICE_EMPTY);
-    const int rc = patroni_sees(cluster, key) ? kv_get(cluster->txn, key, &entry) : STORE_ENOTFOUND;
+    const int rc = patroni_sees(cluster, key) ? kv_get(cluster->txn, key, entry) : STORE_ENOTFOUND;
 
-    *value = rc == STORE_OK ? entry.value : SLICE_EMPTY;
+    if (rc != STORE_OK) {
+        *entry = (struct kv_entry){.value = SLICE_EMPTY};
+    }
+    entry->key = SLICE_EMPTY;
     return store_ignore_missing(rc);
 }
 
@@ -144,33 +152,36 @@ static int cluster_check_formers(struct patroni_cluster *cluster)
 
 /* --- members --- */
 
-/* Reads the pause mode, and for the JSON report also the state of replication. */
+/* Reads the pause mode and the state of replication. */
 static int cluster_read_config(struct patroni_cluster *cluster, struct replication *replication)
 {
-    struct slice config, sync = SLICE_EMPTY, status = SLICE_EMPTY;
+    struct kv_entry config, sync, status;
     int rc = cluster_get(cluster, PATRONI_CONFIG, &config);
+    const bool synchronous = patroni_sync_mode(config.value) != PATRONI_SYNC_OFF;
+    const struct slice lag = patroni_json_get(config.value, "maximum_lag_on_failover");
 
-    cluster->health->records += config.size / SEARCHED_BYTES_PER_RECORD;
-    cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, config);
-    if (cluster->out == NULL || rc != STORE_OK) {
-        return rc;
-    }
-    const bool synchronous = patroni_sync_mode(config) != PATRONI_SYNC_OFF;
-
-    if (config.size > 0) {
+    cluster->health->records += config.value.size / PARSED_BYTES_PER_RECORD;
+    cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, config.value);
+    replication->lag_bytes_max = lag.size > 0 ? patroni_json_number(lag) : DEFAULT_LAG_BYTES_MAX;
+    if (config.value.size == 0) {
+        replication->lag_bytes_max = UINT64_MAX; /* The limit is unknown. */
+    } else if (cluster->out != NULL) {
         json_member_bool(cluster->out, "Paused", cluster->health->paused);
         json_member_bool(cluster->out, "SynchronousMode", synchronous);
         rc = patroni_put_early(cluster);
     }
     if (rc == STORE_OK && synchronous &&
         (rc = cluster_get(cluster, PATRONI_SYNC, &sync)) == STORE_OK) {
-        const struct slice names = cluster_parse(cluster, sync, "sync_standby");
+        const struct slice names = cluster_parse(cluster, sync.value, "sync_standby");
 
         /* Patroni escapes names that are not ASCII, so the string must be decoded. */
         replication->standbys = json_loadb(names.data, names.size, JSON_DECODE_ANY, NULL);
+        replication->standbys_only = cluster_parse(cluster, sync.value, "leader").size > 0;
     }
-    rc = rc != STORE_OK ? rc : cluster_get(cluster, PATRONI_STATUS, &status);
-    replication->position = patroni_json_number(cluster_parse(cluster, status, "optime"));
+    if (rc == STORE_OK && (rc = cluster_get(cluster, PATRONI_STATUS, &status)) == STORE_OK) {
+        replication->position = patroni_json_number(cluster_parse(cluster, status.value, "optime"));
+        replication->position_index = status.modify_index;
+    }
     return rc;
 }
 
@@ -193,6 +204,54 @@ static bool replication_waits_for(const struct replication *replication, struct 
         (void)slice_take_prefix(&rest, SLICE_LITERAL(","));
     }
     return false;
+}
+
+/* Returns true if the replica is further behind than maximum_lag_on_failover. */
+static bool member_lags(struct patroni_cluster *cluster, const struct replication *replication,
+                        const struct kv_entry *entry)
+{
+    const uint64_t position =
+        patroni_json_number(cluster_parse(cluster, entry->value, "xlog_location"));
+
+    if (position == 0 || position >= replication->position ||
+        replication->position - position <= replication->lag_bytes_max) {
+        return false;
+    }
+    if (entry->modify_index > replication->position_index) {
+        return true;
+    }
+    /* The replica's report is older than the leader's, so the lag may only be apparent. Patroni
+     * says whether the replica is streaming, but not before version 3.0.4. */
+    const struct slice state = cluster_parse(cluster, entry->value, "replication_state");
+    const struct slice version = patroni_json_text(cluster_parse(cluster, entry->value, "version"));
+
+    if (state.size == 0 && version.size > 0 && slice_compare(version, SLICE_LITERAL("3.0.4")) < 0) {
+        return replication->position - position - replication->lag_bytes_max > UNREPORTED_BYTES;
+    }
+    return !patroni_json_is(state, "streaming");
+}
+
+/* Returns why Patroni would not promote this running replica now, or an empty slice if it would
+ * (is_healthiest_node in patroni/ha.py). The status, the audit and the alerts share this rule. */
+static struct slice member_obstacle(struct patroni_cluster *cluster,
+                                    const struct replication *replication, struct slice name,
+                                    const struct kv_entry *entry)
+{
+    const struct slice tags = cluster_parse(cluster, entry->value, "tags");
+    const struct slice nofailover = patroni_json_get(tags, "nofailover");
+    const struct slice priority = patroni_json_get(tags, "failover_priority");
+
+    if (patroni_json_is(nofailover, PATRONI_JSON_YES) ||
+        (nofailover.size == 0 && priority.size > 0 && patroni_json_number(priority) == 0)) {
+        return SLICE_LITERAL("has the tag nofailover or a failover_priority of 0");
+    }
+    if (member_lags(cluster, replication, entry)) {
+        return SLICE_LITERAL("is further behind than maximum_lag_on_failover");
+    }
+    if (replication->standbys_only && !replication_waits_for(replication, name)) {
+        return SLICE_LITERAL("is not a synchronous standby");
+    }
+    return SLICE_EMPTY;
 }
 
 static int cluster_put_member(struct patroni_cluster *cluster,
@@ -235,7 +294,8 @@ static int cluster_check_members(struct patroni_cluster *cluster,
     struct patroni_key key;
     struct kv_scan scan;
     struct kv_entry entry;
-    bool replicated = false;
+    struct slice obstacle = SLICE_EMPTY;
+    bool has_candidate = false;
     const struct slice prefix = patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
     int rc = prefix.size > 0 ? kv_scan_begin(&scan, cluster->txn, prefix) : STORE_ENOTFOUND;
 
@@ -254,8 +314,9 @@ static int cluster_check_members(struct patroni_cluster *cluster,
         cluster->members++;
         if (slice_equal(name, cluster->holder)) {
             cluster->holder_value = entry.value;
-        } else {
-            replicated = replicated || patroni_member_replicates(FEATURE_LEVEL_MAX, entry.value);
+        } else if (!has_candidate && patroni_member_replicates(FEATURE_LEVEL_MAX, entry.value)) {
+            obstacle = member_obstacle(cluster, replication, name, &entry);
+            has_candidate = obstacle.size == 0;
         }
         if (cluster->out != NULL && patroni_sees(cluster, entry.key)) {
             rc = cluster_put_member(cluster, replication, name, &entry);
@@ -264,10 +325,10 @@ static int cluster_check_members(struct patroni_cluster *cluster,
     kv_scan_end(&scan);
     rc = store_ignore_missing(rc);
     /* A cluster that has always had one member is not missing anything. */
-    if (rc == STORE_OK && cluster->held && !replicated &&
+    if (rc == STORE_OK && cluster->held && !has_candidate &&
         (rc = claim_find(cluster->txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY)) ==
             STORE_OK) {
-        patroni_flag(cluster, PATRONI_NO_REPLICA, SLICE_EMPTY);
+        patroni_flag(cluster, PATRONI_NO_REPLICA, obstacle);
     }
     return store_ignore_missing(rc);
 }

@@ -33,10 +33,11 @@ struct patroni_cluster {
     struct slice prefix; /* Empty if the leader key does not end with "/leader". */
     struct slice scope;  /* Patroni's name for the cluster. */
     bool held;
-    struct slice holder;       /* The value of the leader key, if it is held. */
-    struct slice holder_node;  /* The node of the lock's session. */
-    struct slice holder_value; /* The JSON in the holder's member key, or empty. */
-    size_t members;            /* The number of members that hold their member key. */
+    struct slice holder;         /* The value of the leader key, if it is held. */
+    struct slice holder_node;    /* The node of the lock's session. */
+    struct slice holder_value;   /* The JSON in the holder's member key, or empty. */
+    struct slice holder_failure; /* The output of a check that the holder's instance fails. */
+    size_t members;              /* The number of members that hold their member key. */
     enum patroni_reason reason;
     /* For each problem, the member, instance or cluster that its description names. */
     struct slice subject[PATRONI_PROBLEMS];

@@ -126,8 +126,8 @@ static bool is_group(const struct patroni_cluster *cluster)
 /* --- one instance --- */
 
 /* Sets `*healthy` unless a check keeps the instance out of DNS, and appends all such checks. */
-static int instance_check_health(const struct patroni_cluster *cluster,
-                                 const struct instance *instance, struct buffer *out, bool *healthy)
+static int instance_check_health(struct patroni_cluster *cluster, const struct instance *instance,
+                                 struct buffer *out, bool *healthy)
 {
     struct catalog_scan cursor;
     struct catalog_check check;
@@ -146,6 +146,9 @@ static int instance_check_health(const struct patroni_cluster *cluster,
             continue;
         }
         *healthy = false;
+        if (instance->of_holder && instance->claims) {
+            cluster->holder_failure = journal_cut(check.output.size > 0 ? check.output : check.id);
+        }
         if (out != NULL) {
             json_open(out, '{');
             json_member_string(out, "CheckID", check.id);
@@ -443,7 +446,7 @@ int patroni_check_name(struct patroni_cluster *cluster)
         naming_unprotected(&naming, REASON_HOLDER, SLICE_EMPTY);
     }
     if (cluster->held && !naming.holder_named && !cluster->health->has[PATRONI_HIDDEN]) {
-        patroni_flag(cluster, PATRONI_NOT_IN_DNS, SLICE_EMPTY);
+        patroni_flag(cluster, PATRONI_NOT_IN_DNS, cluster->holder_failure);
     }
     return rc;
 }

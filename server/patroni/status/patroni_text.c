@@ -135,6 +135,12 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
         json_member_text(out, "Reason", words.name);
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
+    } else if (problem == PATRONI_NO_REPLICA && subject.size > 0) {
+        words.summary = "Patroni cluster %c cannot fail over.";
+        words.advice = "No member can take over if %h fails. A replica is running, but it %s. Run "
+                       "patronictl list, and check the PostgreSQL log of each replica.";
+    } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
+        words.advice = "%h holds the lock, but its instance fails a check: %s";
     } else if (problem == PATRONI_SHARED_NAME) {
         subject = subject.size > 0 ? name_of(subject) : SLICE_LITERAL("that cluster");
     }

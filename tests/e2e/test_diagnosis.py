@@ -1,0 +1,144 @@
+"""Tests that the status, `doctor` and `explain` name the real cause of an incident."""
+import http.client
+import json
+import pathlib
+
+import pytest
+
+from cluster import HTTP_PORT, Cluster, wait_for
+from doctor import findings, finds, pair
+from network import SUBNET, NetworkCluster, run
+from test_doctor import acl
+from test_links import NetworkAgent
+from test_patroni_status import wait_ties
+
+MIB = 1 << 20
+
+
+@pytest.fixture(name="server")
+def start_server():
+    with Cluster(1, acl(), parent_dir="/dev/shm") as cluster:
+        wait_ties(cluster.servers[0])
+        yield cluster.servers[0]
+
+
+def test_the_status_says_whether_patroni_could_promote_a_replica(server):
+    primary, replica = pair(server, "pg")
+    primary.write("kv/service/pg/sync", leader="pg1", sync_standby=None)
+    streaming = {"replication_state": "streaming"}
+    # The configuration, the replica's report, its lag, whether it reports last, and the obstacle.
+    cases = [
+        ({}, {}, MIB, True, None),
+        ({}, {"version": "4.0.6"}, MIB + 1, False, "further behind"),
+        ({"maximum_lag_on_failover": 4 * MIB}, {}, 3 * MIB, True, None),
+        ({}, streaming, 90 * MIB, False, None),
+        ({}, streaming, 2 * MIB, True, "further behind"),
+        ({}, {"version": "3.0.2"}, 9 * MIB, False, None),
+        ({}, {"version": "3.0.2"}, 18 * MIB, False, "further behind"),
+        ({}, {"tags": {"failover_priority": 0}}, 0, True, "nofailover"),
+        ({"synchronous_mode": True}, streaming, 0, True, "not a synchronous standby"),
+    ]
+    for number, (config, report, lag, reports_last, obstacle) in enumerate(cases, 1):
+        position = number * 100 * MIB
+        primary.write("kv/service/pg/config", **config)
+        if not reports_last:
+            replica.report("replica", xlog_location=position - lag, **report)
+        primary.write("kv/service/pg/status", optime=position)
+        if reports_last:
+            replica.report("replica", xlog_location=position - lag, **report)
+        status = server.get_json("/v1/operator/patroni")[0]["Status"]
+        assert status == ("no-replica" if obstacle else "ok"), number
+        if obstacle:
+            assert obstacle in findings(server)["patroni-no-replica"]["Advice"]
+
+    def gauges():
+        return server.get_json("/v1/agent/metrics")["Gauges"]
+
+    wait_for(
+        "the metric", lambda: any("no_replica" in g["Name"] and g["Value"] for g in gauges()), 60
+    )
+
+
+def test_doctor_quotes_the_failing_check_without_waiting_for_a_switchover(server):
+    primary, _ = pair(server, "pg")
+    primary.register("primary", "certificate has expired")
+    # During a switchover, the audit would take 30 s.
+    assert "certificate has expired" in json.dumps(server.get_json("/v1/operator/doctor", 25))
+
+
+def test_doctor_reports_a_failed_reload_and_a_patroni_that_is_denied(server):
+    agent = server.cluster.start_agent()
+    agent.store("key", "value")
+    pathlib.Path(agent.write_config()).write_text("{")
+    assert agent.cli("reload").returncode == 1
+    assert finds(server, "reload-failed")["reload-failed"]["Nodes"] == [agent.name]
+    assert agent.reload()[0] == 200
+    assert agent.request("PUT", "/v1/session/create", token="")[0] == 403
+    finds(server, "")
+    connection = http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=30)
+    connection.request("PUT", "/v1/session/create", headers={"User-Agent": "Patroni/4.0.6 Python"})
+    assert connection.getresponse().status == 403
+    assert agent.name in finds(server, "patroni-denied")["patroni-denied"]["Summary"]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("role", ["agent", "server"])
+def test_doctor_reports_a_changed_address(role):
+    cluster = NetworkCluster(3)
+    cluster.extra = {"client_addr": "0.0.0.0"}
+    agent = NetworkAgent(cluster, 100)
+    cluster.agents.append(agent)
+    with cluster:
+        agent.start()
+        agent.store("key", "value")
+        host = agent if role == "agent" else cluster.servers[2]
+        old, host.address = host.address, SUBNET + "101"
+        run("ip", "-n", host.namespace, "addr", "flush", "dev", "eth0")
+        run("ip", "-n", host.namespace, "addr", "add", host.address + "/24", "dev", "eth0")
+        found = finds(cluster.servers[0], "address-changed", exactly=False)["address-changed"]
+        assert "%s has changed from %s to %s" % (host.name, old, host.address) in found["Summary"]
+
+
+def lock(server, key, source, **session):
+    """Takes a lock as a client with the address `source`."""
+    connection = http.client.HTTPConnection(server.address, HTTP_PORT, 30, (source, 0))
+    connection.request("PUT", "/v1/session/create", json.dumps(session))
+    session_id = json.load(connection.getresponse())["ID"]
+    connection.request("PUT", "/v1/kv/%s?acquire=%s" % (key, session_id))
+    assert json.load(connection.getresponse())
+
+
+def causes(server, key):
+    """Waits until the lock is lost, and returns {kind: cause} for the last events."""
+
+    def read():
+        events = server.get_json("/v1/operator/explain/key/" + key)["Events"]
+        found = {event["Entry"]["Kind"]: event["Cause"] for event in events}
+        return "lock-lost" in found and found
+
+    return wait_for("the loss of " + key, read, 120)
+
+
+@pytest.mark.deep
+def test_explain_tells_a_dead_host_from_a_remote_server_and_from_a_dead_site():
+    with Cluster(3, parent_dir="/dev/shm") as cluster:
+        cluster.wait_members()
+        victim = cluster.wait_leader()
+        sources = {"local": "127.0.0.1", "own": victim.address, "remote": cluster.network + "77"}
+        for key, source in sources.items():
+            lock(victim, key, source, TTL="10s", Checks=[])
+        victim.kill()
+        server = cluster.wait_leader()
+        assert [causes(server, key)["lock-lost"] for key in sources] == [
+            "host-unreachable",
+            "host-unreachable",
+            "server-gone",
+        ]
+        assert causes(server, "local")["leader-elected"] == "raft-leader-gone"
+
+        lock(server, "site", "127.0.0.1", TTL="10s", Checks=[])
+        for one in cluster.servers:
+            one.kill()
+        cluster.start()
+        found = causes(server, "site")
+        assert found["leader-elected"] == found["lock-lost"] == "site-down"

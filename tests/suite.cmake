@@ -199,7 +199,8 @@ proconsul_recording(cli system run-cli)
 # --- tests in Python ---
 # These files take a minute or more.
 string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
-              "fleet|linearizable|network|package|patroni|pause|soak|tls|upgrade|.*guides?)[.]py$")
+              "fleet|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
+              ".*guides?)[.]py$")
 # The fixtures that a test needs, by the name of the test.
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)
 set(NEEDS_e2e_container_deep bare_root)

@@ -221,11 +221,8 @@ def test_the_application_pause_benchmark_uses_the_recipe_of_the_guides():
     assert "--previous" in subprocess.check_output(
         [sys.executable, os.path.join(HERE, "application-pause"), "--help"], text=True, timeout=120
     )
-    for page in ("tutorial/patroni.md", "how-to/dns-forwarding.md"):
-        with open(os.path.join(HERE, "..", "..", "docs", page), encoding="utf-8") as file:
-            assert (
-                "".join("%s = %s\n" % one for one in pause_clients.PGBOUNCER.items()) in file.read()
-            )
+    with open(os.path.join(HERE, "../../docs/how-to/dns-forwarding.md"), encoding="utf-8") as file:
+        assert "".join("%s = %s\n" % one for one in pause_clients.PGBOUNCER.items()) in file.read()
 
 
 def test_the_primary_name_benchmark_loads():

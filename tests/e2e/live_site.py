@@ -1,8 +1,7 @@
 """A site with real Patroni on which the commands of the guides run as written.
 
-Each host is a network namespace with its own /etc/proconsul.d, /etc/patroni, /var/lib and /run.
-Scripts stand in for systemctl and apt-get. There is no socket unit, so clients get connection
-errors while an agent restarts."""
+Each host boots a real systemd in its own network namespace. Its /etc/proconsul.d, /etc/patroni,
+/var/lib and /run are directories that the test can read. A script stands in for apt-get."""
 import concurrent.futures
 import contextlib
 import json
@@ -19,57 +18,14 @@ import dns.message
 import dns.rcode
 import yaml
 
-import test_guides
-from cluster import BINARY, DNS_PORT, ROOT, blocks, wait_for
-from network import SUBNET, NetworkCluster, inside
+import booted
+from cluster import DNS_PORT, ROOT, blocks, wait_for
+from network import SUBNET, NetworkCluster, NetworkServer, inside
 from patroni_nodes import pg_bin
 
-UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service").read_text()
-CONSUL_ID = 64321
+TUTORIAL = blocks("tutorial/patroni.md")
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
-
-SYSTEMCTL = r"""#!/bin/sh -e
-verb=$1
-for unit; do :; done
-unit=${unit%%.service}
-export PROCONSUL_RELOAD_SOCKET=/run/proconsul/reload.sock
-unset CONSUL_HTTP_TOKEN
-runs() { [ -e /run/$unit.pid ] && grep -qs '^State:.[^Z]' /proc/$(cat /run/$unit.pid)/status; }
-stop() { if runs; then kill $(cat /run/$unit.pid); fi; while runs; do sleep 0.05; done; }
-spawn() {
-    user=$1; shift
-    setsid setpriv --reuid $user --regid $user --clear-groups "$@" \
-        </dev/null >>/run/$unit.log 2>&1 &
-    echo $! >/run/$unit.pid
-}
-start() {
-    cd /
-    if [ $unit = patroni ]; then
-        HOME=/var/lib/postgresql spawn postgres patroni /etc/patroni/config.yml
-        return
-    fi
-    install -d -o consul -g consul -m 0700 /run/proconsul %(state)s
-    spawn consul %(start)s
-    until curl -so /dev/null http://127.0.0.1:8500/; do runs; sleep 0.1; done
-}
-case $verb-$unit in
-    start-* | enable-*) start ;;
-    stop-* | disable-*) stop ;;
-    restart-*) stop; start ;;
-    reload-patroni) kill -HUP $(cat /run/patroni.pid) ;;
-    reload-proconsul) %(reload)s ;;
-    *) exit 1 ;;
-esac
-""" % {
-    "start": re.search("(?m)^ExecStart=(.*)", UNIT)[1],
-    "reload": "; ".join(re.findall("(?m)^ExecReload=(.*)", UNIT)),
-    "state": " ".join(
-        "/var/lib/" + name
-        for line in re.findall("(?m)^StateDirectory=(.*)", UNIT)
-        for name in line.split()
-    ),
-}
-APT_GET = '#!/bin/sh\nexec ln -sf "$(readlink -f "$2")" "$(dirname "$0")/proconsul"\n'
+APT_GET = '#!/bin/sh\nexec install "$2" /usr/bin/proconsul\n'
 
 
 def guide(page, block, **replacements):
@@ -86,12 +42,15 @@ def secret_in(output):
     return re.search(r"SecretID: +(\S+)", output)[1]
 
 
-class Host(test_guides.Host):
+class Host(NetworkServer):
     """`directory` is the working directory of its commands."""
 
     def __init__(self, owner, number):
         super().__init__(owner, number)
         self.name = "%s-%d" % (("server", "db", "app")[number // 10], number)
+        self.roles = {self.name.partition("-")[0]}
+        self.machine = None
+        self.directory = pathlib.Path(self.data_dir)
         self.log_path = str(self.directory / "run" / "proconsul.log")
         self.config_dir = self.directory / "etc" / "proconsul.d"
 
@@ -102,24 +61,37 @@ class Host(test_guides.Host):
             (self.directory / path).mkdir(parents=True)
         for path in ("lib/postgresql", "run/postgresql"):
             shutil.chown(self.directory / path, "postgres")
-        for name, text in (("systemctl", SYSTEMCTL), ("apt-get", APT_GET)):
-            (self.directory / "bin" / name).write_text(text)
-            (self.directory / "bin" / name).chmod(0o755)
-        (self.directory / "bin" / "proconsul").symlink_to(self.cluster.program(BINARY))
+        (self.directory / "bin/apt-get").write_text(APT_GET)
+        (self.directory / "bin/apt-get").chmod(0o755)
         shutil.copy(pathlib.Path(ROOT, "server", "package", "proconsul.hcl"), self.config_dir)
 
-    def attempt(self, script, token=None, stdin=""):
+    def boot(self):
+        """Starts the host. No service is enabled after a boot."""
+        shutil.rmtree(self.directory / "run/systemd", ignore_errors=True)
         mounts = {
-            self.cluster.dir + "/etc": "/etc",
-            "etc/proconsul.d": "/etc/proconsul.d",
-            "etc/patroni": "/etc/patroni",
-            "lib": "/var/lib",
-            "run": "/run",
+            self.cluster.dir: self.cluster.dir,
+            self.config_dir: "/etc/proconsul.d",
+            self.directory / "etc/patroni": "/etc/patroni",
+            self.directory / "lib": "/var/lib",
+            self.directory / "run": "/run",
         }
-        prelude = (
-            "".join("mount -n --bind %s %s\n" % pair for pair in mounts.items())
-            + "hostname %s\n" % self.name
+        modules = os.environ.get("PYTHONPATH", "")  # See recent_patroni.py.
+        if os.path.isabs(modules) and os.path.isdir(modules):
+            mounts[modules] = modules
+        self.machine = booted.Machine(
+            self.cluster.image, self.directory / "boot", self.namespace, mounts
         )
+        self.run("hostname %s; systemctl import-environment PYTHONPATH LC_ALL" % self.name)
+
+    def kill(self):
+        if self.machine:
+            self.machine.power_off()
+        self.machine = None
+
+    def attempt(self, script, token=None, stdin=""):
+        """Runs a script. A host that is off boots first."""
+        if not self.machine:
+            self.boot()
         env = {
             "PATH": "%s/bin:/usr/sbin:/usr/bin:/sbin:/bin" % self.directory,
             "PYTHONPATH": os.environ.get("PYTHONPATH", ""),  # See recent_patroni.py.
@@ -128,20 +100,9 @@ class Host(test_guides.Host):
             "CONSUL_HTTP_TOKEN": self.cluster.operator if token is None else token,
         }
         return subprocess.run(
-            [
-                "ip",
-                "netns",
-                "exec",
-                self.namespace,
-                "unshare",
-                "--uts",
-                "sh",
-                "-ec",
-                prelude + script,
-            ],
+            self.machine.shell("cd\n" + script),
             env=env,
             input=stdin,
-            cwd=self.directory,
             capture_output=True,
             text=True,
             timeout=180,
@@ -170,11 +131,7 @@ class Host(test_guides.Host):
     def configure_patroni(self, more):
         """Writes the tutorial's configuration of Patroni, in which `more` replaces whole
         sections."""
-        text = (
-            test_guides.BLOCKS["config.yml"]
-            .replace("db-11", self.name)
-            .replace("10.0.0.11", self.address)
-        )
+        text = TUTORIAL["config.yml"].replace("NAME", self.name).replace("ADDRESS", self.address)
         config = {**yaml.safe_load(text.replace("/usr/lib/postgresql/15/bin", pg_bin())), **more}
         (self.directory / "etc" / "patroni" / "config.yml").write_text(yaml.safe_dump(config))
 
@@ -218,17 +175,22 @@ class Host(test_guides.Host):
 
 
 class Site(NetworkCluster):
-    """Three servers, two database hosts and an application host are in use. The spare hosts have
-    only a network."""
+    """Three hosts each run a server and Patroni, and there is one application host. With
+    `dedicated`, five servers and two database hosts replace the three. The spare hosts are off."""
 
-    def __init__(self):
-        super().__init__(4, Host)
-        self.agents = [Host(self, number) for number in (11, 12, 13, 21, 22)]
+    def __init__(self, dedicated=False):
+        super().__init__(5, Host)
+        self.dedicated = dedicated
+        self.image = pathlib.Path(self.dir, "image")
+        self.agents = [Host(self, number) for number in (11, 12, 13, 14, 21, 22)]
         self.named = {host.name: host for host in self.hosts()}
-        self.running = [
-            self.named[name]
-            for name in ("server-1", "server-2", "server-3", "db-11", "db-12", "app-21")
-        ]
+        if dedicated:
+            self.running = self.servers + self.agents[:2]
+        else:
+            self.running = self.agents[:3]
+            for host in self.running:
+                host.roles.add("server")
+        self.running.append(self.named["app-21"])
         self.app = self.named["app-21"]  # It also serves as the operator's own machine.
         self.operator = self.management = ""
         self.standby = False  # In a standby cluster, the standby leader counts as the primary.
@@ -237,17 +199,8 @@ class Site(NetworkCluster):
 
     def start(self):
         self.build()
-        etc = pathlib.Path(self.dir, "etc")
-        subprocess.run(["cp", "-a", "/etc", etc], check=True)
-        for name in ("proconsul.d", "patroni"):
-            (etc / name).mkdir(exist_ok=True)
-        for name, entry in (
-            ("passwd", "consul:x:%d:%d::/:/bin/false\n" % (CONSUL_ID, CONSUL_ID)),
-            ("group", "consul:x:%d:\n" % CONSUL_ID),
-        ):
-            (etc / name).write_text(
-                re.sub("(?m)^consul:.*\n", "", (etc / name).read_text()) + entry
-            )
+        booted.install_proconsul(self.image)
+        booted.install_units(self.image, "/run/%N.log", "patroni", "prometheus")
         for host in self.hosts():
             host.provision()
 
@@ -261,12 +214,12 @@ class Site(NetworkCluster):
         super().close(True)  # pytest shows the logs only if a test has failed.
 
     def program(self, binary):
-        """Returns a copy of the program that the user `consul` can run."""
+        """Returns a copy of the program that the hosts can read."""
         copy = pathlib.Path(self.dir, "program" + binary.replace("/", "-"))
         return copy if copy.exists() else shutil.copy(binary, copy)
 
     def of(self, kind):
-        return [host for host in self.running if host.name.startswith(kind)]
+        return [host for host in self.running if not kind or kind in host.roles]
 
     # --- waiting ---
 
@@ -281,6 +234,14 @@ class Site(NetworkCluster):
             ),
             60,
         )
+
+    def lead_from_a_replica(self):
+        """Moves the servers' leadership away from the primary's host, and returns the leader."""
+        primary = self.wait_primary()
+        if self.leader() is primary:
+            self.app.run(guide("servers", "transfer"))
+            wait_for("another leader", lambda: self.leader() is not primary, 60)
+        return self.leader()
 
     def wait_servers(self):
         """Waits until exactly the running servers are voters, and healthy."""
@@ -345,13 +306,12 @@ class Site(NetworkCluster):
         primary, self.wrong_responses, done = self.wait_primary(), [], threading.Event()
 
         def state():
-            return (
+            """A host that is replaced loses its log, so only additions count as changes."""
+            logs = "".join(host.patroni_log() for host in self.of("db"))
+            return {
                 primary.sql("SELECT pg_postmaster_start_time(), pg_is_in_recovery()"),
-                [
-                    re.findall("(?i).*(?:demot|promot|acquired session lock).*", host.patroni_log())
-                    for host in databases
-                ],
-            )
+                *re.findall("(?im)^.*(?:demot|promot|acquired session lock).*", logs),
+            }
 
         def watch():
             serving, last_served = set(self.running), {}
@@ -373,7 +333,6 @@ class Site(NetworkCluster):
                     elif response != "SERVFAIL" or host in serving:
                         self.wrong_responses.append((host.name, response))
 
-        databases = self.of("db")
         before = state()
         with concurrent.futures.ThreadPoolExecutor() as pool:
             watcher = pool.submit(watch)
@@ -391,7 +350,7 @@ class Site(NetworkCluster):
                 # A watcher that has failed has missed responses, so its exception must fail the
                 # test.
                 watcher.result()
-        assert state() == before, "the primary was disturbed"
+        assert state() <= before, "the primary was disturbed: %r" % (state() - before)
         assert not self.wrong_responses, "the primary lost its name: %r" % self.wrong_responses[:20]
 
     # --- steps that several guides share ---
@@ -408,25 +367,25 @@ class Site(NetworkCluster):
             )
 
     def define_replica_service(self, host):
-        """Defines the tutorial's service. Its second check probes PostgreSQL, because no PgBouncer
-        runs here."""
-        host.configure(
-            "db-replica.hcl", test_guides.BLOCKS["db-replica.hcl"].replace("6432", "5432")
-        )
+        host.configure("db-replica.hcl", TUTORIAL["db-replica.hcl"])
 
-    def install(self, host):
-        """Follows steps 2 and 3 of the deployment guide."""
+    def install_agent(self, host):
+        """Follows step 2 of the deployment guide."""
         self.copy_files(host)
         if host not in self.running:
             self.running.append(host)
         if host.name.startswith("db"):
             self.define_replica_service(host)
         host.run("cd files\n" + guide("deploy", "install"))
+
+    def install(self, host):
+        """Follows steps 2 and 3 of the deployment guide."""
+        self.install_agent(host)
         if host.name.startswith("db"):
             host.run("systemctl start patroni")
 
     def deploy(self):
-        self.app.run(guide("deploy", "create"))
+        self.app.run(guide("deploy", "dedicated" if self.dedicated else "create"))
         self.operator, self.management = [
             (self.app.directory / "site" / name).read_text().strip()
             for name in ("operator.token", "management.token")
@@ -453,7 +412,7 @@ class Site(NetworkCluster):
         """Restarts the agents in the order of the upgrade guide."""
         leader = self.leader()
         for host in sorted(
-            self.of(kind), key=lambda host: (not host.name.startswith("server"), host is leader)
+            self.of(kind), key=lambda host: ("server" not in host.roles, host is leader)
         ):
             prepare(host)
             host.run(script)
@@ -486,11 +445,16 @@ class Site(NetworkCluster):
         old = self.wait_primary()
         wait_for(
             "a switchover",
-            lambda: "Successfully switched over"
-            in old.attempt(test_guides.BLOCKS["switchover"]).stdout,
+            lambda: "Successfully switched over" in old.attempt(TUTORIAL["switchover"]).stdout,
             120,
         )
-        return self.wait_primary(next(host for host in self.of("db") if host is not old))
+        return self.wait_successor(old)
+
+    def wait_successor(self, old):
+        """Waits until another host than `old` is the primary, and returns it."""
+        others = [[host.address] for host in self.of("db") if host is not old]
+        wait_for("a new primary", lambda: self.app.lookup() in others, 180)
+        return self.wait_primary()
 
     def bring_back(self, primary, member):
         """Brings back the Patroni cluster that a restore has paused."""
@@ -526,11 +490,15 @@ class Site(NetworkCluster):
         assert primary.sql("SELECT pg_postmaster_start_time()") == started
 
     def lose_servers(self, servers):
-        """Returns the primary after Patroni has demoted it."""
+        """Returns the primary after Patroni has demoted it. If its own server is among the lost
+        ones, the hosts lose only Proconsul's data."""
         primary = self.wait_primary()
         demotions = primary.patroni_log().count(DEMOTED)
         for server in servers:
-            self.lose(server)
+            if primary in servers:
+                server.run(guide("recovery", "stop") + "rm -r /var/lib/proconsul*")
+            else:
+                self.lose(server)
         wait_for(
             "the demotion",
             lambda: primary.patroni_log().count(DEMOTED) > demotions

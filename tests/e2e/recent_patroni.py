@@ -22,8 +22,8 @@ dpkg-deb -x patroni_*.deb .
 
 @contextlib.contextmanager
 def recent_patroni():
-    """Sets PYTHONPATH during the `with` block. If PATRONI_PATH is set, it names the directory to
-    use instead, which all users must be able to read."""
+    """Sets PYTHONPATH during the `with` block, and yields its value. If PATRONI_PATH is set, it
+    names the directory to use instead, which all users must be able to read."""
     with tempfile.TemporaryDirectory() as directory:
         path = os.environ.get("PATRONI_PATH")
         if path is None:
@@ -31,4 +31,4 @@ def recent_patroni():
             subprocess.run(["sh", "-ec", UNPACK], cwd=directory, check=True, timeout=600)
             path = directory + "/usr/lib/python3/dist-packages"
         with mock.patch.dict(os.environ, PYTHONPATH=path):
-            yield
+            yield path

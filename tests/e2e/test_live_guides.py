@@ -2,10 +2,12 @@
 one site from `proconsul site create`. The files tests/release/test_*_guides.py have the procedures
 that take longer."""
 import re
+import shutil
 
 import pytest
+import yaml
 
-from cluster import wait_for
+from cluster import ROOT, wait_for
 from live_site import Site, guide
 
 pytestmark = pytest.mark.deep
@@ -21,18 +23,29 @@ def deploy_site():
 def test_deploy_a_site(site):
     site.wait_primary()
     output = site.app.run("cd site\n" + guide("deploy", "check"), token="")
-    assert [output.count(word) for word in ("alive", "follower", "leader")] == [6, 2, 1]
+    assert [output.count(word) for word in ("alive", "follower", "leader")] == [4, 2, 1]
     assert "Permission denied" in site.app.attempt("proconsul kv put key value", token="").stderr
     assert not [host.name for host in site.running if "skipping files" in host.log()]
     for host in site.of("server"):
+        assert "Serving http on the service manager's socket" in host.log()
         wait_for("a backup", host.backups, 120)
     site.wait_healthy()
     assert (
-        "Audited 6 hosts and 1 Patroni cluster"
+        "Audited 4 hosts and 1 Patroni cluster"
         in site.app.attempt(
             "proconsul doctor -settle=0s -token-file site/monitoring.token", token=""
         ).stdout
     )
+
+
+def test_prometheus_reads_all_servers_with_the_generated_file(site):
+    shutil.copy(ROOT + "/docs/how-to/alerts.yml", site.app.directory / "site")
+    site.app.run(
+        "install -d -o prometheus /var/lib/prometheus; cd site\n" + guide("monitoring", "site")
+    )
+    query = "promtool query instant http://127.0.0.1:9090 consul_raft_term"
+    wait_for("three servers", lambda: site.app.attempt(query).stdout.count(":8501") == 3, 120)
+    site.app.run("systemctl stop prometheus")
 
 
 def test_set_up_monitoring(site):
@@ -44,9 +57,11 @@ def test_set_up_monitoring(site):
 
     with site.undisturbed():
         site.restart_all(guide("servers", "restart"), prepare)
-        assert "consul_raft_term" in site.app.run(
-            "cp site/monitoring.token proconsul.token\n" + guide("monitoring", "check"), token=""
+        server = site.leader()
+        shutil.copy(
+            site.app.directory / "site/monitoring.token", server.directory / "proconsul.token"
         )
+        assert "consul_raft_term" in server.run(guide("monitoring", "check"), token="")
 
 
 def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
@@ -58,7 +73,10 @@ def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
         site.app.run(
             guide("security", "rotate-key", **keys) + guide("security", "update-key", **keys)
         )
-        site.app.run(guide("security", "reissue", **{"db-11": primary.name}))
+        site.app.run(
+            guide("security", "reissue", **{"db-11": primary.name}).strip()
+            + " -database %s -scope billing" % primary.name
+        )
         site.copy_files(primary)
         registrations = primary.patroni_log().count("Register service")
         primary.run("cd files\n" + guide("security", "reinstall"))
@@ -68,6 +86,10 @@ def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
             60,
         )
         site.app.run(guide("security", "revoke", **{"db-11": primary.name}), token="")
+        primary.run(guide("servers", "restart"))
+        site.wait_servers()
+        added = yaml.safe_load((site.files(primary) / "patroni-billing.yml").read_text())
+        primary.run("proconsul kv put service/billing/key", added["consul"]["token"])
 
 
 def test_add_and_remove_a_server(site):
@@ -90,7 +112,7 @@ def test_add_and_remove_a_server(site):
 
 def test_replace_the_leader(site):
     with site.undisturbed():
-        leader = site.leader()
+        leader = site.lead_from_a_replica()
         site.lose(leader)
         site.install(leader)
         site.wait_servers()

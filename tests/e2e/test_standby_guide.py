@@ -2,29 +2,43 @@
 
 The guide's 10.0.1.N is host number 100 + N. To save time, each datacenter has one server, and
 Patroni's timeouts are shorter than in the tutorial."""
+import contextlib
+import os
 import pathlib
 import re
+import signal
 import subprocess
 import time
 
 import pytest
 
 import network
-import test_guides
 from cluster import blocks, wait_for
+from live_site import TUTORIAL
 from network import SUBNET, NetworkCluster, NetworkServer
-from test_guides import AS_POSTGRES, BLOCKS
+from patroni_nodes import pg_bin
+from test_guides import ENV
 
 pytestmark = pytest.mark.deep
 
 GUIDE = blocks("how-to/standby-datacenter.md")
+BLOCKS = {
+    **TUTORIAL,
+    "proconsul.hcl": GUIDE["proconsul.hcl"].replace("dc2", "dc1").replace("10.0.1.", "10.0.0."),
+    "server.hcl": re.sub("retry_join_wan.*", "", GUIDE["server.hcl"]),
+    "config.yml": blocks("how-to/deploy.md")["patroni.yml"] + TUTORIAL["config.yml"],
+    "dnsmasq.conf": "no-resolv\nserver=/consul/127.0.0.1#8600\n",
+    "resolv.conf": TUTORIAL["/etc/resolv.conf"],
+}
+AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups "
 TTL, RETRY_TIMEOUT = 20, 8
 
 
-class Host(test_guides.Host):
-    # The tutorial's hosts have other roles, so its constructor is skipped.
+class Host(NetworkServer):
+    """A host from the guide. Its paths under /etc, /var and /run are mapped into one directory."""
+
     def __init__(self, owner, number):
-        NetworkServer.__init__(self, owner, number)
+        super().__init__(owner, number)
         self.standby, self.database = number > 100, number % 100 > 10
         self.name = "%s-%d" % ("db" if self.database else "server", number % 100)
         self.directory = pathlib.Path(self.data_dir)
@@ -47,10 +61,53 @@ class Host(test_guides.Host):
                 if self.standby
                 else text + GUIDE["pg_hba.yml"]
             )
-        text = re.sub(r"(bootstrap_expect|min_quorum) = 5", r"\1 = 1", text).replace(
+        text = re.sub(r'\[("10.0.\d.1)1".*\]', r'[\1"]', text)  # The only server is host 1.
+        text = re.sub(r"(bootstrap_expect|min_quorum) = 3", r"\1 = 1", text).replace(
             "10.0.1.0/24", SUBNET + "0/24"
         )
         return re.sub(r"10\.0\.1\.(\d+)", lambda found: SUBNET + str(100 + int(found[1])), text)
+
+    def own(self, block):
+        text = (
+            self.text(block)
+            .replace("NAME", self.name)
+            .replace("ADDRESS", self.address)
+            .replace("10.0.0.", SUBNET)
+        )
+        text = re.sub("/var/lib(/postgresql)?|/etc/patroni|/run/postgresql", self.data_dir, text)
+        return text.replace("KEY", "A" * 43 + "=").replace("/usr/lib/postgresql/15/bin", pg_bin())
+
+    def shell(self, script):
+        return {
+            "args": [
+                "ip",
+                "netns",
+                "exec",
+                self.namespace,
+                "sh",
+                "-ec",
+                "mount --bind resolv.conf /etc/resolv.conf\n" + script,
+            ],
+            "env": {**ENV, "HOME": self.data_dir, "PGCONNECT_TIMEOUT": "5"},
+            "cwd": self.directory,
+        }
+
+    def output_of(self, block):
+        return subprocess.run(
+            **self.shell(self.own(block)), capture_output=True, text=True, timeout=180, check=False
+        ).stdout
+
+    def kill(self):
+        def nobody_left():
+            pids = subprocess.run(
+                ["ip", "netns", "pids", self.namespace], capture_output=True, check=False
+            ).stdout.split()
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(int(pid), signal.SIGKILL)
+            return not pids and all(program.poll() is not None for program in self.programs)
+
+        wait_for("the end of " + self.name, nobody_left, 60)
 
     def run(self, command):
         with open(self.log_path, "a", encoding="utf-8") as log:

@@ -1,59 +1,16 @@
-"""Tests the installed units under a real systemd. It runs as process 1 in its own namespaces, on a
-disposable overlay of this system."""
+"""Tests the installed units under a real systemd."""
 import json
-import os
-import pathlib
-import signal
-import subprocess
 
 import pytest
 
-from cluster import BINARY, blocks, wait_for
+import booted
+from cluster import blocks, wait_for
 
 BLOCKS = blocks("how-to/systemd.md")
-ENV = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "container": "test"}
 CONFIG = (
     'data_dir = "/var/lib/proconsul"\nserver = true\nbootstrap_expect = 1\n'
     'bind_addr = "127.0.0.1"\n'
 )
-
-# Runs the rest of its arguments in a new control group below the current one, and removes that
-# afterwards. $0 is a scratch directory.
-CONFINE = r"""
-mkdir "$0/cgroup" "$0/layers" "$0/root"
-mount -t cgroup2 cgroup2 "$0/cgroup"
-group=$0/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)/proconsul-test-$$
-mkdir "$group"
-trap 'find "$group" -depth -type d -delete' EXIT
-sh -ec 'echo $$ >"$0/cgroup.procs"; exec "$@"' "$group" \
-    unshare --cgroup --ipc --mount --net --pid --uts --kill-child "$@"
-"""
-
-# Boots systemd without any of this system's units. $0 is the scratch directory. Its "files"
-# subdirectory is copied into the new root.
-BOOT = r"""
-cd "$0"
-mount -t tmpfs tmpfs layers
-mkdir layers/upper layers/work
-mount -t overlay overlay -o lowerdir=/,upperdir=layers/upper,workdir=layers/work root
-for dir in dev run tmp etc/systemd usr/lib/systemd/system usr/lib/systemd/system-generators; do
-    mount -t tmpfs -o mode=755 tmpfs root/$dir
-done
-chmod 1777 root/tmp
-cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty root/dev
-mknod root/dev/ptmx c 5 2
-mkdir root/dev/pts root/dev/shm root/old
-mount -t proc proc root/proc
-mount --bind -o ro root/proc/sys root/proc/sys
-mount -t sysfs -o ro sysfs root/sys
-mount -t cgroup2 cgroup2 root/sys/fs/cgroup
-cp -r files/. root
-cd root
-pivot_root . old
-umount -l /old
-id consul || useradd --system --user-group consul
-exec /lib/systemd/systemd --unit=multi-user.target --log-target=null
-"""
 
 # Stands in for Patroni, which takes a moment to stop PostgreSQL before it releases its lock.
 PATRONI = (
@@ -62,26 +19,7 @@ PATRONI = (
 )
 
 
-class Machine:
-    def __init__(self, pid):
-        self.pid = pid
-
-    def path(self, path):
-        return pathlib.Path("/proc/%d/root%s" % (self.pid, path))
-
-    def run(self, script, check=True):
-        result = subprocess.run(
-            ["nsenter", "--target", str(self.pid), "--all", "sh", "-ec", script],
-            env=ENV,
-            text=True,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            timeout=120,
-            check=False,
-        )
-        assert not check or result.returncode == 0, script + "\n" + result.stdout
-        return result
-
+class Machine(booted.Machine):
     def show(self, name):
         return self.run("systemctl show --value -p %s proconsul.service" % name).stdout.strip()
 
@@ -98,65 +36,26 @@ class Machine:
         return path.read_text() if path.exists() else ""
 
 
-def child(pid):
-    return int(pathlib.Path("/proc/%d/task/%d/children" % (pid, pid)).read_text().split()[0])
-
-
 @pytest.fixture(name="files", scope="module")
 def install(tmp_path_factory):
     files = tmp_path_factory.mktemp("files")
-    subprocess.run(
-        [
-            "cmake",
-            "--install",
-            os.path.dirname(os.path.abspath(BINARY)),
-            "--strip",
-            "--prefix",
-            files / "usr",
-        ],
-        check=True,
-    )
-    units = files / "usr/lib/systemd/system"
-    for name in ("basic", "multi-user", "network-online", "shutdown", "sockets", "sysinit"):
-        (units / (name + ".target")).write_text("[Unit]\nDefaultDependencies=no\n")
+    booted.install_proconsul(files)
+    units = booted.install_units(files, "/run/units.log")
     for name in ("patroni.service", "patroni@.service"):
         (units / name).write_text(PATRONI)
-    (units / "service.d").mkdir()
-    (units / "service.d" / "log.conf").write_text(
-        "[Service]\nStandardOutput=append:/run/units.log\n"
-    )
     (files / "etc/proconsul.d").mkdir(parents=True)
     return files
 
 
 @pytest.fixture(name="machine")
 def boot(files, tmp_path):
-    (tmp_path / "files").symlink_to(files)
-    with subprocess.Popen(
-        ["unshare", "--mount", "sh", "-ec", CONFINE, tmp_path, "sh", "-ec", BOOT, tmp_path], env=ENV
-    ) as outer:
-
-        def init():
-            assert outer.poll() is None, "systemd did not boot"
-            try:
-                pid = child(child(outer.pid))
-            except (IndexError, OSError):
-                return None
-            return (
-                pid
-                if os.path.exists("/proc/%d/root/run/systemd/private" % pid)
-                and pathlib.Path("/proc/%d/comm" % pid).read_text() == "systemd\n"
-                else None
-            )
-
-        machine = Machine(wait_for("systemd", init, 60))
-        try:
-            machine.configure()
-            yield machine
-        finally:
-            log = machine.log()
-            os.kill(machine.pid, signal.SIGKILL)
-            print(log)
+    machine = Machine(files, tmp_path)
+    try:
+        machine.configure()
+        yield machine
+    finally:
+        print(machine.log())
+        machine.power_off()
 
 
 def test_the_commands_in_the_guide_work(machine):

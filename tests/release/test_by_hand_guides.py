@@ -5,6 +5,7 @@ import re
 import shutil
 
 import pytest
+import yaml
 
 from cluster import BINARY, wait_for
 from live_site import Site, guide, secret_in
@@ -13,7 +14,7 @@ from test_upgrade import build_last_release  # noqa: F401 (the fixture `former`)
 
 def start_by_hand(host):
     """Starts an agent without the gossip key, which the security guide adds."""
-    server = host.name.startswith("server")
+    server = "server" in host.roles
     config = json.loads(guide("deploy", "server.json" if server else "agent.json"))
     del config["encrypt"]
     host.configure("agent.json", {**config, **({"bind_addr": host.address} if server else {})})
@@ -28,7 +29,7 @@ def deploy_by_hand():
     with Site() as site:
         for host in site.of("db"):
             site.define_replica_service(host)
-            host.configure_patroni({})
+            host.configure_patroni(yaml.safe_load(guide("deploy", "patroni.yml")))
         for host in site.running:
             start_by_hand(host)
         for host in site.of("db"):
@@ -46,9 +47,9 @@ def test_encrypt_gossip(manual):
             settings.pop(removed, None)
             manual.restart_all(prepare=lambda host: host.configure("encrypt.json", settings))
             wait_for(
-                "all members", lambda: manual.app.run("proconsul members").count("alive") == 6, 60
+                "all members", lambda: manual.app.run("proconsul members").count("alive") == 4, 60
             )
-        assert "[6/6]" in manual.app.run("proconsul keyring -list")
+        assert "[4/4]" in manual.app.run("proconsul keyring -list")
 
 
 TLS = {
@@ -65,7 +66,7 @@ def create_ca(site, name):
 
 def install_certificate(host, ca):
     """All hosts of one kind share a certificate here."""
-    kind = "dc1-%s-consul-0" % ("server" if host.name.startswith("server") else "client")
+    kind = "dc1-%s-consul-0" % ("server" if "server" in host.roles else "client")
     for source, target in (
         ("consul-agent-ca", "consul-agent-ca"),
         (kind, "own"),
@@ -151,7 +152,7 @@ def test_downgrade_and_upgrade(manual, former):
             (host.directory / "proconsul_0.deb").unlink(missing_ok=True)
             (host.directory / "proconsul_0.deb").symlink_to(manual.program(binary))
             (host.config_dir / "trial.hcl").unlink(missing_ok=True)
-            if trial and host.name.startswith("server"):
+            if trial and "server" in host.roles:
                 host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
 
         manual.restart_all(guide("upgrade", "install"), prepare)
@@ -178,7 +179,7 @@ def test_enable_renewal_and_backups(manual):
             "tls.json",
             {key: value for key, value in settings.items() if key not in ("cert_file", "key_file")},
         )
-        if host.name.startswith("server"):
+        if "server" in host.roles:
             shutil.copy(manual.app.directory / "new" / "consul-agent-ca-key.pem", host.directory)
             host.run(guide("certificates", "install-key"))
             host.configure("renewal.hcl", guide("certificates", "renewal.hcl"))
@@ -191,29 +192,27 @@ def test_enable_renewal_and_backups(manual):
         wait_for("the backups", lambda: all(host.backups() for host in manual.of("server")), 120)
 
 
-def replace_by_hand(site, server):
-    """Starts a server with an empty disk, which has the configuration that its predecessor had."""
-    shutil.copytree(site.dir + "/" + server.name + ".saved", server.config_dir, dirs_exist_ok=True)
-    site.running.append(server)
-    server.run("chown consul /etc/proconsul.d/*\n" + guide("deploy", "start"))
-
-
 def give_tokens(site, server, where):
     agent, dns = re.findall(
         r"SecretID: +(\S+)",
-        where.run(guide("servers", "new-tokens", **{"server-3": server.name}), site.management),
+        where.run(guide("servers", "new-tokens", **{"db-13": server.name}), site.management),
     )
-    return guide("servers", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns)
+    services = secret_in(where.run(guide("security", "service-token"), site.management))
+    config = json.loads(guide("servers", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns))
+    config["acl"]["tokens"]["config_file_service_registration"] = services
+    return config
 
 
 def test_replace_a_server_by_hand(manual):
     with manual.undisturbed():
-        leader = manual.leader()
+        leader = manual.lead_from_a_replica()
         leader.configure("tokens.json", give_tokens(manual, leader, manual.app))
-        shutil.copytree(leader.config_dir, manual.dir + "/" + leader.name + ".saved")
+        leader.run("tar -cPf ../saved.tar /etc/proconsul.d /etc/patroni")
         manual.lose(leader)
-        replace_by_hand(manual, leader)
+        manual.running.append(leader)
+        leader.run("tar -xPf ../saved.tar\n" + guide("deploy", "start"))
         manual.wait_servers()
+        leader.run("systemctl start patroni")
 
 
 def test_restore_with_the_backup_token(manual):
@@ -227,12 +226,8 @@ def test_rebuild_with_a_temporary_token(manual):
             server.run("proconsul reload", manual.management)
         return manual.management
 
-    for server in manual.of("server"):
-        shutil.copytree(
-            server.config_dir, manual.dir + "/" + server.name + ".saved", dirs_exist_ok=True
-        )
     manual.rebuild(
-        lambda server: replace_by_hand(manual, server),
+        lambda server: server.run(guide("deploy", "start")),
         lambda server: secret_in(server.run(guide("recovery", "bootstrap"), "")),
         then,
     )

@@ -2,7 +2,6 @@
 `proconsul site create`. Each test continues from the state that the previous one has left. See
 tests/e2e/live_site.py."""
 import contextlib
-import pathlib
 import re
 
 import pytest
@@ -10,8 +9,7 @@ import yaml
 
 import network
 from cluster import wait_for
-from live_site import Site, guide, secret_in
-from test_guides import BLOCKS
+from live_site import TUTORIAL, Site, guide, secret_in
 from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
@@ -30,6 +28,7 @@ class Secondary(Site):
             host.address = "10.0.%d.%d" % (number - 1, host.number)
             # Patroni's names must differ between the datacenters.
             host.name = host.name.replace("db-1", "db-%d" % number)
+            self.named[host.name] = host
 
     def files(self, host):
         return self.directory / "hosts" / host.name
@@ -70,7 +69,7 @@ class Secondary(Site):
         ]
         self.management = first.management
         for host in self.running:
-            if host.name.startswith("server"):
+            if "server" in host.roles:
                 host.configure(
                     "secondary.hcl", guide(ACLS, "secondary.hcl", SECRET=tokens["replication"])
                 )
@@ -95,7 +94,7 @@ def provision_second(site):
 def provision_third(site, second):
     """A single server, which remains a secondary when dc2 becomes the primary datacenter."""
     with Secondary(site, 3) as third:
-        third.app = third.running[0]
+        third.app = third.servers[0]
         third.running = [third.app]
         third.connect(second)
         yield third
@@ -171,11 +170,13 @@ def start_standby(source, target, subnet, datacenter):
             host.edit_patroni(lambda config: config["postgresql"]["pg_hba"].extend(lines))
             host.run(guide(STANDBY, "reload"))
         primary.run(guide(STANDBY, "keep-wal"))
-        resolver = pathlib.Path(target.dir, "etc", "resolv.conf")
-        resolver.unlink(missing_ok=True)  # It can be a link to the test machine's own file.
-        resolver.write_text(BLOCKS["resolv.conf"])
         for host in target.of("db"):
-            host.run("cat >dnsmasq.conf; dnsmasq -C dnsmasq.conf", stdin=BLOCKS["dnsmasq.conf"])
+            host.run(
+                "rm -f /etc/resolv.conf; cat >/etc/resolv.conf", stdin=TUTORIAL["/etc/resolv.conf"]
+            )
+            host.run(
+                "dnsmasq -C -", stdin=(target.files(host).parents[1] / "dnsmasq.conf").read_text()
+            )
             query = guide(STANDBY, "remote-primary", dc1=datacenter)
             wait_for(
                 "the remote primary",
@@ -193,9 +194,9 @@ def start_standby(source, target, subnet, datacenter):
 def test_add_datacenters(site, second, third, tokens):
     create = guide(STANDBY, "second-site")
     with keeps_its_lock(site) as primary:
-        second.join(create + guide(STANDBY, "second-site-hosts"), tokens)
+        second.join(create, tokens)
         third.join(
-            re.sub("-server .*", "-server server-1=" + third.app.address, create)
+            re.sub("-server .*\n.*", "-server server-1=" + third.app.address, create)
             .replace("site2", "site3")
             .replace("dc2", "dc3"),
             tokens,
@@ -337,7 +338,7 @@ def test_the_first_datacenter_returns_as_a_standby(site, second, tokens):
         second.set_link("up")
         for host in site.running:
             set_dns_token(host.config_dir, tokens["dns"])
-            host.run("systemctl start proconsul")
+            host.run(guide("deploy", "start"))
         site.wait_servers()
         # Patroni asks for the name of the leader only if its lock has not yet expired.
         holder = site.app.attempt("proconsul kv get service/patroni/leader").stdout

@@ -59,10 +59,7 @@ def test_an_upgrade_does_not_trigger_it(site):
 
 
 def test_switch_over_to_each_member(site):
-    """A third member is needed, because the only replica of two members is always synchronous."""
     with site.undisturbed() as primary:
-        site.app.run(guide("deploy", "add"))
-        site.install(site.named["db-13"])
         primary.run(guide(PAGE, "node-count"))
     for member in [host for host in site.of("db") if host is not primary]:
         wait_standbys(member, 2)
@@ -82,16 +79,15 @@ def test_power_off_the_primary(site):
     old.sql("CREATE TABLE committed AS SELECT 1")
     site.cut(old)  # A host without power does not reset its connections.
     site.lose(old)
-    new = wait_for(
-        "a new primary",
-        lambda: next((host for host in site.of("db") if site.app.lookup() == [host.address]), None),
-        120,
-    )
-    assert site.wait_primary(new).sql("TABLE committed") == "1"
+    new = site.wait_successor(old)
+    assert new.sql("TABLE committed") == "1"
     explanation = " ".join(site.app.run("proconsul explain service/patroni/leader").split())
     assert re.search(
         r"turned on early failover\. - The probes from [^.]*" + new.name, explanation
     ), explanation
+    site.heal()
+    site.install(old)
+    site.wait_servers()
 
 
 def test_pause_forbid_and_disable_it(site):

@@ -12,7 +12,7 @@ from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
 
 
 def test_the_guard_notices_a_lost_name_and_a_restarted_primary(site):
-    server = site.named["server-1"]
+    server = next(host for host in site.of("server") if host is not site.wait_primary())
     with pytest.raises(AssertionError, match="lost its name"), site.undisturbed():
         server.run("proconsul acl set-agent-token dns anonymous", site.management)
         wait_for("NXDOMAIN", lambda: site.wrong_responses, 60)
@@ -22,12 +22,12 @@ def test_the_guard_notices_a_lost_name_and_a_restarted_primary(site):
 
 
 def test_the_guard_notices_a_silent_agent_and_its_own_failure(site, monkeypatch):
-    server = site.named["server-1"]
+    server = next(host for host in site.of("server") if host is not site.wait_primary())
     monkeypatch.setattr(site, "max_silence", 2)
     with pytest.raises(AssertionError, match="None, 'for more than 2 s'"), site.undisturbed():
-        server.run("systemctl stop proconsul")
+        server.run(guide("recovery", "stop"))
         wait_for("the limit", lambda: site.wrong_responses, 60)
-        server.run("systemctl start proconsul")
+        server.run(guide("recovery", "start"))
     with pytest.raises(RuntimeError), site.undisturbed(), mock.patch.object(
         server, "lookup", side_effect=RuntimeError
     ) as lookup:
@@ -35,7 +35,7 @@ def test_the_guard_notices_a_silent_agent_and_its_own_failure(site, monkeypatch)
 
 
 def test_add_and_remove_hosts(site):
-    database, application = site.named["db-13"], site.named["app-22"]
+    database, application = site.named["db-14"], site.named["app-22"]
     with site.undisturbed() as primary:
         site.app.run(guide("deploy", "add"))
         site.install(database)
@@ -44,13 +44,13 @@ def test_add_and_remove_hosts(site):
         database.run("systemctl stop patroni")
         site.remove(database)
         site.remove(application)
-        wait_for("six nodes", lambda: len(site.app.api("/v1/catalog/nodes")) == 6, 60)
+        wait_for("four nodes", lambda: len(site.app.api("/v1/catalog/nodes")) == 4, 60)
 
 
 @pytest.mark.parametrize("line", [0, 1], ids=["force-leave", "remove-peer"])
 def test_remove_a_dead_server_and_add_it_again(site, line):
     with site.undisturbed():
-        dead = site.leader()
+        dead = site.lead_from_a_replica()
         site.lose(dead)
         wait_for(
             "its failure",
@@ -59,7 +59,7 @@ def test_remove_a_dead_server_and_add_it_again(site, line):
         )
         site.app.run(
             guide(
-                "servers", "remove-dead", **{"NAME": dead.name, "10.0.0.3": dead.address}
+                "servers", "remove-dead", **{"NAME": dead.name, "10.0.0.13": dead.address}
             ).splitlines()[line]
         )
         site.wait_servers()
@@ -70,9 +70,10 @@ def test_remove_a_dead_server_and_add_it_again(site, line):
 
 def test_recover_a_server_that_lost_its_data(site):
     with site.undisturbed():
-        site.leader().run(
-            "systemctl stop proconsul.service; mv /var/lib/proconsul /var/lib/damaged; "
-            "systemctl start proconsul.service"
+        site.lead_from_a_replica().run(
+            guide("recovery", "stop")
+            + "mv /var/lib/proconsul /var/lib/damaged\n"
+            + guide("recovery", "start")
         )
         site.wait_servers()
 
@@ -92,7 +93,8 @@ def test_replace_the_ca_of_a_site(site):
 
 
 def test_recover_from_a_lost_majority(site):
-    survivor, *lost = sorted(site.of("server"), key=lambda host: host is site.leader())
+    survivor = site.wait_primary()
+    lost = [host for host in site.of("server") if host is not survivor]
     primary = site.lose_servers(lost)
     survivor.run(guide("recovery", "stop"))
     entry = {
@@ -115,5 +117,5 @@ def test_recover_from_a_lost_majority(site):
 
 
 def test_rebuild_the_cluster_from_a_backup(site):
-    site.rebuild(site.install, lambda _: site.management)
+    site.rebuild(site.install_agent, lambda _: site.management)
     site.wait_healthy()

@@ -168,22 +168,34 @@ void site_put_host(struct buffer *out, const struct site_host *host, const struc
                   token->secret, token->secret, token->secret);
 }
 
-/* The namespace has no enclosing slashes, because Debian's pg_createconfig_patroni pastes this text
- * into a sed command. `checks` is left at its default, the empty list, because Patroni 4 reports an
- * explicit empty list as invalid. */
+/* Appends a line of YAML. Debian's pg_createconfig_patroni pastes the line into a sed command,
+ * which a plain slash would end. Both sed and YAML read an escaped slash as a slash. */
+static void put_yaml(struct buffer *out, const char *key, const char *value)
+{
+    buffer_printf(out, "%s: \"", key);
+    for (; *value != '\0'; value++) {
+        if (*value == '/') {
+            buffer_append_char(out, '\\');
+        }
+        buffer_append_char(out, *value);
+    }
+    buffer_append_text(out, "\"\n");
+}
+
+/* `checks` keeps its default, the empty list, because Patroni 4 reports an explicit empty list as
+ * invalid. */
 void site_put_patroni(struct buffer *out, const struct site_host *host, const char *namespace,
                       struct slice scope, const struct site_token *token)
 {
     buffer_printf(out,
                   "# Add this to Patroni's configuration on %s.\n"
-                  "scope: \"%.*s\"\n"
-                  "namespace: \"%s\"\n"
-                  "consul:\n"
-                  "  host: 127.0.0.1:8500\n"
-                  "  token: \"%s\"\n"
-                  "  register_service: true   # publish the role of this host in DNS\n"
-                  "  service_check_interval: 2s\n",
-                  host->name, (int)scope.size, scope.data, namespace, token->secret);
+                  "scope: \"%.*s\"\n",
+                  host->name, (int)scope.size, scope.data);
+    put_yaml(out, "namespace", namespace);
+    buffer_append_text(out, "consul:\n  host: 127.0.0.1:8500\n");
+    put_yaml(out, "  token", token->secret);
+    buffer_append_text(out, "  register_service: true   # publish the role of this host in DNS\n"
+                            "  service_check_interval: 2s\n");
 }
 
 void site_put_pgbouncer(struct buffer *out, struct slice scope)

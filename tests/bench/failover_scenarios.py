@@ -3,7 +3,7 @@ import collections
 import subprocess
 import time
 
-from failover_site import SERVERS, poll, require
+from patroni_site import SERVERS, poll, require
 
 # A scenario expects either the longest permitted pause in seconds, or one of these results.
 STAYS = "the primary stays"

@@ -1,38 +1,19 @@
 """The clients of tests/bench/application-pause. They use all paths to the primary at once."""
 import collections
 import itertools
-import os
 import random
 import time
 
 import psycopg2
 import psycopg2.errorcodes
 
-from failover_site import Commit, spawn_thread
-from network import run
+from failover_timeline import Commit
+from patroni_site import DECLARED, PGBOUNCER, REGISTERED, TIMEOUTS, spawn_thread
 
 CLIENTS = 4  # on each path
 PERIOD = 0.2  # seconds between the inserts of one client
 FLOOR = "floor"  # the writers on the database hosts themselves
 
-REGISTERED = "primary.db.service.consul"  # Patroni registers this service.
-DECLARED = "master.patroni.service.consul"  # This one is defined in the agents' configuration.
-PGBOUNCER = {  # docs/tutorial/patroni.md
-    "dns_max_ttl": 0,
-    "dns_nxdomain_ttl": 0,
-    "dns_zone_check_period": 0.1,
-    "server_lifetime": 60,
-    "server_login_retry": 0.1,
-    "server_connect_timeout": 2,
-    "tcp_user_timeout": 3000,
-}
-TIMEOUTS = {  # docs/how-to/applications.md
-    "connect_timeout": 2,
-    "tcp_user_timeout": 3000,
-    "keepalives_idle": 3,
-    "keepalives_interval": 1,
-    "keepalives_count": 3,
-}
 PATHS = {
     "pgbouncer-fast": (REGISTERED, PGBOUNCER),
     "pgbouncer-defaults": (REGISTERED, {}),
@@ -54,35 +35,18 @@ class Clients:
         self.commits, self.numbers = [], itertools.count()
         self.read_only = collections.Counter()
         self.hosts = {host.address: host for host in site.databases}
-        resolv_conf = site.app.write("resolv.conf", "nameserver 127.0.0.1\n")
-        run("mount", "--bind", resolv_conf, "/etc/resolv.conf")
-        dnsmasq = site.app.write("dnsmasq.conf", "no-resolv\nserver=/consul/127.0.0.1#8600\n")
-        site.app.start("dnsmasq", "dnsmasq", "-dC", dnsmasq, user="root")
+        site.app.start_dnsmasq()
         for host in site.databases:
             spawn_thread(self.write_locally, host)
         for port, path in enumerate(paths, 6432):
             name, settings = PATHS[path]
             if path.startswith("pgbouncer"):
-                self.start_pgbouncer(path, port)
+                site.app.start_pgbouncer(name, settings, port, path)
                 name, settings = "127.0.0.1", {"port": port}
             phase = random.random()
             for client in range(CLIENTS):
                 offset = phase + client * PERIOD / CLIENTS
                 spawn_thread(self.write, (path, client), offset, {"host": name, **settings})
-
-    def start_pgbouncer(self, path, port):
-        name, settings = PATHS[path]
-        settings = settings | {
-            "listen_addr": "127.0.0.1",
-            "listen_port": port,
-            "unix_socket_dir": "",
-            "auth_type": "any",
-            "pool_mode": "transaction",
-        }
-        text = "[databases]\npostgres = host=%s user=postgres\n[pgbouncer]\n" % name
-        text += "".join("%s = %s\n" % setting for setting in settings.items())
-        program = os.environ.get("PGBOUNCER", "pgbouncer")
-        self.site.app.start(path, program, self.site.app.write(path + ".ini", text))
 
     def write_locally(self, host):
         cursor = None

@@ -7,9 +7,9 @@ import threading
 import time
 
 import network
-from cluster import BINARY, wait_for
-from fleet import SERVERS, Host
+from cluster import BINARY, HTTP_PORT, wait_for
 
+SERVERS = 3
 # Patroni's default retry_timeout. It demotes the primary if a cycle takes longer, and gives each
 # request a third of that time.
 RETRY_TIMEOUT = 10
@@ -63,13 +63,51 @@ def term(site):
     )
 
 
+class Host(network.NetworkServer):
+    """The agent on one host. The lowest-numbered hosts are servers, and the rest are client
+    agents."""
+
+    def __init__(self, owner, number):
+        super().__init__(owner, number)
+        self.is_server = number <= owner.size
+        if not self.is_server:
+            self.name = "host-%d" % number
+
+    def inside(self):
+        return network.inside(self.namespace)
+
+    def config(self):
+        config = super().config()
+        config.update(
+            {
+                "client_addr": "127.0.0.1",
+                "retry_join": [server.address for server in self.cluster.servers],
+            }
+        )
+        if not self.is_server:
+            for key in ("bootstrap_expect", "performance", "autopilot"):
+                del config[key]
+            config["server"] = False
+        return config
+
+    def request(self, method, path, body=None, timeout=30):
+        connection = http.client.HTTPConnection("127.0.0.1", HTTP_PORT, timeout=timeout)
+        with self.inside():
+            connection.connect()
+        try:
+            connection.request(method, path, body=body)
+            response = connection.getresponse()
+            return response.status, response.headers, response.read()
+        finally:
+            connection.close()
+
+
 class Site(network.NetworkCluster):
     """Three servers with the default Raft timing, and some client agents."""
 
     def __init__(self, agents, binary=BINARY, extra=None):
         super().__init__(SERVERS, server_class=Host)
         self.binary = binary
-        self.activated = False
         self.extra = {"performance": {}, **(extra or {})}
         self.agents = [Host(self, SERVERS + 1 + number) for number in range(agents)]
 

@@ -3,12 +3,12 @@
 Each scenario starts from a working database, causes one outage, waits for the fleet to recover, and
 returns what the clients noticed."""
 import contextlib
+import shutil
 import time
 
-from cluster import wait_for
+from patroni_site import PREFIX, require
 
 SETTLED = 180  # maximum time for the fleet to recover, in seconds
-PRIMARY_KEY = "/v1/kv/service/patroni/leader"
 
 
 class Notice:
@@ -45,16 +45,12 @@ class Notice:
         return "; ".join([text] + self.remarks)
 
 
-def settle(fleet, primary=None):
+def settle(fleet):
     """Waits until there is one primary with its replicas, DNS returns it on every host, and inserts
     succeed. Returns the primary."""
-    if primary is None:
-        primary = fleet.wait_primary(SETTLED)
+    primary = require("a primary with two replicas", fleet.healthy)
     fleet.names.wait(primary, SETTLED)
-    fleet.inserts.wait_progress(SETTLED)
-    fleet.wait_replicas(
-        sum(database.process is not None for database in fleet.databases) - 1, SETTLED
-    )
+    fleet.inserts.wait_progress()
     return primary
 
 
@@ -67,8 +63,8 @@ def agent_upgraded(fleet):
     """Stops and restarts the agent on the primary's host, as an upgrade does."""
     primary = settle(fleet)
     start = time.monotonic()
-    primary.server.stop()
-    primary.server.start()
+    primary.started["agent"].terminate()
+    primary.start_again("agent")
     watch(15)
     settle(fleet)
     return Notice(fleet, start, {primary.address})
@@ -78,9 +74,9 @@ def agent_killed(fleet):
     """Kills the agent on the primary's host and restarts it after three seconds."""
     primary = settle(fleet)
     start = time.monotonic()
-    primary.server.kill()
+    primary.kill("agent")
     time.sleep(3)
-    primary.server.start()
+    primary.start_again("agent")
     watch(10)
     settle(fleet)
     return Notice(fleet, start, {primary.address})
@@ -91,15 +87,15 @@ def agent_dead(fleet):
     running."""
     primary = settle(fleet)
     start = time.monotonic()
-    primary.server.kill()
+    primary.kill("agent")
     watch(30)
     notice = Notice(
         fleet,
         start,
         {primary.address},
-        [host for host in fleet.hosts() if host is not primary.server],
+        [host for host in fleet.hosts if host is not primary],
     )
-    primary.server.start()
+    primary.start_again("agent")
     settle(fleet)
     return notice
 
@@ -109,9 +105,9 @@ def host_cut_off(fleet, seconds=10):
     the host is reconnected."""
     primary = settle(fleet)
     start = time.monotonic()
-    fleet.cut(primary.server)
+    primary.cut()
     time.sleep(seconds)
-    fleet.mend(primary.server)
+    primary.reconnect()
     mended = time.monotonic()
     watch(5)
     last = settle(fleet)
@@ -125,11 +121,13 @@ def host_cut_off(fleet, seconds=10):
 def link_cut(fleet, seconds=20):
     """Cuts the link between the primary's host and the Raft leader. All other hosts can still reach
     both."""
-    primary, leader = settle(fleet), fleet.wait_leader()
+    primary, leader = settle(fleet), fleet.raft_leader()
     start = time.monotonic()
-    fleet.part(primary.server, leader)
+    primary.filter("ip saddr %s drop" % leader.address)
+    leader.filter("ip saddr %s drop" % primary.address)
     watch(seconds)
-    fleet.part(primary.server, leader, apart=False)
+    primary.filter()
+    leader.filter()
     last = settle(fleet)
     notice = Notice(fleet, start, {primary.address})
     if last is not primary:
@@ -142,24 +140,21 @@ def host_dead(fleet):
     has taken over. Returns one Notice for the outage and one for the restart."""
     old = settle(fleet)
     start = time.monotonic()
-    fleet.cut(old.server)
-    old.server.kill()
-    old.kill()
-    primary = fleet.wait_primary(SETTLED, other_than=old)
+    old.die()
+    primary = fleet.wait_primary()
     promoted = time.monotonic()
-    alive = [host for host in fleet.hosts() if host is not old.server]
-    settle(fleet, primary)
+    alive = [host for host in fleet.hosts if host is not old]
+    fleet.names.wait(primary, SETTLED)
+    fleet.inserts.wait_progress()
     dead = Notice(fleet, start, {old.address, primary.address}, alive)
     dead.remarks.append(
         "new primary after %.1f s, in DNS everywhere %.1f s later"
         % (promoted - start, fleet.names.since(primary.address, alive) - promoted)
     )
-    fleet.mend(old.server)
     start = time.monotonic()
-    old.server.start()
-    old.start()
+    old.boot()
     watch(15)
-    settle(fleet, primary)
+    settle(fleet)
     # Ignore DNS on the restarted host, because its agent has no current data until it has rejoined.
     return dead, Notice(fleet, start, {primary.address}, alive)
 
@@ -169,16 +164,16 @@ def servers_killed(fleet, servers, seconds):
     primary = settle(fleet)
     start = time.monotonic()
     for server in servers:
-        server.kill()
+        server.kill("agent")
     time.sleep(seconds)
     for server in servers:
-        server.start()
-    fleet.wait_leader()
+        server.start_again("agent")
+    fleet.start_agents()
     watch(5)
     last = settle(fleet)
     # Ignore DNS on the hosts of the killed servers, where no agent could respond.
     notice = Notice(
-        fleet, start, {primary.address}, [host for host in fleet.hosts() if host not in servers]
+        fleet, start, {primary.address}, [host for host in fleet.hosts if host not in servers]
     )
     if last is not primary:
         notice.remarks.append("another primary")
@@ -191,12 +186,12 @@ def servers_all_gone(fleet, seconds=8):
     primary = settle(fleet)
     start = time.monotonic()
     for server in fleet.servers:
-        server.kill()
+        server.kill("agent")
     time.sleep(1)
     query_count, until = 0, time.monotonic() + seconds
     while time.monotonic() < until:
         try:
-            primary.server.request("GET", PRIMARY_KEY + "?index=1000000&wait=1s", timeout=3)
+            primary.request(PREFIX + "leader?index=1000000&wait=1s", timeout=3)
         except OSError:
             pass
         query_count += 1
@@ -211,8 +206,8 @@ def servers_all_gone(fleet, seconds=8):
     )
     start = time.monotonic()
     for server in fleet.servers:
-        server.start()
-    fleet.wait_leader()
+        server.start_again("agent")
+    fleet.start_agents()
     back = time.monotonic()
     watch(5)
     settle(fleet)
@@ -233,35 +228,31 @@ def server_replaced(fleet, server):
     address."""
     primary = settle(fleet)
     start = time.monotonic()
-    server.request("PUT", "/v1/agent/leave")
-    server.process.wait(60)
-    server.process = None
-    server.wipe()
-    server.start()
-    fleet.wait_leader()
+    server.request("/v1/agent/leave", "PUT", timeout=60)
+    server.started["agent"].wait(60)
+    shutil.rmtree(server.agent_settings["data_dir"])
+    server.start_again("agent")
+    fleet.start_agents()
 
     def votes():
-        peers = fleet.servers[0].get_json("/v1/operator/raft/configuration")["Servers"]
+        peers = fleet.request("/v1/operator/raft/configuration")["Servers"]
         return len([peer for peer in peers if peer["Voter"]]) == len(fleet.servers)
 
-    wait_for("all servers to have a vote", votes, SETTLED)
+    require("all servers to have a vote", votes)
     settle(fleet)
     return Notice(
-        fleet, start, {primary.address}, [host for host in fleet.hosts() if host is not server]
+        fleet, start, {primary.address}, [host for host in fleet.hosts if host is not server]
     )
 
 
 def storage_fails(fleet, faults, seconds):
     """Applies the given faults of storage.py to the servers for `seconds`."""
 
-    def term():
-        return int(fleet.wait_leader().get_json("/v1/agent/self")["Stats"]["raft"]["term"])
-
     def demotions():
-        return sum(database.log().count("Demoting self") for database in fleet.databases)
+        return sum(database.log("patroni").count("Demoting self") for database in fleet.databases)
 
     primary = settle(fleet)
-    term_before, demotions_before, start = term(), demotions(), time.monotonic()
+    term_before, demotions_before, start = fleet.raft_term(), demotions(), time.monotonic()
     with contextlib.ExitStack() as stack:
         for fault in faults:
             stack.enter_context(fault)
@@ -273,6 +264,6 @@ def storage_fails(fleet, faults, seconds):
         notice.remarks.append("the primary is demoted")
     if last is not primary:
         notice.remarks.append("another primary")
-    if elections := term() - term_before:
+    if elections := fleet.raft_term() - term_before:
         notice.remarks.append("Raft's term rises by %d" % elections)
     return notice

@@ -5,9 +5,15 @@ import time
 import pytest
 
 import outages
+from cluster import BINARY
 from fleet import Fleet
+from patroni_site import launch
 
 pytestmark = pytest.mark.deep
+
+# With this timing, a host that is cut off for ten seconds keeps its lock.
+TIMING = {"ttl": 30, "loop_wait": 2, "retry_timeout": 14}
+TIMELINE = "SELECT timeline_id FROM pg_control_checkpoint()"
 
 
 def expect(fleet, notice, primary):
@@ -15,44 +21,49 @@ def expect(fleet, notice, primary):
     responses are tolerated, because the machine may be busy."""
     reported = fleet.names.reported(notice.since, notice.hosts)
     assert reported <= {primary.address, "silent"}, notice
-    assert fleet.primaries(30) == [primary], notice
+    assert fleet.wait_primary() is primary, notice
 
 
-def test_a_fleet_keeps_its_database_reachable():
+def suffer_outages(job):
+    fleet = Fleet(job, TIMING)
+    fleet.start()
+    began = time.monotonic()
+
+    def report(what, notice):
+        print("%3.0f s: %s: %s" % (time.monotonic() - began, what, notice))
+        return notice
+
+    primary = outages.settle(fleet)
+    timeline = primary.sql(TIMELINE)
+    leader = fleet.raft_leader()
+    other = next(server for server in fleet.servers if server is not leader)
+    expect(fleet, report("agent upgraded", outages.agent_upgraded(fleet)), primary)
+    expect(fleet, report("agent killed", outages.agent_killed(fleet)), primary)
+    expect(fleet, report("leader killed", outages.servers_killed(fleet, [leader], 3)), primary)
+    expect(
+        fleet,
+        report("two servers killed", outages.servers_killed(fleet, [leader, other], 3)),
+        primary,
+    )
+    expect(fleet, report("server replaced", outages.server_replaced(fleet, other)), primary)
+    gone, back = outages.servers_all_gone(fleet)
+    expect(fleet, report("all servers gone", gone), primary)
+    expect(fleet, report("all servers back", back), primary)
+    expect(fleet, report("link cut", outages.link_cut(fleet, 10)), primary)
+    report("host cut off", outages.host_cut_off(fleet))
+    assert fleet.wait_primary() is primary
+    assert primary.sql(TIMELINE) == timeline
+
+    dead, back = outages.host_dead(fleet)
+    report("host dead", dead)
+    primary = fleet.wait_primary()
+    expect(fleet, report("host back", back), primary)
+    fleet.inserts.check(primary)
+    return True
+
+
+def test_a_fleet_keeps_its_database_reachable(tmp_path):
     # Known bug (patroni/patroni#2070): upgrading an agent releases the primary's lock and removes
     # it from DNS.
-    with Fleet() as fleet:
-        began = time.monotonic()
-
-        def report(what, notice):
-            print("%3.0f s: %s: %s" % (time.monotonic() - began, what, notice))
-            return notice
-
-        primary = outages.settle(fleet)
-        timeline = primary.timeline()
-        leader = fleet.wait_leader()
-        other = next(server for server in fleet.servers if server is not leader)
-        expect(fleet, report("agent upgraded", outages.agent_upgraded(fleet)), primary)
-        expect(fleet, report("agent killed", outages.agent_killed(fleet)), primary)
-        expect(fleet, report("leader killed", outages.servers_killed(fleet, [leader], 3)), primary)
-        expect(
-            fleet,
-            report("two servers killed", outages.servers_killed(fleet, [leader, other], 3)),
-            primary,
-        )
-        expect(fleet, report("server replaced", outages.server_replaced(fleet, other)), primary)
-        gone, back = outages.servers_all_gone(fleet)
-        expect(fleet, report("all servers gone", gone), primary)
-        expect(fleet, report("all servers back", back), primary)
-        expect(fleet, report("link cut", outages.link_cut(fleet, 10)), primary)
-        report("host cut off", outages.host_cut_off(fleet))
-        assert fleet.primaries(30) == [primary]
-        assert primary.timeline() == timeline
-
-        dead, back = outages.host_dead(fleet)
-        report("host dead", dead)
-        primary = fleet.wait_primary(outages.SETTLED)
-        expect(fleet, report("host back", back), primary)
-        fleet.inserts.stop()
-        fleet.inserts.check(primary)
-        print("%d inserts acknowledged, none lost" % len(fleet.inserts.acknowledged))
+    job = {"binary": BINARY, "product": "proconsul"}
+    assert launch(suffer_outages, job, logs=tmp_path), "the logs are in %s" % tmp_path

@@ -1,0 +1,206 @@
+"""Runs the sites of early-failover and application-pause, and records what follows one fault."""
+import collections
+import concurrent.futures
+import contextlib
+import itertools
+import os
+import sys
+import threading
+import time
+
+import psycopg2
+
+import machine  # adds tests/e2e to sys.path
+import site_config
+from patroni_site import EXPECTED, PREFIX, Site, database_template, launch, require, spawn_thread
+from recent_patroni import recent_patroni
+
+DEFAULTS = {"synchronous_mode": True, "proconsul": {"early_failover": 5}}
+
+Commit = collections.namedtuple("Commit", "time writer number host")
+
+
+def launch_all(function, jobs, options):
+    """Returns the result of patroni_site.launch() for each job."""
+    if os.geteuid() != 0:
+        raise machine.CannotMeasure("namespaces need root: run the script as root")
+    with recent_patroni():
+        code = "from patroni.version import __version__; print(__version__)"
+        version = machine.first_line([sys.executable, "-c", code])
+        if not version[0].isdigit() or not os.path.isdir("/usr/lib/postgresql"):
+            raise machine.CannotMeasure("install the packages patroni and postgresql")
+        machine.progress("Patroni " + version)
+
+        def launch_one(number, job):
+            logs = options.logs and "%s/%s-%d" % (options.logs, job["name"], number)
+            return launch(function, job, template, logs)
+
+        with database_template() as template:
+            with concurrent.futures.ThreadPoolExecutor(options.parallel) as pool:
+                return list(pool.map(launch_one, itertools.count(1), jobs))
+
+
+class ObservedSite(Site):
+    """`old` is the first primary, `standby` its synchronous standby, and `other` the third
+    member."""
+
+    def __init__(self, job, settings):
+        super().__init__(job, DEFAULTS | settings)
+        site_config.unsecured(self)
+        self.events, self.commits = [], []
+        self.fault_time = self.last_old_read = 0
+        self.old, self.standby, self.other = self.databases
+
+    def start(self, replica_tags=None):
+        self.start_agents()
+        self.start_databases(self.old, replica_tags)
+        self.standby, self.other = sorted(
+            self.databases[1:], key=lambda host: host.name not in self.standbys()
+        )
+
+    def start_application(self):
+        """Starts a writer that uses the primary's name, and records the keys and that name."""
+        spawn_thread(self.write, "app", self.connect_by_name, 0.05)
+        self.watch("lock", lambda: self.key("leader") or "free")
+        self.watch("sync", lambda: "+".join(self.standbys()) or "nobody")
+        self.watch("dns", lambda: "+".join(host.name for host in self.app.resolve()) or "nobody")
+        require("the application's inserts", self.writing)
+
+    def observe_old_primary(self):
+        """Starts three writers on the first primary's host, and records the state of its session
+        and of each database."""
+        spawn_thread(self.write, "plain", lambda: (self.old, self.old.connect()), 0.1)
+        spawn_thread(self.write, "cancel", lambda: (self.old, self.old.connect()), 0.1)
+        spawn_thread(
+            self.write,
+            "local",
+            lambda: (self.old, self.old.connect(options="-c synchronous_commit=local")),
+            0.1,
+        )
+        session = self.request(PREFIX + "leader")[0]["Session"]
+        self.watch(
+            "session", lambda: "held" if self.request("/v1/session/info/" + session) else "ended"
+        )
+        for host in self.databases:
+            self.watch_role(host)
+
+    # --- the timeline ---
+
+    def begin_fault(self):
+        self.fault_time = time.monotonic()
+
+    def sleep_until(self, seconds):
+        """Sleeps until the given time after the beginning of the fault."""
+        time.sleep(max(0, self.fault_time + seconds - time.monotonic()))
+
+    def watch(self, subject, sample):
+        def record():
+            last = None
+            while True:
+                with contextlib.suppress(*EXPECTED):
+                    if (value := sample()) != last:
+                        self.events.append((time.monotonic(), subject, value))
+                        last = value
+                time.sleep(0.2)
+
+        spawn_thread(record)
+
+    def watch_role(self, host):
+        connection = None
+
+        def role():
+            nonlocal connection
+            try:
+                connection = connection or host.connect()
+                cursor = connection.cursor()
+                cursor.execute("SELECT pg_is_in_recovery()")
+                if cursor.fetchone()[0]:
+                    return "standby"
+            except psycopg2.Error:
+                connection = None
+                return "down"
+            if host is self.old:
+                self.last_old_read = time.monotonic()
+            return "primary"
+
+        self.watch(host.name, role)
+
+    def timeline(self):
+        """Returns (seconds after the fault, subject, value) for each change since the fault."""
+        return [
+            (when - self.fault_time, subject, value)
+            for when, subject, value in self.events
+            if when >= self.fault_time
+        ]
+
+    def session_ended(self):
+        return next(
+            (seconds for seconds, *event in self.timeline() if event == ["session", "ended"]), None
+        )
+
+    # --- writers ---
+
+    def connect_by_name(self):
+        host = self.app.resolve()[0]
+        return host, self.app.connect(
+            host.address, tcp_user_timeout=1000, keepalives_idle=1, keepalives_interval=1
+        )
+
+    def write(self, writer, connect, interval):
+        """Inserts rows and records those that were acknowledged. The writer "cancel" cancels a
+        commit after a second, and PostgreSQL then acknowledges it without the standby."""
+
+        def cancel(connection):
+            with contextlib.suppress(psycopg2.Error):
+                connection.cancel()
+
+        connection = None
+        for number in itertools.count():
+            time.sleep(interval)
+            try:
+                if connection is None:
+                    host, connection = connect()
+                timer = threading.Timer(1, cancel, [connection])
+                if writer == "cancel":
+                    timer.start()
+                try:
+                    connection.cursor().execute("INSERT INTO t VALUES (%s, %s)", (writer, number))
+                finally:
+                    timer.cancel()
+                self.commits.append(Commit(time.monotonic(), writer, number, host))
+            except EXPECTED:
+                connection = None
+                time.sleep(interval if writer == "app" else 0.4)
+
+    def app_commits(self, since):
+        return [
+            commit for commit in self.commits if commit.writer == "app" and commit.time >= since
+        ]
+
+    def writing(self):
+        return len(self.app_commits(time.monotonic() - 2)) > 10
+
+    def first_commit_elsewhere(self, host):
+        return next(
+            (commit for commit in self.app_commits(self.fault_time) if commit.host is not host),
+            None,
+        )
+
+    def pause(self):
+        """Returns the total of the application's stalls since the fault, in seconds."""
+        times = (
+            [self.fault_time]
+            + [commit.time for commit in self.app_commits(self.fault_time)]
+            + [time.monotonic()]
+        )
+        return sum(end - start for start, end in zip(times, times[1:]) if end - start > 0.7)
+
+    def lost_rows(self, primary):
+        """Returns the number of acknowledged rows that `primary` lacks, for each writer."""
+        commits = list(self.commits)
+        rows = set(require("the primary's rows", lambda: primary.sql("TABLE t")))
+        return dict(
+            collections.Counter(
+                commit.writer for commit in commits if (commit.writer, commit.number) not in rows
+            )
+        )

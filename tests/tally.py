@@ -24,7 +24,7 @@ import xml.etree.ElementTree
 
 RETRIES_MAX = 10  # More failures than this point to the program, not to a busy machine.
 # These messages always mean a bug, however rarely they appear.
-NEVER_RETRIED = "Sanitizer|runtime error|Assertion `|was disturbed"
+NEVER_RETRIED = "Sanitizer|runtime error|Assertion `|was disturbed|seed [0-9]+: failed"
 OUTPUT_BYTES_MAX = 10_000_000  # CTest would otherwise cut off the totals at the end of the output.
 CTEST_SOME_FAILED = 8  # the exit status of a complete run with failures
 

@@ -37,9 +37,9 @@ NOBODY = pwd.getpwnam("nobody").pw_uid
 
 REGISTERED = "primary.db.service.consul"  # Patroni registers this service.
 DECLARED = "master.patroni.service.consul"  # Host.declare_service() defines this one.
-# These settings are from docs/how-to/dns-forwarding.md, and Consul lacks them.
-DNS_CONFIG = {"negative_ns": True, "soa": {"use_query_name": True}}
-PGBOUNCER = {  # docs/tutorial/patroni.md
+# These are the settings of `proconsul site create`. Consul and older releases need them too.
+DNSMASQ = "listen-address=127.0.0.1\nbind-interfaces\nserver=/consul/127.0.0.1#8600\n"
+PGBOUNCER = {
     "dns_max_ttl": 0,
     "dns_nxdomain_ttl": 0,
     "dns_zone_check_period": 0.1,
@@ -305,7 +305,7 @@ class Host:
         self.started["patroni"].send_signal(signal.SIGHUP)
 
     def start_dnsmasq(self):
-        path = self.write("dnsmasq.conf", "no-resolv\nserver=/consul/127.0.0.1#8600\n")
+        path = self.write("dnsmasq.conf", DNSMASQ)
         self.start("dnsmasq", "dnsmasq", "-kC", path, "--pid-file=", "--log-facility=-")
 
     def start_pgbouncer(self, name, settings, port=6432, program="pgbouncer"):

@@ -7,7 +7,7 @@ import uuid
 
 import yaml
 
-from patroni_site import DNS_CONFIG, require
+from patroni_site import require
 
 # These policies give Consul's tokens the permissions in docs/reference/site.md.
 HOST_POLICY = """
@@ -60,7 +60,6 @@ def secured_proconsul(site):
     created = pathlib.Path(site.directory, "site")
     site.token = (created / "management.token").read_text().strip()
     site.socket_activation = True
-    site.app.agent_settings["dns_config"] = DNS_CONFIG
     for host in site.hosts:
         files = created / "hosts" / host.name
         for path in [*files.glob("*.hcl"), *files.glob("*.pem")]:

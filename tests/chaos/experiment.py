@@ -1,0 +1,122 @@
+"""Runs one schedule on one site, in the namespaces of patroni_site.launch()."""
+import collections
+import concurrent.futures
+import contextlib
+import os
+import pathlib
+import random
+import signal
+import time
+
+import checks
+import history
+import schedules
+import site_config
+from injector import NEED_VOLUMES, Injector
+from observer import Observer
+from patroni_site import DECLARED, EXPECTED, PGBOUNCER, REGISTERED, Site, require, spawn_thread
+
+RECOVERY_MIN, RECOVERY_MAX = 12, 100  # seconds after the last event
+RUN_MAX = 900  # seconds
+
+
+def patroni_settings(settings):
+    modes = {"async": False, "sync": True, "strict": True, "quorum": "quorum"}
+    result = {
+        "synchronous_mode": modes[settings["replication"]],
+        "synchronous_mode_strict": settings["replication"] == "strict",
+        "failsafe_mode": settings["failsafe_mode"],
+    }
+    if settings["early_failover"]:
+        result["proconsul"] = {"early_failover": 5}
+    return result
+
+
+def start_site(job):
+    """Returns a working site, and the primary's name."""
+    schedule, settings = job["schedule"], job["schedule"]["settings"]
+    declared = settings["services"] == "declared"
+    if settings["installed_patroni"]:
+        del os.environ["PYTHONPATH"]
+    site = Site(job, patroni_settings(settings), 5 if settings["layout"] == "dedicated" else 0)
+    for host in site.hosts:
+        if schedules.has(schedule, *NEED_VOLUMES):
+            host.format_volume()
+            host.mount_volume()
+        if declared and host in site.databases:
+            host.declare_service()
+    if job["product"] == "consul":
+        site_config.secured_consul(site)
+    else:
+        site_config.secured_proconsul(site)
+    for host in site.databases:
+        host.consul_settings["register_service"] = not declared
+    site.start_agents()
+    leader = site.raft_leader()
+    site.start_databases(
+        max(site.databases, key=lambda host: (host is leader) == settings["primary_on_leader"])
+    )
+    name = DECLARED if declared else REGISTERED
+    require("the name", lambda: all(host.resolve(name) for host in site.hosts))
+    site.app.start_dnsmasq()
+    site.app.start_pgbouncer(name, PGBOUNCER)
+    # Consul never syncs its node ID, but a real site has been running for more than a few seconds.
+    site.app.run("sync", "--file-system", *(host.volume for host in site.hosts))
+    return site, name
+
+
+def inspect(site, observer, has_doctor):
+    """Records the state of the site as `final`."""
+    final = {"failing": observer.failing_paths(), "rows": None, "streaming": 0, "audit": None}
+    if has_doctor:
+        final["audit"] = observer.run_doctor()
+    final["upgraded"] = len({host.binary for host in site.hosts}) == 1
+    observer.history.update(final=final, end=observer.now())
+    primary = next(host for host in site.databases if host.name == observer.last_holder)
+    with contextlib.suppress(*EXPECTED):
+        ((final["rows"], final["streaming"]),) = primary.sql(
+            "SELECT array(SELECT n FROM t), count(*) FROM pg_stat_replication "
+            "WHERE state = 'streaming' HAVING NOT pg_is_in_recovery()"
+        )
+
+
+def cpu_seconds():
+    """Returns the CPU time of each program in this PID namespace, including its dead children."""
+    totals = collections.Counter()
+    for path in pathlib.Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):
+            name, fields = path.read_text().split("(", 1)[1].rsplit(")", 1)
+            if path.parent.name == str(os.getpid()):
+                name = "test"
+            totals[name] += sum(map(int, fields.split()[11:15])) / os.sysconf("SC_CLK_TCK")
+    return totals
+
+
+def run(job):
+    """Saves the history among the logs."""
+    signal.alarm(RUN_MAX)
+    launched, schedule, has_doctor = time.monotonic(), job["schedule"], job["product"] != "consul"
+    site, name = start_site(job)
+    observer = Observer(site, name)
+    record = observer.history
+    record.update(schedule=schedule, product=job["product"], digest=job["digest"])
+    for group in ("hosts", "servers", "databases"):
+        record[group] = [host.name for host in getattr(site, group)]
+    require("the first writes", lambda: not observer.failing_paths())
+    # Patroni takes over its default timing, and the seed selects the phase of its loop.
+    time.sleep(random.Random(schedule["seed"]).uniform(2, 12))
+    injector = Injector(site, observer, site.install(job["new_binary"]))
+    observer.start()
+    spawn_thread(injector.supervise)
+    if has_doctor:
+        spawn_thread(observer.watch_outages)
+    with concurrent.futures.ThreadPoolExecutor(len(schedule["events"])) as pool:
+        list(pool.map(injector.perform, schedule["events"]))
+    deadline = observer.now() + RECOVERY_MAX
+    time.sleep(RECOVERY_MIN)
+    inspect(site, observer, has_doctor)
+    while observer.now() < deadline and not checks.has_recovered(record):
+        time.sleep(5)
+        inspect(site, observer, has_doctor)
+    record.update(cpu=cpu_seconds(), wall=time.monotonic() - launched)
+    history.save(record, job["logs"] + "/history.json.gz")

@@ -1,0 +1,288 @@
+"""Carries out the events of a schedule, each in its own thread, and records what it has done."""
+import contextlib
+import fcntl
+import os
+import shutil
+import signal
+import struct
+import subprocess
+import threading
+import time
+
+import link_faults
+import storage
+from network import run
+from patroni_site import EXPECTED, PROGRAMS, poll, require, send_signal
+
+EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
+NEED_VOLUMES = ("freeze", "snapshot", "fill", "power", "revert", "replace")
+SNAPSHOT_PAUSE = 1.5  # seconds
+STOP_TIMEOUT = 30  # seconds until a program that ignores SIGTERM is killed
+
+
+def programs_of(event):
+    return PROGRAMS if event["program"] == "host" else (event["program"],)
+
+
+def parts_of(event):
+    """Returns the parts of each host that no other event may use at the same time."""
+    if event["kind"] in ("power", "revert", "replace"):
+        return (*PROGRAMS, "volume")
+    if event["kind"] == "snapshot":
+        return ("agent", "volume")
+    if event["kind"] in ("freeze", "fill"):
+        return ("volume",)
+    return programs_of(event) if "program" in event else ()
+
+
+def stop_for(hosts, programs, seconds):
+    pids = [pid for host in hosts for pid in host.processes(programs)]
+    send_signal(pids, signal.SIGSTOP)
+    time.sleep(seconds)
+    send_signal(pids, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def powered_off(hosts):
+    """Each agent's volume loses what has not been synced, and is unmounted during the block."""
+    for host in hosts:
+        host.die()
+        descriptor = os.open(host.volume, os.O_RDONLY)
+        fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
+        os.close(descriptor)
+    for host in hosts:
+        host.started["agent"].wait()
+        require("an unused volume", lambda: run("umount", host.volume) is None)
+    yield
+    for host in hosts:
+        host.mount_volume()
+        host.boot()
+
+
+def fill_volume(host):
+    with open(host.volume + "/filler", "ab") as file:
+        for size in (1 << shift for shift in range(31, 11, -1)):
+            with contextlib.suppress(OSError):
+                os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
+
+
+class Injector:
+    """Each kind of event has a method of its name, which returns when the event has ended."""
+
+    def __init__(self, site, observer, new_binary):
+        self.site, self.observer, self.new_binary = site, observer, new_binary
+        self.named = {host.name: host for host in site.hosts}
+        self.busy, self.mutex = set(), threading.Lock()
+
+    def resolve(self, role, pick, other_than=()):
+        """Returns the hosts that have a role now."""
+        site, seen = self.site, self.observer
+        groups = {"everyone": site.hosts, "backend": site.hosts[:-1], "servers": site.servers}
+        if role in groups:
+            return [host for host in groups[role] if host not in other_than]
+        primary, leader = self.named[seen.last_holder], seen.raft_leader()
+        replicas = [host for host in site.databases if host is not primary]
+        replicas.sort(key=lambda host: (host.name not in seen.standby_names, host is leader))
+        followers = [host for host in site.servers if host not in (leader, *other_than)]
+        followers.sort(key=lambda host: host is primary)
+        follower = followers[pick % len(followers)]
+        host = {
+            "primary": primary,
+            "standby": replicas[0],
+            "replica": replicas[1],
+            "leader": leader,
+            "follower": follower,
+            "app": site.app,
+        }[role]
+        return [follower if host in other_than else host]
+
+    def perform(self, planned):
+        """An event waits while another one is in its way, but still ends at its planned time."""
+        time.sleep(max(0, planned["at"] - self.observer.now()))
+        for delay in range(max(1, int(planned["seconds"]))):
+            spared = self.resolve("primary", 0) if planned["kind"] == "replace" else ()
+            hosts = self.resolve(planned["role"], planned["pick"], spared)
+            if self.attempt(planned | {"seconds": planned["seconds"] - delay}, hosts):
+                return
+            time.sleep(1)
+        self.observer.record("skipped", planned)
+
+    def attempt(self, planned, hosts):
+        """Runs the event on those hosts on which no other event is in its way. Returns whether
+        there was such a host."""
+        parts = parts_of(planned)
+        with self.mutex:
+            hosts = [one for one in hosts if not any((one, part) in self.busy for part in parts)]
+            claimed = {(host, part) for host in hosts for part in parts}
+            self.busy |= claimed
+        if not hosts:
+            return False
+        event = planned | {"hosts": [host.name for host in hosts], "start": self.observer.now()}
+        getattr(self, event["kind"])(event, hosts)
+        self.observer.history["events"].append(event | {"end": self.observer.now()})
+        with self.mutex:
+            self.busy -= claimed
+        return True
+
+    def supervise(self):
+        """Restarts the programs that have exited by themselves, as systemd does."""
+        while True:
+            time.sleep(1)
+            with self.mutex:
+                for host in self.site.hosts:
+                    for program, process in host.started.items():
+                        if (host, program) not in self.busy and process.poll() is not None:
+                            self.observer.record("exits", host.name, program, process.returncode)
+                            host.start_again(program)
+
+    # --- processes ---
+
+    def kill(self, event, hosts):
+        (host,) = hosts
+        host.kill(*programs_of(event))
+        if "agent" in programs_of(event):
+            host.close_sockets()
+        if event["program"] != "postgres":  # Patroni decides when PostgreSQL starts again.
+            time.sleep(event["seconds"])
+        for program in programs_of(event):
+            if program in host.started:
+                host.start_again(program)
+
+    def pause(self, event, hosts):
+        (host,) = hosts
+        with contextlib.ExitStack() as stack:
+            if event["program"] == "host":  # The kernel of a paused machine is silent too.
+                host.cut()
+                stack.callback(host.reconnect)
+            stop_for(hosts, programs_of(event), event["seconds"])
+
+    def starve(self, event, hosts):
+        for _ in range(round(event["seconds"])):
+            stop_for(hosts, programs_of(event), 0.9)
+            time.sleep(0.1)
+
+    # --- links ---
+
+    def directions(self, event, hosts):
+        """Returns (sources, targets) for each direction that the event affects."""
+        peers = self.resolve(event["peer_role"], event["pick"], hosts)
+        event["peers"] = [host.name for host in peers]
+        both = {"out": (hosts, peers), "in": (peers, hosts)}
+        return [pair for name, pair in both.items() if event["direction"] in (name, "both")]
+
+    def cut(self, event, hosts):
+        drops = event.get("drops", "all")
+        with contextlib.ExitStack() as stack:
+            for sources, targets in self.directions(event, hosts):
+                for target in targets:
+                    stack.enter_context(link_faults.dropped(sources, target, event["port"], drops))
+            time.sleep(event["seconds"])
+
+    degrade = cut
+
+    def delay(self, event, hosts):
+        directions = self.directions(event, hosts)
+        seconds = event["round_trip"] / len(directions)
+        with contextlib.ExitStack() as stack:
+            for sources, targets in directions:
+                for host in sources:
+                    stack.enter_context(link_faults.delayed(host, targets, event["port"], seconds))
+            time.sleep(event["seconds"])
+
+    # --- disks and machines ---
+
+    def freeze(self, event, hosts):
+        with contextlib.ExitStack() as stack:
+            for host in hosts:
+                stack.enter_context(storage.frozen(host.volume))
+            if event["kind"] == "snapshot":
+                stop_for(hosts, ["agent"], SNAPSHOT_PAUSE)
+            time.sleep(event["seconds"])
+
+    snapshot = freeze
+
+    def fill(self, event, hosts):
+        for host in hosts:
+            fill_volume(host)
+        time.sleep(event["seconds"])
+        for host in hosts:
+            os.unlink(host.volume + "/filler")
+            run("sync", host.volume)  # Otherwise a power cut would bring the file back.
+
+    def power(self, event, hosts):
+        with powered_off(hosts):
+            time.sleep(event["seconds"])
+
+    def revert(self, event, hosts):
+        (host,) = hosts
+        with storage.frozen(host.volume):
+            run("cp", "--sparse=always", host.image, host.image + ".old")
+        time.sleep(self.site.settings["loop_wait"])  # Each member writes its key meanwhile.
+        event["start"] = self.observer.now()
+        with powered_off(hosts):
+            os.replace(host.image + ".old", host.image)
+            time.sleep(event["seconds"])
+
+    # --- operations ---
+
+    def replace(self, event, hosts):
+        (host,) = hosts
+        with powered_off(hosts):
+            os.unlink(host.image)
+            host.format_volume()
+            shutil.rmtree(host.directory + "/pg", ignore_errors=True)
+            time.sleep(event["seconds"])
+
+    @staticmethod
+    def post(event, host, path, body):
+        """Patroni may refuse an operation during a fault, so the result is only recorded."""
+        try:
+            event["result"] = host.request_patroni("POST", path, body, timeout=25)
+        except EXPECTED as error:
+            event["result"] = str(error)
+
+    def switchover(self, event, hosts):
+        body = {"leader": hosts[0].name, "candidate": self.resolve("standby", 0)[0].name}
+        self.post(event, hosts[0], "/switchover", body)
+
+    def set_pause(self, value):
+        for host in self.site.databases:
+            with contextlib.suppress(*EXPECTED):
+                return host.request_patroni("PATCH", "/config", {"pause": value})
+        return None
+
+    def maintenance(self, event, _):
+        self.set_pause(True)
+        time.sleep(event["seconds"])
+        poll(lambda: self.set_pause(False), 120, 1)
+
+    def restart(self, event, hosts):
+        (host,) = hosts
+        if event["program"] == "postgres":
+            self.post(event, host, "/restart", {})
+            return
+        process = host.started[event["program"]]
+        process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(STOP_TIMEOUT)
+        process.kill()
+        host.start_again(event["program"])
+
+    def reload(self, event, hosts):
+        if event["program"] == "postgres":
+            with contextlib.suppress(*EXPECTED):
+                hosts[0].sql("SELECT pg_reload_conf()")
+        else:
+            hosts[0].started[event["program"]].send_signal(signal.SIGHUP)
+
+    def upgrade(self, _, hosts):
+        """Follows docs/how-to/upgrade.md, and gives up if the servers do not become healthy."""
+        leader, servers = self.observer.raft_leader(), self.site.servers
+        step = {"kind": "restart", "program": "agent", "role": "upgrade"}
+        for host in sorted(hosts, key=lambda host: (host not in servers, host is leader)):
+            if not poll(lambda: host.request("/v1/operator/autopilot/health"), 100, 1):
+                return
+            host.binary = self.new_binary
+            require("the end of another event", lambda: self.attempt(step, [host]))
+            if host in servers:
+                time.sleep(3)  # Consul updates the servers' health every two seconds.

@@ -1,0 +1,220 @@
+"""The writers and observers of a site. They fill a history, whose format history.py describes.
+
+Each one is a thread with a lasting connection, because their CPU time limits the number of sites
+that can run at once."""
+import base64
+import collections
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import socket
+import subprocess
+import time
+
+import psycopg2
+import psycopg2.errors
+
+from history import DNS_PERIOD, LISTS, WRITE_PERIOD
+from patroni_site import EXPECTED, PREFIX, TIMEOUTS, dns_query, spawn_thread
+
+INSERT = """INSERT INTO t VALUES (%s, %s)
+            RETURNING host(inet_server_addr()), current_setting('synchronous_standby_names')"""
+
+
+def sleep_to_next(period):
+    """All threads wake up together, which costs less than separate wake-ups."""
+    time.sleep(period - time.monotonic() % period)
+
+
+class Observer:
+    def __init__(self, site, name):
+        self.site, self.name = site, name
+        self.history = {key: [] for key in LISTS}
+        self.origin = time.monotonic()
+        self.numbers = itertools.count()
+        self.by_address = {host.address: host for host in site.hosts}
+        self.paths = {
+            "pgbouncer": {"address": "127.0.0.1", "port": 6432},
+            "direct": {"address": name, "target_session_attrs": "read-write", **TIMEOUTS},
+            "defaults": {"address": name, "connect_timeout": None},
+        }
+        # The latest observations, from which the injector finds the hosts for its roles.
+        self.lock_index, self.last_holder, self.standby_names = 0, site.holder().name, ""
+        self.leaders, self.last_leader = {}, site.raft_leader()
+        self.last_commit = 0
+
+    def now(self):
+        return round(time.monotonic() - self.origin, 3)
+
+    def record(self, key, *values):
+        self.history[key].append([self.now(), *values])
+
+    def start(self):
+        self.origin, self.history["began"] = time.monotonic(), time.time()
+        spawn_thread(self.watch_names)
+        spawn_thread(self.watch_scheduler)
+        for host in self.site.servers:
+            spawn_thread(self.watch_lock, host)
+        for host in self.site.databases:
+            spawn_thread(self.watch_role, host)
+            spawn_thread(self.write, "local", lambda host=host: self.connect_locally(host))
+        for path in self.paths:
+            spawn_thread(self.write, path, lambda path=path: self.connect(path))
+
+    # --- writers ---
+
+    def connect(self, path):
+        return self.site.app.connect(**self.paths[path])
+
+    def connect_locally(self, host):
+        """A client on the primary's own host is on the primary's side of every cut."""
+        latest = self.history["names"][-3:]
+        if not any(host.name in responses.get(host.name, []) for _, responses in latest):
+            raise LookupError("the name leads elsewhere")
+        return host.connect(host.address, target_session_attrs="read-write")
+
+    def write(self, writer, connect):
+        cursor = None
+        while True:
+            sleep_to_next(WRITE_PERIOD)
+            try:
+                cursor = cursor or connect().cursor()
+                number = next(self.numbers)
+                cursor.execute(INSERT, (writer, number))
+                address, self.standby_names = row = cursor.fetchone()
+                # PostgreSQL warns if it acknowledges a commit without the standby's confirmation.
+                waited = bool(row[1]) and not cursor.connection.notices
+                cursor.connection.notices.clear()
+                self.record("commits", writer, number, self.by_address[address].name, waited)
+                if writer == "direct":
+                    self.last_commit = self.now()
+            except psycopg2.errors.ReadOnlySqlTransaction:
+                self.record("refusals", writer)
+                if writer != "defaults":  # An ordinary application keeps an open connection.
+                    cursor = None
+            except EXPECTED:
+                cursor = None
+
+    def failing_paths(self):
+        """Returns the paths on which a new connection cannot write within three seconds."""
+        failing = set(self.paths)
+
+        def attempt(path):
+            with contextlib.suppress(*EXPECTED), contextlib.closing(self.connect(path)) as client:
+                client.cursor().execute(INSERT, ("new", -1))
+                failing.remove(path)
+
+        for path in self.paths:
+            spawn_thread(attempt, path)
+        deadline = time.monotonic() + 3
+        while failing and time.monotonic() < deadline:
+            time.sleep(0.1)
+        return sorted(failing)
+
+    # --- observers ---
+
+    def watch_names(self):
+        """The ID of a query is the number of its round, so a late response is recorded too."""
+        sockets, rounds = {}, self.history["names"]
+        for host in self.site.hosts:
+            with host.inside():
+                sockets[host] = socket.socket(type=socket.SOCK_DGRAM)
+            sockets[host].setblocking(False)
+        while True:
+            query = dns_query(self.name, len(rounds))
+            self.record("names", {})
+            for host, sock in sockets.items():
+                with contextlib.suppress(BlockingIOError):
+                    while response := sock.recv(4096):
+                        _, responses = rounds[int.from_bytes(response[:2], "big")]
+                        responses[host.name] = [one.name for one in self.site.hosts_in(response)]
+                sock.sendto(query, ("127.0.0.1", 8600))
+            sleep_to_next(DNS_PERIOD)
+
+    def watch_lock(self, server):
+        connection, index = http.client.HTTPConnection("127.0.0.1:8500", timeout=4), 0
+
+        def get(path):
+            connection.request("GET", path, headers={"X-Consul-Token": self.site.token})
+            response = connection.getresponse()
+            if response.status not in (200, 404):
+                raise OSError("status %d" % response.status)
+            return json.loads(response.read() or "[]"), int(response.getheader("X-Consul-Index", 0))
+
+        with server.inside():
+            while True:
+                try:
+                    entries, index = get(PREFIX + "leader?stale&wait=3s&index=%d" % index)
+                    self.note_lock(index, entries)
+                    self.leaders[server] = get("/v1/status/leader?stale")[0].split(":")[0]
+                    self.record("leaders", self.raft_leader().name)
+                except EXPECTED:
+                    connection.close()
+                    self.leaders[server], index = "", 0
+                    time.sleep(0.5)
+
+    def note_lock(self, index, entries):
+        if index > self.lock_index:  # A server that is behind reports a lower index.
+            self.lock_index, holder = index, None
+            if entries and entries[0].get("Session"):
+                self.last_holder = holder = base64.b64decode(entries[0]["Value"]).decode()
+            self.record("lock", holder)
+
+    def raft_leader(self):
+        """Returns the last server that a majority has named as the leader."""
+        for address, count in collections.Counter(list(self.leaders.values())).items():
+            if address and count > len(self.site.servers) / 2:
+                self.last_leader = self.by_address[address]
+        return self.last_leader
+
+    def watch_role(self, host):
+        cursor = last = None
+        while True:
+            try:
+                cursor = cursor or host.connect().cursor()
+                cursor.execute("SELECT pg_is_in_recovery()")
+                role = "standby" if cursor.fetchone()[0] else "primary"
+            except psycopg2.Error:
+                cursor, role = None, "down"
+            if role != last:
+                self.record("roles", host.name, role)
+                last = role
+            sleep_to_next(WRITE_PERIOD)
+
+    def watch_scheduler(self):
+        """Records for how long an agent was runnable without getting a CPU. A process that the
+        schedule has stopped is not runnable, so only the test machine can cause this."""
+        before = {}
+        while True:
+            sleep_to_next(2)
+            waited = {}
+            for pid in (host.started["agent"].pid for host in self.site.hosts):
+                with contextlib.suppress(OSError), open("/proc/%d/schedstat" % pid, "rb") as file:
+                    waited[pid] = int(file.read().split()[1]) / 1e9
+            longest = max((waited[pid] - before.get(pid, waited[pid]) for pid in waited), default=0)
+            self.record("cpu_waits", round(longest, 3))
+            before = waited
+
+    def run_doctor(self):
+        start, app = self.now(), self.site.app
+        command = [app.binary, "doctor", "-format=json", "-settle=0s"]
+        env = os.environ | {"CONSUL_HTTP_TOKEN": self.site.token}
+        try:
+            with app.inside():
+                done = subprocess.run(
+                    command, env=env, capture_output=True, timeout=30, check=False
+                )
+            result = json.loads(done.stdout)
+        except (subprocess.TimeoutExpired, ValueError) as error:
+            result = {"Status": "unknown", "Error": str(error)}
+        self.record("audits", start, result)
+        return result
+
+    def watch_outages(self):
+        """Runs the doctor when an operator would, that is, while the application cannot write."""
+        while True:
+            sleep_to_next(8)
+            if self.now() - self.last_commit > 8:
+                self.run_doctor()

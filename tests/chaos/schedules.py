@@ -1,0 +1,131 @@
+"""Turns a seed into the settings of a site and a list of events.
+
+An event names roles and not hosts, so that it means the same in each run and for each product.
+Its `pick` chooses among several hosts with one role."""
+import random
+
+LAST_START, LAST_END = 55, 75  # seconds
+ANY_HOST = ["primary", "primary", "standby", "replica", "leader", "leader", "follower"]
+WEIGHTS = {
+    "kill": 5,
+    "pause": 3,
+    "starve": 2,
+    "cut": 6,
+    "delay": 3,
+    "degrade": 3,
+    "freeze": 2,
+    "snapshot": 2,
+    "fill": 2,
+    "revert": 2,
+    "power": 3,
+    "switchover": 3,
+    "maintenance": 1,
+    "restart": 3,
+    "reload": 1,
+    "upgrade": 1,
+    "replace": 1,
+}
+
+
+def draw_settings(rng):
+    replication = rng.choice(["async", "async", "sync", "sync", "sync", "strict", "quorum"])
+    return {
+        "layout": rng.choice(["combined", "combined", "dedicated"]),
+        "replication": replication,
+        "early_failover": replication in ("sync", "strict") and rng.random() < 0.6,
+        "failsafe_mode": rng.random() < 0.3,
+        "services": rng.choice(["registered", "registered", "declared"]),
+        # Debian 12's Patroni has no quorum mode.
+        "installed_patroni": replication != "quorum" and rng.random() < 0.2,
+        "primary_on_leader": rng.random() < 0.33,
+    }
+
+
+def draw_program(rng, more=()):
+    program = rng.choice(["agent"] * 7 + ["patroni", "postgres"] * 2 + ["client", *more])
+    if program == "client":
+        return {"program": rng.choice(["agent", "dnsmasq", "pgbouncer"]), "role": "app"}
+    if program in ("patroni", "postgres"):
+        return {"program": program, "role": rng.choice(["primary", "standby"])}
+    return {"program": program, "role": rng.choice(ANY_HOST)}
+
+
+def draw_link(rng):
+    links = [("primary", "everyone"), ("primary", "leader")] * 3 + [
+        ("primary", "servers"),
+        ("primary", "standby"),
+        ("standby", "everyone"),
+        ("leader", "everyone"),
+        ("leader", "follower"),
+        ("app", "leader"),
+        ("app", "servers"),
+    ]
+    role, peer_role = rng.choice(links)
+    return {
+        "role": role,
+        "peer_role": peer_role,
+        "direction": rng.choice(["both", "both", "both", "in", "out"]),
+        "port": rng.choice([None] * 9 + [8300, 8300, 8301, 5432, 8008]),
+    }
+
+
+def draw_details(rng, kind):
+    if kind == "kill":
+        return draw_program(rng, ["host"])
+    if kind in ("pause", "starve"):
+        return draw_program(rng, ["host"] * 5)
+    if kind in ("restart", "reload"):
+        return draw_program(rng) | {"seconds": 0}
+    if kind == "cut":
+        return draw_link(rng)
+    if kind == "delay":
+        return draw_link(rng) | {"round_trip": rng.choice([0.1, 0.7, 0.7, 2])}
+    if kind == "degrade":
+        return draw_link(rng) | {"drops": rng.choice(["5%", "30%", "large", "syn"])}
+    if kind in ("freeze", "fill"):
+        return {"role": rng.choice(ANY_HOST + ["servers", "servers", "app"])}
+    if kind == "snapshot":
+        return {"role": rng.choice(["leader", "servers", "servers"])}
+    if kind == "power":
+        return {"role": rng.choice(ANY_HOST + ["servers", "backend"])}
+    if kind in ("revert", "replace"):
+        roles = {"revert": ["follower", "follower", "leader"], "replace": ["follower", "replica"]}
+        return {"role": rng.choice(roles[kind]), "seconds": rng.randint(1, 15)}
+    if kind == "maintenance":
+        return {"role": "primary"}
+    return {"role": {"switchover": "primary", "upgrade": "everyone"}[kind], "seconds": 0}
+
+
+def generate(seed):
+    rng = random.Random(seed)
+    settings, weights, events = draw_settings(rng), dict(WEIGHTS), []
+    for at in sorted([2] + [rng.uniform(2, LAST_START) for _ in range(rng.randint(3, 5))]):
+        (kind,) = rng.choices(list(weights), list(weights.values()))
+        # A fault is well within Patroni's retry_timeout, near it, or about as long as the TTL.
+        seconds = rng.uniform(*rng.choice([(1, 3), (6, 14), (20, 50), (20, 50)]))
+        seconds = round(min(seconds, LAST_END - at), 1)
+        event = {"kind": kind, "at": round(at, 1), "seconds": seconds, "pick": rng.randrange(60)}
+        events.append(event | draw_details(rng, kind))
+        if kind in ("revert", "replace"):  # Raft cannot survive the loss of two disks out of three.
+            weights["revert"] = weights["replace"] = 0
+        if kind in ("upgrade", "maintenance"):
+            weights[kind] = 0
+    return {"seed": seed, "settings": settings, "events": events}
+
+
+def has(schedule, *kinds):
+    return any(event["kind"] in kinds for event in schedule["events"])
+
+
+def describe(event):
+    """Returns a short text for an event of a schedule or of a history."""
+    words = [event["kind"], event.get("program"), "+".join(event.get("hosts", []))]
+    words.append("(%s)" % event["role"])
+    if "peer_role" in event:
+        words.append({"both": "<->", "in": "<-", "out": "->"}[event["direction"]])
+        peers = event.get("peers", [])
+        words.append(peers[0] if len(peers) == 1 else event["peer_role"])
+    for key in ("port", "round_trip", "drops"):
+        if event.get(key):
+            words.append("%s=%s" % (key, event[key]))
+    return " ".join(filter(None, words))

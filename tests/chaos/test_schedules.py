@@ -1,0 +1,27 @@
+"""Runs a few schedules on real sites. The results stay in build/chaos-tests."""
+import pathlib
+import shutil
+import subprocess
+
+import pytest
+
+from cluster import ROOT
+
+pytestmark = pytest.mark.deep
+needs_consul = pytest.mark.consul
+
+
+def run_campaign(name, *arguments):
+    directory = pathlib.Path(ROOT, "build", "chaos-tests", name)
+    shutil.rmtree(directory, ignore_errors=True)
+    subprocess.run([ROOT + "/tests/chaos/run", "--dir", directory, *arguments], check=True)
+
+
+def test_proconsul_passes_the_checks():
+    # These seeds have an early failover, a reverted server and a snapshot of all servers.
+    run_campaign("alone", "--seeds", "10,43,113")
+
+
+@needs_consul
+def test_proconsul_does_no_worse_than_consul():
+    run_campaign("compared", "--seeds", "21,113", "--consul", "21,113")

@@ -64,6 +64,9 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     struct agent *agent = check->agent;
     const uint64_t now_ms = uv_now(agent->loop);
     const bool same_status = check->status == status;
+    /* A check is critical and has no output until it has run. If it then fails, operators and the
+     * audit need the reason at once. */
+    const bool first_reason = check->failures > 0 && check->output.size == 0;
 
     check->awaits_result = false;
     if (agent->discard_output) {
@@ -81,7 +84,7 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     buffer_append_slice(&check->output, output);
     check->status = status;
     agent_check_kick_aliases(agent);
-    if (same_status && agent->check_update_interval_ms > 0) {
+    if (same_status && !first_reason && agent->check_update_interval_ms > 0) {
         /* Many checks produce different output on every run, for example a response time. To avoid
          * a catalog write per run, the agent sends output-only changes once per
          * check_update_interval_ms, plus or minus 50%, as Consul does. */

@@ -4,6 +4,7 @@ import http.server
 import json
 import os
 import signal
+import socket
 import subprocess
 import threading
 
@@ -109,3 +110,19 @@ def test_poolers_of_a_replica_are_found_by_srv_while_their_check_passes():
     finally:
         role.shutdown()
         cluster.close()
+
+
+def test_the_first_output_of_a_failing_check_is_not_deferred():
+    # The doctor needs the URL in the output to recognize a check for another role.
+    with Cluster(1) as cluster, socket.create_server(("127.0.0.1", 0)) as silent:
+        server = cluster.servers[0]
+        url = "http://127.0.0.1:%d/primary" % silent.getsockname()[1]
+        service = {"Name": "pg", "Check": {"HTTP": url, "Interval": "1s", "Timeout": "60s"}}
+        assert server.request("PUT", "/v1/agent/service/register", json.dumps(service))[0] == 200
+
+        def outputs():
+            return [check["Output"] for check in server.get_json("/v1/health/checks/pg")]
+
+        wait_for("the check", lambda: outputs() == [""], 30)
+        silent.close()
+        wait_for("its output", lambda: url in outputs()[0], 30)

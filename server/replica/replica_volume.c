@@ -36,9 +36,6 @@ enum {
     /* A fully trimmed log takes the current segment and the spare. It needs a third segment before
      * it can drop one. */
     VOLUME_LOG_UNITS = 3,
-    /* Most space that the log leaves free for a snapshot. A larger snapshot takes so long that
-     * waiting for it would stop writes needlessly. */
-    VOLUME_SNAPSHOT_UNITS_MAX = 4,
     VOLUME_UNCOMMITTED_UNITS_MAX = 4,
     VOLUME_SHARES = 4,
 };
@@ -155,12 +152,9 @@ struct wal_allowance replica_volume_on_allocate(void *context, uint64_t log_byte
     struct replica *replica = context;
     const struct volume volume = volume_update(replica, log_bytes);
     const uint64_t unit_bytes = volume_unit_bytes(volume.size_bytes);
-    uint64_t snapshot_bytes = atomic_load(&replica->volume.state_bytes);
+    const uint64_t snapshot_bytes = atomic_load(&replica->volume.state_bytes);
     struct wal_allowance allowance = {.segment_bytes = unit_bytes, .growth_bytes = UINT64_MAX};
 
-    if (snapshot_bytes > VOLUME_SNAPSHOT_UNITS_MAX * unit_bytes) {
-        snapshot_bytes = VOLUME_SNAPSHOT_UNITS_MAX * unit_bytes;
-    }
     /* If the snapshot does not fit, no trim will come. The log then takes what is left, so that it
      * can still accept the deletes that make the next snapshot smaller. */
     if (!atomic_load(&replica->volume.snapshot_failed) ||

@@ -320,8 +320,9 @@ static bool peer_is_cut_off(const struct replica *replica, raft_id id,
     }
     for (size_t i = 0; i < configuration->count; i++) {
         const raft_id other = configuration->servers[i].id;
+        const struct replica_peer_status *witness = replica_peer_status_of(replica, other);
 
-        if (replica_peer_status_is_recent(replica, replica_peer_status_of(replica, other)) &&
+        if (replica_peer_status_is_recent(replica, witness) && witness->has_vitals &&
             replica_peer_reaches(replica, other, id)) {
             return true;
         }

@@ -478,6 +478,7 @@ class Site(NetworkCluster):
     def restore_after_a_switchover(self, token, after_save=lambda: None):
         """Restores a snapshot that names the former primary. PostgreSQL must keep running as the
         primary."""
+        self.wait_primary()
         self.app.run(guide("backup", "save") + guide("backup", "inspect"), token)
         after_save()
         primary = self.switch_over()
@@ -509,6 +510,7 @@ class Site(NetworkCluster):
 
     def rebuild(self, start, token, then=lambda token: token):
         """Rebuilds the cluster from a backup that names the former primary."""
+        self.wait_primary()
         self.app.run(guide("backup", "save"), self.management)
         self.switch_over()
         member = self.app.run("proconsul kv get service/patroni/leader", self.management).strip()
@@ -521,7 +523,8 @@ class Site(NetworkCluster):
         shutil.copy(self.app.directory / "backup.snap", servers[0].directory)
         wait_for("a leader", lambda: servers[0].api("/v1/status/leader"), 120)
         secret = token(servers[0])
-        assert "PAUSED" in servers[0].run(guide("recovery", "restore"), secret)
+        done = servers[0].attempt(guide("recovery", "restore"), secret)
+        assert done.returncode == 0 and "PAUSED" in done.stdout, done
         then(secret)
         self.bring_back(primary, member)
         self.wait_servers()

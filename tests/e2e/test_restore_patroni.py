@@ -1,7 +1,7 @@
 """Follows the guides for a restore and a recovery with real Patroni. Each of three hosts has a
 server and a member. The backup is older than a failover and than a change of configuration.
 
-PATRONI_PATH can name a directory with another version of Patroni."""
+PYTHONPATH can name a directory with another version of Patroni."""
 import json
 import os
 import pathlib
@@ -31,7 +31,6 @@ def run(node, script):
     env = {
         **os.environ,
         "CONSUL_HTTP_ADDR": "%s:%d" % (node.server.address, HTTP_PORT),
-        "PYTHONPATH": os.environ.get("PATRONI_PATH", ""),
     }
     output = subprocess.check_output(
         ["sh", "-ec", script], cwd=node.group.dir, env=env, text=True, timeout=180

@@ -340,8 +340,8 @@ static void apply_admission(struct membership *membership)
 {
     const struct membership_admission settings = admission(membership);
 
-    gossip_spare_outcasts(pool_gossip(membership->pool),
-                          settings.refuses_consul && !settings.expels_consul);
+    /* A tag can make Consul's servers outcasts before this function runs again. */
+    gossip_spare_outcasts(pool_gossip(membership->pool), !settings.expels_consul);
     pool_peek_before_join(membership->pool, settings.refuses_consul);
     gossip_admit_strays(pool_gossip(membership->pool), settings.admits_strays);
     if (settings.expels_consul != membership->expels) {

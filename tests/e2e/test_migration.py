@@ -801,6 +801,37 @@ def test_on_the_way_back_only_a_quorum_expels_a_consul_server():
         assert server.get_json("/v1/operator/takeover")["Phase"] == "switched"
 
 
+def test_a_crashed_server_does_not_advertise_the_phase_of_its_snapshot():
+    """The site may have returned to Consul since the snapshot was taken."""
+    settings = {"raft_snapshot_threshold": 1, "raft_snapshot_interval": "100ms"}
+    with Cluster(2, settings, server_class=NewServer) as cluster:
+        server, other = cluster.servers
+
+        def phase(one):
+            return members(one)[one.name]["Tags"].get("takeover")
+
+        def takes_two_snapshots():
+            server.request("PUT", "/v1/operator/autopilot/configuration", json.dumps(autopilot))
+            return server.log().count("snapshot taken") >= taken + 2
+
+        wait_for(
+            "the phase",
+            lambda: server.request("PUT", "/v1/operator/takeover?phase=returning&cas=0")[0] == 200,
+            60,
+        )
+        everywhere(cluster, "the tag", lambda one: phase(one) == "returning")
+        autopilot = server.get_json("/v1/operator/autopilot/configuration")
+        taken = server.log().count("snapshot taken")
+        wait_for("a snapshot with the phase", takes_two_snapshots, 60)
+        other.kill()
+        server.kill()
+        server.start()
+        wait_for("the HTTP port", lambda: members(server), 60)
+        assert phase(server) is None
+        other.start()
+        everywhere(cluster, "the tag", lambda one: phase(one) == "returning")
+
+
 @pytest.fixture(name="site", scope="module")
 def secured_site(tmp_path_factory):
     """Yields a server with ACLs and TLS, a fake Consul with the same settings, and the certificates

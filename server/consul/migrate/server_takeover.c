@@ -495,9 +495,6 @@ static void takeover_advertise(struct server_takeover *takeover)
     }
     const struct server_takeover_options *options = &takeover->options;
     struct admission *admission = options->admission;
-    /* The phase is unknown or only this server's setting, so the other servers' tags decide. */
-    const bool defers = phase == TAKEOVER_NONE ||
-                        (takeover->record.phase == TAKEOVER_ESTABLISHED && takeover->standby);
     /* A server is never hidden after it was visible, because Consul's agents would keep it in their
      * lists even after it has failed. */
     struct membership_takeover tags = {
@@ -505,6 +502,15 @@ static void takeover_advertise(struct server_takeover *takeover)
             (options->config->takeover || takeover->record.hidden) && phase <= TAKEOVER_STANDBY,
         .settings =
             takeover->standby ? takeover_settings_digest(options->config, options->trust) : 0};
+
+    /* After a crash, the store passes through old phases. One of them could expel the Consul
+     * servers to which the site has returned since. */
+    if (!replica_has_state(options->replica)) {
+        phase = TAKEOVER_NONE;
+    }
+    /* The phase is unknown or only this server's setting, so the other servers' tags decide. */
+    const bool defers = phase == TAKEOVER_NONE ||
+                        (takeover->record.phase == TAKEOVER_ESTABLISHED && takeover->standby);
 
     if (phase != TAKEOVER_NONE) {
         tags.phase = takeover_phase_name(phase);

@@ -141,8 +141,11 @@ static int archive_member_begin(struct archive *archive)
     if (archive->left > limit[archive->member]) {
         return errmsg_set(archive->err, SNAPSHOT_ECORRUPT,
                           "failed to read snapshot file: %s is too large: %" PRIu64
-                          " bytes, the limit is %" PRIu64 " bytes",
-                          name, archive->left, limit[archive->member]);
+                          " bytes, the limit is %" PRIu64 " bytes%s",
+                          name, archive->left, limit[archive->member],
+                          archive->member == MEMBER_STATE
+                              ? "; free disk space or raise limits.state_max_size"
+                              : "");
     }
     archive->seen[archive->member] = true;
     archive->padding_left =

@@ -155,10 +155,17 @@ def test_a_full_state_can_be_saved_and_restored():
         wait_for("the limit", lambda: gauge_of(server, "state.logical_bytes"), 60)
         overwrite(server, 30)
         write_until_refused(server, b"no space left for the state", VALUE[:50000], 2000)
+
+        def restores():
+            """The previous restore occupies the volume until the log has been trimmed."""
+            status, _, body = server.request("PUT", "/v1/snapshot", archive, timeout=60)
+            assert status == 200 or b"free disk space" in body, body
+            return status == 200
+
         for _ in range(3):
             status, _, archive = server.request("GET", "/v1/snapshot", timeout=60)
             assert status == 200, archive
-            assert server.request("PUT", "/v1/snapshot", archive, timeout=60)[::2] == (200, b"")
+            wait_for("the restore", restores, 30)
 
 
 def test_the_default_limit_follows_the_smallest_volume_but_stays_above_the_state():

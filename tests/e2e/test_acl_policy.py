@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import pathlib
 import re
 
 import pytest
@@ -122,7 +123,11 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         wait_for("open DNS", lambda: lookup(weak, "consul.service.consul") == "NOERROR", 30)
 
         # A stricter follower does not lock out the clients of the other servers.
-        follower = next(server for server in cluster.servers if server is not cluster.wait_leader())
+        leader = cluster.wait_leader()
+        follower = next(server for server in cluster.servers if server is not leader)
+        # A server that still relays looks open before it has heard the leader's decision.
+        saved = pathlib.Path(follower.config()["data_dir"], "raft", "acl-policy")
+        wait_for("the follower's open policy", lambda: saved.read_bytes() == b"\0", 30)
         restart(follower, STRICT["acl"])
         wait_for("the end of relaying", lambda: status(follower, "/v1/kv/a", "") == 403, 60)
         assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [

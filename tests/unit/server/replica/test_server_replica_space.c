@@ -328,9 +328,8 @@ static void a_follower_that_lost_its_log_is_not_a_transfer_target(void **state)
     struct replica *replica = cluster->servers[first].replica;
 
     /* Pretend that the follower has lost its log and has not yet caught up with the leader. */
-    replica->catch_up.active = true;
-    replica->catch_up.term = replica->term;
-    replica->catch_up.index = UINT64_MAX;
+    replica->catch_up =
+        (struct replica_catch_up){.active = true, .term = replica->term, .index = UINT64_MAX};
     cluster->target = first;
     cluster_wait(cluster, leader_sees_that_target_is_catching_up);
     cluster->target = second;

@@ -216,7 +216,7 @@ static int disk_sync(int fd)
     while (disk_delay(host) == NEVER || (host->sync_time != 0 && now + 50 * MS <= slow_until)) {
         thread_sleep(50 * MS);
     }
-    power_synced(host, fd);
+    power_synced(fd);
     return 0;
 }
 

@@ -155,7 +155,7 @@ uint64_t disk_delay(const struct host *host);
 bool disk_refuses(int fd, off_t offset, size_t bytes);
 /* These functions keep track of the writes that a host has not synced, and revert them. */
 void power_before_write(const struct host *host, int fd, off_t offset, size_t bytes);
-void power_synced(const struct host *host, int fd);
+void power_synced(int fd);
 void power_fail(const struct host *host);
 
 /* --- site_uv.c --- */

@@ -83,12 +83,20 @@ void power_before_write(const struct host *host, int fd, off_t offset, size_t by
     (*link)->last = undo;
 }
 
-void power_synced(const struct host *host, int fd)
+void power_synced(int fd)
 {
     struct stat status;
 
-    if (fstat(fd, &status) == 0 && *power_find(host, status.st_ino) != NULL) {
-        power_forget(power_find(host, status.st_ino), false);
+    if (fstat(fd, &status) != 0) {
+        return;
+    }
+    /* A data directory can move, so another host may have written to the file. */
+    for (size_t i = 0; i < HOSTS_MAX; i++) {
+        struct dirty_file **link = power_find(&hosts[i], status.st_ino);
+
+        if (*link != NULL) {
+            power_forget(link, false);
+        }
     }
 }
 

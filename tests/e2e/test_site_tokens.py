@@ -334,6 +334,27 @@ def test_a_removal_outlasts_a_restore_and_a_rebuild(site, form):
         check()
 
 
+def test_a_removed_host_cannot_rejoin_the_catalog(site):
+    def is_member():
+        members = site.server.get_json("/v1/agent/members")
+        return any(member["Name"] == "db2" and member["Status"] == 1 for member in members)
+
+    other, removed = site.agents
+    removed.start()
+    wait_for("the node", lambda: "db2" in site.run("catalog nodes"), 60)
+    removed.stop()
+    files = shutil.copytree(site.path / "hosts/db2", pathlib.Path(site.dir, "kept"))
+    site.run("site remove db2")
+    files.rename(site.path / "hosts/db2")
+    removed.start()
+    wait_for("the host in gossip", is_member, 60)
+    wait_for("the refusal", lambda: "ACL not found" in removed.log(), 60)
+    # The leader has handled the removed host once it has handled a later one.
+    other.start()
+    wait_for("a later node's health", lambda: site.server.get_json("/v1/health/node/db1"), 60)
+    assert "db2" not in site.run("catalog nodes")
+
+
 def test_old_files_do_not_bring_back_a_key_or_a_management_token(site):
     old_file, old_host = site.read("server.hcl"), site.secret("app1")
     secrets = {old: str(uuid.uuid4()) for old in (site.key(), site.token)}

@@ -139,6 +139,10 @@ static void visit_primary(struct pass *pass, struct slice key, struct slice valu
     struct primary_tie tie;
     struct slice prefix, suffix;
 
+    /* A remembered tie keeps a former primary out of DNS when its removed node returns. */
+    if (kind == PRIMARY_RECORD_REMEMBERED && !pass->staged) {
+        spare(pass, key, value);
+    }
     if (kind == PRIMARY_RECORD_TIE && primary_tie_decode(value, &tie) &&
         patroni_leader_key(tie.leader_key, &prefix) && is_cluster(pass, prefix)) {
         spare_node(pass, tie.node);

@@ -264,6 +264,9 @@ static struct script {
     /* Ties of nodes that the leader has removed. */
     {"a tie survives its node", "on;" FAILOVER "gone n1; day 1; day 31; save; restore;"
                                 "reg n1 pg/a 1 master; ask master 2"},
+    {"a tie survives its node and an older backup",
+     "on;" FAILOVER "put " P "/initialize 7300000000000000001; save; gone n1; restore;"
+     "reg n1 pg/a 1 master; ask master 2"},
     {"a tie survives a node that left",
      "on;" FAILOVER "left n1; reg n1 pg/a 1 master; ask master 2"},
     {"a remembered tie expires",

@@ -87,11 +87,13 @@ static void cluster_see_lock(struct replica_probed *cluster, uint64_t now_ms)
 {
     const struct early_plan *plan = &cluster->plan;
 
-    if (plan->reason != EARLY_READY || plan->lock_index == cluster->lock_index) {
+    if (plan->holder == 0 || plan->lock_index == cluster->lock_index) {
         return;
     }
     cluster->retaken_until_ms = 0;
-    if (plan->holder == cluster->holder) {
+    /* A server that has just started knows of the earlier lock only from the record. */
+    if (plan->holder == cluster->holder ||
+        (cluster->holder == 0 && cluster->phase == EARLY_PHASE_RETAKEN)) {
         cluster->retaken_until_ms = now_ms + 2 * plan->session_ttl_ms;
     }
     cluster->holder = plan->holder;

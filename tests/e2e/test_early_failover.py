@@ -244,6 +244,25 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     dead.expect("lock-retaken")
 
 
+def test_a_lock_counts_as_retaken_before_arming_and_after_a_restart(cluster):
+    pg = Patroni(cluster, "retaken").expect()
+    put(pg.server, "/v1/session/destroy/" + pg.sessions[0], {})
+    for _ in range(2):  # The "sync" key does not name the new primary yet.
+        put(pg.server, "/v1/session/destroy/" + pg.sessions[1], {})
+        pg.sessions[1] = pg.join(1, "primary")
+        pg.lead(1)
+        Patroni(cluster, "later-" + pg.sessions[1][:8]).expect()  # The servers have seen the lock.
+    pg.server.put(pg.prefix + "sync", '{"leader":"m1","sync_standby":"m2"}')
+    pg.expect("lock-retaken")
+    for server in cluster.servers:
+        server.stop()
+    cluster.start()
+    for agent in cluster.agents:
+        wait_for("the agent", lambda agent=agent: agent.get_json("/v1/catalog/nodes"), 60)
+    Patroni(cluster, "restarted-servers").expect()
+    assert pg.state() == "lock-retaken"
+
+
 def test_a_healthy_primary_with_tls_gets_few_connections(cluster, tmp_path):
     command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=db -keyout key -out cert"
     subprocess.run(command.split(), cwd=tmp_path, capture_output=True, check=True)

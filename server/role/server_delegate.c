@@ -100,6 +100,31 @@ void server_delegate_members_changed(struct server_delegate *delegate)
 
 /* --- the state --- */
 
+static void delegate_on_closed(uv_handle_t *barrier)
+{
+    struct server_delegate *delegate = barrier->data;
+
+    delegate->closing = false;
+}
+
+/* The end of relaying closes handles that its next start reuses. That start must therefore wait for
+ * a later iteration of the event loop. */
+static void delegate_set_relays(struct server_delegate *delegate, bool relays)
+{
+    if (relays == delegate->relays || delegate->closing) {
+        return;
+    }
+    if (!relays) {
+        delegate->closing = true;
+        (void)uv_timer_init(delegate->daemon->loop, &delegate->barrier); /* Cannot fail. */
+        delegate->barrier.data = delegate;
+        uv_close((uv_handle_t *)&delegate->barrier, delegate_on_closed);
+    }
+    delegate->relays = relays;
+    http_server_delegate(delegate->daemon->http, delegate->upstream, relays);
+    delegate->on_relay(delegate->daemon->context, relays);
+}
+
 /* Reports the state to DNS, the replica, HTTP and the local agent. */
 static void delegate_publish(struct server_delegate *delegate)
 {
@@ -116,11 +141,7 @@ static void delegate_publish(struct server_delegate *delegate)
     }
     remote_dns_set_own(delegate->dns, own);
     replica_set_outpaced(delegate->replica, fit && delegate->state == DELEGATE_ON);
-    if (delegate->relays != delegate_has_source(delegate)) {
-        delegate->relays = !delegate->relays;
-        http_server_delegate(delegate->daemon->http, delegate->upstream, delegate->relays);
-        delegate->on_relay(delegate->daemon->context, delegate->relays);
-    }
+    delegate_set_relays(delegate, delegate_has_source(delegate));
 }
 
 static void delegate_set_state(struct server_delegate *delegate, enum delegate_state state)

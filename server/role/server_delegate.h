@@ -29,6 +29,8 @@ struct server_delegate {
     enum delegate_state state;
     bool relays; /* HTTP and the local services use `upstream`. */
     void (*on_relay)(void *context, bool relays);
+    bool closing;       /* libuv is still closing the handles of the last period of relaying. */
+    uv_timer_t barrier; /* This handle is closed together with those, and then clears `closing`. */
     uint64_t starting_until_ms;
     uint64_t fit_ms;                  /* When the upstream last had a fit server. */
     bool listed;                      /* The upstream has the list of servers. */

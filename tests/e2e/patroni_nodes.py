@@ -92,6 +92,8 @@ class Node:
                         "parameters": {
                             "max_connections": 50,
                             "shared_buffers": "16MB",
+                            # A killed server would otherwise leave files in /dev/shm.
+                            "dynamic_shared_memory_type": "mmap",
                             "wal_keep_size": "128MB",
                         },
                     },

@@ -53,9 +53,8 @@ def has_reason(history, host, time):
         if host not in event["hosts"] or event["start"] > time or event["end"] < since:
             continue
         kind = event["kind"]
-        if kind == "switchover" or (kind == "restart" and event["program"] == "patroni"):
-            return True
-        if contact.stops(event, "postgres") and kind not in ("pause", "starve"):
+        stopped = contact.stops(event, "postgres") or contact.stops(event, "patroni")
+        if kind == "switchover" or (stopped and kind not in ("pause", "starve")):
             return True
         if event.get("program") in ("patroni", "postgres") and kind != "reload":
             seconds += min(event["end"], time) - event["start"]

@@ -123,6 +123,7 @@ JUSTIFIED = {
     "election on frozen disks": [event("freeze", "pg1 pg2"), event("power", "pg3", end=12)],
     "agent": [event("kill", "pg1", program="agent")],
     "patroni": [event("pause", "pg1", program="patroni")],
+    "new patroni": [event("kill", "pg1", start=39, program="patroni")],
     "reboot": [event("power", "pg1", start=39)],
 }
 

@@ -132,6 +132,7 @@ proconsul_simulation(sim_site_old_heartbeats deep site_sim --probes --layout ded
 proconsul_simulation(sim_site_delayed_write deep site_sim --probes --random-settings --layout dedicated --seed 73822)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
 proconsul_simulation(sim_site_forge default site_sim --fault forge --seeds 2)
+proconsul_simulation(sim_site_unseen default site_sim --fault unseen --seeds 2)
 proconsul_simulation(sim_site_move deep site_sim --fault move --seeds 2)
 proconsul_simulation(sim_site_reuse deep site_sim --fault reuse --seeds 3)
 proconsul_test(sim_site_replay system

@@ -214,8 +214,24 @@ static bool reconcile_hears_leader(const struct reconcile *reconcile)
     return false;
 }
 
-/* Adds to `ids`, this server's report of failed members, the catalog nodes that its gossip has not
- * known for RECONCILE_UNSEEN_MS. */
+/* Adds to `ids` the servers that have neither a gossip member nor a connection. If one of three
+ * servers is dead, the majority needs this server's report, even if it has just restarted. */
+static void reconcile_add_absent_servers(struct reconcile *reconcile, struct buffer *ids)
+{
+    struct replica_peer peers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
+    struct uuid id;
+
+    for (size_t i = 0; i < count; i++) {
+        if (!peers[i].connected && uuid_parse(slice_from_text(peers[i].id), &id) &&
+            !reconcile_knows(reconcile, &id)) {
+            buffer_append(ids, id.bytes, UUID_BYTES);
+        }
+    }
+}
+
+/* Adds to `ids`, this server's report of failed members, the absent servers and the catalog nodes
+ * that its gossip has not known for RECONCILE_UNSEEN_MS. */
 static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, struct buffer *ids)
 {
     /* Only followers try to join the unknown nodes here. The leader already does that when it
@@ -232,6 +248,7 @@ static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, 
         reconcile_orphans_deinit(&reconcile->scanned);
         return;
     }
+    reconcile_add_absent_servers(reconcile, ids);
     if (store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
         return; /* The next periodic run tries again. */
     }
@@ -337,6 +354,20 @@ static bool reconcile_is_peer(const struct reconcile *reconcile, const struct me
 
 /* --- comparing --- */
 
+static bool reconcile_is_reported(void *context, const struct catalog_node *node)
+{
+    const struct reconcile *reconcile = context;
+    struct uuid id;
+    size_t voters;
+
+    if (!uuid_parse(node->id, &id)) {
+        return false;
+    }
+    const size_t count = replica_failure_reporters(reconcile->options.replica, &id, &voters, NULL);
+
+    return count > voters / 2;
+}
+
 static enum reconcile_gossip_status reconcile_gossip_status(const struct member *member)
 {
     switch (member->status) {
@@ -423,6 +454,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         .context = reconcile,
         .is_live = reconcile_is_live,
         .is_synced = reconcile_is_synced,
+        .is_reported = reconcile_is_reported,
     };
     bool whole = true;
 

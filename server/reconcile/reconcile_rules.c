@@ -345,6 +345,10 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
         if (comparison->findings->seek != NULL) {
             comparison->findings->seek(comparison->findings->context, node->address);
         }
+        if (missed_ms >= RECONCILE_SEEK_AFTER_MS && view->is_reported != NULL &&
+            view->is_reported(view->context, node)) {
+            return CATALOG_MEMBER_SILENT;
+        }
         return 0;
     }
     if (missed_ms >= RECONCILE_FORGET_MS && !reconcile_is_server(view, node->id)) {

@@ -109,6 +109,8 @@ struct reconcile_view {
     bool (*is_live)(void *context, const struct catalog_node *node);
     /* Returns whether they also show that the node's records are current. */
     bool (*is_synced)(void *context, const struct catalog_node *node);
+    /* Returns whether a majority of the voters reports the node as failed. May be NULL. */
+    bool (*is_reported)(void *context, const struct catalog_node *node);
 };
 
 /* The callbacks through which reconcile_compare reports its results. Their arguments are borrowed

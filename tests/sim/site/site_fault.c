@@ -212,6 +212,32 @@ static void fault_power(void)
     thread_sleep(20 * SECOND + MS);
 }
 
+/* A server dies while half of the others are down, so these never hear of it in gossip. */
+static void fault_unseen(void)
+{
+    const size_t absent = site.server_count / 2;
+    struct node *dead = &site.nodes[absent];
+    struct buffer response = {0};
+    char path[64];
+
+    for (size_t i = 0; i <= absent; i++) {
+        node_kill(&site.nodes[i], false);
+    }
+    thread_sleep(20 * SECOND);
+    for (size_t i = 0; i < absent; i++) {
+        node_start(&site.nodes[i]);
+    }
+    thread_sleep(9 * SECOND); /* Autopilot would remove the dead server later. */
+    (void)snprintf(path, sizeof(path), "/v1/health/node/%.32s", dead->host->name);
+    operate("GET", path, SLICE_EMPTY, &response);
+    buffer_append_char(&response, '\0');
+    if (strstr(response.data, "Agent not live") == NULL && check_exceeds(CHECK_DEAD, NEVER)) {
+        fail("dead: %s is still passing after the other servers have returned", dead->host->name);
+    }
+    buffer_deinit(&response);
+    node_start(dead);
+}
+
 /* Takes down the primary's host together with some other nodes. The other nodes return soon, but
  * the primary's host stays down for a long time. */
 static void fault_blackout(void)
@@ -987,7 +1013,7 @@ static struct fault server_faults[] = {
     {"reuse", fault_reuse, KIND_ALONE},     {"suspend", fault_suspend, KIND_ALONE},
     {"replace", fault_replace, KIND_ALONE}, {"fence", fault_fence, KIND_ALONE},
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
-    {"forge", fault_forge, KIND_ALONE},
+    {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last five run only if they are selected. */

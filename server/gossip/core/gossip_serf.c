@@ -83,7 +83,8 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
         gossip_intend(gossip, MESSAGE_JOIN, member, false);
         return false;
     }
-    if (intent->ltime <= member->ltime) {
+    /* A node that is leaving refutes nothing, and only gossip_leave_tick reports its own exit. */
+    if (member == gossip->self || intent->ltime <= member->ltime) {
         return false;
     }
     member->ltime = intent->ltime;

@@ -1074,6 +1074,20 @@ static void test_a_push_pull_that_overtakes_a_leave_is_not_a_failure(void **stat
     story_deinit(&other);
 }
 
+static void test_a_leaving_member_ignores_intents_about_itself(void **state)
+{
+    struct story story;
+
+    (void)state;
+    story_init(&story);
+    hear_alive(&story, "a", 2, 1, "dc1", "id-a");
+    gossip_leave(story.core, story.now_us);
+    forget(&story);
+    hear(&story, MESSAGE_LEAVE, &(struct message){.node = SLICE_LITERAL("me"), .ltime = 9});
+    assert_int_equal(story.core->self->shown.status, GOSSIP_ALIVE);
+    story_deinit(&story);
+}
+
 static void test_coordinates_converge_to_the_distance(void **state)
 {
     struct story story;
@@ -1146,6 +1160,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_brief_peek_at_a_large_pool_lists_only_servers),
         cmocka_unit_test(test_a_joining_member_does_not_broadcast_a_large_pool),
         cmocka_unit_test(test_a_member_that_changes_its_cluster_forgets_everything),
+        cmocka_unit_test(test_a_leaving_member_ignores_intents_about_itself),
         cmocka_unit_test(test_coordinates_converge_to_the_distance),
         cmocka_unit_test(a_live_member_whose_id_changes_is_asked_to_confirm),
     };

@@ -144,7 +144,10 @@ def test_patroni_and_deletes_go_on_after_a_client_has_filled_the_volume(limits):
         )
         for _ in range(1000):
             server.store("service/pg/status", os.urandom(60000))
-        assert server.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200
+        # After that flood, the log may be waiting for a snapshot to finish.
+        wait_for(
+            "the delete", lambda: server.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200, 10
+        )
         server.store("key", VALUE)
 
 

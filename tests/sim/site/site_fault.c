@@ -104,6 +104,11 @@ static void block(unsigned side, unsigned traffic)
 
 static void partition(unsigned side, unsigned traffic, uint64_t duration)
 {
+    /* While TCP backs off after an earlier partition, only stream repair carries a connection. A
+     * block of gossip would then cut the server port too, which the checks do not expect. */
+    while (traffic == TRAFFIC_GOSSIP && net_server_port_backs_off()) {
+        thread_sleep(100 * MS);
+    }
     for (size_t i = 0; i < site.node_count; i++) {
         if ((side >> i & 1) != 0) {
             trace("%s is cut off: %s", hosts[i].name,

@@ -46,9 +46,10 @@ proconsul_test(tidy_long release uncounted COST 500 COMMAND ${tidy} 60000)
 # These tests need namespaces or socket filters.
 set(PRIVILEGED "^test_server_(resolve|relay_outage)$")
 set(THREADED "^test_(wal|kv_store|dns|server)")
-# These tests are slow under ThreadSanitizer, and add no threads to those of the others.
-string(CONCAT SLOW_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
-                              "server_(http_(gzip|listing|stream)|repair|mirror_feed))$")
+# These tests add no threads to those of the others. They are slow under ThreadSanitizer, or start
+# threads after a fork, which it does not support.
+string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
+                             "server_(http_(gzip|listing|stream)|repair|mirror_feed|replica_unknown))$")
 string(CONCAT USES_SOCKETS "uv_run|<sys/socket.h>|dns_recursors[.]h|"
                            "(http|agent|records|relay|replica|tls)_(fixture|client)[.]h")
 foreach(path IN LISTS UNIT_TESTS)
@@ -73,7 +74,7 @@ foreach(path IN LISTS UNIT_TESTS)
   list(APPEND asan_targets ${name})
   proconsul_test(asan_${name} system uncounted ${options} NEEDS build_asan
                  COMMAND ${BUILDS}/asan/tests/${name})
-  if(name MATCHES ${THREADED} AND NOT name MATCHES ${SLOW_UNDER_TSAN})
+  if(name MATCHES ${THREADED} AND NOT name MATCHES ${NOT_UNDER_TSAN})
     list(APPEND tsan_targets ${name})
     proconsul_test(tsan_${name} deep uncounted ${options} NEEDS build_tsan
                    COMMAND env TSAN_OPTIONS=suppressions=${CMAKE_CURRENT_SOURCE_DIR}/tsan.supp

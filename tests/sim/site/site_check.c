@@ -422,7 +422,9 @@ static void read_catalog(void)
     struct store_txn txn;
     struct kv_entry key;
 
-    if (leader == NULL || store_read_begin(replica_store(leader->replica), &txn) != STORE_OK) {
+    /* A leader that is still replaying its log passes through old states, which nobody can read. */
+    if (leader == NULL || !replica_has_state(leader->replica) ||
+        store_read_begin(replica_store(leader->replica), &txn) != STORE_OK) {
         return;
     }
     const bool held =

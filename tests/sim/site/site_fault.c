@@ -269,6 +269,10 @@ static void restore(const struct buffer *snapshot)
     operate("PUT", "/v1/snapshot", buffer_slice(snapshot), NULL);
     site.restored_at = now;
     trace("the snapshot has been restored");
+    /* Patroni compares its member key with the stored one, and so corrects a restored role. */
+    for (struct node *node = site.databases; node < site.applications; node++) {
+        node->patroni->published = ROLE_UNKNOWN;
+    }
 }
 
 static void fault_restore(void)

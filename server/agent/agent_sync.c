@@ -973,9 +973,6 @@ void agent_sync_on_timer(uv_timer_t *timer)
                             overdue_ms < agent->retry_at_ms ? overdue_ms : agent->retry_at_ms);
         return;
     }
-    if (agent->compare_skipped && agent->proposals_in_flight == 0 && agent->fetch == NULL) {
-        agent->full_due_ms = now_ms;
-    }
     if (now_ms >= agent->full_due_ms && agent->fetch == NULL) {
         agent_fetch_start(agent);
         /* A comparison with the catalog is due, typically after a failed write, but the previous
@@ -987,6 +984,12 @@ void agent_sync_on_timer(uv_timer_t *timer)
     uint64_t due_ms = agent_sync_release_outputs(agent, now_ms);
     if (agent->compared) {
         agent_send_changes(agent);
+    }
+    /* The repeated comparison waits until nothing is left to send. Every comparison finds the
+     * records missing that the agent's token cannot read. If it overlapped with their writes, each
+     * comparison would cause another. */
+    if (agent->compare_skipped && agent->proposals_in_flight == 0 && agent->fetch == NULL) {
+        agent->full_due_ms = now_ms;
     }
     const uint64_t resync_ms = agent_resync_tick(agent);
     const uint64_t overdue_ms = agent_resync_watch(agent);

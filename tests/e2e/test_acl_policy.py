@@ -322,3 +322,22 @@ def test_the_log_quotes_no_query_parameter(one):
         code, _, text = one.request(method, path % "hunter2")
         assert code >= 400, text
     assert "url=/v1/agent/monitor" in one.log() and "hunter2" not in one.log()
+
+
+def test_an_agent_syncs_more_services_than_it_can_send_at_once_without_seeing_them():
+    """Regression test: the agent sent the same few services for ever, and never the others."""
+
+    def register(name):
+        body = json.dumps({"Name": name})
+        assert agent.request("PUT", "/v1/agent/service/register", body)[0] == 200
+
+    with Cluster(1, STRICT) as cluster:
+        server = cluster.servers[0]
+        server.store("key", "value")
+        token = grant(server, 'node_prefix "" { policy = "write" }')
+        agent = cluster.start_agent(settings({"agent": token}))
+        agent.store("key", "value")
+        for number in range(60):
+            register("service-%02d" % number)
+            assert agent.reload()[0] == 200  # This starts a comparison with the catalog.
+        wait_for("all services", lambda: len(server.get_json("/v1/catalog/services")) == 61, 30)

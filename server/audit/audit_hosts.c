@@ -273,7 +273,10 @@ bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticke
     /* A text that is too long counts as missing. */
     (void)slice_copy_text(json_get_slice(root, "Version"), host->version, sizeof(host->version));
     (void)slice_copy_text(json_get_slice(root, "Keyring"), host->keyring, sizeof(host->keyring));
-    host->settings = host->server ? json_incref(settings) : NULL;
+    /* Another version may have other defaults, which are no mistake of the operator. */
+    if (host->server && strcmp(host->version, PROCONSUL_VERSION) == 0) {
+        host->settings = json_incref(settings);
+    }
     host->state = AUDIT_HOST_DONE;
     round->report_count++;
     json_decref(root);

@@ -517,6 +517,7 @@ static void server_end(void *context)
 
     if (server->daemon.leaving) {
         server_heartbeat(server);
+        agent_retire(server->daemon.agent); /* It would register again through another server. */
         server->leaves_pending = 2;
         wan_leave(server->wan, server_on_left, server);
         replica_leave(server->replica, server_on_left, server);

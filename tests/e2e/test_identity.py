@@ -74,6 +74,7 @@ def test_dns_omits_the_services_of_a_server_that_left():
         assert gone.put("leader", "me", "?acquire=" + patroni)
         wait_for("the service", lambda: named(leader, "pg") == {gone.name}, 30)
         leave(gone)
+        assert "Synced node info" not in gone.log().partition("Caught: signal")[2]
         wait_for("the service gone", lambda: not leader.get_json("/v1/catalog/service/pg"), 30)
         assert leader.get_json("/v1/kv/leader")[0]["Session"] == patroni
 

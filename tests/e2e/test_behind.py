@@ -114,9 +114,9 @@ def test_a_follower_whose_disk_hangs_uses_another_server(cluster):
             parked.result()  # It would never see the next change.
             pg.expire(1)
             pg.lead(2)
-            assert (
-                base64.b64decode(follower.get_json("/v1/kv/%s?stale" % pg.key)[0]["Value"]) == b"m2"
-            )
+            # The other server may be a follower too, which applies the write a moment later.
+            lock = "/v1/kv/%s?stale&raw" % pg.key
+            wait_for("the new holder", lambda: follower.request("GET", lock)[2] == b"m2", 10)
             assert_names_member_2(pg, follower)
             # The client's token applies.
             assert json.loads(follower.request("GET", path, token="")[2]) == []

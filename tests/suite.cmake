@@ -131,6 +131,8 @@ proconsul_simulation(sim_site_trim deep site_sim --probes --random-settings --se
 proconsul_simulation(sim_site_old_heartbeats deep site_sim --probes --layout dedicated --seed 75261)
 # In this seed, a server without a leader holds a registration that the agent then sends elsewhere.
 proconsul_simulation(sim_site_delayed_write deep site_sim --probes --random-settings --layout dedicated --seed 73822)
+# In this seed, a registration times out, and commits after the role has changed back.
+proconsul_simulation(sim_site_late_commit deep site_sim --seed 931547)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
 proconsul_simulation(sim_site_forge default site_sim --fault forge --seeds 2)
 proconsul_simulation(sim_site_unseen default site_sim --fault unseen --seeds 2)

@@ -109,6 +109,8 @@ struct agent_sync {
     /* sequence number of the record's first local change that the catalog lacks; meaningful only
      * while the record is dirty or being sent */
     uint64_t oldest;
+    /* The generation of the first write that has failed since one last completed, or 0. */
+    uint64_t failed;
     /* The catalog has, or has had, a record with this id since the agent started. */
     bool listed;
     /* The catalog has denied or rejected the record, and does not have its current version. */

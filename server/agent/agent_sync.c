@@ -142,6 +142,10 @@ uint64_t agent_repairs(const struct agent *agent)
 
 static void agent_compare_result(struct agent *agent, struct agent_sync *sync, bool equal)
 {
+    /* A failed write of an older version may still commit, so a newer write must follow it. */
+    if (sync->failed != 0 && sync->failed != sync->generation) {
+        equal = false;
+    }
     if (!equal && sync->state == AGENT_SYNC_DONE) {
         agent_compare_count_repair(agent);
     }
@@ -366,8 +370,12 @@ static bool agent_sync_complete(struct agent_sync *sync, uint64_t generation,
     sync->in_flight = false;
     sync->written = true;
     if (outcome == AGENT_OUTCOME_FAILED) {
+        if (sync->failed == 0) {
+            sync->failed = generation;
+        }
         return false;
     }
+    sync->failed = 0;
     sync->token_source = AGENT_TOKEN_OWN;
     sync->rejected = outcome != AGENT_OUTCOME_DONE;
     sync->listed = sync->listed || !sync->rejected;

@@ -848,6 +848,13 @@ def test_queries_succeed_with_one_silent_server(cluster, port_of):
         )
         with silent([server]):
             query_through_all(port_of, query_new_names)
+        # A server that has been paused responds with SERVFAIL until its event loop has run again.
+        question = dns.message.make_query("n99.node.consul", "A")
+        wait_for(
+            "the resumed server",
+            lambda at=server.address: dns.query.udp(question, at, 30, DNS_PORT).answer,
+            30,
+        )
 
 
 def test_queries_succeed_again_when_the_servers_return(cluster, port_of):

@@ -274,12 +274,16 @@ struct agent_waiter {
 bool agent_wait(struct agent *agent, struct agent_waiter *waiter);
 /* Waits until all earlier changes have reached both the catalog and the disk. A client that
  * registers a service can then find it in the catalog, and the registration survives a restart. The
- * wait ends after AGENT_SYNCED_MS_MAX at the latest, because registration must also succeed without
- * a leader. `waiter` must stay valid until it is woken or cancelled.
+ * wait ends after AGENT_SYNCED_MS_MAX without progress on the disk, because registration must also
+ * succeed without a leader. `waiter` must stay valid until it is woken or cancelled.
  *
- * Returns false without using the waiter if there is nothing to wait for. There is no wait for a
+ * Returns false, and never calls on_wake, if there is nothing to wait for. There is no wait for a
  * catalog or a disk that is already up to date or is known to be unavailable. */
 bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter);
+/* Call this function when agent_wait_synced has woken `waiter` or has returned false. It returns
+ * NULL if the changes are on disk. Otherwise it returns the reason, which is valid until the event
+ * loop continues. The changes stay in effect, and the agent keeps trying to save them. */
+const char *agent_wait_unsaved(const struct agent *agent, const struct agent_waiter *waiter);
 /* Ends a wait without calling on_wake. Has no effect if the waiter is not waiting. */
 void agent_wait_cancel(struct agent_waiter *waiter);
 /* Wakes all agent_wait() waiters in the next event loop iteration. */

@@ -279,9 +279,8 @@ struct agent {
     /* list head of the requests that wait for the catalog and the disk */
     struct agent_waiter sync_waiters;
     /* sync_is_late is set when a request has timed out waiting for its change to reach the catalog.
-     * Later requests then skip that wait until the catalog responds again. store_is_late does the
-     * same for writes to the disk. */
-    bool sync_is_late, store_is_late;
+     * Later requests then skip that wait until the catalog responds again. */
+    bool sync_is_late;
 
     /* agent_resync.c */
     void (*on_synced)(void *context);
@@ -569,5 +568,14 @@ void agent_sync_note(struct agent *agent, struct agent_sync *sync, enum agent_sy
 uint64_t agent_sync_oldest(const struct agent *agent);
 void agent_sync_on_timer(uv_timer_t *timer);
 void agent_sync_free(struct agent *agent);
+/* Logs a failure and suspends all writes until the retry delay has passed. */
+void agent_sync_failed(struct agent *agent, const char *failure);
+
+/* --- agent_compare.c --- */
+
+/* Starts to read this node's records from the catalog. No comparison may be in progress. */
+void agent_compare_start(struct agent *agent);
+/* Ignores the rest of the comparison in progress, if there is one. */
+void agent_compare_cancel(struct agent *agent);
 
 #endif

@@ -55,20 +55,15 @@ void agent_wait_cancel(struct agent_waiter *waiter)
     }
 }
 
-/* Returns the number of disk writes that a new request must wait for. Returns 0 if the disk is
- * known to hang. */
-static uint64_t wait_queued(const struct agent *agent)
-{
-    return agent->store == NULL || agent->store_is_late
-               ? 0
-               : file_queue_queued(agent_store_queue(agent->store));
-}
-
+/* Returns the number of disk writes for which no request needs to wait any longer. That is all of
+ * them if the disk hangs. */
 static uint64_t wait_stored(const struct agent *agent)
 {
-    return agent->store == NULL || agent->closing
-               ? UINT64_MAX
-               : file_queue_finished(agent_store_queue(agent->store));
+    if (agent->store == NULL || agent->closing ||
+        file_queue_stalled(agent_store_queue(agent->store), AGENT_SYNCED_MS_MAX)) {
+        return UINT64_MAX;
+    }
+    return file_queue_finished(agent_store_queue(agent->store));
 }
 
 /* Wakes each waiter in `list` whose deadline has passed, or whose changes have reached both the
@@ -133,15 +128,29 @@ bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter)
     const bool in_catalog = agent_sync_rests(agent) || agent->sync_is_late ||
                             agent_sync_oldest(agent) > agent->next_generation;
 
-    if (agent->closing || (in_catalog && wait_queued(agent) <= wait_stored(agent))) {
+    if (agent->closing) {
+        return false;
+    }
+    waiter->stored = agent->store == NULL ? 0 : file_queue_queued(agent_store_queue(agent->store));
+    if (in_catalog && waiter->stored <= wait_stored(agent)) {
         return false;
     }
     waiter->generation = in_catalog ? 0 : agent->next_generation;
-    waiter->stored = wait_queued(agent);
     waiter->deadline_ms = uv_now(agent->loop) + AGENT_SYNCED_MS_MAX;
     wait_append(&agent->sync_waiters, waiter);
     agent_wait_schedule(agent);
     return true;
+}
+
+const char *agent_wait_unsaved(const struct agent *agent, const struct agent_waiter *waiter)
+{
+    if (agent->store == NULL || agent->closing) {
+        return NULL; /* The shutdown completes the remaining writes. */
+    }
+    if (file_queue_finished(agent_store_queue(agent->store)) < waiter->stored) {
+        return "the disk of data_dir is not responding";
+    }
+    return file_queue_failure(agent_store_queue(agent->store));
 }
 
 void agent_wake_synced(struct agent *agent)
@@ -158,7 +167,13 @@ void agent_on_stored(void *context)
 {
     struct agent *agent = context;
 
-    agent->store_is_late = false;
+    /* A long queue on a working disk is no reason to fail a request. */
+    for (struct agent_waiter *it = agent->sync_waiters.next; it != &agent->sync_waiters;
+         it = it->next) {
+        if (it->stored > wait_stored(agent)) {
+            it->deadline_ms = uv_now(agent->loop) + AGENT_SYNCED_MS_MAX;
+        }
+    }
     agent_wake_synced(agent);
 }
 
@@ -168,11 +183,10 @@ void agent_on_wait_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(agent->loop);
 
     if (wait_wake(&agent->sync_waiters, now_ms, 0, 0)) {
-        /* A request has timed out. Note whether the catalog or the disk was too slow, so that later
-         * requests do not wait for it until one of its writes completes again. */
+        /* A request has timed out. If the catalog was too slow, later requests do not wait for it
+         * until one of its writes completes again. */
         agent->sync_is_late =
             agent->sync_is_late || agent_sync_oldest(agent) <= agent->next_generation;
-        agent->store_is_late = wait_stored(agent) < wait_queued(agent);
     }
     const bool all = agent->wakes_soon;
     agent->wakes_soon = false;

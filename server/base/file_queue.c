@@ -27,6 +27,7 @@ struct file_queue {
     const char *module;
     uv_work_t work;
     struct file_job *running; /* belongs to the worker thread; NULL if the queue is idle */
+    uint64_t running_since_ms;
     struct file_jobs waiting;
     struct file_jobs failed; /* changes that wait for `retry` */
     uv_timer_t retry;        /* initialized at the first failure, which sets its `data` */
@@ -71,6 +72,7 @@ static void queue_on_done(uv_work_t *work, int status)
     (void)status; /* The work is never cancelled. */
     queue->running->done(queue->running);
     queue->finished++;
+    queue->running_since_ms = uv_now(queue->loop); /* The callback must not see a stall. */
     if (queue->on_done != NULL && !queue->orphaned) {
         queue->on_done(queue->context);
     }
@@ -86,6 +88,7 @@ static void queue_start_next(struct file_queue *queue)
     queue->running = STAILQ_FIRST(&queue->waiting);
     if (queue->running != NULL) {
         STAILQ_REMOVE_HEAD(&queue->waiting, entry);
+        queue->running_since_ms = uv_now(queue->loop);
         /* This fails only for a missing callback. */
         (void)uv_queue_work(queue->loop, &queue->work, queue_on_work, queue_on_done);
     } else if (queue->orphaned && queue->retry.data != NULL) {
@@ -148,6 +151,11 @@ bool file_queue_busy(const struct file_queue *queue)
     return queue->running != NULL;
 }
 
+bool file_queue_stalled(const struct file_queue *queue, uint64_t limit_ms)
+{
+    return queue->running != NULL && uv_now(queue->loop) >= queue->running_since_ms + limit_ms;
+}
+
 void file_queue_watch(struct file_queue *queue, void (*on_done)(void *context), void *context)
 {
     queue->on_done = on_done;
@@ -176,6 +184,11 @@ void file_queue_report(struct file_queue *queue, const char *path, const char *p
 {
     (void)errmsg_set(&queue->reported, 0, "%.250s: %.250s", path, problem);
     log_write(queue->level, queue->module, "skipping %s", queue->reported.text);
+}
+
+const char *file_queue_failure(const struct file_queue *queue)
+{
+    return queue->failing_count > 0 ? queue->failure.text : NULL;
 }
 
 bool file_queue_problem(const struct file_queue *queue, struct errmsg *out)

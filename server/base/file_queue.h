@@ -31,6 +31,8 @@ struct file_queue *file_queue_new(uv_loop_t *loop, enum log_level level, const c
 void file_queue_free(struct file_queue *queue);
 /* Returns whether any job is waiting or running. */
 bool file_queue_busy(const struct file_queue *queue);
+/* Returns whether one job has been running for `limit_ms` or longer. */
+bool file_queue_stalled(const struct file_queue *queue, uint64_t limit_ms);
 /* Sets a function that is called after each job, until file_queue_free. */
 void file_queue_watch(struct file_queue *queue, void (*on_done)(void *context), void *context);
 /* Return the number of jobs that have been queued, and that have run with or without success. A job
@@ -40,6 +42,9 @@ uint64_t file_queue_finished(const struct file_queue *queue);
 
 /* Logs and remembers a problem with a file that no repetition will solve. */
 void file_queue_report(struct file_queue *queue, const char *path, const char *problem);
+/* Returns the latest error if a change is failing, or else NULL. It is valid until the next job
+ * ends. */
+const char *file_queue_failure(const struct file_queue *queue);
 /* Returns true and fills `out` if a change is failing, or if a problem has been reported. */
 bool file_queue_problem(const struct file_queue *queue, struct errmsg *out);
 

@@ -86,23 +86,49 @@ static struct agent_request *agent_request_of(struct agent_waiter *waiter)
     return CONTAINER_OF(waiter, struct agent_request, waiter);
 }
 
+/* The status of a TTL check need not be on disk, because the application repeats it anyway. */
 static void agent_on_synced(struct agent_waiter *waiter)
 {
     http_reply_empty(agent_request_of(waiter)->request, 200);
 }
 
+/* A crash would lose a change that is not on disk. Consul also returns status 500 then, which makes
+ * Patroni repeat its registration in every cycle. */
+static void agent_on_saved(struct agent_waiter *waiter)
+{
+    struct http_request *request = agent_request_of(waiter)->request;
+    const char *reason = agent_wait_unsaved(v1_of(request)->agent, waiter);
+
+    if (reason != NULL) {
+        http_reply_error(request, 500,
+                         "the change is in effect, but could not be saved for a restart: %s. "
+                         "Repair the disk, and repeat the request",
+                         reason);
+    } else {
+        http_reply_empty(request, 200);
+    }
+}
+
 /* Responds to a request that changed a local service or check. `rc` is the result of the change. On
- * success, the response is delayed until the agent has synced the change to the catalog (see
+ * success, `reply` responds when the agent has synced the change to the catalog (see
  * agent_wait_synced for the limits of that wait). */
-static void agent_reply_done(struct http_request *request, int rc, const struct errmsg *err)
+static void agent_reply_later(struct http_request *request, int rc, const struct errmsg *err,
+                              void (*reply)(struct agent_waiter *waiter))
 {
     if (!agent_ok(request, rc, err)) {
         return;
     }
-    struct agent_request *wait = agent_request_new(request, agent_on_synced);
-    if (wait == NULL || !agent_wait_synced(v1_of(request)->agent, &wait->waiter)) {
-        http_reply_empty(request, 200);
+    struct agent_request *wait = agent_request_new(request, reply);
+    if (wait == NULL) {
+        http_reply_error(request, 500, "out of memory");
+    } else if (!agent_wait_synced(v1_of(request)->agent, &wait->waiter)) {
+        reply(&wait->waiter);
     }
+}
+
+static void agent_reply_done(struct http_request *request, int rc, const struct errmsg *err)
+{
+    agent_reply_later(request, rc, err, agent_on_saved);
 }
 
 /* --- Services --- */
@@ -392,10 +418,10 @@ static void agent_check_set(struct http_request *request, const char *status)
 {
     struct errmsg err;
 
-    agent_reply_done(request,
-                     agent_check_update_ttl(v1_of(request)->agent, CLIENT(request), request->rest,
-                                            status, http_param_value(request, "note"), &err),
-                     &err);
+    agent_reply_later(request,
+                      agent_check_update_ttl(v1_of(request)->agent, CLIENT(request), request->rest,
+                                             status, http_param_value(request, "note"), &err),
+                      &err, agent_on_synced);
 }
 
 void v1_agent_check_pass(struct http_request *request)
@@ -440,7 +466,7 @@ void v1_agent_check_update(struct http_request *request)
         /* The status is a jansson string, so it is NUL-terminated. */
         const int rc = agent_check_update_ttl(v1_of(request)->agent, CLIENT(request), request->rest,
                                               change.status.data, change.output, &err);
-        agent_reply_done(request, rc, &err);
+        agent_reply_later(request, rc, &err, agent_on_synced);
     }
     json_decref(json);
 }

@@ -796,8 +796,10 @@ def test_a_client_agent_keeps_serving_with_a_full_disk():
                 disk.fill()
                 agent.start()
                 wait_for("the agent", lambda: agent.put("a", "2"), 60)
-                status, _, _ = agent.request("PUT", "/v1/agent/service/register", '{"Name": "web"}')
-                assert status == 200
+                registration = "PUT", "/v1/agent/service/register", '{"Name": "web"}'
+                status, _, body = agent.request(*registration)
+                assert status == 500 and b"No space left on device" in body
                 wait_for("its service", lambda: agent.get_json("/v1/catalog/service/web"), 60)
                 disk.clear()
+                wait_for("the registration", lambda: agent.request(*registration)[0] == 200, 60)
                 agent.kill()

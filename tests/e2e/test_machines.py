@@ -33,7 +33,7 @@ def test_a_registration_is_saved_once_a_read_only_disk_is_repaired(agent):
         restart(agent)
         for role in ("replica", "primary"):
             service = json.dumps({"Name": "pg", "Tags": [role]})
-            assert agent.request("PUT", "/v1/agent/service/register", service)[0] == 200
+            assert agent.request("PUT", "/v1/agent/service/register", service)[0] == 500
         assert "Read-only" in finds(agent, "host-file", exactly=False)["host-file"]["Advice"]
         subprocess.run(["mount", "-o", "remount,rw", disk.path], check=True)
         wait_for("the files", lambda: "host-file" not in findings(agent), 60)

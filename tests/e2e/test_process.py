@@ -154,6 +154,6 @@ def test_a_blocked_worker_does_not_block_shutdown():
             60,
         )[0]
         os.mkfifo(os.path.join(directory, name + ".tmp"))
-        assert server.request("PUT", "/v1/agent/service/register", service)[0] == 200
+        assert server.request("PUT", "/v1/agent/service/register", service)[0] == 500
         assert server.stop(60) == 1
         assert "did not close" in server.log()

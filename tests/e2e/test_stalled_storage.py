@@ -7,13 +7,14 @@ import json
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import dns.message
 import dns.query
 import pytest
 
 from cluster import DNS_PORT, PATIENT, Cluster, wait_for
-from storage import frozen, mounted, store_mib
+from storage import frozen, mounted, slow_syncs, store_mib
 from test_disk import leader_besides
 
 STALL_S = 3
@@ -134,3 +135,29 @@ def test_a_snapshot_during_a_stall_does_not_grow_the_store(tmp_path):
                     assert follower.put("k", str(number))
                     assert follower.get_json("/v1/kv/k?stale")
                 assert store_mib(follower) < 4
+
+
+def test_a_registration_is_acknowledged_only_when_it_is_on_disk(tmp_path):
+    def register(name):
+        body = json.dumps({"Name": name})
+        return server.request("PUT", "/v1/agent/service/register", body, timeout=60)
+
+    cluster = Cluster(size=1)
+    server = cluster.servers[0]
+    with mounted(str(tmp_path)) as volume:
+        server.data_dir = volume + "/data"
+        with cluster:
+            with frozen(volume):
+                for name in ("first", "second"):
+                    status, _, body = register(name)
+                    assert status == 500 and b"is not responding" in body
+                    assert name in server.get_json("/v1/agent/services")
+            wait_for("the disk", lambda: register("second")[0] == 200, 60)
+            # Together, these writes take longer than the 2 s after which a single one has stalled.
+            names = ["queued-%d" % number for number in range(20)]
+            with slow_syncs(server.process.pid, 0.1), ThreadPoolExecutor(len(names)) as pool:
+                assert {response[0] for response in pool.map(register, names)} == {200}
+            server.kill()
+            server.start()
+            services = wait_for("the restart", lambda: server.get_json("/v1/agent/services"), 60)
+            assert set(services) == {"first", "second", *names}

@@ -47,7 +47,6 @@ struct patroni {
     enum role role;       /* the role of its PostgreSQL */
     enum role registered; /* the role that it last registered successfully with its agent */
     uint64_t registered_at;
-    bool unsaved;        /* The agent's disk was faulty at that time. */
     enum role published; /* the role that it last wrote to its member key */
     /* With SETUP_BALANCER: the server of its current connection, and of its last registration. */
     const struct host *route, *registrar;

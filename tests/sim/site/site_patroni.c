@@ -218,8 +218,8 @@ static void patroni_touch_member(const struct node *node, struct buffer *respons
         return;
     }
     /* Patroni registers again whenever it has to create its member key. That changes nothing on a
-     * local agent, unless that has lost the registration. */
-    if (owner != OWNER_SESSION && (site.setup == SETUP_BALANCER || patroni->unsaved)) {
+     * local agent. */
+    if (owner != OWNER_SESSION && site.setup == SETUP_BALANCER) {
         patroni->registered = ROLE_UNKNOWN;
     }
     if ((owner != OWNER_SESSION || patroni->published != patroni->role) &&
@@ -253,7 +253,6 @@ static void patroni_register(const struct node *node)
         trace("%s has registered as %s", node->host->name, primary ? "primary" : "replica");
         patroni->registered = patroni->role;
         patroni->registered_at = now;
-        patroni->unsaved = node->host->disk_full || disk_delay(node->host) > 0;
         patroni->registrar = patroni->route;
     }
 }

@@ -190,8 +190,7 @@ struct dns_remotes {
     _Atomic size_t count;       /* The list only grows, and an item is stored before it counts. */
     struct dns_remote *list[DNS_REMOTES_MAX];
     /* On a server, list[0], which mirrors the own datacenter. Otherwise NULL. While it is `known`,
-     * it takes precedence over the store, which is then out of date. The store still answers if the
-     * mirror is unreachable or has not supplied a name in time. */
+     * it replaces the store, which is then out of date. */
     struct dns_remote *own;
 };
 

@@ -16,8 +16,6 @@ enum {
     /* For this long after a datacenter was found unreachable, names that DNS has not mirrored get
      * SERVFAIL without waiting. */
     DNS_UNREACHABLE_MS = 2000,
-    /* A server that is behind answers from its store if a name has not arrived in this time. */
-    DNS_OWN_WAIT_MS = 2000,
 };
 
 struct dns_site {
@@ -266,8 +264,11 @@ static bool site_enter_own(struct dns_resolver *r, enum dns_mirror_kind kind, st
         dns_own_is_mirrored(r) ? remote_look(r, DNS_OWN_DATACENTER, kind, name, &ignored, &site)
                                : DNS_REMOTE_UNKNOWN;
 
-    if (state == DNS_REMOTE_WAITING && r->sites.now_ms < r->sites.since_ms + DNS_OWN_WAIT_MS) {
+    if (state == DNS_REMOTE_WAITING) {
         dns_mirror_miss(r, DNS_OWN_DATACENTER, kind, name);
+    }
+    /* The store is no substitute for the mirror, because it may name a former primary. */
+    if (state == DNS_REMOTE_WAITING || state == DNS_REMOTE_UNREACHABLE) {
         r->failed = true;
         return false;
     }

@@ -153,12 +153,9 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender,
     waiter->since_ms = worker->resolver->sites.since_ms;
     waiter->confirmed = worker->confirming;
     waiter->deadline_ms = deadline_ms;
-    /* A failover has other datacenters to turn to if this one stays silent, and a server has its
-     * own store. */
-    waiter->again_ms = view->kind == DNS_MIRROR_FAILOVER ||
-                               slice_equal(slice_from_text(view->datacenter), DNS_OWN_DATACENTER)
-                           ? worker->now_ms + WANT_AGAIN_MS
-                           : deadline_ms;
+    /* A failover has other datacenters to turn to if this one stays silent. */
+    waiter->again_ms =
+        view->kind == DNS_MIRROR_FAILOVER ? worker->now_ms + WANT_AGAIN_MS : deadline_ms;
     dns_client_keep(&waiter->client, sender);
     waiter->size = size;
     memcpy(waiter->query, query, size);

@@ -353,7 +353,7 @@ void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own)
     }
     struct remote *remote = remote_at(remotes, 0);
     const bool known = own != REMOTE_DNS_OWN_STORE;
-    const bool unreachable = own == REMOTE_DNS_OWN_MIRROR_OR_STORE;
+    const bool unreachable = own == REMOTE_DNS_OWN_UNREACHABLE;
     const bool was_unreachable =
         atomic_exchange(&remote->shared.unreachable_ms, unreachable ? dns_feed_now_ms() : 0) != 0;
     const bool was_known = atomic_exchange(&remote->shared.known, known);

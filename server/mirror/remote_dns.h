@@ -14,10 +14,10 @@ struct remote_dns;
 /* Where a server's DNS finds the names of its own datacenter. */
 enum remote_dns_own {
     REMOTE_DNS_OWN_STORE,
-    /* In the mirror. A query for a missing name waits, and uses the store only after a timeout. */
+    /* In the mirror. A query for a missing name waits for it. */
     REMOTE_DNS_OWN_MIRROR,
-    /* In the mirror, or else in the store. No query waits, because no server is fit. */
-    REMOTE_DNS_OWN_MIRROR_OR_STORE,
+    /* In the mirror. A query for a missing name fails at once, because no server is fit. */
+    REMOTE_DNS_OWN_UNREACHABLE,
 };
 
 /* Creates the state. Call it before the DNS responder starts. Copies `agent`. Returns NULL if
@@ -28,7 +28,7 @@ struct remote_dns *remote_dns_new(const struct dns_feed_agent *agent);
  * remote_dns_free. Returns false if memory runs out. */
 bool remote_dns_add_own(struct remote_dns *remotes, struct upstream *upstream);
 /* Sets where DNS finds the names of the own datacenter. REMOTE_DNS_OWN_STORE empties the mirror.
- * REMOTE_DNS_OWN_MIRROR_OR_STORE must be repeated at least once a second. Accepts NULL. */
+ * REMOTE_DNS_OWN_UNREACHABLE must be repeated at least once a second. Accepts NULL. */
 void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own);
 /* Like remote_dns_refresh, for the mirror of the own datacenter alone. Accepts NULL. */
 void remote_dns_refresh_own(struct remote_dns *remotes);

@@ -80,10 +80,9 @@ void replica_rebuild_stop(const struct replica *replica)
     char path[PATH_MAX];
 
     assert(replica->wal == NULL);
-    /* After a failed commit, apply.index is behind the writes that were acknowledged. A server that
-     * was relaying has also served a later state than its own. */
+    /* After a failed commit, apply.index is behind the writes that were acknowledged. */
     if (dir == NULL || replica->raft == NULL || !replica_has_state(replica) ||
-        replica->apply.failed || replica->fitness.outpaced) {
+        replica->apply.failed) {
         return;
     }
     const int error = file_replace(rebuild_path(replica, "raft", path), REBUILD_FILE,
@@ -174,7 +173,7 @@ int replica_rebuild_open(struct replica *replica, const struct raft_state *state
     return 0;
 }
 
-/* --- catching up after a crash --- */
+/* --- catching up --- */
 
 static void rebuild_on_read(void *context, enum replica_error error,
                             const struct replica_freshness *freshness)
@@ -184,6 +183,15 @@ static void rebuild_on_read(void *context, enum replica_error error,
     (void)freshness;
     replica->rebuild.phase = error == REPLICA_OK ? REBUILD_CONFIRMED : REBUILD_BEHIND;
     replica_wake(replica);
+}
+
+void replica_outdate_state(struct replica *replica)
+{
+    /* A read that began earlier does not cover what has been relayed since. */
+    if (replica->rebuild.phase == REBUILD_CONFIRMING) {
+        replica_read_cancel(replica, &replica->rebuild.read);
+    }
+    replica->rebuild.phase = REBUILD_BEHIND;
 }
 
 void replica_rebuild_sweep(struct replica *replica)

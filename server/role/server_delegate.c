@@ -21,8 +21,8 @@ enum {
     /* The read that tests another server may take half of this server's lag, up to this limit.
      * A distant server therefore qualifies too, but later. */
     DELEGATE_TEST_MS_MAX = 3000,
-    /* After the loss of its source, the server waits this long for another one before it falls
-     * back on its own store. That covers an election. */
+    /* After the loss of its source, the server waits this long for another one before it stops
+     * relaying. That covers an election. */
     DELEGATE_PATIENCE_MS = 2000,
     DELEGATE_STEP_MS = 50, /* Interval of the timer while the server is not current. */
     DELEGATE_START_STEP_MS = 10,
@@ -120,6 +120,10 @@ static void delegate_set_relays(struct server_delegate *delegate, bool relays)
         delegate->barrier.data = delegate;
         uv_close((uv_handle_t *)&delegate->barrier, delegate_on_closed);
     }
+    /* The source is gone, but clients have seen its state. */
+    if (!relays && delegate->state == DELEGATE_ON) {
+        replica_outdate_state(delegate->replica);
+    }
     delegate->relays = relays;
     http_server_delegate(delegate->daemon->http, delegate->upstream, relays);
     delegate->on_relay(delegate->daemon->context, relays);
@@ -137,7 +141,7 @@ static void delegate_publish(struct server_delegate *delegate)
     if (delegate_has_source(delegate) || delegate->state == DELEGATE_STARTING) {
         own = REMOTE_DNS_OWN_MIRROR;
     } else if (delegate->state == DELEGATE_ON) {
-        own = REMOTE_DNS_OWN_MIRROR_OR_STORE;
+        own = REMOTE_DNS_OWN_UNREACHABLE;
     }
     remote_dns_set_own(delegate->dns, own);
     replica_set_outpaced(delegate->replica, fit && delegate->state == DELEGATE_ON);
@@ -297,8 +301,9 @@ void server_delegate_stop(struct server_delegate *delegate)
         return;
     }
     upstream_watch(delegate->upstream, NULL, NULL);
-    /* Even if the source is gone, clients have seen its state. */
-    replica_set_outpaced(delegate->replica, delegate->state == DELEGATE_ON);
+    if (delegate->state == DELEGATE_ON) {
+        replica_outdate_state(delegate->replica);
+    }
     delegate->state = DELEGATE_OFF;
     delegate->daemon = NULL;
     if (delegate->test != NULL) {

@@ -2,6 +2,7 @@
 queries or DNS. The site simulator tests the timing, and many more ways of falling behind."""
 import base64
 import concurrent.futures
+import contextlib
 import json
 import os
 import socket
@@ -90,6 +91,28 @@ def assert_names_member_2(pg, server):
     assert records(server, name, "SRV") == records(pg.server, name, "SRV")
 
 
+@contextlib.contextmanager
+def behind(follower, leader):
+    """Stalls the disk of the follower, and enters the block when it relays requests."""
+    wait_for(
+        "the follower to catch up",
+        lambda: follower.log().rfind(RETURNS) >= follower.log().rfind(DELEGATES),
+        60,
+    )
+    begun = follower.log().count(DELEGATES)
+    follower.disk("stall")
+    try:
+        wait_for(
+            "the follower to fall behind",
+            lambda: leader.put("bulk", os.urandom(100 * 1024))
+            and follower.log().count(DELEGATES) > begun,
+            60,
+        )
+        yield
+    finally:
+        follower.disk(None)
+
+
 def test_a_follower_whose_disk_hangs_uses_another_server(cluster):
     pg, follower = start_patroni(cluster, "hang")
     path = STALE_PATHS[0] % pg.scope
@@ -142,26 +165,29 @@ def test_a_restarted_server_does_not_use_its_old_store(cluster):
 def test_a_stop_while_relaying_counts_as_a_crash(cluster):
     leader = cluster.wait_leader()
     follower = others_of(cluster, leader)[0]
-    wait_for(
-        "the follower to catch up",
-        lambda: follower.log().rfind(RETURNS) >= follower.log().rfind(DELEGATES),
-        60,
-    )
-    begun = follower.log().count(DELEGATES)
-    follower.disk("stall")
-    try:
-        wait_for(
-            "the follower to fall behind",
-            lambda: leader.put("bulk", os.urandom(100 * 1024))
-            and follower.log().count(DELEGATES) > begun,
-            60,
-        )
+    with behind(follower, leader):
         follower.process.terminate()
         wait_for("DNS to stop", lambda: not accepts(follower.address, DNS_PORT), 60)
-    finally:
-        follower.disk(None)
     follower.process.wait(60)
     follower.kill()
     rebuilds = follower.log().count("rebuilding the state")
     follower.start()
     wait_for("the rebuild", lambda: follower.log().count("rebuilding the state") > rebuilds, 30)
+
+
+def test_a_relaying_server_that_loses_its_source_does_not_return_to_its_old_store(cluster):
+    pg, follower = start_patroni(cluster, "lost")
+    others = others_of(cluster, follower)
+    with behind(follower, pg.server):
+        pg.expire(1)
+        pg.lead(2)
+        wait_for("the new primary", lambda: pg.listed(follower, STALE_PATHS[0]) == [2], 10)
+        for server in others:
+            server.kill()
+        # Nobody has queried the name, so it is not in the mirror.
+        assert records(follower, "master.lost.service.consul", "A") == []
+        assert follower.request("GET", STALE_PATHS[0] % pg.scope, timeout=60)[0] == 500
+    for server in others:
+        server.start()
+    wait_for("the name", lambda: records(follower, "master.lost.service.consul", "A"), 60)
+    assert_names_member_2(pg, follower)

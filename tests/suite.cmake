@@ -133,6 +133,11 @@ proconsul_simulation(sim_site_old_heartbeats deep site_sim --probes --layout ded
 proconsul_simulation(sim_site_delayed_write deep site_sim --probes --random-settings --layout dedicated --seed 73822)
 # In this seed, a registration times out, and commits after the role has changed back.
 proconsul_simulation(sim_site_late_commit deep site_sim --seed 931547)
+# In these seeds, an agent is killed before a slow or a full disk has taken a registration.
+proconsul_simulation(sim_site_unsaved_slow deep site_sim --probes --random-settings --seed 910627)
+proconsul_simulation(sim_site_unsaved_full deep site_sim --seed 941186)
+# In this seed, one server sees a dead server as failed, and the other sees it as left.
+proconsul_simulation(sim_site_failed_or_left deep site_sim --seed 940038)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
 proconsul_simulation(sim_site_forge default site_sim --fault forge --seeds 2)
 proconsul_simulation(sim_site_unseen default site_sim --fault unseen --seeds 2)

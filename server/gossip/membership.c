@@ -340,7 +340,8 @@ static void apply_admission(struct membership *membership)
 {
     const struct membership_admission settings = admission(membership);
 
-    /* A tag can make Consul's servers outcasts before this function runs again. */
+    /* Gossip may learn from a member's tag that Consul's servers are outcasts. It must not expel
+     * them before the policy agrees. */
     gossip_spare_outcasts(pool_gossip(membership->pool), !settings.expels_consul);
     pool_peek_before_join(membership->pool, settings.refuses_consul);
     gossip_admit_strays(pool_gossip(membership->pool), settings.admits_strays);

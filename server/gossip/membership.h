@@ -55,7 +55,7 @@ struct member {
     /* The number of servers that this server waits for before it bootstraps (-bootstrap-expect). It
      * becomes 0 once the server has Raft state. */
     uint32_t bootstrap_expect;
-    /* The member is suspected or failed, and does not respond to this server's direct pings. */
+    /* The member has not responded to this server's direct pings; see gossip_member.silent. */
     bool silent;
     struct slice tags; /* encoded tags; read them with member_tag() */
     /* Protocol versions: memberlist's minimum, maximum and current, then the same for Serf. */

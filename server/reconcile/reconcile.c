@@ -268,8 +268,9 @@ static void reconcile_report_failures(struct reconcile *reconcile, uint64_t now_
 
     for (size_t i = 0; i < membership_count(membership); i++) {
         const struct member *member = membership_at(membership, i);
+        const bool gone = member->status == MEMBER_FAILED || member->status == MEMBER_LEFT;
 
-        if (member->status == MEMBER_FAILED && member->silent && !uuid_is_zero(&member->id)) {
+        if (gone && member->silent && !uuid_is_zero(&member->id)) {
             buffer_append(&ids, member->id.bytes, UUID_BYTES);
         }
     }

@@ -82,7 +82,8 @@ struct gossip_member {
     uint64_t changed_us; /* time of the last change of status */
     /* True if the member is suspected or failed, and has also not responded to our own UDP and TCP
      * pings for 2.5 s. Unlike the reports of other members, which may be wrong, this is a
-     * first-hand observation. It is set only if gossip_options.observe is true. */
+     * first-hand observation. It outlasts a forced leave. It is set only if gossip_options.observe
+     * is true. */
     bool silent;
     /* The shortest of the last three round trips to the member, or 0 before its first ack. */
     uint32_t round_trip_us;

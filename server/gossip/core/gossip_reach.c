@@ -62,7 +62,11 @@ void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
     }
     if (!is_doubted(member)) {
         member->ping_us = 0;
-        observe_set(gossip, member, false);
+        /* A forced leave is no sign of life. Servers that have missed it see the member as failed,
+         * and may need this observation for a majority. */
+        if (member->state != STATE_DEAD) {
+            observe_set(gossip, member, false);
+        }
     } else if (gossip->observe && member->ping_us == 0) {
         member->responded_us = member->ping_us = gossip->now_us;
         member->ping_count = 0;

@@ -542,6 +542,9 @@ static void test_an_observer_pings_suspected_members(void **state)
     assert_int_equal(member(&story, "a")->status, GOSSIP_FAILED);
     elapse(&story, 3000);
     assert_true(member(&story, "a")->silent);
+    assert_true(gossip_force_leave(story.core, story.now_us, SLICE_LITERAL("a"), false));
+    assert_int_equal(member(&story, "a")->status, GOSSIP_LEFT);
+    assert_true(member(&story, "a")->silent);
     hear_alive(&story, "a", 2, 2, "dc1", "id-a");
     assert_false(member(&story, "a")->silent);
     story_deinit(&story);

@@ -31,26 +31,22 @@ enum {
 
 /* --- asking --- */
 
-/* Returns the version of a server in the Raft configuration, "" if it is not responding, or NULL
- * if it is not in the configuration. */
-static const char *server_version(const struct replica_vitals *servers, size_t count,
-                                  const struct member *member)
+/* Returns true if the member is in the Raft configuration, and is not responding. */
+static bool server_is_silent(const struct replica_vitals *servers, size_t count,
+                             const struct member *member)
 {
     for (size_t i = 0; i < count; i++) {
         if (strcmp(servers[i].peer.name, member->name) == 0) {
-            return servers[i].heard ? servers[i].condition.version : "";
+            return !servers[i].heard;
         }
     }
-    return NULL;
+    return false;
 }
 
-/* Returns true if the member would send a report. `version` is the result of server_version. */
-static bool member_can_report(const struct member *member, const char *version)
+/* Returns true if the member would send a report. Consul's agents do not, and lack the tag. */
+static bool member_can_report(const struct member *member)
 {
-    if (member->server_port == 0) {
-        return member_tag(member, GOSSIP_TAG_MEMBER_OF).size > 0; /* 0.4.0 lacks this tag. */
-    }
-    return version == NULL || strncmp(version, "0.4.", strlen("0.4.")) != 0;
+    return member->server_port != 0 || member_tag(member, GOSSIP_TAG_MEMBER_OF).size > 0;
 }
 
 static void hosts_add(struct audit_round *round, const struct member *member)
@@ -75,14 +71,13 @@ void audit_hosts_begin(struct audit_round *round, const json_t *only)
     round->hosts = calloc(count < HOSTS_MAX ? count : HOSTS_MAX, sizeof(*round->hosts));
     for (size_t i = 0; i < count; i++) {
         const struct member *member = membership_at(membership, i);
-        const char *version = server_version(servers, server_count, member);
 
         /* A failed member and a server that does not respond already have a finding. */
-        if (member->status != MEMBER_ALIVE || (version != NULL && version[0] == '\0') ||
+        if (member->status != MEMBER_ALIVE || server_is_silent(servers, server_count, member) ||
             (only != NULL && json_object_get(only, member->name) == NULL)) {
             continue;
         }
-        if (!member_can_report(member, version)) {
+        if (!member_can_report(member)) {
             audit_add(&round->findings, AUDIT_NOT_AUDITED,
                       (struct audit_subject){.node = member->name}, "%s", "");
         } else if (round->hosts == NULL || round->host_count == HOSTS_MAX) {

@@ -278,9 +278,9 @@ void server_catalog_relay(struct server_catalog *catalog, struct upstream *upstr
 {
     client_catalog_init(&catalog->relay, catalog->loop, upstream, &catalog->config->acl);
     client_catalog_watch(&catalog->relay, agent, catalog->config->node_name);
-    while (!LIST_EMPTY(&catalog->fetches)) {
-        struct server_catalog_fetch *fetch = LIST_FIRST(&catalog->fetches);
-
+    for (struct server_catalog_fetch *fetch = LIST_FIRST(&catalog->fetches), *next; fetch != NULL;
+         fetch = next) {
+        next = LIST_NEXT(fetch, entry);
         replica_read_cancel(catalog->replica, &fetch->read);
         server_catalog_end(fetch, replica_strerror(REPLICA_ENOLEADER));
     }

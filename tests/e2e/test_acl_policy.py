@@ -126,8 +126,8 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         leader = cluster.wait_leader()
         follower = next(server for server in cluster.servers if server is not leader)
         # A server that still relays looks open before it has heard the leader's decision.
-        saved = pathlib.Path(follower.config()["data_dir"], "raft", "acl-policy")
-        wait_for("the follower's open policy", lambda: saved.read_bytes() == b"\0", 30)
+        saved = [pathlib.Path(one.data_dir, "raft", "acl-policy") for one in cluster.servers]
+        wait_for("the open policy", lambda: {path.read_bytes() for path in saved} == {b"\0"}, 30)
         restart(follower, STRICT["acl"])
         wait_for("the end of relaying", lambda: status(follower, "/v1/kv/a", "") == 403, 60)
         assert [status(server, "/v1/kv/dir/secret", "") for server in cluster.servers] == [

@@ -563,8 +563,15 @@ static void the_ipv6_wildcard_accepts_ipv4_too(void **state)
     for (size_t count = 1; count <= 2; count++) {
         options.addresses[1] = count == 2 ? "127.0.0.1" : NULL;
         options.address_count = count;
-        if (dns_server_start(&options, &server, &err) != 0) {
-            SKIP_BECAUSE("this machine has no IPv6");
+        /* The server picks a port that is free on the first address. Another test may be using
+         * that port on the second. */
+        for (unsigned tries = 1; dns_server_start(&options, &server, &err) != 0; tries++) {
+            if (strstr(err.text, strerror(EAFNOSUPPORT)) != NULL) {
+                SKIP_BECAUSE("this machine has no IPv6");
+            }
+            if (tries == 10 || strstr(err.text, strerror(EADDRINUSE)) == NULL) {
+                fail_msg("%s", err.text);
+            }
         }
         const int fd = client_open(SOCK_STREAM);
 

@@ -12,12 +12,11 @@ import psycopg2
 
 import machine  # adds tests/e2e to sys.path
 import site_config
-from patroni_site import EXPECTED, PREFIX, Site, database_template, launch, require, spawn_thread
+from patroni_host import EXPECTED, Inserter
+from patroni_site import PREFIX, Site, database_template, launch, require, spawn_thread
 from recent_patroni import recent_patroni
 
 DEFAULTS = {"synchronous_mode": True, "proconsul": {"early_failover": 5}}
-
-Commit = collections.namedtuple("Commit", "time writer number host")
 
 
 def launch_all(function, jobs, options):
@@ -40,6 +39,22 @@ def launch_all(function, jobs, options):
                 return list(pool.map(launch_one, itertools.count(1), jobs))
 
 
+class CancellingInserter(Inserter):
+    """Cancels a commit after a second. PostgreSQL then acknowledges it without the standby."""
+
+    def insert(self):
+        def cancel(connection):
+            with contextlib.suppress(psycopg2.Error):
+                connection.cancel()
+
+        timer = threading.Timer(1, cancel, [self.cursor.connection])
+        timer.start()
+        try:
+            super().insert()
+        finally:
+            timer.cancel()
+
+
 class ObservedSite(Site):
     """`old` is the first primary, `standby` its synchronous standby, and `other` the third
     member."""
@@ -60,7 +75,7 @@ class ObservedSite(Site):
 
     def start_application(self):
         """Starts a writer that uses the primary's name, and records the keys and that name."""
-        spawn_thread(self.write, "app", self.connect_by_name, 0.05)
+        self.write("app", self.connect_by_name, interval=0.05, backoff=0.05)
         self.watch("lock", lambda: self.key("leader") or "free")
         self.watch("sync", lambda: "+".join(self.standbys()) or "nobody")
         self.watch("dns", lambda: "+".join(host.name for host in self.app.resolve()) or "nobody")
@@ -69,14 +84,9 @@ class ObservedSite(Site):
     def observe_old_primary(self):
         """Starts three writers on the first primary's host, and records the state of its session
         and of each database."""
-        spawn_thread(self.write, "plain", lambda: (self.old, self.old.connect()), 0.1)
-        spawn_thread(self.write, "cancel", lambda: (self.old, self.old.connect()), 0.1)
-        spawn_thread(
-            self.write,
-            "local",
-            lambda: (self.old, self.old.connect(options="-c synchronous_commit=local")),
-            0.1,
-        )
+        self.write("plain", self.old.connect)
+        self.write("cancel", self.old.connect, CancellingInserter)
+        self.write("local", lambda: self.old.connect(options="-c synchronous_commit=local"))
         session = self.request(PREFIX + "leader")[0]["Session"]
         self.watch(
             "session", lambda: "held" if self.request("/v1/session/info/" + session) else "ended"
@@ -142,35 +152,12 @@ class ObservedSite(Site):
 
     def connect_by_name(self):
         host = self.app.resolve()[0]
-        return host, self.app.connect(
+        return self.app.connect(
             host.address, tcp_user_timeout=1000, keepalives_idle=1, keepalives_interval=1
         )
 
-    def write(self, writer, connect, interval):
-        """Inserts rows and records those that were acknowledged. The writer "cancel" cancels a
-        commit after a second, and PostgreSQL then acknowledges it without the standby."""
-
-        def cancel(connection):
-            with contextlib.suppress(psycopg2.Error):
-                connection.cancel()
-
-        connection = None
-        for number in itertools.count():
-            time.sleep(interval)
-            try:
-                if connection is None:
-                    host, connection = connect()
-                timer = threading.Timer(1, cancel, [connection])
-                if writer == "cancel":
-                    timer.start()
-                try:
-                    connection.cursor().execute("INSERT INTO t VALUES (%s, %s)", (writer, number))
-                finally:
-                    timer.cancel()
-                self.commits.append(Commit(time.monotonic(), writer, number, host))
-            except EXPECTED:
-                connection = None
-                time.sleep(interval if writer == "app" else 0.4)
+    def write(self, label, connect, kind=Inserter, interval=0.1, backoff=0.4):
+        kind(self.databases, connect, label, lambda: interval, backoff, self.commits).start()
 
     def app_commits(self, since):
         return [
@@ -197,10 +184,5 @@ class ObservedSite(Site):
 
     def lost_rows(self, primary):
         """Returns the number of acknowledged rows that `primary` lacks, for each writer."""
-        commits = list(self.commits)
-        rows = set(require("the primary's rows", lambda: primary.sql("TABLE t")))
-        return dict(
-            collections.Counter(
-                commit.writer for commit in commits if (commit.writer, commit.number) not in rows
-            )
-        )
+        (lost,) = require("the primary's rows", lambda: [primary.lacks(self.commits)])
+        return dict(collections.Counter(commit.writer for commit in lost))

@@ -14,7 +14,8 @@ import schedules
 import site_config
 from injector import NEED_VOLUMES, Injector
 from observer import Observer
-from patroni_site import DECLARED, EXPECTED, PGBOUNCER, REGISTERED, Site, require, spawn_thread
+from patroni_host import EXPECTED, PGBOUNCER
+from patroni_site import DECLARED, REGISTERED, Site, require, spawn_thread
 
 RECOVERY_MIN, RECOVERY_MAX = 12, 100  # seconds after the last event
 RUN_MAX = 900  # seconds

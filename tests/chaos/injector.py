@@ -12,7 +12,8 @@ import time
 import link_faults
 import storage
 from network import run
-from patroni_site import EXPECTED, PROGRAMS, poll, require, send_signal
+from patroni_host import EXPECTED, PROGRAMS, send_signal
+from patroni_site import poll, require
 
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 NEED_VOLUMES = ("freeze", "snapshot", "fill", "power", "revert", "replace")

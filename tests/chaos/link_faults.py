@@ -9,7 +9,7 @@ import struct
 import threading
 import time
 
-from patroni_site import ip
+from network import ip
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 DROPS = {

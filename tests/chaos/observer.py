@@ -6,7 +6,6 @@ import base64
 import collections
 import contextlib
 import http.client
-import itertools
 import json
 import os
 import socket
@@ -14,18 +13,40 @@ import subprocess
 import time
 
 import psycopg2
-import psycopg2.errors
 
 from history import DNS_PERIOD, LISTS, WRITE_PERIOD
-from patroni_site import EXPECTED, PREFIX, TIMEOUTS, dns_query, spawn_thread
+from patroni_host import EXPECTED, INSERT, TIMEOUTS, Inserter
+from patroni_site import PREFIX, dns_query, spawn_thread
 
-INSERT = """INSERT INTO t VALUES (%s, %s)
-            RETURNING host(inet_server_addr()), current_setting('synchronous_standby_names')"""
+
+def until_next(period):
+    """All threads wake up together, which costs less than separate wake-ups."""
+    return period - time.monotonic() % period
 
 
 def sleep_to_next(period):
-    """All threads wake up together, which costs less than separate wake-ups."""
-    time.sleep(period - time.monotonic() % period)
+    time.sleep(until_next(period))
+
+
+class RecordingInserter(Inserter):
+    def __init__(self, observer, label, connect):
+        super().__init__(
+            observer.site.databases, connect, label, lambda: until_next(WRITE_PERIOD), backoff=0
+        )
+        self.observer = observer
+
+    def insert(self):
+        super().insert()
+        observer, commit = self.observer, self.commits[-1]
+        observer.standby_names = commit.standbys
+        observer.record("commits", self.label, commit.number, commit.host.name, commit.waited)
+        if self.label == "direct":
+            observer.last_commit = observer.now()
+
+    def refused(self):
+        self.observer.record("refusals", self.label)
+        if self.label != "defaults":  # An ordinary application keeps an open connection.
+            super().refused()
 
 
 class Observer:
@@ -33,7 +54,6 @@ class Observer:
         self.site, self.name = site, name
         self.history = {key: [] for key in LISTS}
         self.origin = time.monotonic()
-        self.numbers = itertools.count()
         self.by_address = {host.address: host for host in site.hosts}
         self.paths = {
             "pgbouncer": {"address": "127.0.0.1", "port": 6432},
@@ -59,9 +79,9 @@ class Observer:
             spawn_thread(self.watch_lock, host)
         for host in self.site.databases:
             spawn_thread(self.watch_role, host)
-            spawn_thread(self.write, "local", lambda host=host: self.connect_locally(host))
+            RecordingInserter(self, "local", lambda host=host: self.connect_locally(host)).start()
         for path in self.paths:
-            spawn_thread(self.write, path, lambda path=path: self.connect(path))
+            RecordingInserter(self, path, lambda path=path: self.connect(path)).start()
 
     # --- writers ---
 
@@ -74,28 +94,6 @@ class Observer:
         if not any(host.name in responses.get(host.name, []) for _, responses in latest):
             raise LookupError("the name leads elsewhere")
         return host.connect(host.address, target_session_attrs="read-write")
-
-    def write(self, writer, connect):
-        cursor = None
-        while True:
-            sleep_to_next(WRITE_PERIOD)
-            try:
-                cursor = cursor or connect().cursor()
-                number = next(self.numbers)
-                cursor.execute(INSERT, (writer, number))
-                address, self.standby_names = row = cursor.fetchone()
-                # PostgreSQL warns if it acknowledges a commit without the standby's confirmation.
-                waited = bool(row[1]) and not cursor.connection.notices
-                cursor.connection.notices.clear()
-                self.record("commits", writer, number, self.by_address[address].name, waited)
-                if writer == "direct":
-                    self.last_commit = self.now()
-            except psycopg2.errors.ReadOnlySqlTransaction:
-                self.record("refusals", writer)
-                if writer != "defaults":  # An ordinary application keeps an open connection.
-                    cursor = None
-            except EXPECTED:
-                cursor = None
 
     def failing_paths(self):
         """Returns the paths on which a new connection cannot write within three seconds."""

@@ -10,7 +10,7 @@ import history
 import schedules
 from cluster import BINARY
 from injector import Injector
-from patroni_site import DNSMASQ, PGBOUNCER
+from patroni_host import DNSMASQ, PGBOUNCER
 
 pytestmark = pytest.mark.default
 

@@ -2,7 +2,6 @@
 
 On the application host, a client inserts fifty rows per second into the database that DNS returns.
 The DNS response on each host is recorded ten times per second."""
-import itertools
 import select
 import socket
 import time
@@ -14,7 +13,8 @@ import dns.rdatatype
 
 import site_config
 from cluster import DNS_PORT, wait_for
-from patroni_site import EXPECTED, REGISTERED, TIMEOUTS, Site, dns_query, require, spawn_thread
+from patroni_host import TIMEOUTS, Inserter
+from patroni_site import REGISTERED, Site, dns_query, require, spawn_thread
 
 
 class Fleet(Site):
@@ -25,7 +25,10 @@ class Fleet(Site):
             server.agent_settings["autopilot"] = {"cleanup_dead_servers": False}
         self.socket_activation = job["product"] == "proconsul"
         self.agents = self.databases + [self.app]
-        self.names, self.inserts = Names(self), Inserts(self.app)
+        self.names, self.inserts = Names(self), Inserter(self.databases, self.connect)
+
+    def connect(self):
+        return self.app.connect(self.app.resolve()[0].address, **TIMEOUTS)
 
     def start(self):
         self.start_agents()
@@ -33,7 +36,7 @@ class Fleet(Site):
             host.start_dnsmasq()
         self.start_databases(self.databases[0])
         spawn_thread(self.names.run)
-        spawn_thread(self.inserts.run)
+        self.inserts.start()
 
     def wait_primary(self):
         """Waits until exactly one database is writable, and returns its host."""
@@ -162,40 +165,3 @@ class Names:
                     ", ".join("%.1f s at %.1f: %s" % (span[1], span[0], span[2]) for span in spans),
                 )
         return worst
-
-
-class Inserts:
-    """Inserts rows into the primary, whose address it gets from the local agent's DNS. It resolves
-    the name again whenever the connection breaks."""
-
-    def __init__(self, host):
-        self.host = host
-        self.acknowledged = []  # (number, time)
-
-    def run(self):
-        host, cursor = self.host, None
-        for number in itertools.count():
-            try:
-                cursor = cursor or host.connect(host.resolve()[0].address, **TIMEOUTS).cursor()
-                cursor.execute("INSERT INTO t VALUES ('app', %s)", [number])
-                self.acknowledged.append((number, time.monotonic()))
-                time.sleep(0.02)
-            except EXPECTED:
-                cursor = None
-                time.sleep(0.1)
-
-    def wait_progress(self):
-        before = len(self.acknowledged)
-        require("an acknowledged insert", lambda: len(self.acknowledged) > before + 1)
-
-    def check(self, primary):
-        acknowledged = {(number,) for number, _ in self.acknowledged}
-        lost = acknowledged - set(primary.sql("SELECT n FROM t"))
-        assert not lost, "acknowledged inserts are lost: %r" % sorted(lost)[:10]
-        print("%d inserts acknowledged, none lost" % len(acknowledged))
-
-    def longest_gap(self, since, until=None):
-        """Returns the longest time without an acknowledged insert, in seconds."""
-        until = until or time.monotonic()
-        times = [when for _, when in self.acknowledged if since <= when <= until]
-        return max(end - start for start, end in zip([since] + times, times + [until]))

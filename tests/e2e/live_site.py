@@ -9,19 +9,16 @@ import os
 import pathlib
 import re
 import shutil
-import socket
 import subprocess
 import threading
 import time
 
-import dns.message
-import dns.rcode
 import yaml
 
 import booted
-from cluster import DNS_PORT, ROOT, blocks, wait_for
+from cluster import ROOT, blocks, wait_for
 from network import SUBNET, NetworkCluster, NetworkServer, inside
-from patroni_nodes import pg_bin
+from patroni_host import lookup, pg_bin
 
 TUTORIAL = blocks("tutorial/patroni.md")
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
@@ -159,19 +156,8 @@ class Host(NetworkServer):
         name = name or "%s.patroni.service.consul" % (
             "standby-leader" if self.cluster.standby else "master"
         )
-        with inside(self.namespace), socket.socket(
-            type=socket.SOCK_DGRAM
-        ) as client, contextlib.suppress(OSError):
-            client.settimeout(1)
-            client.connect(("127.0.0.1", DNS_PORT))
-            client.send(dns.message.make_query(name, "A").to_wire())
-            response = dns.message.from_wire(client.recv(4096))
-            return (
-                "SERVFAIL"
-                if response.rcode() == dns.rcode.SERVFAIL
-                else [item.address for records in response.answer for item in records]
-            )
-        return None
+        with inside(self.namespace):
+            return lookup("127.0.0.1", name, 1)
 
 
 class Site(NetworkCluster):

@@ -20,6 +20,10 @@ def run(*arguments):
         raise OSError("%s: %s" % (" ".join(arguments), done.stderr.strip()))
 
 
+def ip(*commands):
+    subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+
 def enter(namespace):
     """Moves the calling thread into a network namespace, given as an open file. Sockets that the
     thread creates afterwards belong to that namespace."""
@@ -40,6 +44,17 @@ def inside(name):
             yield
         finally:
             enter(before)
+
+
+def add_host(namespace, link, address):
+    """Creates a namespace, and connects it through `link` to the bridge br0 of the current one."""
+    ip(
+        "netns add " + namespace,
+        "link add name %s type veth peer name eth0 netns %s" % (link, namespace),
+        "link set dev %s master br0 up" % link,
+    )
+    with inside(namespace):
+        ip("link set lo up", "addr add %s/24 dev eth0" % address, "link set eth0 up")
 
 
 class NetworkServer(cluster.Server):
@@ -75,32 +90,10 @@ class NetworkCluster(cluster.Cluster):
 
     def build(self):
         run("ip", "netns", "add", self.hub)
-        run("ip", "-n", self.hub, "link", "set", "lo", "up")
-        run("ip", "-n", self.hub, "link", "add", "br0", "type", "bridge")
-        run("ip", "-n", self.hub, "addr", "add", SUBNET + "254/24", "dev", "br0")
-        run("ip", "-n", self.hub, "link", "set", "br0", "up")
-        for server in self.hosts():
-            link = self.link(server)
-            run("ip", "netns", "add", server.namespace)
-            run("ip", "-n", server.namespace, "link", "set", "lo", "up")
-            run(
-                "ip",
-                "-n",
-                self.hub,
-                "link",
-                "add",
-                link,
-                "type",
-                "veth",
-                "peer",
-                "name",
-                "eth0",
-                "netns",
-                server.namespace,
-            )
-            run("ip", "-n", self.hub, "link", "set", link, "master", "br0", "up")
-            run("ip", "-n", server.namespace, "addr", "add", server.address + "/24", "dev", "eth0")
-            run("ip", "-n", server.namespace, "link", "set", "eth0", "up")
+        with inside(self.hub):
+            ip("link set lo up", "link add br0 up type bridge", f"addr add {SUBNET}254/24 dev br0")
+            for server in self.hosts():
+                add_host(server.namespace, self.link(server), server.address)
 
     def start(self):
         self.build()

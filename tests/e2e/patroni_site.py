@@ -1,15 +1,18 @@
-"""A site with real Patroni, for Proconsul or Consul, in which each host is a network namespace.
+"""Sites with real Patroni, for Proconsul or Consul. Their hosts come from patroni_host.py.
+
+A Group adds Patroni to the agents of an existing cluster.Cluster. It uses loopback addresses, and
+needs no privileges. A Site has its own agents, and each of its hosts is a network namespace.
 
 launch() calls a function in private network, mount and PID namespaces, where it creates one Site.
-A site never cleans up, because its processes and files disappear with those namespaces. All files
+A Site never cleans up, because its processes and files disappear with those namespaces. All files
 are in memory, so that sites do not compete for the machine's disk."""
 import base64
 import contextlib
 import glob
-import http.client
 import json
 import os
 import pwd
+import re
 import runpy
 import shutil
 import signal
@@ -21,46 +24,27 @@ import threading
 import time
 import traceback
 
-import psycopg2
-
 import network
-from cluster import Sockets
-from network import run
-from patroni_nodes import pg_bin
+from cluster import DNS_PORT, HTTP_PORT, Sockets, wait_for
+from network import ip, run
+from patroni_host import CREATE_TABLE, EXPECTED, PASSWORD, PROGRAMS, Host, pg_bin
+
+SCOPE = "patroni"  # of a Group
+MASTER_NAME = "master.%s.service.consul" % SCOPE
 
 PREFIX = "/v1/kv/service/db/"
 SERVERS = ["10.77.0.11", "10.77.0.12", "10.77.0.13"]  # in the default layout
 TIMING = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni's defaults
-PROGRAMS = ("agent", "patroni", "postgres", "dnsmasq", "pgbouncer")
-EXPECTED = (OSError, LookupError, ValueError, http.client.HTTPException, psycopg2.Error)
 NOBODY = pwd.getpwnam("nobody").pw_uid
 
 REGISTERED = "primary.db.service.consul"  # Patroni registers this service.
-DECLARED = "master.patroni.service.consul"  # Host.declare_service() defines this one.
-# These are the settings of `proconsul site create`. Consul and older releases need them too.
-DNSMASQ = "listen-address=127.0.0.1\nbind-interfaces\nserver=/consul/127.0.0.1#8600\n"
-PGBOUNCER = {
-    "dns_max_ttl": 0,
-    "dns_nxdomain_ttl": 0,
-    "dns_zone_check_period": 0.1,
-    "server_lifetime": 60,
-    "server_login_retry": 0.1,
-    "server_connect_timeout": 2,
-    "tcp_user_timeout": 3000,
-}
-TIMEOUTS = {  # docs/how-to/applications.md
-    "connect_timeout": 2,
-    "tcp_user_timeout": 3000,
-    "keepalives_idle": 3,
-    "keepalives_interval": 1,
-    "keepalives_count": 3,
-}
+DECLARED = "master.patroni.service.consul"  # SiteHost.declare_service() defines this one.
 
 # pg_rewind needs the checksums. Each copy is a third smaller without template0.
-INITDB = """
+INITDB = f"""
 "$0/initdb" --no-sync --data-checksums --username=postgres --auth=trust --wal-segsize=1 pg
 "$0/postgres" --single -F -D pg -c exit_on_error=on -c log_checkpoints=off postgres <<END
-CREATE TABLE t (writer text, n int)
+{CREATE_TABLE}
 UPDATE pg_database SET datistemplate = false WHERE datname = 'template0'
 DROP DATABASE template0
 END
@@ -91,8 +75,8 @@ def poll(condition, seconds, interval=0.25):
     return None
 
 
-def require(what, condition):
-    if not (found := poll(condition, 180, 0.5)):
+def require(what, condition, seconds=180):
+    if not (found := poll(condition, seconds, 0.5)):
         raise TimeoutError("timed out waiting for " + what)
     return found
 
@@ -143,43 +127,23 @@ def run_launched(search_path, file, function, job):
     os._exit(0)
 
 
-def ip(*commands):
-    subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
-
-
-def send_signal(pids, number):
-    for pid in pids:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
-
-
-class Host:
+class SiteHost(Host):
     def __init__(self, site, name, address):
-        self.site, self.name, self.address = site, name, address
-        self.directory = os.path.join(site.directory, name)
+        super().__init__(name, address, site.directory, site.logs)
+        self.site = site
         self.volume = self.directory + "/volume"  # It contains the agent's data_dir.
         self.device = self.directory + "/device"
         self.image = self.device + "/image"  # of the volume, if it is mounted
         self.binary = site.binary
-        self.started = {}  # the last process of each program
         self.sockets = None
-        # These are added to the agent's configuration, and to two sections of Patroni's.
-        self.agent_settings, self.postgresql_settings = {}, {}
+        self.agent_settings = {}  # These are added to the agent's configuration.
+        self.dcs_settings = site.settings | {"loop_wait": 2}  # shortens the setup
         self.consul_settings = {"host": "127.0.0.1:8500", "register_service": True, "checks": []}
-        ip(
-            "netns add " + name,
-            "link add name %s type veth peer name eth0 netns %s" % (name, name),
-            "link set dev %s master br0 up" % name,
-        )
-        with self.inside():
-            # Without segmentation offload, filters see packets of the size that a wire carries.
-            ip(
-                "link set lo up",
-                f"addr add {address}/24 dev eth0",
-                "link set eth0 gso_max_segs 1 up",
-            )
+        network.add_host(name, name, address)
+        # Without segmentation offload, filters see packets of the size that a wire carries.
+        self.run("ip", "link", "set", "eth0", "gso_max_segs", "1")
         self.sysctl("ip_unprivileged_port_start", 0)
-        for path in (self.directory, self.volume, self.device, self.directory + "/conf"):
+        for path in (self.volume, self.device, self.directory + "/conf"):
             os.mkdir(path)
             shutil.chown(path, "nobody")
 
@@ -194,15 +158,6 @@ class Host:
         with self.inside(), open("/proc/sys/net/ipv4/" + name, "r+", encoding="ascii") as file:
             file.write(str(value))
 
-    def write(self, name, text):
-        path = os.path.join(self.directory, name)
-        with open(path, "w", encoding="utf-8") as file:
-            file.write(text)
-        return path
-
-    def log_path(self, program):
-        return "%s/%s-%s.log" % (self.site.logs, self.name, program)
-
     # --- the agent's volume, for hosts that need a real file system ---
 
     def format_volume(self):
@@ -213,28 +168,6 @@ class Host:
         run("mount", "-t", "ext4", "-o", "loop,noinit_itable", self.image, self.volume)
 
     # --- programs ---
-
-    def start(self, program, *command, descriptors=()):
-        with self.inside(), open(self.log_path(program), "ab") as log:
-            self.started[program] = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                user="nobody",
-                group="nogroup",
-                cwd=self.directory,
-                start_new_session=True,
-                pass_fds=descriptors,
-            )
-        return self.started[program]
-
-    def log(self, program):
-        with open(self.log_path(program), encoding="utf-8", errors="replace") as file:
-            return file.read()
-
-    def runs(self, program):
-        return program in self.started and self.started[program].poll() is None
 
     def start_again(self, program):
         """Waits for the program's last process to end, and starts it in the same way."""
@@ -268,65 +201,11 @@ class Host:
             "check": {"http": "http://%s:8008/primary" % self.address, "interval": "5s"},
         }
 
-    def start_patroni(self, tags=None):
-        user, rest_api = {"username": "postgres"}, self.address + ":8008"
-        config = {
-            "scope": "db",
-            "name": self.name,
-            "tags": tags or {},
-            "consul": self.consul_settings,
-            "restapi": {"listen": rest_api, "connect_address": rest_api},
-            "bootstrap": {"dcs": self.site.settings | {"loop_wait": 2}},  # shortens the setup
-            "postgresql": {
-                "listen": self.address + ":5432",
-                "connect_address": self.address + ":5432",
-                "data_dir": self.directory + "/pg",
-                "bin_dir": pg_bin(),
-                "pgpass": self.directory + "/pgpass",
-                "use_pg_rewind": True,
-                "basebackup": {"checkpoint": "fast"},
-                "authentication": {"superuser": user, "replication": user},
-                "pg_hba": [
-                    "local all all trust",
-                    "host all all 10.77.0.0/24 trust",
-                    "host replication all 10.77.0.0/24 trust",
-                ],
-                "parameters": {"unix_socket_directories": self.directory, "shared_buffers": "16MB"},
-                **self.postgresql_settings,
-            },
-        }
-        path = self.write("patroni.json", json.dumps(config))
-        self.start("patroni", sys.executable, "-m", "patroni", path)
-
-    def set_tags(self, **tags):
-        with open(self.directory + "/patroni.json", encoding="utf-8") as file:
-            config = json.load(file)
-        self.write("patroni.json", json.dumps(config | {"tags": tags}))
-        self.started["patroni"].send_signal(signal.SIGHUP)
-
-    def start_dnsmasq(self):
-        path = self.write("dnsmasq.conf", DNSMASQ)
-        self.start("dnsmasq", "dnsmasq", "-kC", path, "--pid-file=", "--log-facility=-")
-
-    def start_pgbouncer(self, name, settings, port=6432, program="pgbouncer"):
-        """Starts a pool for the DNS name `name`."""
-        settings = settings | {
-            "listen_addr": "127.0.0.1",
-            "listen_port": port,
-            "unix_socket_dir": "",
-            "auth_type": "any",
-            "pool_mode": "transaction",
-        }
-        text = "[databases]\npostgres = host=%s user=postgres\n[pgbouncer]\n" % name
-        text += "".join("%s = %s\n" % setting for setting in settings.items())
-        binary = os.environ.get("PGBOUNCER", "pgbouncer")
-        self.start(program, binary, self.write(program + ".ini", text))
-
     # --- faults ---
 
     def processes(self, programs):
         """Returns the process IDs of some of PROGRAMS. Tools such as pg_rewind count as Patroni."""
-        found = {self.started[program].pid for program in programs if self.runs(program)}
+        found = super().processes(programs)
         namespace = os.stat("/run/netns/" + self.name).st_ino
         for path in glob.glob("/proc/[0-9]*"):
             with contextlib.suppress(OSError):
@@ -335,11 +214,6 @@ class Host:
                     if (program if program in PROGRAMS else "patroni") in programs:
                         found.add(int(os.path.basename(path)))
         return found
-
-    def kill(self, *programs):
-        """All processes are stopped first, so that none can react to the death of another."""
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            send_signal(self.processes(programs), number)
 
     def cut(self):
         """Silently drops all of the host's packets."""
@@ -367,42 +241,8 @@ class Host:
 
     # --- clients ---
 
-    def request(self, path, method="GET", body=None, address="127.0.0.1:8500", timeout=5):
-        """Returns the decoded response. Raises OSError unless the status is 200 or 404."""
-        connection = http.client.HTTPConnection(address, timeout=timeout)
-        with self.inside(), contextlib.closing(connection):
-            headers = {"X-Consul-Token": self.site.token}
-            connection.request(method, path, None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            text = response.read().decode()
-        if response.status not in (200, 404):
-            raise OSError("%s %s: status %d: %s" % (method, path, response.status, text))
-        if "json" in response.getheader("Content-Type", ""):
-            return json.loads(text or "[]")
-        return text
-
-    def request_patroni(self, method, path, body=None, timeout=5):
-        return self.request(path, method, body, self.address + ":8008", timeout)
-
-    def connect(self, address=None, **options):
-        """Connects from this host to `address`, or to its own PostgreSQL."""
-        options = {"connect_timeout": 2, "gssencmode": "disable"} | options
-        with self.inside():
-            connection = psycopg2.connect(
-                host=address or self.directory, user="postgres", **options
-            )
-        connection.autocommit = True
-        return connection
-
-    def sql(self, statement):
-        with contextlib.closing(self.connect()) as connection, connection.cursor() as cursor:
-            cursor.execute(statement)
-            return cursor.description and cursor.fetchall()
-
-    def is_primary(self):
-        with contextlib.suppress(psycopg2.Error):
-            return self.sql("SELECT pg_is_in_recovery()") == [(False,)]
-        return False
+    def headers(self):
+        return {"X-Consul-Token": self.site.token}
 
     def resolve(self, name=REGISTERED):
         """Returns the database hosts that this host's agent gives for a name."""
@@ -433,10 +273,10 @@ class Site:
         self.binary = self.install(job["binary"])
         run("mount", "-t", "tmpfs", "none", "/dev/shm")  # A killed PostgreSQL leaves files there.
         ip("link add br0 up type bridge")
-        dedicated = [Host(self, "s%d" % n, "10.77.0.1%d" % n) for n in range(1, servers + 1)]
-        self.databases = [Host(self, "pg%d" % n, "10.77.0.2%d" % n) for n in (1, 2, 3)]
+        dedicated = [SiteHost(self, "s%d" % n, "10.77.0.1%d" % n) for n in range(1, servers + 1)]
+        self.databases = [SiteHost(self, "pg%d" % n, "10.77.0.2%d" % n) for n in (1, 2, 3)]
         self.servers = dedicated or self.databases
-        self.app = Host(self, "app", "10.77.0.31")
+        self.app = SiteHost(self, "app", "10.77.0.31")
         self.hosts = dedicated + self.databases + [self.app]
         self.request = self.servers[0].request
         resolv_conf = self.app.write("resolv.conf", "nameserver 127.0.0.1\n")
@@ -470,7 +310,8 @@ class Site:
         require("a primary", lambda: self.holder() and primary.is_primary())
         for host in self.databases:
             if host is not primary:
-                host.start_patroni(replica_tags)
+                host.tags = replica_tags or {}
+                host.start_patroni()
         require("two replicas", self.healthy)
         self.configure(loop_wait=self.settings["loop_wait"])
 
@@ -509,7 +350,7 @@ class Site:
             primary
             and len(self.request("/v1/health/service/db?passing")) == registered
             and len(self.standbys()) == wanted
-            and len(primary.sql("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'")) == 2
+            and len(primary.streaming()) == 2
         ):
             return primary
         return None
@@ -519,6 +360,186 @@ class Site:
         return [
             one for one in self.databases if b"\0\4" + socket.inet_aton(one.address) in response
         ]
+
+
+def free_port(addresses):
+    """Returns a port that is free on all of the addresses."""
+    for port in range(15432, 16432):
+        with contextlib.suppress(OSError):
+            for address in addresses:
+                with socket.socket() as probe:
+                    probe.bind((address, port))
+            return port
+    raise AssertionError("no free port")
+
+
+class Node(Host):
+    """A host that shares the machine with other tests. Patroni uses the agent `server`."""
+
+    user, scope, login, connect_timeout = "postgres", SCOPE, "md5", 30
+
+    def __init__(self, name, address, server, group=None):
+        super().__init__(name, address, server.cluster.dir, server.cluster.dir)
+        os.chmod(self.directory, 0o700)  # PostgreSQL's Unix socket needs no password.
+        self.server, self.group = server, group
+        self.environment = {
+            "PATH": "/usr/sbin:/usr/bin:/bin",
+            "HOME": self.directory,
+            "LC_ALL": "C.UTF-8",
+            "PYTHONPATH": os.environ.get("PYTHONPATH", ""),  # set by recent_patroni
+        }
+        self.consul_settings = {
+            "host": "%s:%d" % (server.address, HTTP_PORT),
+            "register_service": True,
+            "service_check_interval": "2s",
+        }
+        self.dcs_settings = {
+            "ttl": 20,
+            "loop_wait": 2,
+            "retry_timeout": 9,
+            "synchronous_mode": True,
+            # Without mmap, a killed server would leave files in /dev/shm.
+            "postgresql": {
+                "parameters": {"max_connections": 50, "dynamic_shared_memory_type": "mmap"}
+            },
+        }
+        users = {"superuser": "postgres", "replication": "replicator", "rewind": "rewinder"}
+        self.postgresql_settings["authentication"] = {
+            role: {"username": user, "password": PASSWORD} for role, user in users.items()
+        }
+
+    def postmaster(self):
+        """Returns the postmaster's pid, or None if it is not running. The pid file may be stale and
+        its pid reused, so the process's working directory is checked too."""
+        data = os.path.realpath(self.directory + "/pg")
+        try:
+            with open(os.path.join(data, "postmaster.pid"), encoding="utf-8") as file:
+                pid = int(file.readline())
+            return pid if os.readlink("/proc/%d/cwd" % pid) == data else None
+        except (OSError, ValueError):
+            return None
+
+    def processes(self, programs):
+        found = super().processes(programs)
+        if "postgres" in programs and (postmaster := self.postmaster()):
+            children = subprocess.getoutput("ps -o pid= --ppid %d" % postmaster)
+            found.update([postmaster], map(int, children.split()))
+        return found
+
+    def die(self):
+        self.kill("postgres", *self.started)
+        for process in self.started.values():
+            process.wait(60)
+
+    def connect(self, address=None, **options):
+        """Uses TCP, on which a new database accepts no login until Patroni has set it up."""
+        return super().connect(address or self.address, **options)
+
+
+class Group:
+    """One Patroni node for each of the given servers, with dnsmasq and PgBouncer in front.
+
+    PgBouncer can query a name server only on port 53, which needs root. Without `pgbouncer`,
+    dnsmasq uses another port, and clients resolve the primary's name themselves."""
+
+    def __init__(self, cluster, servers, name_servers=None, pgbouncer=True, node_class=Node):
+        self.cluster, self.pgbouncer = cluster, pgbouncer
+        self.name_servers = name_servers or cluster.servers
+        self.dns_address, self.dns_port = cluster.network + "53", 53 if pgbouncer else 8053
+        self.app = Node("app", cluster.network + "64", self.name_servers[0])
+        self.nodes = [
+            node_class("pg%d" % number, cluster.network + str(100 + number), server, self)
+            for number, server in enumerate(servers, 1)
+        ]
+        self.app.port = free_port([node.address for node in self.nodes])
+        for node in self.nodes:
+            node.port = self.app.port
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, *_):
+        self.close(kind is not None)
+
+    def start(self):
+        for node in self.nodes:
+            node.start_patroni()
+        lines = ["no-resolv", "no-hosts", "all-servers", "bind-interfaces", "user=root"]
+        lines += ["listen-address=" + self.dns_address, "port=%d" % self.dns_port]
+        lines += ["server=/consul/%s#%d" % (one.address, DNS_PORT) for one in self.name_servers]
+        self.app.start_dnsmasq("\n".join(lines), privileged=True)
+        if self.pgbouncer:
+            resolver = "nameserver %s\noptions timeout:1 attempts:2\n" % self.dns_address
+            settings = {
+                "listen_addr": self.app.address,
+                "resolv_conf": self.app.write("resolv.conf", resolver),
+                "dns_max_ttl": 2,
+                "dns_nxdomain_ttl": 1,
+                "server_login_retry": 1,
+                "server_connect_timeout": 3,
+                "query_timeout": 10,
+                "query_wait_timeout": 10,
+            }
+            self.app.start_pgbouncer(MASTER_NAME, settings)
+
+    def close(self, failed=False):
+        for host in self.nodes + [self.app]:
+            host.die()
+            for program in host.started if failed else ():
+                print("==== %s on %s" % (program, host.name))
+                print("\n".join(host.log(program).splitlines()[-40:]))
+
+    def primaries(self, seconds=3):
+        """Returns the nodes that accept a connection within `seconds` and are not in recovery."""
+        return [node for node in self.nodes if node.is_primary(seconds)]
+
+    def wait_primary(self, seconds, other_than=None):
+        def one():
+            found = self.primaries()
+            return found[0] if len(found) == 1 and found[0] is not other_than else None
+
+        return wait_for("one primary", one, seconds)
+
+    def wait_replicas(self, count, seconds):
+        """Waits until `count` replicas are streaming, one of them synchronously. Patroni records
+        that standby one cycle after PostgreSQL starts using it, and promotes only a recorded one.
+        """
+
+        def streaming():
+            primary = self.primaries()[0]
+            states = primary.streaming()
+            members = primary.request_patroni("GET", "/cluster", timeout=10)["members"]
+            roles = [member["role"] for member in members]
+            return len(states) >= count and "sync" in states and "sync_standby" in roles
+
+        require("%d replicas" % count, streaming, seconds)
+
+    def resolve(self, name=MASTER_NAME, server=None):
+        """Resolves a name through dnsmasq, or directly on `server`, and returns the addresses.
+
+        dnsmasq runs with --all-servers. Otherwise it would keep using a dead server, because dig
+        sends each retry from a new port."""
+        at = (
+            ["@" + self.dns_address, "-p", str(self.dns_port)]
+            if server is None
+            else ["@" + server.address, "-p", str(DNS_PORT)]
+        )
+        response = subprocess.run(
+            ["dig", "+short", "+time=1", "+tries=3", *at, name],
+            capture_output=True,
+            text=True,
+            check=False,
+        ).stdout
+        return [line for line in response.split() if re.fullmatch(r"[0-9.]+", line)]
+
+    def wait_dns(self, node, seconds):
+        wait_for("DNS to name %s" % node.address, lambda: self.resolve() == [node.address], seconds)
+
+    def connect(self):
+        """Connects to the primary as an application does, by its name."""
+        if self.pgbouncer:
+            return self.app.connect(port=6432, connect_timeout=5)
+        return self.app.connect(self.resolve()[0], connect_timeout=5)
 
 
 if __name__ == "__main__":

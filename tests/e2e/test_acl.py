@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shutil
-import signal
 import subprocess
 import time
 
@@ -16,7 +15,7 @@ import dns.rcode
 import pytest
 
 from cluster import BINARY, DNS_PORT, PATIENT, ROOT, Cluster, blocks, wait_for
-from patroni_nodes import Group
+from patroni_site import Group
 
 MASTER = "5f1d3c7e-0000-4000-8000-00000000000f"
 POLICIES = blocks("how-to/security.md")
@@ -497,10 +496,8 @@ def test_patroni_fails_over_and_dns_follows(cluster):
     group = Group(cluster, agents)
     try:
         for node in group.nodes:
-            config = node.config()
-            config["consul"]["token"] = token
-            node.config = lambda config=config: config
-            node.start()
+            node.consul_settings["token"] = token
+            node.start_patroni()
         first = group.wait_primary(120)
         group.wait_replicas(1, 120)
         wait_for("its name", lambda: group.resolve(server=agents[0]) == [first.address], 60)
@@ -515,14 +512,13 @@ def test_patroni_fails_over_and_dns_follows(cluster):
         lock = server.get_json("/v1/kv/service/patroni/leader")[0]["Session"]
         new_token = grant(server, POLICIES["patroni.hcl"].replace('"db"', '"agent-"'))
         for node in group.nodes:
-            node.config()["consul"]["token"] = new_token
-            with open(os.path.join(group.dir, node.name + ".yml"), "w", encoding="utf-8") as file:
-                json.dump(node.config(), file)
-            node.process.send_signal(signal.SIGHUP)
+            node.consul_settings["token"] = new_token
+            node.reload_patroni()
         wait_for(
             "new registrations",
             lambda: all(
-                "Register service" in node.log().partition("Reloading PostgreSQL configuration")[2]
+                "Register service"
+                in node.log("patroni").partition("Reloading PostgreSQL configuration")[2]
                 for node in group.nodes
             ),
             60,
@@ -530,13 +526,11 @@ def test_patroni_fails_over_and_dns_follows(cluster):
         revoke(server, token)
         assert server.get_json("/v1/kv/service/patroni/leader")[0]["Session"] == lock
 
-        first.process.terminate()
+        first.started["patroni"].terminate()
         second = group.wait_primary(120, other_than=first)
         wait_for("the new name", lambda: group.resolve(server=agents[0]) == [second.address], 60)
-        assert not any(
-            re.search("blocked by ACLs|Permission denied", member.log())
-            for member in agents + group.nodes
-        )
+        logs = [agent.log() for agent in agents] + [node.log("patroni") for node in group.nodes]
+        assert not any(re.search("blocked by ACLs|Permission denied", log) for log in logs)
     finally:
         group.close()
 

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from cluster import BINARY, ROOT, blocks, free_network, wait_for
-from patroni_nodes import run_as_owner
+from patroni_host import run_as_owner
 
 MOVE = r"The writer moved to db-(\d) after a pause of ([\d.]+) s\. Rows lost: (\d+) of (\d+)\."
 

@@ -30,7 +30,7 @@ import psycopg2
 import pytest
 
 from cluster import DNS_PORT, ROOT, Cluster, Server, wait_for
-from patroni_nodes import pg_bin
+from patroni_host import pg_bin
 from test_dns_clients import (
     MASTER,
     WIDE,

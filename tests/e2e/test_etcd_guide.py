@@ -1,6 +1,5 @@
 """Follows docs/how-to/from-etcd.md in both directions, with Debian's etcd and a continuous writer.
 Each of three hosts runs Patroni and a server that `proconsul site create` has configured."""
-import contextlib
 import json
 import os
 import pathlib
@@ -10,7 +9,8 @@ import pytest
 import yaml
 
 from cluster import BINARY, HTTP_PORT, PATIENT, Cluster, Server, blocks, wait_for
-from patroni_nodes import SCOPE, Group, Inserter, Node, streaming_or_false
+from patroni_host import CREATE_TABLE, Inserter
+from patroni_site import SCOPE, Group, Node, require
 from recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
@@ -33,8 +33,8 @@ class SiteServer(Server):
 class Member(Node):
     store = "etcd"
 
-    def config(self):
-        config = super().config()
+    def patroni_config(self):
+        config = super().patroni_config()
         config["bootstrap"]["dcs"].update(self.group.settings)
         if self.store == "etcd":
             del config["consul"]
@@ -46,52 +46,43 @@ class Member(Node):
 
     def move_to(self, store):
         """Restarts only Patroni, as systemd does with KillMode=process."""
-        self.process.terminate()
-        self.process.wait(60)
+        self.stop("patroni")
         self.store = store
-        start = len(self.log())
-        self.start()
+        start = len(self.log("patroni"))
+        self.start_patroni()
         line = "PAUSE: no action. I am (%s)" % self.name
-        wait_for(line, lambda: line in self.log()[start:], 120)
-
-    def query(self, statement):
-        with contextlib.closing(self.connect(30)) as connection, connection.cursor() as cursor:
-            cursor.execute(statement)
-            return cursor.description and cursor.fetchall()
+        wait_for(line, lambda: line in self.log("patroni")[start:], 120)
 
 
 class Site(Group):
     def __init__(self, cluster, settings):
-        super().__init__(cluster, cluster.servers, pgbouncer=False)
-        self.nodes = [Member(self, server.number, server) for server in cluster.servers]
+        super().__init__(cluster, cluster.servers, pgbouncer=False, node_class=Member)
         self.primary = self.nodes[0]
         self.settings = settings
         self.synchronous = settings["synchronous_mode"]
-        self.etcd = "%s1:%d" % (self.network, ETCD_PORT)
+        self.etcd = "%s1:%d" % (self.cluster.network, ETCD_PORT)
 
     def start(self):
         url = "http://" + self.etcd
         command = ["etcd", "--listen-client-urls", url, "--advertise-client-urls", url]
-        command += ["--listen-peer-urls", "http://%s1:%d" % (self.network, ETCD_PORT + 1)]
-        self.helpers.append(subprocess.Popen(command, cwd=self.dir))
-        self.start_dnsmasq()
-        for node in self.nodes:
-            node.start()
+        command += ["--listen-peer-urls", "http://%s1:%d" % (self.cluster.network, ETCD_PORT + 1)]
+        self.app.start("etcd", *command)
+        super().start()
         self.primary = self.wait_primary(180)
-        self.primary.query("CREATE TABLE acknowledged (number integer)")
+        self.primary.sql(CREATE_TABLE)
 
     def connect(self):
         """Connects the writer, which cannot use a DNS name while the cluster is in etcd."""
-        return self.primary.connect(30)
+        return self.primary.connect()
 
     def shell(self, script, node=None):
         """Runs commands in the guide's environment, by default on the primary's host."""
         node = node or self.primary
         exports = GUIDE["environment"].replace("10.0.0.1:2379", self.etcd)
-        exports = exports.replace("/etc/patroni/config", os.path.join(self.dir, node.name))
+        exports = exports.replace("/etc/patroni/config", node.directory + "/patroni")
         return subprocess.check_output(
             ["bash", "-euo", "pipefail", "-c", exports + script],
-            cwd=os.path.join(self.dir, "site"),
+            cwd=os.path.join(self.cluster.dir, "site"),
             env={
                 "PATH": os.path.dirname(os.path.abspath(BINARY)) + ":/usr/bin:/bin",
                 "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
@@ -103,20 +94,19 @@ class Site(Group):
 
     def wait_standby(self):
         """Waits until both replicas stream, and returns the name of one that can be promoted."""
-        role, states = "Replica", [("async",), ("async",)]
+        role, states = "Replica", ["async", "async"]
         if self.synchronous:
-            role, states = "Sync Standby", [("async",), ("sync",)]
-        query = "SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming' ORDER BY 1"
+            role, states = "Sync Standby", ["async", "sync"]
 
         def standby():
-            if self.primary.query(query) != states:
+            if self.primary.streaming() != states:
                 return None
             members = json.loads(self.shell("patronictl list -f json"))
             if any(member["State"] not in ("running", "streaming") for member in members):
                 return None
             return next((member["Member"] for member in members if member["Role"] == role), None)
 
-        return wait_for("a " + role, streaming_or_false(standby), 180)
+        return require("a " + role, standby)
 
     def switch_over(self):
         self.shell("patronictl switchover --force --candidate " + self.wait_standby())
@@ -128,7 +118,7 @@ class Site(Group):
         return {
             "primaries": [node.name for node in self.primaries(30)],
             "postmasters": [node.postmaster() for node in self.nodes],
-            "slots": self.primary.query("SELECT slot_name FROM pg_replication_slots ORDER BY 1"),
+            "slots": self.primary.sql("SELECT slot_name FROM pg_replication_slots ORDER BY 1"),
             "configuration": self.shell("patronictl show-config"),
             "history": self.shell("patronictl history"),
         }
@@ -156,9 +146,9 @@ class Site(Group):
         assert "Success" in self.shell(GUIDE["resume"])
 
     def move(self, source, target):
-        self.primary.query("TRUNCATE acknowledged")
+        self.primary.sql("TRUNCATE t")
         before = self.state()
-        writer = Inserter(self)
+        writer = Inserter(self.nodes, self.connect)
         writer.start()
         try:
             writer.wait_progress(60)
@@ -169,7 +159,7 @@ class Site(Group):
             writer.stop()
         assert writer.errors == 0
         assert self.state() == before
-        times = [time for _, time in writer.acknowledged]
+        times = [commit.time for commit in writer.commits]
         longest_s = max(later - earlier for earlier, later in zip(times, times[1:]))
         print("to %s: %d commits, at most %.2f s apart" % (target, len(times), longest_s))
         # The new store must be in charge, and the replica must have every row.

@@ -9,14 +9,13 @@ import pathlib
 import re
 import signal
 import subprocess
-import types
 
 import pytest
 
 from browser import Browser
 from cluster import ROOT, Agent, wait_for
 from network import NetworkCluster, NetworkServer, inside
-from patroni_nodes import Node
+from patroni_site import Node
 
 PAIR = "pg-ha-cluster"
 
@@ -28,22 +27,14 @@ class Host(NetworkServer, Agent):
 
 
 class Database(Node):
-    def __init__(self, site, number, host, scope, checks):
-        super().__init__(types.SimpleNamespace(network="", dir=site.dir, port=5432), number, host)
-        self.address, self.scope, self.checks = host.address, scope, checks
-        self.key = "service/%s/leader" % scope
+    def __init__(self, number, host, scope, checks):
+        super().__init__("pg%d" % number, host.address, host)
+        self.scope, self.key = scope, "service/%s/leader" % scope
+        self.consul_settings["checks"] = checks
+        self.dcs_settings["synchronous_mode"] = False
 
-    def config(self):
-        config = {**super().config(), "scope": self.scope}
-        config["consul"]["checks"] = self.checks
-        config["bootstrap"]["dcs"]["synchronous_mode"] = False
-        config["bootstrap"]["initdb"].append("no-sync")
-        config["bootstrap"]["pg_hba"] = ["host all,replication all 0.0.0.0/0 md5"]
-        return config
-
-    def start(self):
-        with inside(self.server.namespace):
-            super().start()
+    def inside(self):
+        return inside(self.server.namespace)
 
     def leads(self):
         return (
@@ -62,7 +53,7 @@ def build_site():
     site.extra = {"ui": True}
     site.agents = [Host(site, number) for number in range(11, 16)]
     site.databases = [
-        Database(site, number + 1, host, scope, checks)
+        Database(number + 1, host, scope, checks)
         for number, (host, (scope, checks)) in enumerate(
             zip(
                 site.agents + site.servers[-1:],
@@ -86,13 +77,13 @@ def build_site():
             agent.start()
         first, replica, *others = site.databases
         for database in [first] + others:
-            database.start()
+            database.start_patroni()
         wait_for("primaries", lambda: all(database.leads() for database in [first] + others), 300)
-        replica.start()
+        replica.start_patroni()
         yield site
     finally:
         for database in site.databases:
-            database.kill()
+            database.die()
         site.close(True)  # pytest shows the logs only if a test has failed.
 
 
@@ -153,7 +144,7 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
     switchover = [
         "patronictl",
         "-c",
-        os.path.join(site.dir, "pg1.yml"),
+        os.path.join(site.dir, "pg1/patroni.yml"),
         "switchover",
         "--force",
         "--candidate",
@@ -204,7 +195,7 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
             > 6,
             60,
         )
-        second.kill()
+        second.die()
         words = explained(site, "holder-stopped", first.key)
         assert "from 10.213.77.12, through agent db-12, on server server-" in words
         # The connection is not refused if a check is in progress at the moment of the kill.
@@ -265,7 +256,7 @@ def test_host_agent_and_server_outages_are_explained(site):
     assert "reported that it had been paused" in explained(site, "machine-paused", paused.key)
     explained(site, "machine-paused", "node", "db-15")
     for database in site.databases[2:]:
-        database.kill()
+        database.die()
 
 
 def test_a_lost_raft_leader_and_a_lost_quorum_are_explained(site):

@@ -13,7 +13,6 @@ pytestmark = pytest.mark.deep
 
 # With this timing, a host that is cut off for ten seconds keeps its lock.
 TIMING = {"ttl": 30, "loop_wait": 2, "retry_timeout": 14}
-TIMELINE = "SELECT timeline_id FROM pg_control_checkpoint()"
 
 
 def expect(fleet, notice, primary):
@@ -34,7 +33,7 @@ def suffer_outages(job):
         return notice
 
     primary = outages.settle(fleet)
-    timeline = primary.sql(TIMELINE)
+    timeline = primary.timeline()
     leader = fleet.raft_leader()
     other = next(server for server in fleet.servers if server is not leader)
     expect(fleet, report("agent upgraded", outages.agent_upgraded(fleet)), primary)
@@ -52,7 +51,7 @@ def suffer_outages(job):
     expect(fleet, report("link cut", outages.link_cut(fleet, 10)), primary)
     report("host cut off", outages.host_cut_off(fleet))
     assert fleet.wait_primary() is primary
-    assert primary.sql(TIMELINE) == timeline
+    assert primary.timeline() == timeline
 
     dead, back = outages.host_dead(fleet)
     report("host dead", dead)

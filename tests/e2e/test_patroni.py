@@ -8,7 +8,8 @@ from patroni.dcs import get_dcs
 from patroni.dcs.consul import ConsulError
 
 from cluster import HTTP_PORT, Cluster, wait_for
-from patroni_nodes import SCOPE, Group, Inserter
+from patroni_host import CREATE_TABLE, Inserter
+from patroni_site import SCOPE, Group
 
 pytestmark = pytest.mark.default
 
@@ -21,13 +22,9 @@ def test_patroni_fails_over_and_survives_the_loss_of_servers(route):
         # The Patroni nodes use three servers, none of which is the Raft leader.
         hosts = [server for server in cluster.servers if server is not raft_leader][:3]
         group = Group(cluster, hosts, pgbouncer=route == "pgbouncer")
-        failed = True
-        try:
+        with group:
             group.start()
             drill(cluster, group, hosts)
-            failed = False
-        finally:
-            group.close(failed)
 
 
 def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
@@ -61,9 +58,8 @@ def drill(cluster, group, hosts):
     primary = group.wait_primary(180)
     group.wait_dns(primary, 120)
     group.wait_replicas(2, 180)
-    with primary.connect(30) as connection, connection.cursor() as cursor:
-        cursor.execute("CREATE TABLE acknowledged (number int PRIMARY KEY)")
-    inserter = Inserter(group)
+    primary.sql(CREATE_TABLE)
+    inserter = Inserter(group.nodes, group.connect)
     inserter.start()
     inserter.wait_progress(120)
     report = {}
@@ -71,7 +67,7 @@ def drill(cluster, group, hosts):
     # 1. The primary's host dies. A replica is promoted, DNS follows, and inserts resume.
     start = time.monotonic()
     old = primary
-    old.kill()
+    old.die()
     primary = group.wait_primary(120, other_than=old)
     report["promoted after"] = time.monotonic() - start
     group.wait_dns(primary, 120)
@@ -87,7 +83,7 @@ def drill(cluster, group, hosts):
     inserter.wait_progress(120)
     report["inserts acknowledged after"] = time.monotonic() - start
     inserter.check(primary)
-    old.start()
+    old.start_patroni()
     group.wait_replicas(2, 180)
 
     # 2. The Raft leader dies. Patroni must be unaffected.
@@ -139,7 +135,6 @@ def drill(cluster, group, hosts):
     group.wait_replicas(2, 180)
     inserter.check(primary)
     cluster.wait_equal()
-    print("acknowledged inserts: %d, refused: %d" % (len(inserter.acknowledged), inserter.errors))
     for what, seconds in report.items():
         print("%s: %.2f s" % (what, seconds))
 

@@ -1,11 +1,9 @@
 """Tests real Patroni behind HAProxy, which spreads its requests over the servers. There are no
 client agents."""
-import os
 import signal
-import subprocess
 
 from cluster import HTTP_PORT, PATIENT, Cluster, wait_for
-from patroni_nodes import SCOPE, Group, Node
+from patroni_site import SCOPE, Group
 
 HAPROXY = """global
     maxconn 100
@@ -23,34 +21,18 @@ listen consul
 """
 
 
-class BalancedNode(Node):
-    def config(self):
-        config = super().config()
-        config["consul"]["host"] = "%s:%d" % (self.group.balancer_address, HTTP_PORT)
-        config["postgresql"]["connect_address"] = self.address  # Patroni then registers port 0.
-        config["bootstrap"]["dcs"].update(loop_wait=1, synchronous_mode=False)
-        return config
-
-
 class BalancedGroup(Group):
-    def __init__(self, cluster):
-        super().__init__(cluster, [])
-        self.port = 5432
-        self.balancer_address = cluster.network + "80"
-        self.nodes = [BalancedNode(self, number, cluster.servers[0]) for number in (1, 2)]
-
     def start(self):
-        path = os.path.join(self.dir, "haproxy.cfg")
-        with open(path, "w", encoding="utf-8") as file:
-            file.write(HAPROXY % (self.balancer_address, HTTP_PORT))
-            for server in self.cluster.servers:
-                file.write(
-                    "    server %s %s:%d check inter 500ms\n"
-                    % (server.name, server.address, HTTP_PORT)
-                )
-        self.helpers.append(subprocess.Popen(["/usr/sbin/haproxy", "-db", "-f", path]))
+        config = HAPROXY % (self.app.address, HTTP_PORT)
+        for one in self.cluster.servers:
+            config += "    server %s %s:%d check inter 500ms\n" % (one.name, one.address, HTTP_PORT)
+        self.app.start("haproxy", "haproxy", "-db", "-f", self.app.write("haproxy.cfg", config))
         for node in self.nodes:
-            node.start()
+            node.consul_settings["host"] = "%s:%d" % (self.app.address, HTTP_PORT)
+            # Without a port in connect_address, Patroni registers port 0.
+            node.port, node.postgresql_settings["connect_address"] = 5432, node.address
+            node.dcs_settings.update(loop_wait=1, synchronous_mode=False)
+            node.start_patroni()
 
     def wait_name(self, tag, node):
         name = "%s.%s.service.consul" % (tag, SCOPE)
@@ -74,14 +56,10 @@ def primary_nodes(server):
 def test_the_name_survives_its_server_and_follows_the_lock():
     with Cluster(3, PATIENT) as cluster:
         cluster.wait_members()
-        group = BalancedGroup(cluster)
-        failed = True
-        try:
+        group = BalancedGroup(cluster, cluster.servers[:2])
+        with group:
             group.start()
             drill(cluster, group)
-            failed = False
-        finally:
-            group.close(failed)
 
 
 def drill(cluster, group):
@@ -120,7 +98,7 @@ def drill(cluster, group):
     assert primary.timeline() == 1
 
     # The primary's Patroni freezes, and its session ends. Its PostgreSQL stays writable.
-    primary.process.send_signal(signal.SIGSTOP)
+    primary.started["patroni"].send_signal(signal.SIGSTOP)
     session = other.get_json("/v1/kv/service/%s/leader" % SCOPE)[0]["Session"]
     assert other.request("PUT", "/v1/session/destroy/" + session)[0] == 200
     group.wait_name("master", replica)

@@ -11,7 +11,8 @@ import subprocess
 import pytest
 
 from cluster import BINARY, HTTP_PORT, PATIENT, Cluster, blocks, wait_for
-from patroni_nodes import SCOPE, Group, pg_bin
+from patroni_host import pg_bin
+from patroni_site import SCOPE, Group
 
 pytestmark = pytest.mark.deep
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
@@ -21,8 +22,8 @@ def run(node, script):
     """Runs commands as if on the node's host, and returns their output."""
     for placeholder, value in {
         "proconsul ": BINARY + " ",
-        "/etc/patroni/config.yml": node.dir + ".yml",
-        "DATA_DIR": node.dir + "/data",
+        "/etc/patroni/config.yml": node.directory + "/patroni.yml",
+        "DATA_DIR": node.directory + "/pg",
         "BIN_DIR": pg_bin(),
         "SCOPE": SCOPE,
         "MEMBER": node.name,
@@ -33,7 +34,7 @@ def run(node, script):
         "CONSUL_HTTP_ADDR": "%s:%d" % (node.server.address, HTTP_PORT),
     }
     output = subprocess.check_output(
-        ["sh", "-ec", script], cwd=node.group.dir, env=env, text=True, timeout=180
+        ["sh", "-ec", script], cwd=node.group.cluster.dir, env=env, text=True, timeout=180
     )
     print(script, output)
     return output
@@ -49,20 +50,12 @@ def key(node, name):
 
 
 def sql(node, statement):
-    with node.connect(30) as connection, connection.cursor() as cursor:
-        cursor.execute(statement)
-        return cursor.fetchone()[0]
-
-
-def stop(node):
-    node.process.terminate()
-    node.process.wait(120)
-    node.process = None
+    return node.sql(statement)[0][0]
 
 
 def wait_log(node, text, count=2):
-    before = node.log().count(text)
-    wait_for(text, lambda: node.log().count(text) >= before + count, 120)
+    before = node.log("patroni").count(text)
+    wait_for(text, lambda: node.log("patroni").count(text) >= before + count, 120)
 
 
 def wait_standby(node):
@@ -85,18 +78,18 @@ def start_site():
         group = Group(cluster, cluster.servers, pgbouncer=False)
         former, stale, primary = group.nodes
         try:
-            former.start()
+            former.start_patroni()
             group.wait_primary(180)
-            stale.start()
+            stale.start_patroni()
             wait_standby(stale)
-            primary.start()
+            primary.start_patroni()
             group.wait_replicas(2, 180)
             follow(former, "backup", "save")
-            stop(stale)
+            stale.stop("patroni")
             wait_standby(primary)
-            stop(former)
+            former.stop("patroni")
             group.wait_primary(180)
-            former.start()
+            former.start_patroni()
             wait_standby(former)
             run(primary, PATRONICTL + "edit-config --force -s maximum_lag_on_syncnode=1073741824")
             sql(primary, "CREATE TABLE orders AS SELECT generate_series(1, 100); SELECT 1")
@@ -129,27 +122,27 @@ def test_a_rebuild_promotes_only_the_member_that_the_operator_names(nodes):
         shutil.rmtree(server.data_dir)
     wait_log(primary, "because DCS is not accessible and I was a leader", 1)
     wait_log(primary, "INFO: DCS is not accessible", 1)
-    stop(former)
-    stop(primary)
+    former.stop("patroni")
+    primary.stop("patroni")
     assert "TimeLineID" in follow(primary, "recovery", "last-state")
     cluster.start()
     assert "PAUSED" in follow(primary, "recovery", "restore")
     assert primary.group.resolve(server=primary.server) == []
 
     # A careless operator starts the wrong member, and even resumes the cluster.
-    stale.start()
+    stale.start_patroni()
     wait_log(stale, "PAUSE: postgres is not running")
     follow(stale, "recovery", "resume")
     wait_log(stale, "not the healthiest node")
     assert not stale.is_primary()
-    stop(stale)
+    stale.stop("patroni")
 
     assert "maximum_lag_on_syncnode" in follow(primary, "recovery", "last-config")
-    primary.start()
+    primary.start_patroni()
     wait_log(primary, "PAUSE: postgres is not running")
     follow(primary, "recovery", "start-postgres", "promote")
     wait_log(primary, "the leader with the lock", 1)
-    former.start()
+    former.start_patroni()
     wait_log(former, "PAUSE: postgres is not running", 1)
     follow(primary, "recovery", "resume")
     check_primary(primary)
@@ -163,11 +156,11 @@ def test_a_rebuild_promotes_only_the_member_that_the_operator_names(nodes):
 
 def test_a_lost_majority_that_includes_the_primary_and_its_standby(nodes):
     standby, survivor, primary = nodes
-    survivor.start()
+    survivor.start_patroni()
     primary.group.wait_replicas(2, 180)
     wait_standby(standby)
     for node in (primary, standby):
-        node.kill()
+        node.die()
         node.server.kill()
     server = survivor.server
     server.stop()
@@ -186,17 +179,17 @@ def test_older_servers_need_a_copy_of_the_current_keys():
         group = Group(cluster, cluster.servers, pgbouncer=False)
         node = group.nodes[0]
         try:
-            node.start()
+            node.start_patroni()
             wait_log(node, "the leader with the lock")
             follow(node, "backup", "save")
             run(node, PATRONICTL + "edit-config --force -s maximum_lag_on_syncnode=1073741824")
             sql(node, "CREATE TABLE orders AS SELECT generate_series(1, 100); SELECT 1")
             assert "GO BACK IN TIME" in follow(node, "backup", "dry-run", "pause")
-            stop(node)
+            node.stop("patroni")
             follow(node, "backup", "export-keys", "restore")
             assert "maximum_lag_on_syncnode" not in key(node, "config")
             follow(node, "backup", "import-keys")
-            node.start()
+            node.start_patroni()
             wait_log(node, "the leader with the lock")
             follow(node, "backup", "resume")
             check_primary(node)

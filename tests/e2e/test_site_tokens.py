@@ -5,7 +5,6 @@ import json
 import pathlib
 import re
 import shutil
-import signal
 import socket
 import ssl
 import subprocess
@@ -13,7 +12,7 @@ import uuid
 
 import pytest
 
-import patroni_nodes
+import patroni_site
 from cluster import BINARY, HTTP_PORT, PATIENT, Cluster, Server, wait_for
 from test_site import known
 from test_upgrade import NEW_LEVEL, build_last_release, data_format
@@ -393,23 +392,21 @@ def test_remove_checks_its_argument_and_lists_the_secrets_of_a_server(site):
     assert site.key() not in output and site.token not in output
 
 
-class Member(patroni_nodes.Node):
+class Member(patroni_site.Node):
     """Uses its host's site token and Patroni's default timing."""
 
-    def config(self):
-        config = super().config()
-        config["consul"]["token"] = self.group.cluster.secret(self.server.name, patroni_nodes.SCOPE)
+    def patroni_config(self):
+        config = super().patroni_config()
+        config["consul"]["token"] = self.group.cluster.secret(self.server.name, patroni_site.SCOPE)
         config["bootstrap"]["dcs"].update(ttl=30, loop_wait=10, retry_timeout=10)
         return config
 
-    def reload(self):
-        pathlib.Path(self.group.dir, self.name + ".yml").write_text(json.dumps(self.config()))
-        self.process.send_signal(signal.SIGHUP)
-
     def wait_cycles(self, count):
-        target = self.log().count("the leader with the lock") + count
+        target = self.log("patroni").count("the leader with the lock") + count
         wait_for(
-            "Patroni's cycles", lambda: self.log().count("the leader with the lock") >= target, 90
+            "Patroni's cycles",
+            lambda: self.log("patroni").count("the leader with the lock") >= target,
+            90,
         )
 
 
@@ -423,13 +420,12 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
         host.start()
         host.store("upgraded", host.name)
 
-    with Site(3, patroni_nodes.SCOPE, binary=former) as site, contextlib.ExitStack() as stack:
+    with Site(3, patroni_site.SCOPE, binary=former) as site, contextlib.ExitStack() as stack:
         for agent in site.agents:
             agent.start()
             agent.store("started", agent.name)
-        group = patroni_nodes.Group(site, site.agents, pgbouncer=False)
-        group.nodes = [Member(group, i + 1, agent) for i, agent in enumerate(site.agents)]
-        stack.push(lambda kind, *_: group.close(kind is not None))
+        group = patroni_site.Group(site, site.agents, pgbouncer=False, node_class=Member)
+        stack.enter_context(group)
         group.start()
         primary = group.wait_primary(180)
         group.wait_replicas(1, 180)
@@ -445,7 +441,7 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
         site.replace_tokens(name)
         assert "service/patroni" in site.run("site revoke " + name, 1)
         assert primary.server.reload()[0] == 200
-        primary.reload()
+        primary.reload_patroni()
         wait_for(
             "the revocation", lambda: site.server.cli("site", "revoke", name).returncode == 0, 60
         )
@@ -455,7 +451,7 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
         primary.wait_cycles(2)
         group.wait_dns(primary, 60)
         assert holder() == session
-        assert not re.search("demot|Permission denied|ACL not found", primary.log())
+        assert not re.search("demot|Permission denied|ACL not found", primary.log("patroni"))
 
         site.run("site remove " + name, 1)
         site.run("site remove -force " + name)

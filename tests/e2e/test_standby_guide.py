@@ -16,7 +16,7 @@ import network
 from cluster import blocks, wait_for
 from live_site import TUTORIAL
 from network import SUBNET, NetworkCluster, NetworkServer
-from patroni_nodes import pg_bin
+from patroni_host import pg_bin
 from test_guides import ENV
 
 pytestmark = pytest.mark.deep

@@ -13,7 +13,8 @@ import time
 import pytest
 
 from cluster import BINARY, HTTP_PORT, Cluster, Server, blocks, wait_for
-from patroni_nodes import Group, Inserter
+from patroni_host import CREATE_TABLE, Inserter
+from patroni_site import Group
 from test_gossip import BOTH_PROGRAMS, CONSUL, KEY, needs_consul
 from wire import WIRE, archive, vector
 
@@ -391,8 +392,8 @@ def take_over(cluster, group, holder):
     new = [NewServer(cluster, number) for number in (1, 2, 3)]
     primary = group.wait_primary(120)
     group.wait_replicas(2, 120)
-    primary.connect().cursor().execute("CREATE TABLE acknowledged (number int)")
-    inserter, writer = Inserter(group), Writer(agents[4])
+    primary.sql(CREATE_TABLE)
+    inserter, writer = Inserter(group.nodes, group.connect), Writer(agents[4])
     inserter.start()
 
     def locks():
@@ -431,7 +432,7 @@ def take_over(cluster, group, holder):
     writer.over = True
     print(
         "%d writes, the longest %.2f s; %d inserts, %d failed"
-        % (writer.count, writer.longest, len(inserter.acknowledged), inserter.errors)
+        % (writer.count, writer.longest, len(inserter.commits), inserter.errors)
     )
     assert (writer.failures, inserter.errors, locks(), group.primaries(), holder.poll()) == (
         [],
@@ -448,7 +449,7 @@ def take_over(cluster, group, holder):
         )
     )
 
-    primary.kill()
+    primary.die()
     primary.server.kill()
     heir = group.wait_primary(120, primary)
     group.wait_dns(heir, 60)

@@ -13,7 +13,7 @@ import booted
 from cluster import ROOT, blocks, wait_for
 from live_site import TUTORIAL, Site, guide
 from network import SUBNET, NetworkCluster, NetworkServer
-from patroni_nodes import pg_bin
+from patroni_host import pg_bin
 from recent_patroni import recent_patroni
 from test_site import succeed
 

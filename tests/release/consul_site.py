@@ -13,13 +13,9 @@ import subprocess
 import threading
 import time
 
-import dns.exception
-import dns.message
-import dns.query
-import dns.rcode
-
-from cluster import BINARY, DNS_PORT, HTTP_PORT, Agent, Cluster, Server, blocks, wait_for
-from patroni_nodes import SCOPE, Group, Node
+from cluster import BINARY, HTTP_PORT, Agent, Cluster, Server, blocks, wait_for
+from patroni_host import lookup
+from patroni_site import SCOPE, Group
 from test_gossip import CONSUL, KEY
 
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
@@ -82,20 +78,6 @@ class NewServer(ConsulServer):
             path,
             *(word for block in self.blocks for word in ("-hcl", block)),
         ]
-
-
-class Patroni(Node):
-    def config(self):
-        config = super().config()
-        config["consul"] = {
-            "host": config["consul"]["host"],
-            "register_service": True,
-            "token": HOST,
-        }
-        for name in ("ttl", "loop_wait", "retry_timeout", "synchronous_mode"):
-            del config["bootstrap"]["dcs"][name]
-        config["bootstrap"]["initdb"].append("no-sync")
-        return config
 
 
 @contextlib.contextmanager
@@ -271,11 +253,15 @@ class Site(Cluster):
     def start_patroni(self, agents):
         """Starts one Patroni for each agent, and returns the primary, which is the first."""
         self.group = group = Group(self, agents)
-        group.nodes = [Patroni(group, number + 1, agent) for number, agent in enumerate(agents)]
-        group.nodes[0].start()
+        for node in group.nodes:
+            node.consul_settings["token"] = HOST
+            del node.consul_settings["service_check_interval"]
+            for name in ("ttl", "loop_wait", "retry_timeout", "synchronous_mode"):
+                del node.dcs_settings[name]
+        group.nodes[0].start_patroni()
         wait_for("the primary", lambda: self.locks(agents[0]).get("leader"), 240)
         for node in group.nodes[1:]:
-            node.start()
+            node.start_patroni()
         self.wait_patroni(agents[0])
         return group.wait_primary(60)
 
@@ -297,17 +283,8 @@ class Site(Cluster):
     def lookup(self, datacenter=None):
         """Returns the addresses of the primary according to the last agent, "SERVFAIL", or None if
         that agent does not respond."""
-        query = dns.message.make_query(
-            "master.%s.service.%s.consul" % (SCOPE, datacenter or self.extra["datacenter"]), "A"
-        )
-        with contextlib.suppress(dns.exception.Timeout):
-            response = dns.query.udp(query, self.agents[-1].address, 2, DNS_PORT)
-            return (
-                "SERVFAIL"
-                if response.rcode() == dns.rcode.SERVFAIL
-                else [item.address for records in response.answer for item in records]
-            )
-        return None
+        name = "master.%s.service.%s.consul" % (SCOPE, datacenter or self.extra["datacenter"])
+        return lookup(self.agents[-1].address, name, 2)
 
     def rotate_key(self):
         old, self.key = self.key, base64.b64encode(os.urandom(32)).decode()
@@ -344,7 +321,7 @@ class Site(Cluster):
             script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())
         script = (
             script.replace("127.0.0.1", host.address)
-            .replace("patronictl", "patronictl -c pg1.yml")
+            .replace("patronictl", "patronictl -c pg1/patroni.yml")
             .replace("/opt/consul", host.data_dir)
         )
         script = re.sub(r"\b10\.0\.0\.1\b", lambda _: self.source.address, script)
@@ -410,11 +387,12 @@ class Site(Cluster):
 
 def wait_cycles(sites, count):
     nodes = [node for site in sites for node in site.group.nodes]
-    before = [node.log().count("INFO: no action") for node in nodes]
+    before = [node.log("patroni").count("INFO: no action") for node in nodes]
     wait_for(
         "Patroni's cycles",
         lambda: all(
-            node.log().count("INFO: no action") >= one + count for node, one in zip(nodes, before)
+            node.log("patroni").count("INFO: no action") >= one + count
+            for node, one in zip(nodes, before)
         ),
         120,
     )
@@ -431,7 +409,7 @@ def same_primary(*sites):
             (
                 [node.name for node in site.group.primaries(30)],
                 [node.postmaster() for node in site.group.nodes],
-                re.findall("(?i).*demot.*", site.group.nodes[0].log()),
+                re.findall("(?i).*demot.*", site.group.nodes[0].log("patroni")),
             )
             for site in sites
         ]

@@ -19,7 +19,7 @@ from consul_site import (
     same_primary,
     undisturbed,
 )
-from patroni_nodes import SCOPE
+from patroni_site import SCOPE
 from test_gossip import CONSUL, needs_consul
 
 pytestmark = needs_consul
@@ -66,7 +66,7 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         # The worst case: the primary's Consul server leaves early.
         hosts = sorted(site.old, key=lambda one: one is site.source)
         primary = site.start_patroni(hosts)
-        connection, postmaster = primary.connect(30), primary.postmaster()
+        connection, postmaster = primary.connect(), primary.postmaster()
         site.new = [ServerBeside(one, key) for one in hosts]
         for server in site.new:
             server.start()
@@ -110,7 +110,7 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         assert (
             site.group.primaries(30),
             primary.postmaster(),
-            "demot" in primary.log().lower(),
+            "demot" in primary.log("patroni").lower(),
         ) == ([primary], postmaster, False), "the primary was disturbed"
         connection.cursor().execute("CREATE TABLE still_the_primary ()")
 
@@ -181,9 +181,8 @@ def test_patroni_keeps_its_primary_when_the_site_goes_back_to_consul():
             replace_agent(agents[0], CONSUL)
             # Otherwise the old registration could be mistaken for the new one.
             wait_for("the agent to remove the service", lambda: site.lookup() == [], 120)
-            primary.process.terminate()
-            primary.process.wait(60)
-            primary.start()
+            primary.stop("patroni")
+            primary.start_patroni()
             wait_for("the name to return", lambda: site.lookup() == [primary.address], 120)
             with same_name(site, tolerated=IN_STANDBY):
                 start_empty_consul(site)

@@ -9,7 +9,7 @@ import urllib.parse
 import pytest
 
 from cluster import HTTP_PORT, Cluster, Server, wait_for
-from patroni_nodes import Group
+from patroni_site import Group
 from release_files import CPUS, NATIVE, install_program
 from test_host_names import name_server
 from test_patroni import drill
@@ -93,13 +93,9 @@ def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture
             group = Group(cluster, hosts)
             # The name server above has the usual address.
             group.dns_address = cluster.network + "54"
-            failed = True
-            try:
+            with group:
                 group.start()
                 drill(cluster, group, hosts)
-                failed = False
-            finally:
-                group.close(failed)
 
 
 @pytest.mark.parametrize("writer, reader", [("amd64", "arm64"), ("arm64", "amd64")])

@@ -99,8 +99,14 @@ static void respond_soa(struct dns_resolver *r)
 {
     struct dns_record servers[DNS_NAME_SERVERS_MAX];
     struct dns_record soa = dns_record_soa(r);
-    size_t count = dns_lookup_name_servers(r, servers);
+    size_t count = 0;
 
+    /* A server without a usable store still serves PgBouncer from its mirror. */
+    if (r->txn == NULL) {
+        r->from_remote = true;
+    } else {
+        count = dns_lookup_name_servers(r, servers);
+    }
     /* Optionally put the queried name on the SOA record, because most resolvers discard an answer
      * record that carries any other name. */
     if (r->zone->config.soa.use_query_name) {
@@ -202,7 +208,7 @@ static void respond_to_question(struct dns_resolver *r)
         if (type == DNS_AXFR) {
             r->rcode = DNS_NOTIMP;
         } else if (r->txn == NULL && !r->from_remote &&
-                   (type == DNS_SOA || type == DNS_NS || !dns_own_is_mirrored(r))) {
+                   (type == DNS_NS || !dns_own_is_mirrored(r))) {
             r->failed = true;
         } else if (type == DNS_SOA) {
             respond_soa(r);

@@ -563,6 +563,16 @@ static void read_on_fresh(void *context, enum replica_error error,
     http_conn_leave(conn);
 }
 
+/* Runs the read again when the store is usable and as current as the request demands. */
+static void read_confirm(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+
+    private->phase = HTTP_PHASE_READ;
+    replica_read(request->conn->http->options.replica, &private->wait.read, private->consistency,
+                 read_on_fresh, request);
+}
+
 static void read_on_wake(struct watch *watch)
 {
     struct http_watch *waiter = (struct http_watch *)(void *)watch;
@@ -597,6 +607,11 @@ void http_read_woken(struct http_request *request)
     assert(request->private->phase == HTTP_PHASE_WOKEN);
     request->private->phase = HTTP_PHASE_HANDLER;
     if (!http_reauthorize(request) || read_hold(request)) {
+        http_conn_leave(conn);
+        return;
+    }
+    if (!replica_has_state(conn->http->options.replica)) {
+        read_confirm(request);
         http_conn_leave(conn);
         return;
     }
@@ -635,9 +650,7 @@ static void read_end_wait(struct http_request *request, bool local)
         private->phase = HTTP_PHASE_HANDLER;
         http_request_run(request, read_resume);
     } else {
-        private->phase = HTTP_PHASE_READ;
-        replica_read(request->conn->http->options.replica, &private->wait.read,
-                     private->consistency, read_on_fresh, request);
+        read_confirm(request);
     }
     http_conn_leave(conn);
 }

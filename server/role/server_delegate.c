@@ -120,10 +120,6 @@ static void delegate_set_relays(struct server_delegate *delegate, bool relays)
         delegate->barrier.data = delegate;
         uv_close((uv_handle_t *)&delegate->barrier, delegate_on_closed);
     }
-    /* The source is gone, but clients have seen its state. */
-    if (!relays && delegate->state == DELEGATE_ON) {
-        replica_outdate_state(delegate->replica);
-    }
     delegate->relays = relays;
     http_server_delegate(delegate->daemon->http, delegate->upstream, relays);
     delegate->on_relay(delegate->daemon->context, relays);
@@ -138,6 +134,13 @@ static void delegate_publish(struct server_delegate *delegate)
     if (fit) {
         delegate->fit_ms = uv_now(delegate->daemon->loop);
     }
+    /* Clients have seen the state of the lost source. Its agents now come to this server, and the
+     * local clients return when the relaying ends. */
+    if (delegate->state == DELEGATE_ON &&
+        ((delegate->fit && !fit) || (delegate->relays && !delegate_has_source(delegate)))) {
+        replica_outdate_state(delegate->replica);
+    }
+    delegate->fit = fit;
     if (delegate_has_source(delegate) || delegate->state == DELEGATE_STARTING) {
         own = REMOTE_DNS_OWN_MIRROR;
     } else if (delegate->state == DELEGATE_ON) {

@@ -32,6 +32,7 @@ struct server_delegate {
     bool closing;       /* libuv is still closing the handles of the last period of relaying. */
     uv_timer_t barrier; /* This handle is closed together with those, and then clears `closing`. */
     uint64_t starting_until_ms;
+    bool fit;                         /* The upstream has a fit server. */
     uint64_t fit_ms;                  /* When the upstream last had a fit server. */
     bool listed;                      /* The upstream has the list of servers. */
     struct upstream_call *test;       /* The read that tests whether another server is current. */

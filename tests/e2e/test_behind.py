@@ -187,6 +187,7 @@ def test_a_relaying_server_that_loses_its_source_does_not_return_to_its_old_stor
         # Nobody has queried the name, so it is not in the mirror.
         assert records(follower, "master.lost.service.consul", "A") == []
         assert follower.request("GET", STALE_PATHS[0] % pg.scope, timeout=60)[0] == 500
+        assert records(follower, "consul", "SOA")  # PgBouncer polls this record.
     for server in others:
         server.start()
     wait_for("the name", lambda: records(follower, "master.lost.service.consul", "A"), 60)

@@ -10,6 +10,7 @@
  * so an earlier failure changes nothing. If the leader dies, the outcome of a command is unknown
  * and the command is proposed again. That is safe because the commands are idempotent. */
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -29,6 +30,8 @@
 enum {
     /* A restore sends the snapshot's records in Raft commands of about this size. */
     SNAPSHOT_CHUNK_BYTES = 1024 * 1024,
+    /* The servers apply one chunk while they sync the next. */
+    SNAPSHOT_CHUNKS_IN_FLIGHT = 3,
     SNAPSHOT_RETRY_MS = 500,
     /* maximum number of times that a restore retries one failed Raft command */
     SNAPSHOT_RETRIES_MAX = 60,
@@ -43,6 +46,13 @@ enum snapshot_step {
     STEP_SAVE,
     STEP_OPEN, /* unpack and verify the archive */
     STEP_READ, /* read the next chunk of records */
+};
+
+/* A chunk of records that the servers have not accepted yet. */
+struct restore_chunk {
+    struct snapshot_request *snapshot;
+    enum restore_chunk_state { CHUNK_FREE, CHUNK_PENDING, CHUNK_FAILED } state;
+    struct buffer records;
 };
 
 /* The state of one save or restore. It holds the HTTP request until the response is sent. */
@@ -86,6 +96,8 @@ struct snapshot_request {
     enum command_restore_step proposed;
     struct buffer records;
     struct buffer command;
+    bool reading; /* A worker owns `records`, `rc` and the archive. */
+    struct restore_chunk chunks[SNAPSHOT_CHUNKS_IN_FLIGHT];
     uv_timer_t *timer;
     unsigned retries;
     char failure[ERRMSG_BYTES_MAX];
@@ -109,6 +121,9 @@ static void snapshot_free(struct snapshot_request *snapshot)
     buffer_deinit(&snapshot->servers);
     buffer_deinit(&snapshot->records);
     buffer_deinit(&snapshot->command);
+    for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
+        buffer_deinit(&snapshot->chunks[i].records);
+    }
     free(snapshot);
 }
 
@@ -325,6 +340,88 @@ static bool restore_is_overtaken(const struct snapshot_request *snapshot)
     return record.serial != snapshot->takeover_serial;
 }
 
+static struct restore_chunk *restore_find_chunk(struct snapshot_request *snapshot,
+                                                enum restore_chunk_state state)
+{
+    for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
+        if (snapshot->chunks[i].state == state) {
+            return &snapshot->chunks[i];
+        }
+    }
+    return NULL;
+}
+
+/* Exchanges the chunk's records with snapshot->records, and sets the chunk's state. */
+static void restore_swap_chunk(struct snapshot_request *snapshot, struct restore_chunk *chunk,
+                               enum restore_chunk_state state)
+{
+    const struct buffer records = chunk->records;
+
+    *chunk = (struct restore_chunk){snapshot, state, snapshot->records};
+    snapshot->records = records;
+}
+
+/* Takes the next step after a chunk has been read or answered. Any step but another read waits
+ * until no chunk is pending, because it may free the request. */
+static void restore_advance(struct snapshot_request *snapshot)
+{
+    struct restore_chunk *failed = restore_find_chunk(snapshot, CHUNK_FAILED);
+
+    if (snapshot->reading) {
+        return;
+    }
+    if (snapshot->rc == SNAPSHOT_OK && failed == NULL && !snapshot_stopping(snapshot) &&
+        restore_find_chunk(snapshot, CHUNK_FREE) != NULL) {
+        snapshot->reading = true;
+        snapshot_start(snapshot, STEP_READ);
+        return;
+    }
+    if (restore_find_chunk(snapshot, CHUNK_PENDING) != NULL) {
+        return;
+    }
+    if (snapshot_stopping(snapshot)) {
+        snapshot_reply_error(snapshot, "the server is shutting down");
+    } else if (failed != NULL) {
+        /* The chunk is sent again alone, which retries it or reports why it is refused. */
+        restore_swap_chunk(snapshot, failed, CHUNK_FREE);
+        restore_propose(snapshot, COMMAND_RESTORE_ADD);
+    } else if (snapshot->rc == SNAPSHOT_ENOTFOUND) {
+        buffer_clear(&snapshot->records);
+        restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
+        restore_propose(snapshot, COMMAND_RESTORE_FINISH);
+    } else {
+        restore_fail(snapshot, snapshot->err.text);
+    }
+}
+
+static void restore_on_chunk(void *context, enum replica_error error,
+                             const struct command_result *result)
+{
+    struct restore_chunk *chunk = context;
+    const bool accepted = error == REPLICA_OK && result->status != COMMAND_REFUSED;
+
+    chunk->state = accepted ? CHUNK_FREE : CHUNK_FAILED;
+    restore_advance(chunk->snapshot);
+}
+
+/* Proposes the records that have just been read. */
+static void restore_send_chunk(struct snapshot_request *snapshot)
+{
+    struct restore_chunk *chunk = restore_find_chunk(snapshot, CHUNK_FREE);
+
+    assert(chunk != NULL);
+    restore_swap_chunk(snapshot, chunk, CHUNK_PENDING);
+    buffer_clear(&snapshot->command);
+    command_encode_restore(&snapshot->command, COMMAND_RESTORE_ADD, &snapshot->id,
+                           buffer_slice(&chunk->records), NULL);
+    if (snapshot->command.failed) {
+        chunk->state = CHUNK_FAILED;
+        return;
+    }
+    replica_propose(snapshot->v1->replica, buffer_slice(&snapshot->command), restore_on_chunk,
+                    chunk);
+}
+
 static void restore_on_proposed(void *context, enum replica_error error,
                                 const struct command_result *result)
 {
@@ -342,16 +439,14 @@ static void restore_on_proposed(void *context, enum replica_error error,
     switch (snapshot->proposed) {
     case COMMAND_RESTORE_BEGIN:
     case COMMAND_RESTORE_ADD:
-        if (snapshot_stopping(snapshot)) {
-            snapshot_reply_error(snapshot, "the server is shutting down");
-        } else if (restore_is_overtaken(snapshot)) {
+        if (restore_is_overtaken(snapshot)) {
             restore_fail(snapshot, "another `proconsul migrate` has started since this one");
         } else if (snapshot->proposed == COMMAND_RESTORE_BEGIN && snapshot->keeps_bootstrap) {
             restore_record_put(&snapshot->records, STORE_ACL, ACL_BOOTSTRAP_KEY,
                                slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
             restore_propose(snapshot, COMMAND_RESTORE_ADD);
         } else {
-            snapshot_start(snapshot, STEP_READ);
+            restore_advance(snapshot);
         }
         break;
     case COMMAND_RESTORE_FINISH:
@@ -475,21 +570,18 @@ static void snapshot_work_done(uv_work_t *work, int status)
         snapshot->v1->last_save = NULL;
     }
     replica_store_release(replica);
-    if (snapshot->rc == SNAPSHOT_ENOTFOUND && snapshot->step == STEP_READ) {
-        restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
-        restore_propose(snapshot, COMMAND_RESTORE_FINISH);
-    } else if (snapshot->rc != SNAPSHOT_OK) {
-        if (snapshot->step == STEP_READ) {
-            restore_fail(snapshot, snapshot->err.text);
-        } else {
-            snapshot_reply_error(snapshot, snapshot->err.text);
+    if (snapshot->step == STEP_READ) {
+        if (snapshot->rc == SNAPSHOT_OK && !snapshot_stopping(snapshot)) {
+            restore_send_chunk(snapshot);
         }
+        snapshot->reading = false;
+        restore_advance(snapshot);
+    } else if (snapshot->rc != SNAPSHOT_OK) {
+        snapshot_reply_error(snapshot, snapshot->err.text);
     } else if (snapshot_stopping(snapshot) && snapshot->step != STEP_SAVE) {
         snapshot_reply_error(snapshot, "the server is shutting down");
     } else if (snapshot->step == STEP_SAVE) {
         snapshot_reply_saved(snapshot);
-    } else if (snapshot->step == STEP_READ) {
-        restore_propose(snapshot, COMMAND_RESTORE_ADD);
     } else if (!restore_check_acls(snapshot)) {
         snapshot_reply_error(snapshot, snapshot->err.text);
     } else if (!restore_fits(snapshot)) {

@@ -12,6 +12,7 @@ import threading
 import pytest
 
 from cluster import Cluster, wait_for
+from storage import slow_syncs
 
 pytestmark = pytest.mark.default
 
@@ -169,3 +170,44 @@ def test_archives_of_the_previous_format_can_be_restored():
         assert server.put("k/a", b"2") is True
         assert server.request("PUT", "/v1/snapshot", with_version(data, 1))[0] == 200
         assert keys_of(server) == {"k/a": b"1"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("fault", ["leader-dies", "server-stops", "other-restore"])
+def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
+    with Cluster(size=3) as cluster:
+        leader = cluster.wait_leader()
+        cluster.wait_members()
+        follower, other = (one for one in cluster.servers if one is not leader)
+        empty = leader.request("GET", "/v1/snapshot", timeout=60)[2]
+        for number in range(60):
+            leader.store("k/%d" % number, bytes([number]) * 500_000)
+        saved, data = keys_of(leader), leader.request("GET", "/v1/snapshot", timeout=60)[2]
+        leader.request("DELETE", "/v1/kv/k/?recurse", timeout=60)
+
+        def last_index():
+            return int(leader.get_json("/v1/agent/self")["Stats"]["raft"]["last_log_index"])
+
+        with slow_syncs(follower.process.pid, 0.2), slow_syncs(other.process.pid, 0.2):
+            before = last_index()
+            restoring, restored = background(
+                lambda: follower.request("PUT", "/v1/snapshot", data, timeout=90)
+            )
+            wait_for("the first chunks", lambda: last_index() > before + 4, 60)
+            if fault == "leader-dies":
+                leader.kill()
+            elif fault == "server-stops":
+                follower.process.terminate()
+            else:
+                assert other.request("PUT", "/v1/snapshot", empty, timeout=90)[0] == 200
+        restoring.join(100)
+        status, _, body = restored[0]
+        if fault == "leader-dies":
+            assert status == 200 and keys_of(other) == saved
+            return
+        assert status == 500 and keys_of(other) == {}
+        if fault == "server-stops":
+            assert b"shutting down" in body and follower.process.wait(60) == 1
+            follower.kill()
+        else:
+            assert b"another restore has started" in body

@@ -243,6 +243,16 @@ static unsigned servers_in_reach(const struct node *node, enum traffic traffic)
     return set & healthy;
 }
 
+static bool is_cut_off(const struct node *node)
+{
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
+        if (net_passes(node->host, server->host, TRAFFIC_SERVER)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 /* Updates whether the node is in contact with a healthy majority of the servers. A client agent is
  * in contact as soon as all its server connections work and lead to healthy servers. A server needs
  * only to know a healthy server, however far it is behind. */
@@ -275,12 +285,7 @@ static void find_contact(const struct node *node)
         trace("%s is %s contact", node->host->name, contact ? "in" : "out of");
     }
     (void)check_lasting(contact, &view->contact_since);
-    bool cut_off = runs;
-
-    for (const struct node *server = site.nodes; server < site.clients; server++) {
-        cut_off &= !net_passes(node->host, server->host, TRAFFIC_SERVER);
-    }
-    (void)check_lasting(cut_off, &view->cut_off_since);
+    (void)check_lasting(runs && is_cut_off(node), &view->cut_off_since);
     const unsigned self = node->server ? node_bit(node) : 0;
 
     view->started_in_reach &= (reachable | self) == (1U << site.server_count) - 1;
@@ -372,8 +377,8 @@ static void read_node(struct store_txn *txn, const struct node *node)
     const bool returns =
         serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !restoring();
 
-    if (returns && view->cut_off_since != 0 && now - view->cut_off_since > CONTACT_TIME_MAX &&
-        check_exceeds(CHECK_RETURN, 1)) {
+    if (returns && is_cut_off(node) && view->cut_off_since != 0 &&
+        now - view->cut_off_since > CONTACT_TIME_MAX && check_exceeds(CHECK_RETURN, 1)) {
         fail("return: %s is passing again, although its agent cannot have synced",
              node->host->name);
     }
@@ -551,6 +556,37 @@ static void query_node(const struct node *node)
     }
 }
 
+/* Like check_lasting, but counts only up to the latest query. A response says nothing about the
+ * time after it. */
+static uint64_t response_lasting(bool condition, uint64_t *since)
+{
+    const uint64_t lasting = check_lasting(condition, since);
+    const uint64_t age = (now - 1) % QUERY_INTERVAL;
+
+    return lasting > age ? lasting - age : 0;
+}
+
+/* Returns true if a follower has applied an entry before the leader, from whose store `holder`
+ * comes. That entry may have released the lock. */
+static bool leader_is_overtaken(void)
+{
+    struct replica_stats own, other;
+
+    if (leader == NULL || !server_works(leader)) {
+        return false;
+    }
+    replica_stats(leader->replica, &own);
+    for (const struct node *node = site.nodes; node < site.clients; node++) {
+        if (server_works(node)) {
+            replica_stats(node->replica, &other);
+            if (other.applied_index > own.applied_index) {
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
 static void check_response(const struct node *node, enum name name)
 {
     struct view *view = view_of(node);
@@ -570,12 +606,12 @@ static void check_response(const struct node *node, enum name name)
         view->stuck_since[name] = 0;
     }
     if (check_exceeds(CHECK_MOVE,
-                      check_lasting(wrong && view->free_since != 0, &view->stuck_since[name]))) {
+                      response_lasting(wrong && view->free_since != 0, &view->stuck_since[name]))) {
         fail("move: %s answers %s with %s, although it can reach a healthy server",
              node->host->name, names[name], response_text(response, text));
     }
-    if (check_exceeds(CHECK_DNS,
-                      check_lasting(wrong && view->contact_since != 0, &view->wrong_since[name]))) {
+    if (check_exceeds(CHECK_DNS, response_lasting(wrong && view->contact_since != 0,
+                                                  &view->wrong_since[name]))) {
         fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
              response_text(response, text), response_text(catalog_responses[name], other));
     }
@@ -597,7 +633,7 @@ static void check_response(const struct node *node, enum name name)
     if (name == NAME_MASTER && site.rule && site.restored_at != NEVER && holder != NULL &&
         response != RESPONSE_FAILURE && (response & ~(node_bit(holder) | untied_members())) != 0 &&
         view->contact_since != 0 && now - view->contact_since > CONVERGENCE &&
-        check_exceeds(CHECK_GUARANTEE, now - holder_since)) {
+        !leader_is_overtaken() && check_exceeds(CHECK_GUARANTEE, now - holder_since)) {
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
              response_text(response, text), holder->host->name);
     }

@@ -418,8 +418,6 @@ static void stream_on_shutdown(uv_shutdown_t *request, int status)
 int stream_shutdown(struct stream *stream)
 {
     struct buffer cipher = {0};
-    uv_shutdown_t *request;
-    int rc;
 
     if (!stream->open) {
         return 0;
@@ -439,6 +437,14 @@ int stream_shutdown(struct stream *stream)
          * fails too. */
         (void)stream_put(stream, &cipher);
     }
+    return stream_shutdown_socket(stream);
+}
+
+int stream_shutdown_socket(struct stream *stream)
+{
+    uv_shutdown_t *request;
+    int rc;
+
     if (stream_queue_bytes(stream) == 0) {
         return shutdown(stream_descriptor(stream), SHUT_WR) == 0 ? 0 : -errno;
     }

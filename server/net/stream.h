@@ -228,6 +228,8 @@ size_t stream_queue_bytes(const struct stream *stream);
 /* Closes the write side after the queued data has been sent. Reading continues. Returns 0 or an
  * error. */
 int stream_shutdown(struct stream *stream);
+/* Like stream_shutdown, but sends no TLS alert. `stream` must be an open socket. */
+int stream_shutdown_socket(struct stream *stream);
 
 /* Closes the stream immediately and discards queued data. on_close is called later from the event
  * loop. If the stream is not open, this does nothing and causes no on_close. */

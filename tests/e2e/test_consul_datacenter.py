@@ -8,8 +8,12 @@ import concurrent.futures
 import contextlib
 import json
 import os
+import select
+import socket
+import socketserver
 import subprocess
 import sys
+import threading
 
 import dns.message
 import dns.query
@@ -188,6 +192,36 @@ def test_a_snapshot_is_saved_and_restored(pair):
     assert here.request("PUT", "/v1/snapshot?dc=dc2", archive[:-99])[0] == 500
     assert here.request("PUT", "/v1/snapshot?dc=dc2", archive)[0] == 200
     assert there.request("GET", "/v1/kv/big0?raw")[2] == values["big0"]
+
+
+class Follower(socketserver.BaseRequestHandler):
+    """Passes a connection on to `server.leader`. It reads a snapshot request to its end first."""
+
+    def handle(self):
+        with socket.create_connection(self.server.leader) as leader, contextlib.suppress(OSError):
+            peers = {self.request: leader, leader: self.request}
+            if self.request.recv(1, socket.MSG_PEEK) == b"\5":  # the protocol byte of snapshots
+                leader.sendall(self.request.makefile("rb").read())
+                del peers[self.request]
+            while True:
+                source = select.select(peers, [], [])[0][0]
+                if not (data := source.recv(65536)):
+                    return
+                peers[source].sendall(data)
+
+
+def test_a_snapshot_is_saved_through_a_follower():
+    with Federation(join=False, links=False) as sites:
+        here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
+        address = sites["dc2"].network + "200"
+        with socketserver.ThreadingTCPServer((address, 8300), Follower) as proxy:
+            proxy.daemon_threads, proxy.leader = True, (there.address, 8300)
+            threading.Thread(target=proxy.serve_forever, daemon=True).start()
+            try:
+                with consul_member(here, address, "dc2"):
+                    assert here.request("GET", "/v1/snapshot?dc=dc2", timeout=30)[0] == 200
+            finally:
+                proxy.shutdown()
 
 
 def test_the_calls_of_a_consul_agent_are_passed_on(pair):

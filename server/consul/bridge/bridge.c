@@ -218,12 +218,11 @@ static void bridge_send(struct bridge *bridge)
         if (rc != 0) {
             bridge_break(bridge, snapshot ? UV_ECONNRESET : rc);
         }
-    } else if (snapshot && call->phase == BRIDGE_CALLED && !bridge->shut &&
-               slice_starts_with(buffer_slice(&call->path), SLICE_LITERAL("PUT "))) {
-        /* Consul reads an uploaded snapshot up to the end of the connection. For a download, it
-         * would leave the TLS alert unread, and could therefore reset the connection. */
+    } else if (snapshot && call->phase == BRIDGE_CALLED && !bridge->shut) {
+        /* In Consul's protocol, closing the write side ends the request. Consul might leave a TLS
+         * alert unread, and could therefore reset the connection. */
         bridge->shut = true;
-        (void)stream_shutdown(bridge->socket); /* A failure ends in the timeout. */
+        (void)stream_shutdown_socket(bridge->socket); /* A failure ends in the timeout. */
     }
 }
 

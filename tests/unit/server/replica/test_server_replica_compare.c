@@ -31,6 +31,11 @@ static void damage(struct cluster *cluster, int which, const char *key)
     assert_int_equal(store_write_commit(&txn), 0);
 }
 
+static bool target_has_state(struct cluster *cluster)
+{
+    return replica_has_state(target_of(cluster));
+}
+
 static struct cluster *comparing_cluster(void)
 {
     struct cluster *cluster =
@@ -38,6 +43,9 @@ static struct cluster *comparing_cluster(void)
 
     cluster_fill(cluster);
     for (int i = 0; i < 3; i++) {
+        /* A new server lacks a state for a moment, which would look like a detected difference. */
+        cluster->target = i;
+        cluster_wait(cluster, target_has_state);
         cluster->servers[i].replica->options.limits.check_interval_ms = CHECK_MS;
     }
     return cluster;

@@ -129,7 +129,7 @@ def test_a_leader_whose_disk_hangs_hands_over_only_before_writes_would_stop(shim
         )
 
 
-def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
+def test_consul_agents_are_refused_only_by_a_server_that_has_fallen_behind(shim):
     """A Consul agent changes servers only after an error. A stale blocking query gave it none, so
     its DNS stayed with a server that applied nothing. A server with a stalled disk stops applying
     entries once the leader's window of unacknowledged messages is full."""
@@ -140,9 +140,9 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
         stuck, other = others_of(cluster, leader)
         stuck.store("k", "1")
 
-        def refusal():
+        def refusal(server=stuck):
             try:
-                Caller(stuck)("KVS.Get", Key="k", AllowStale=True)
+                Caller(server)("KVS.Get", Key="k", AllowStale=True)
                 return None
             except Refused as error:
                 return str(error)
@@ -156,11 +156,17 @@ def test_consul_agents_are_refused_only_while_another_server_can_serve(shim):
         assert waiting.reply()["Entries"][0]["Value"] == "1"
         assert refusal() == "No cluster leader"
 
-        other.kill()
+        def relays(server):
+            return server.log().rfind("so it relays") > server.log().rfind("its own data again")
+
+        wait_for("only one server to relay", lambda: relays(stuck) and not relays(other), 60)
+        warnings = other.log().count("cannot serve requests")
         leader.kill()
-        wait_for("stale reads while no server is fit", lambda: refusal() is None, 60)
+        wait_for("no fit server", lambda: other.log().count("cannot serve requests") > warnings, 60)
+        wait_for("stale reads while no server is fit", lambda: refusal(other) is None, 60)
+        assert refusal() == "No cluster leader"  # It would go back to the older value.
         stuck.disk(None)
-        other.start()
+        leader.start()
         wait_for("the recovery message", lambda: "can serve requests again" in stuck.log(), 60)
 
 

@@ -192,6 +192,10 @@ static inline uint64_t replica_extended_ms(const struct replica *replica, uint64
 }
 
 void replica_wake(struct replica *replica);
+/* Records a change of leader. The waiting writes, reads and renewals are notified later, in
+ * replica_end_iteration, because this function may be called in the middle of processing one of
+ * them. */
+void replica_note_leader_changed(struct replica *replica);
 /* Returns a new number with which to match a request to its response. */
 uint64_t replica_next_request(struct replica *replica);
 /* A close callback for libuv that frees the handle. */

@@ -33,7 +33,7 @@ enum {
     /* The servers apply one chunk while they sync the next. */
     SNAPSHOT_CHUNKS_IN_FLIGHT = 3,
     SNAPSHOT_RETRY_MS = 500,
-    /* maximum number of times that a restore retries one failed Raft command */
+    /* maximum number of times that a restore retries without any progress */
     SNAPSHOT_RETRIES_MAX = 60,
     /* The state in an uploaded snapshot may unpack to at most this many times the size of
      * limits.state_max_size. */
@@ -48,11 +48,11 @@ enum snapshot_step {
     STEP_READ, /* read the next chunk of records */
 };
 
-/* A chunk of records that the servers have not accepted yet. */
-struct restore_chunk {
+/* A command of a restore, which is kept until its outcome is known. */
+struct restore_proposal {
     struct snapshot_request *snapshot;
-    enum restore_chunk_state { CHUNK_FREE, CHUNK_PENDING, CHUNK_FAILED } state;
-    struct buffer records;
+    enum proposal_state { PROPOSAL_FREE, PROPOSAL_PENDING, PROPOSAL_FAILED } state;
+    struct buffer command;
 };
 
 /* The state of one save or restore. It holds the HTTP request until the response is sent. */
@@ -93,14 +93,13 @@ struct snapshot_request {
     bool hashes;
     struct restore_sum sent;
     struct uuid id;
-    enum command_restore_step proposed;
+    enum command_restore_step proposed; /* the step of the latest command */
     struct buffer records;
-    struct buffer command;
     bool reading; /* A worker owns `records`, `rc` and the archive. */
-    struct restore_chunk chunks[SNAPSHOT_CHUNKS_IN_FLIGHT];
+    struct restore_proposal proposals[SNAPSHOT_CHUNKS_IN_FLIGHT];
     uv_timer_t *timer;
     unsigned retries;
-    char failure[ERRMSG_BYTES_MAX];
+    char failure[ERRMSG_BYTES_MAX]; /* why the restore has failed, or empty */
 };
 
 static void snapshot_work_done(uv_work_t *work, int status);
@@ -120,9 +119,8 @@ static void snapshot_free(struct snapshot_request *snapshot)
     http_close_file(snapshot->v1->loop, snapshot->fd);
     buffer_deinit(&snapshot->servers);
     buffer_deinit(&snapshot->records);
-    buffer_deinit(&snapshot->command);
     for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
-        buffer_deinit(&snapshot->chunks[i].records);
+        buffer_deinit(&snapshot->proposals[i].command);
     }
     free(snapshot);
 }
@@ -219,7 +217,6 @@ static void snapshot_on_work(uv_work_t *work)
         http_spool_shut(snapshot->spool);
         break;
     case STEP_READ:
-        buffer_clear(&snapshot->records);
         snapshot->rc = archive_next(snapshot->archive, &snapshot->records, SNAPSHOT_CHUNK_BYTES,
                                     snapshot->hashes ? &snapshot->sent : NULL, &snapshot->err);
         break;
@@ -237,7 +234,7 @@ static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step
 
 /* --- Restoring --- */
 
-static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step);
+static void restore_advance(struct snapshot_request *snapshot);
 
 /* Returns whether this server is shutting down. A restore in progress is then abandoned. After a
  * while, the other servers discard the records that they have received for it. */
@@ -246,29 +243,20 @@ static bool snapshot_stopping(const struct snapshot_request *snapshot)
     return http_is_draining(snapshot->request);
 }
 
-static void restore_on_timer(uv_timer_t *timer)
-{
-    struct snapshot_request *snapshot = timer->data;
-
-    if (snapshot_stopping(snapshot)) {
-        snapshot_reply_error(snapshot, snapshot->failure);
-        return;
-    }
-    restore_propose(snapshot, snapshot->proposed);
-}
-
-/* Fails the restore with the message `text`. Normally it first proposes an abort command, which
- * makes the servers discard the records that they have received for this restore. The live state
- * has not changed. */
+/* Records the first reason why the restore cannot succeed. restore_advance then aborts it. */
 static void restore_fail(struct snapshot_request *snapshot, const char *text)
 {
-    log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "failed to restore the snapshot: %s", text);
-    (void)snprintf(snapshot->failure, sizeof(snapshot->failure), "%s", text);
-    if (snapshot->proposed == COMMAND_RESTORE_ABORT || snapshot_stopping(snapshot)) {
-        snapshot_reply_error(snapshot, snapshot->failure);
+    const char *doubt = "";
+
+    if (snapshot->failure[0] != '\0') {
         return;
     }
-    restore_propose(snapshot, COMMAND_RESTORE_ABORT);
+    if (snapshot->proposed == COMMAND_RESTORE_FINISH && snapshot->retries > 0) {
+        doubt = "; the restore may have been applied, so check the data";
+    }
+    (void)snprintf(snapshot->failure, sizeof(snapshot->failure), "%s%s", text, doubt);
+    log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "failed to restore the snapshot: %s",
+              snapshot->failure);
 }
 
 static void restore_done(struct snapshot_request *snapshot)
@@ -301,33 +289,8 @@ static void restore_done(struct snapshot_request *snapshot)
     snapshot_free(snapshot);
 }
 
-static void restore_retry(struct snapshot_request *snapshot, const char *failure)
-{
-    snapshot->retries++;
-    if (snapshot->proposed == COMMAND_RESTORE_ABORT || snapshot_stopping(snapshot) ||
-        snapshot->retries > SNAPSHOT_RETRIES_MAX) {
-        if (snapshot->proposed != COMMAND_RESTORE_ABORT) {
-            (void)snprintf(snapshot->failure, sizeof(snapshot->failure), "%s", failure);
-        }
-        snapshot_reply_error(snapshot, snapshot->failure);
-        return;
-    }
-    if (snapshot->timer == NULL) {
-        snapshot->timer = calloc(1, sizeof(*snapshot->timer));
-        if (snapshot->timer == NULL) {
-            snapshot_reply_error(snapshot, "out of memory");
-            return;
-        }
-        (void)uv_timer_init(snapshot->v1->loop, snapshot->timer);
-        snapshot->timer->data = snapshot;
-    }
-    (void)snprintf(snapshot->failure, sizeof(snapshot->failure), "%s", failure);
-    (void)uv_timer_start(snapshot->timer, restore_on_timer, SNAPSHOT_RETRY_MS, 0);
-}
-
 /* Returns whether a copy for `proconsul migrate` has been overtaken by another run of that command.
- * One check after the restore has begun is enough, because a later change of the migration record
- * aborts the restore. */
+ * A change of the migration record aborts a restore, but not one that begins later. */
 static bool restore_is_overtaken(const struct snapshot_request *snapshot)
 {
     struct takeover record = {0};
@@ -340,156 +303,166 @@ static bool restore_is_overtaken(const struct snapshot_request *snapshot)
     return record.serial != snapshot->takeover_serial;
 }
 
-static struct restore_chunk *restore_find_chunk(struct snapshot_request *snapshot,
-                                                enum restore_chunk_state state)
+static struct restore_proposal *restore_find(struct snapshot_request *snapshot,
+                                             enum proposal_state state)
 {
     for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
-        if (snapshot->chunks[i].state == state) {
-            return &snapshot->chunks[i];
+        if (snapshot->proposals[i].state == state) {
+            return &snapshot->proposals[i];
         }
     }
     return NULL;
 }
 
-/* Exchanges the chunk's records with snapshot->records, and sets the chunk's state. */
-static void restore_swap_chunk(struct snapshot_request *snapshot, struct restore_chunk *chunk,
-                               enum restore_chunk_state state)
-{
-    const struct buffer records = chunk->records;
-
-    *chunk = (struct restore_chunk){snapshot, state, snapshot->records};
-    snapshot->records = records;
-}
-
-/* Takes the next step after a chunk has been read or answered. Any step but another read waits
- * until no chunk is pending, because it may free the request. */
-static void restore_advance(struct snapshot_request *snapshot)
-{
-    struct restore_chunk *failed = restore_find_chunk(snapshot, CHUNK_FAILED);
-
-    if (snapshot->reading) {
-        return;
-    }
-    if (snapshot->rc == SNAPSHOT_OK && failed == NULL && !snapshot_stopping(snapshot) &&
-        restore_find_chunk(snapshot, CHUNK_FREE) != NULL) {
-        snapshot->reading = true;
-        snapshot_start(snapshot, STEP_READ);
-        return;
-    }
-    if (restore_find_chunk(snapshot, CHUNK_PENDING) != NULL) {
-        return;
-    }
-    if (snapshot_stopping(snapshot)) {
-        snapshot_reply_error(snapshot, "the server is shutting down");
-    } else if (failed != NULL) {
-        /* The chunk is sent again alone, which retries it or reports why it is refused. */
-        restore_swap_chunk(snapshot, failed, CHUNK_FREE);
-        restore_propose(snapshot, COMMAND_RESTORE_ADD);
-    } else if (snapshot->rc == SNAPSHOT_ENOTFOUND) {
-        buffer_clear(&snapshot->records);
-        restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
-        restore_propose(snapshot, COMMAND_RESTORE_FINISH);
-    } else {
-        restore_fail(snapshot, snapshot->err.text);
-    }
-}
-
-static void restore_on_chunk(void *context, enum replica_error error,
-                             const struct command_result *result)
-{
-    struct restore_chunk *chunk = context;
-    const bool accepted = error == REPLICA_OK && result->status != COMMAND_REFUSED;
-
-    chunk->state = accepted ? CHUNK_FREE : CHUNK_FAILED;
-    restore_advance(chunk->snapshot);
-}
-
-/* Proposes the records that have just been read. */
-static void restore_send_chunk(struct snapshot_request *snapshot)
-{
-    struct restore_chunk *chunk = restore_find_chunk(snapshot, CHUNK_FREE);
-
-    assert(chunk != NULL);
-    restore_swap_chunk(snapshot, chunk, CHUNK_PENDING);
-    buffer_clear(&snapshot->command);
-    command_encode_restore(&snapshot->command, COMMAND_RESTORE_ADD, &snapshot->id,
-                           buffer_slice(&chunk->records), NULL);
-    if (snapshot->command.failed) {
-        chunk->state = CHUNK_FAILED;
-        return;
-    }
-    replica_propose(snapshot->v1->replica, buffer_slice(&snapshot->command), restore_on_chunk,
-                    chunk);
-}
-
 static void restore_on_proposed(void *context, enum replica_error error,
                                 const struct command_result *result)
 {
-    struct snapshot_request *snapshot = context;
+    struct restore_proposal *proposal = context;
+    struct snapshot_request *snapshot = proposal->snapshot;
 
-    if (error != REPLICA_OK) {
-        restore_retry(snapshot, replica_strerror(error));
-        return;
-    }
-    snapshot->retries = 0;
-    if (result->status == COMMAND_REFUSED) {
+    proposal->state = PROPOSAL_FREE;
+    if (error != REPLICA_OK && snapshot->retries++ < SNAPSHOT_RETRIES_MAX) {
+        proposal->state = PROPOSAL_FAILED;
+    } else if (error != REPLICA_OK) {
+        restore_fail(snapshot, replica_strerror(error));
+    } else if (result->status == COMMAND_REFUSED) {
         restore_fail(snapshot, result->error.text);
-        return;
-    }
-    switch (snapshot->proposed) {
-    case COMMAND_RESTORE_BEGIN:
-    case COMMAND_RESTORE_ADD:
-        if (restore_is_overtaken(snapshot)) {
-            restore_fail(snapshot, "another `proconsul migrate` has started since this one");
-        } else if (snapshot->proposed == COMMAND_RESTORE_BEGIN && snapshot->keeps_bootstrap) {
-            restore_record_put(&snapshot->records, STORE_ACL, ACL_BOOTSTRAP_KEY,
-                               slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
-            restore_propose(snapshot, COMMAND_RESTORE_ADD);
-        } else {
-            restore_advance(snapshot);
-        }
-        break;
-    case COMMAND_RESTORE_FINISH:
+    } else if (snapshot->proposed == COMMAND_RESTORE_FINISH) {
         restore_done(snapshot);
-        break;
-    case COMMAND_RESTORE_ABORT:
-        snapshot_reply_error(snapshot, snapshot->failure);
-        break;
+        return;
+    } else if (restore_is_overtaken(snapshot)) {
+        restore_fail(snapshot, "another `proconsul migrate` has started since this one");
+    } else {
+        snapshot->retries = 0;
     }
+    restore_advance(snapshot);
 }
 
-static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step)
+/* Proposes a command for the first time, or again. */
+static void restore_send(struct restore_proposal *proposal)
 {
-    const struct slice records = step == COMMAND_RESTORE_ADD || step == COMMAND_RESTORE_FINISH
-                                     ? buffer_slice(&snapshot->records)
-                                     : SLICE_EMPTY;
-    struct restore_sum sum = {archive_record_count(snapshot->archive), snapshot->sent.hash};
+    struct snapshot_request *snapshot = proposal->snapshot;
+    const struct slice command = buffer_slice(&proposal->command);
+    struct journal_entry evidence = {0};
+    const char *obstacle = NULL;
 
-    /* The retries may outlast the moment at which this server learns the cluster's ACL settings. */
-    if (snapshot->unchecked && snapshot->v1->config->acl.enabled) {
-        snapshot_reply_error(snapshot, "ACLs were enabled during the restore, try again");
+    if (snapshot_stopping(snapshot)) {
+        obstacle = "the server is shutting down";
+    } else if (proposal->command.failed) {
+        obstacle = "out of memory";
+    } else if (snapshot->unchecked && snapshot->v1->config->acl.enabled &&
+               snapshot->proposed != COMMAND_RESTORE_ABORT) {
+        /* The retries may outlast the moment at which this server learns the ACL settings. */
+        obstacle = "ACLs were enabled during the restore, try again";
+    }
+    if (obstacle != NULL) {
+        restore_fail(snapshot, obstacle);
+        restore_advance(snapshot);
         return;
     }
+    proposal->state = PROPOSAL_PENDING;
+    if (snapshot->proposed != COMMAND_RESTORE_FINISH) {
+        replica_propose(snapshot->v1->replica, command, restore_on_proposed, proposal);
+        return;
+    }
+    if (!snapshot->request->cancelled) {
+        evidence = http_evidence(snapshot->request);
+    }
+    evidence.kind = JOURNAL_STATE_RESTORED;
+    replica_attest(snapshot->v1->replica, command, &evidence, restore_on_proposed, proposal);
+}
+
+/* Proposes the command for `step`, with snapshot->records as its data. */
+static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step)
+{
+    struct restore_proposal *proposal = restore_find(snapshot, PROPOSAL_FREE);
+    struct restore_sum sum = {archive_record_count(snapshot->archive), snapshot->sent.hash};
+
+    assert(proposal != NULL);
     if (snapshot->keeps_bootstrap) {
         restore_sum_add(&sum, STORE_ACL, ACL_BOOTSTRAP_KEY,
                         slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
     }
     snapshot->proposed = step;
-    buffer_clear(&snapshot->command);
-    command_encode_restore(&snapshot->command, step, &snapshot->id, records,
+    proposal->snapshot = snapshot;
+    buffer_clear(&proposal->command);
+    command_encode_restore(&proposal->command, step, &snapshot->id,
+                           buffer_slice(&snapshot->records),
                            step == COMMAND_RESTORE_FINISH ? &sum : NULL);
-    if (snapshot->command.failed || snapshot->records.failed) {
-        snapshot_reply_error(snapshot, "out of memory");
+    proposal->command.failed |= snapshot->records.failed;
+    restore_send(proposal);
+}
+
+static void restore_on_timer(uv_timer_t *timer)
+{
+    restore_send(timer->data);
+}
+
+static void restore_retry(struct snapshot_request *snapshot, struct restore_proposal *proposal)
+{
+    if (snapshot->timer == NULL) {
+        snapshot->timer = calloc(1, sizeof(*snapshot->timer));
+        if (snapshot->timer == NULL) {
+            snapshot_reply_error(snapshot, "out of memory");
+            return;
+        }
+        (void)uv_timer_init(snapshot->v1->loop, snapshot->timer);
+    }
+    snapshot->timer->data = proposal;
+    (void)uv_timer_start(snapshot->timer, restore_on_timer, SNAPSHOT_RETRY_MS, 0);
+}
+
+/* Takes the next step after a chunk has been read or a command has ended. Any step but another read
+ * waits until no command is pending, because it may free the request. */
+static void restore_advance(struct snapshot_request *snapshot)
+{
+    struct restore_proposal *failed = restore_find(snapshot, PROPOSAL_FAILED);
+    const bool aborts = snapshot->failure[0] != '\0';
+
+    if (snapshot->reading) {
         return;
     }
-    struct journal_entry evidence = {0};
-
-    if (step == COMMAND_RESTORE_FINISH) {
-        evidence = snapshot->request->cancelled ? evidence : http_evidence(snapshot->request);
-        evidence.kind = JOURNAL_STATE_RESTORED;
+    buffer_clear(&snapshot->records);
+    if (snapshot->rc == SNAPSHOT_OK && !aborts && failed == NULL && !snapshot_stopping(snapshot) &&
+        restore_find(snapshot, PROPOSAL_FREE) != NULL) {
+        snapshot->reading = true;
+        snapshot_start(snapshot, STEP_READ);
+        return;
     }
-    replica_attest(snapshot->v1->replica, buffer_slice(&snapshot->command), &evidence,
-                   restore_on_proposed, snapshot);
+    if (restore_find(snapshot, PROPOSAL_PENDING) != NULL) {
+        return;
+    }
+    if (snapshot->proposed == COMMAND_RESTORE_ABORT) {
+        snapshot_reply_error(snapshot, snapshot->failure);
+    } else if (snapshot_stopping(snapshot)) {
+        restore_fail(snapshot, "the server is shutting down");
+        snapshot_reply_error(snapshot, snapshot->failure);
+    } else if (aborts) {
+        /* The abort needs a slot, and no failed command will be sent again. */
+        snapshot->proposals[0].state = PROPOSAL_FREE;
+        restore_propose(snapshot, COMMAND_RESTORE_ABORT);
+    } else if (failed != NULL) {
+        restore_retry(snapshot, failed);
+    } else {
+        restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
+        restore_propose(snapshot, COMMAND_RESTORE_FINISH);
+    }
+}
+
+static void restore_on_read(struct snapshot_request *snapshot)
+{
+    if (snapshot->rc == SNAPSHOT_OK) {
+        restore_propose(snapshot, COMMAND_RESTORE_ADD);
+    } else if (snapshot->rc != SNAPSHOT_ENOTFOUND) {
+        restore_fail(snapshot, snapshot->err.text);
+    } else if (snapshot->keeps_bootstrap) {
+        restore_record_put(&snapshot->records, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                           slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
+        restore_propose(snapshot, COMMAND_RESTORE_ADD);
+    }
+    /* Until here, a failure in restore_send could not free the request. */
+    snapshot->reading = false;
+    restore_advance(snapshot);
 }
 
 /* Returns false if the disk has no space for the new state in the log and in a snapshot. The state
@@ -571,11 +544,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
     }
     replica_store_release(replica);
     if (snapshot->step == STEP_READ) {
-        if (snapshot->rc == SNAPSHOT_OK && !snapshot_stopping(snapshot)) {
-            restore_send_chunk(snapshot);
-        }
-        snapshot->reading = false;
-        restore_advance(snapshot);
+        restore_on_read(snapshot);
     } else if (snapshot->rc != SNAPSHOT_OK) {
         snapshot_reply_error(snapshot, snapshot->err.text);
     } else if (snapshot_stopping(snapshot) && snapshot->step != STEP_SAVE) {

@@ -350,6 +350,7 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
     *savepoint = (struct store_savepoint){
         .mdb_parent = txn->mdb_txn,
         .growth_bytes = txn->growth_bytes,
+        .staged_growth_bytes = txn->staged_growth_bytes,
         .used_bytes = txn->used_bytes,
         .topics_noted = txn->topics_noted,
         .changes_bytes = txn->changes.size,
@@ -384,6 +385,7 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     txn->used_bytes = savepoint->used_bytes;
     txn->topics_noted = savepoint->topics_noted;
     txn->growth_bytes = savepoint->growth_bytes;
+    txn->staged_growth_bytes = savepoint->staged_growth_bytes;
     txn->changes.size = savepoint->changes_bytes;
     txn->note_last_offset = savepoint->note_last_offset;
 }

@@ -176,7 +176,8 @@ struct store_txn {
     struct store_work work; /* What this write transaction has done, even if it was rolled back. */
     /* If the caller sets this field, operations fail once `work` exceeds either of its members. */
     struct store_work work_max;
-    int64_t growth_bytes; /* The change of store_size_get since the transaction began. */
+    int64_t growth_bytes;        /* The change of store_size_get since the transaction began. */
+    int64_t staged_growth_bytes; /* The same for store_staged_size_get. */
     /* The remaining fields are private to the store. */
     int failure;         /* The first error that broke the transaction, or 0. */
     uint64_t used_bytes; /* Upper estimate of the store's size, for checking the limit. */
@@ -241,6 +242,7 @@ void store_write_abort(struct store_txn *txn);
 struct store_savepoint {
     void *mdb_parent;
     int64_t growth_bytes;
+    int64_t staged_growth_bytes;
     uint64_t used_bytes;
     uint64_t topics_noted;
     size_t changes_bytes;
@@ -275,8 +277,8 @@ int store_put_parts(struct store_txn *txn, enum store_table table, struct slice 
 int store_delete(struct store_txn *txn, enum store_table table, struct slice key);
 /* Gets the number of records in a table without scanning it. Returns 0 or a store error. */
 int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *count);
-/* Removes all records from a table other than STORE_META. No blocking query is woken. This is fast,
- * except that records with long keys are deleted one by one. Returns 0 or a store error. */
+/* Removes all records from a table other than STORE_META. No blocking query is woken. This takes
+ * one scan, which STORE_STAGED usually does not need. Returns 0 or a store error. */
 int store_table_clear(struct store_txn *txn, enum store_table table);
 
 /* What each record adds to the logical size, besides its key and value. */
@@ -285,6 +287,8 @@ enum { STORE_RECORD_OVERHEAD_BYTES = 32 };
  * outside STORE_META and STORE_JOURNAL, which has a limit of its own. Equal states have equal sizes
  * on every server. Returns 0 or a store error. */
 int store_size_get(struct store_txn *txn, uint64_t *bytes);
+/* Gets the part of that size that is in STORE_STAGED. Returns 0 or a store error. */
+int store_staged_size_get(struct store_txn *txn, uint64_t *bytes);
 
 /* An iterator over the records whose key starts with `prefix`, in byte order. Any write to the
  * table invalidates the scan. To modify records, collect them first, or restart with

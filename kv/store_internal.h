@@ -131,7 +131,7 @@ static inline int store_work_add(struct store_txn *txn, size_t bytes)
     }
     return STORE_EWORK;
 }
-/* Adds txn->growth_bytes to the stored logical size, before a commit. An error breaks `txn`. */
+/* Adds the transaction's growth to the logical sizes, before a commit. An error breaks `txn`. */
 void store_size_save(struct store_txn *txn);
 /* Writes txn->last_index to its table if necessary, and forgets it. It must precede a commit, a
  * savepoint, and any scan or other change of STORE_INDEX. An error breaks `txn`. */

@@ -156,7 +156,8 @@ static int store_level_get(struct store_txn *txn, const struct store_level *leve
     return STORE_OK;
 }
 
-/* Stores a record whose value is `head` followed by `tail`. */
+/* Stores a record whose value is `head` followed by `tail`. `flags` may be MDB_APPEND, if the key
+ * is likely to sort after all others. */
 static int store_level_put_parts(struct store_txn *txn, const struct store_level *level,
                                  struct slice chunk, struct slice head, struct slice tail,
                                  unsigned flags)
@@ -168,6 +169,9 @@ static int store_level_put_parts(struct store_txn *txn, const struct store_level
     int rc = store_cached_cursor(txn, level, &cursor);
 
     rc = rc != 0 ? rc : mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
+    if (rc == MDB_KEYEXIST) {
+        rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, MDB_RESERVE);
+    }
     if (rc == 0 && head.size > 0) {
         memcpy(mdb_value.mv_data, head.data, head.size);
     }
@@ -297,7 +301,7 @@ static int store_number_get(struct store_txn *txn, enum store_table table, struc
     return rc != 0 ? rc : store_number_decode(value, number);
 }
 
-/* --- writing long keys --- */
+/* --- counters in STORE_META --- */
 
 static int store_meta_number_set(struct store_txn *txn, struct slice name, uint64_t number)
 {
@@ -307,6 +311,32 @@ static int store_meta_number_set(struct store_txn *txn, struct slice name, uint6
     store_number_encode(number, value);
     return store_level_put(txn, &meta, name, slice_from(value, sizeof(value)));
 }
+
+/* Gets the value that a counter has after a change that is not saved yet. */
+static int store_counter_get(struct store_txn *txn, struct slice name, int64_t change,
+                             uint64_t *value)
+{
+    const int rc = store_number_get(txn, STORE_META, name, value);
+
+    if (rc == STORE_OK) {
+        *value += (uint64_t)change;
+    }
+    return rc;
+}
+
+static int store_counter_add(struct store_txn *txn, struct slice name, int64_t change)
+{
+    uint64_t value;
+
+    if (change == 0) {
+        return STORE_OK;
+    }
+    const int rc = store_counter_get(txn, name, change, &value);
+
+    return rc != STORE_OK ? rc : store_meta_number_set(txn, name, value);
+}
+
+/* --- writing long keys --- */
 
 /* Returns the STORE_META key of a table's "surplus" counter, which is added to LMDB's record count
  * to get the true number of keys. The two differ because long keys are stored in directories
@@ -323,14 +353,8 @@ static struct slice store_surplus_name(enum store_table table, char out[2])
 static int store_surplus_add(struct store_txn *txn, enum store_table table, int64_t change)
 {
     char text[2];
-    const struct slice name = store_surplus_name(table, text);
-    uint64_t surplus;
 
-    if (change == 0) {
-        return STORE_OK;
-    }
-    const int rc = store_number_get(txn, STORE_META, name, &surplus);
-    return rc != 0 ? rc : store_meta_number_set(txn, name, surplus + (uint64_t)change);
+    return store_counter_add(txn, store_surplus_name(table, text), change);
 }
 
 /* Creates a directory, which groups the long keys that share the chunk `chunk`. It allocates a new
@@ -469,6 +493,7 @@ static int store_delete_long(struct store_txn *txn, enum store_table table, stru
 /* --- the logical size --- */
 
 #define STORE_SIZE_NAME SLICE_LITERAL("size")
+#define STORE_STAGED_SIZE_NAME SLICE_LITERAL("staged-size")
 
 /* Returns what a record adds to the logical size. The state machine depends on this formula, so it
  * must not change without a new feature level. */
@@ -480,26 +505,32 @@ static int64_t store_record_size(enum store_table table, struct slice key, size_
     return (int64_t)(key.size + value_bytes + STORE_RECORD_OVERHEAD_BYTES);
 }
 
+static void store_size_add(struct store_txn *txn, enum store_table table, int64_t bytes)
+{
+    txn->growth_bytes += bytes;
+    if (table == STORE_STAGED) {
+        txn->staged_growth_bytes += bytes;
+    }
+}
+
 int store_size_get(struct store_txn *txn, uint64_t *bytes)
 {
-    const int rc = store_number_get(txn, STORE_META, STORE_SIZE_NAME, bytes);
+    return store_counter_get(txn, STORE_SIZE_NAME, txn->growth_bytes, bytes);
+}
 
-    if (rc == STORE_OK) {
-        *bytes += (uint64_t)txn->growth_bytes;
-    }
-    return rc;
+int store_staged_size_get(struct store_txn *txn, uint64_t *bytes)
+{
+    return store_counter_get(txn, STORE_STAGED_SIZE_NAME, txn->staged_growth_bytes, bytes);
 }
 
 void store_size_save(struct store_txn *txn)
 {
-    uint64_t bytes;
-
-    if (txn->growth_bytes == 0 || txn->failure != 0) {
-        return;
+    if (txn->failure == 0) {
+        txn->failure = store_counter_add(txn, STORE_SIZE_NAME, txn->growth_bytes);
     }
-    const int rc = store_size_get(txn, &bytes);
-
-    txn->failure = rc != STORE_OK ? rc : store_meta_number_set(txn, STORE_SIZE_NAME, bytes);
+    if (txn->failure == 0) {
+        txn->failure = store_counter_add(txn, STORE_STAGED_SIZE_NAME, txn->staged_growth_bytes);
+    }
 }
 
 /* Subtracts the record that is about to be replaced or deleted from the logical size. Returns
@@ -517,7 +548,7 @@ static int store_size_release(struct store_txn *txn, enum store_table table, str
         rc = store_find(txn, table, key, &previous);
     }
     if (rc == STORE_OK) {
-        txn->growth_bytes -= store_record_size(table, key, previous.size);
+        store_size_add(txn, table, -store_record_size(table, key, previous.size));
     }
     return rc;
 }
@@ -606,12 +637,15 @@ int store_put_parts(struct store_txn *txn, enum store_table table, struct slice 
         }
         return rc;
     }
-    txn->growth_bytes += store_record_size(table, key, value_bytes);
+    store_size_add(txn, table, store_record_size(table, key, value_bytes));
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, head, tail);
     }
     const struct store_level level = store_level_table(txn->store, table);
-    return store_level_put_parts(txn, &level, key, head, tail, 0);
+    /* A restore stages most records in key order, and appending fills the pages completely. */
+    const unsigned flags = table == STORE_STAGED ? MDB_APPEND : 0;
+
+    return store_level_put_parts(txn, &level, key, head, tail, flags);
 }
 
 int store_append(struct store_txn *txn, enum store_table table, struct slice key,
@@ -619,13 +653,10 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
 {
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
-    txn->growth_bytes += store_record_size(table, key, value.size);
+    store_size_add(txn, table, store_record_size(table, key, value.size));
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, value, SLICE_EMPTY);
     }
-    /* MDB_APPEND requires that this key sorts after all records in the table. That holds even if
-     * long keys were added before, because each is represented in the table by its first chunk,
-     * which sorts no later than the long key itself. */
     const struct store_level level = store_level_table(txn->store, table);
     return store_level_put_parts(txn, &level, key, value, SLICE_EMPTY, MDB_APPEND);
 }
@@ -684,7 +715,9 @@ static int store_table_clear_long(struct store_txn *txn, enum store_table table)
         }
         while (!found && (rc = store_scan_next(&scan, &found_key, &value)) == STORE_OK) {
             found = found_key.size >= STORE_KEY_INLINE_BYTES;
-            txn->growth_bytes -= found ? 0 : store_record_size(table, found_key, value.size);
+            if (!found) {
+                store_size_add(txn, table, -store_record_size(table, found_key, value.size));
+            }
         }
         buffer_clear(&key);
         buffer_append_slice(&key, found ? found_key : SLICE_EMPTY);
@@ -697,12 +730,33 @@ static int store_table_clear_long(struct store_txn *txn, enum store_table table)
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
+/* Does what must precede the drop of a table. Reads wait while a restore drops its records, so that
+ * case avoids the scan if the store has no long keys. */
+static int store_table_release(struct store_txn *txn, enum store_table table)
+{
+    MDB_stat directories;
+    uint64_t bytes;
+
+    if (table != STORE_STAGED ||
+        mdb_stat(txn->mdb_txn, txn->store->dbis[STORE_DIRECTORIES], &directories) != 0 ||
+        directories.ms_entries > 0) {
+        return store_table_clear_long(txn, table);
+    }
+    const int rc = store_staged_size_get(txn, &bytes);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    store_size_add(txn, table, -(int64_t)bytes);
+    return store_work_add(txn, bytes); /* A large drop does not belong on the event loop. */
+}
+
 int store_table_clear(struct store_txn *txn, enum store_table table)
 {
     assert(txn->write);
     assert(table > STORE_META && table < STORE_TABLE_COUNT);
     store_table_changes(txn, table);
-    const int rc = store_table_clear_long(txn, table);
+    const int rc = store_table_release(txn, table);
 
     store_cached_cursor_close(txn, table);
     if (rc != STORE_OK) {

@@ -543,8 +543,10 @@ int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max,
             struct errmsg reported;
 
             (void)archive_repair(archive, table, &value, &reported);
-            restore_record_put(out, table, key, value);
-            if (sum != NULL) {
+            if (sum == NULL) {
+                restore_record_put_compact(out, table, key, value);
+            } else {
+                restore_record_put(out, table, key, value);
                 restore_sum_add(sum, table, key, value);
             }
             out->failed |= archive->repaired.failed;

@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/kv.h"
 #include "kv/util/hash.h"
 #include "server/patroni/rules/claim.h"
 #include "server/patroni/rules/primary_write.h"
@@ -50,51 +51,85 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
     return valid;
 }
 
-/* Splits a key of STORE_STAGED, where a restore collects its records, into the record's table (the
- * first byte) and the record's own key. */
-static bool staged_key_split(struct slice staged, enum store_table *table, struct slice *key)
+void restore_record_put_compact(struct buffer *out, enum store_table table, struct slice key,
+                                struct slice value)
 {
-    if (staged.size < 1) {
+    struct kv_entry entry;
+
+    if (table != STORE_KV || kv_entry_decode(key, value, &entry) != STORE_OK || entry.flags != 0 ||
+        entry.lock_index != 0 || !uuid_is_zero(&entry.session)) {
+        restore_record_put(out, table, key, value);
+        return;
+    }
+    buffer_put_string(out, SLICE_EMPTY);
+    buffer_put_u64(out, entry.create_index);
+    buffer_put_u64(out, entry.modify_index);
+    restore_record_put(out, table, key, entry.value);
+}
+
+/* A record of a chunk. The slices borrow from the chunk. */
+struct chunk_record {
+    const struct restore_table *rules;
+    struct slice staged_key; /* The key in STORE_STAGED: the table in one byte, and then `key`. */
+    struct slice key, value;
+    bool compact; /* `value` is only the value of a KV entry, which has the following indexes. */
+    uint64_t create_index, modify_index;
+};
+
+/* Reads the next record. Returns false at the end, or if the record cannot be decoded. */
+static bool chunk_next(struct reader *chunk, struct chunk_record *out)
+{
+    *out = (struct chunk_record){.staged_key = reader_string(chunk)};
+    if (out->staged_key.size == 0) {
+        out->compact = true;
+        out->create_index = reader_u64(chunk);
+        out->modify_index = reader_u64(chunk);
+        out->staged_key = reader_string(chunk);
+    }
+    out->value = reader_string(chunk);
+    if (chunk->failed || out->staged_key.size == 0) {
         return false;
     }
-    *table = (enum store_table)(unsigned char)staged.data[0];
-    *key = slice_from(staged.data + 1, staged.size - 1);
-    return restore_takes(*table);
+    out->rules = restore_table_find((enum store_table)(unsigned char)out->staged_key.data[0]);
+    out->key = slice_from(out->staged_key.data + 1, out->staged_key.size - 1);
+    return out->rules != NULL;
 }
 
 bool restore_records_valid(struct slice records)
 {
-    struct reader reader = reader_from(records);
+    struct reader chunk = reader_from(records);
+    struct chunk_record record;
+    bool valid = true;
 
-    while (!reader_done(&reader)) {
-        const struct slice staged = reader_string(&reader);
-        const struct slice value = reader_string(&reader);
-        enum store_table table;
-        struct slice key;
-
-        if (reader.failed || !staged_key_split(staged, &table, &key) ||
-            !restore_record_valid(table, key, value)) {
+    while (valid && !reader_done(&chunk)) {
+        if (!chunk_next(&chunk, &record)) {
             return false;
         }
+        if (record.compact) {
+            valid = record.rules->table == STORE_KV &&
+                    restore_entry_valid(record.key, record.create_index, record.modify_index);
+        } else {
+            valid = record.rules->valid(record.key, record.value);
+        }
     }
-    return true;
+    return valid;
 }
 
 enum feature_level restore_records_level(struct slice records)
 {
-    struct reader reader = reader_from(records);
+    struct reader chunk = reader_from(records);
+    struct chunk_record record;
     enum feature_level level = FEATURE_LEVEL_0_4;
-    enum store_table table;
-    struct slice key;
 
-    while (staged_key_split(reader_string(&reader), &table, &key)) {
-        const struct restore_table *rules = restore_table_find(table);
-        const struct slice value = reader_string(&reader);
+    while (chunk_next(&chunk, &record)) {
+        const struct restore_table *rules = record.rules;
 
-        if (rules->schema != NULL) {
-            level = feature_level_higher(level, catalog_encoded_level(rules->schema, value));
+        if (record.compact) {
+            level = feature_level_higher(level, FEATURE_LEVEL_0_6);
+        } else if (rules->schema != NULL) {
+            level = feature_level_higher(level, catalog_encoded_level(rules->schema, record.value));
         } else if (rules->level_of != NULL) {
-            level = feature_level_higher(level, rules->level_of(value));
+            level = feature_level_higher(level, rules->level_of(record.value));
         }
     }
     return level;
@@ -124,7 +159,6 @@ struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
     bool done;
-    uint64_t bytes; /* See restore_staged_bytes. It is stored only if it is not 0. */
 };
 
 static int head_get(struct store_txn *txn, struct restore_head *out)
@@ -141,7 +175,6 @@ static int head_get(struct store_txn *txn, struct restore_head *out)
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
     out->done = reader_u8(&reader) != 0;
-    out->bytes = reader_done(&reader) ? 0 : reader_u64(&reader);
     if (!reader_done(&reader)) {
         return STORE_ECORRUPT;
     }
@@ -157,9 +190,6 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_put_u64(&record, head->stamp.term);
     buffer_put_u64(&record, head->stamp.now_ms);
     buffer_put_u8(&record, head->done ? 1 : 0);
-    if (head->bytes > 0) {
-        buffer_put_u64(&record, head->bytes);
-    }
     const int rc = record.failed ? STORE_ENOMEM
                                  : store_put(txn, STORE_STAGED, SLICE_EMPTY, buffer_slice(&record));
 
@@ -202,41 +232,43 @@ int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struc
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
                 struct slice records, struct errmsg *err)
 {
-    struct reader reader = reader_from(records);
+    struct reader chunk = reader_from(records);
+    struct chunk_record record;
+    struct buffer entry_head = {0};
     struct restore_head head = {.done = false};
     int rc = head_expect(txn, id, &head, err);
 
     if (rc != 0 || head.done) {
         return rc;
     }
-    const int64_t growth_before = txn->growth_bytes;
-    enum feature_level level;
-
-    rc = feature_level_get(txn, &level);
-    while (rc == 0 && !reader_done(&reader)) {
-        const struct slice staged = reader_string(&reader);
-        const struct slice value = reader_string(&reader);
-
-        assert(!reader.failed); /* Guaranteed by restore_records_valid. */
-        rc = store_put(txn, STORE_STAGED, staged, value);
+    while (rc == 0 && chunk_next(&chunk, &record)) {
+        buffer_clear(&entry_head);
+        if (record.compact) {
+            kv_entry_encode(&entry_head, &(struct kv_entry){.create_index = record.create_index,
+                                                            .modify_index = record.modify_index});
+        }
+        if (entry_head.failed) {
+            rc = STORE_ENOMEM;
+        } else {
+            rc = store_put_parts(txn, STORE_STAGED, record.staged_key, buffer_slice(&entry_head),
+                                 record.value);
+        }
     }
-    if (rc != 0) {
-        return rc;
-    }
+    buffer_deinit(&entry_head);
     head.stamp = stamp;
-    if (level >= FEATURE_LEVEL_0_6) {
-        head.bytes += (uint64_t)(txn->growth_bytes - growth_before);
-    }
-    return head_put(txn, &head);
+    return rc != 0 ? rc : head_put(txn, &head);
 }
 
 int restore_staged_bytes(struct store_txn *txn, uint64_t *bytes)
 {
-    struct restore_head head = {.bytes = 0};
-    const int rc = head_get(txn, &head);
+    enum feature_level level;
+    const int rc = feature_level_get(txn, &level);
 
-    *bytes = head.bytes;
-    return store_ignore_missing(rc);
+    *bytes = 0;
+    if (rc != STORE_OK || level < FEATURE_LEVEL_0_6) {
+        return rc;
+    }
+    return store_staged_size_get(txn, bytes);
 }
 
 int restore_abort(struct store_txn *txn, const struct uuid *id)
@@ -625,12 +657,16 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     struct restore_head head = {.done = false};
     struct restore_plan plan = {0};
     struct agent_cas cas;
+    uint64_t staged_bytes;
     int rc = head_expect(txn, id, &head, err);
 
     if (rc != 0 || head.done) {
         return rc;
     }
-    rc = origin->index > 0 ? origin_fits(txn, head.bytes, err) : 0;
+    rc = restore_staged_bytes(txn, &staged_bytes);
+    if (rc == 0 && origin->index > 0) {
+        rc = origin_fits(txn, staged_bytes, err);
+    }
     if (rc == 0) {
         rc = plan_make(&plan, txn, sum, err);
     }
@@ -659,7 +695,7 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
         rc = store_table_clear(txn, STORE_STAGED);
     }
     /* Tombstones and derived records may have taken the new state beyond its limit. */
-    if (rc == 0 && head.bytes > 0) {
+    if (rc == 0 && staged_bytes > 0) {
         rc = state_reserve_renew(txn);
     }
     head = (struct restore_head){.id = *id, .stamp = stamp, .done = true};

@@ -50,6 +50,11 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
  * runs out. */
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value);
+/* Like restore_record_put, but needs feature level 6. A KV entry that has no flags and has never
+ * been locked is encoded without those fields. It consists of an empty string, the entry's two
+ * indexes, and a record that holds only the entry's value. */
+void restore_record_put_compact(struct buffer *out, enum store_table table, struct slice key,
+                                struct slice value);
 /* Like restore_record_put, but builds the catalog key from `node` and `id`. `id` is a service ID, a
  * check ID or empty. Returns false and appends nothing if a name is invalid. */
 bool restore_record_put_named(struct buffer *out, enum store_table table, struct slice node,
@@ -110,8 +115,9 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
 /* Discards the staged records if they belong to the restore `id`, or to any restore if `id` is
  * NULL. Returns 0 or a store error. */
 int restore_abort(struct store_txn *txn, const struct uuid *id);
-/* Gets the logical size of the records that were staged from feature level 6. They count against
- * the size limit apart from the state that they will replace. Returns 0 or a store error. */
+/* Gets the logical size of the staged records, which count against the size limit apart from the
+ * state that they will replace. Below feature level 6, they count as part of the state, and the
+ * size is 0. Returns 0 or a store error. */
 int restore_staged_bytes(struct store_txn *txn, uint64_t *bytes);
 /* Discards a restore that has been idle for RESTORE_IDLE_MS. Returns 0 or a store error. */
 int restore_reap(struct store_txn *txn, struct session_stamp stamp);

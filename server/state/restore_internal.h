@@ -58,6 +58,9 @@ extern const size_t restore_table_count;
 /* Returns the descriptor of `table`, or NULL if a restore does not transfer that table. */
 const struct restore_table *restore_table_find(enum store_table table);
 
+/* Returns true if a KV entry may have this key and these indexes. */
+bool restore_entry_valid(struct slice key, uint64_t create_index, uint64_t modify_index);
+
 /* Gets the value of a staged record, which borrows from `txn`. Returns 0, STORE_ENOTFOUND or
  * another store error. */
 int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,

@@ -168,6 +168,11 @@ static int session_derive(struct store_txn *txn, struct slice key, struct slice 
 
 /* --- KV entries --- */
 
+bool restore_entry_valid(struct slice key, uint64_t create_index, uint64_t modify_index)
+{
+    return kv_key_valid(key) && indexes_valid(create_index, modify_index);
+}
+
 static bool entry_valid(struct slice key, struct slice value)
 {
     struct kv_entry entry;

@@ -456,6 +456,71 @@ static void commands_with_malformed_records_are_invalid(void **state)
     buffer_deinit(&command);
 }
 
+/* Stages the records twice, and returns the checksum of the store. Then it aborts the restore. */
+static uint64_t checksum_when_staged(struct slice records)
+{
+    struct fixture fixture;
+    struct store_txn txn;
+    uint64_t checksum, bytes, staged_bytes;
+
+    fixture_open(&fixture);
+    (void)step(&fixture, 2, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
+    assert_true(step(&fixture, 3, COMMAND_RESTORE_ADD, &restore_id, records, NULL).ok);
+    assert_true(step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, records, NULL).ok);
+    assert_int_equal(store_compact(fixture.store), 0);
+    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+    assert_int_equal(store_checksum(&txn, &checksum), 0);
+    assert_int_equal(store_size_get(&txn, &bytes), 0);
+    assert_int_equal(store_staged_size_get(&txn, &staged_bytes), 0);
+    store_read_end(&txn);
+    assert_true(staged_bytes > records.size);
+    const uint64_t other_bytes = bytes - staged_bytes;
+
+    (void)step(&fixture, 5, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, NULL);
+    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+    assert_int_equal(store_size_get(&txn, &bytes), 0);
+    assert_int_equal(store_staged_size_get(&txn, &staged_bytes), 0);
+    store_read_end(&txn);
+    assert_int_equal(bytes, other_bytes);
+    assert_int_equal(staged_bytes, 0);
+    fixture_close(&fixture);
+    return checksum;
+}
+
+static void compact_chunks_stage_the_same_records(void **state)
+{
+    static const char long_key[1200] = "a";
+    struct kv_entry entries[] = {
+        {.key = text("plain"), .value = text("v")},
+        {.key = text("empty")},
+        {.key = text("flags"), .flags = 1},
+        {.key = text("released"), .lock_index = 1},
+        {.key = text("locked"), .session = session_id},
+        {.key = slice_from(long_key, sizeof(long_key))},
+    };
+    struct buffer record = {0}, full = {0}, compact = {0};
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(entries) / sizeof(entries[0]); i++) {
+        entries[i].create_index = 3;
+        entries[i].modify_index = 4;
+        buffer_clear(&record);
+        kv_entry_encode(&record, &entries[i]);
+        restore_record_put(&full, STORE_KV, entries[i].key, buffer_slice(&record));
+        restore_record_put_compact(&compact, STORE_KV, entries[i].key, buffer_slice(&record));
+        assert_int_equal(checksum_when_staged(buffer_slice(&compact)),
+                         checksum_when_staged(buffer_slice(&full)));
+    }
+    assert_true(compact.size < full.size);
+    assert_int_equal(restore_records_level(buffer_slice(&compact)), FEATURE_LEVEL_0_6);
+    assert_false(restore_records_valid(slice_from(compact.data, compact.size - 1)));
+    compact.data[sizeof(uint32_t)] = 5; /* The first entry was created after its last change. */
+    assert_false(restore_records_valid(buffer_slice(&compact)));
+    buffer_deinit(&record);
+    buffer_deinit(&full);
+    buffer_deinit(&compact);
+}
+
 /* Regression test: a restore rejected an archive in which a node check had an overlong service
  * name. Such a name is invalid only where it becomes part of a store key. The service name of a
  * node check never does, so any value must be allowed. */
@@ -516,6 +581,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(restore_steps_are_idempotent),
         cmocka_unit_test(abandoned_restores_are_discarded),
         cmocka_unit_test(commands_with_malformed_records_are_invalid),
+        cmocka_unit_test(compact_chunks_stage_the_same_records),
         cmocka_unit_test(overlong_names_outside_keys_can_be_restored),
         cmocka_unit_test(distances_are_those_of_serf),
     };

@@ -394,8 +394,8 @@ struct dns_resolver {
     bool edns_echo;
     /* True if the response depends on the catalog, so that stale data could affect it. */
     bool from_store;
-    bool from_remote;  /* It is the catalog of another datacenter, so the local store is not needed.
-                        */
+    /* The local store is not needed, usually because the catalog is another datacenter's. */
+    bool from_remote;
     bool omitted_meta; /* True if node metadata was too large for a TXT record and was omitted. */
     bool denied; /* The DNS token is unknown, or may not read a record that the query asked for. */
 

@@ -219,8 +219,8 @@ static void bridge_send(struct bridge *bridge)
             bridge_break(bridge, snapshot ? UV_ECONNRESET : rc);
         }
     } else if (snapshot && call->phase == BRIDGE_CALLED && !bridge->shut) {
-        /* In Consul's protocol, closing the write side ends the request. Consul might leave a TLS
-         * alert unread, and could therefore reset the connection. */
+        /* In Consul's protocol, closing the write side ends the request. No TLS alert is sent,
+         * because Consul might leave it unread and then reset the connection. */
         bridge->shut = true;
         (void)stream_shutdown_socket(bridge->socket); /* A failure ends in the timeout. */
     }

@@ -297,8 +297,10 @@ static void find_freedom(const struct node *node)
     unsigned known = view->started_in_reach ? healthy : 0;
 
     for (const struct node *server = site.nodes; server < site.clients; server++) {
-        const bool in_reach =
-            node_responds(server) && net_passes(node->host, server->host, TRAFFIC_ALL);
+        /* Agents begin to move to a rebuilt cluster only when it has an ID. */
+        const bool has_cluster = node_responds(server) && server->replica != NULL &&
+                                 !uuid_is_zero(replica_cluster_id(server->replica));
+        const bool in_reach = has_cluster && net_passes(node->host, server->host, TRAFFIC_ALL);
 
         if (check_lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
             known |= node_bit(server);

@@ -29,9 +29,9 @@
 
 enum {
     /* A restore sends the snapshot's records in Raft commands of about this size. */
-    SNAPSHOT_CHUNK_BYTES = 1024 * 1024,
-    /* The servers apply one chunk while they sync the next. */
-    SNAPSHOT_CHUNKS_IN_FLIGHT = 3,
+    SNAPSHOT_CHUNK_BYTES = 256 * 1024,
+    /* The servers apply some chunks while they sync the next ones. */
+    SNAPSHOT_CHUNKS_IN_FLIGHT = 12,
     SNAPSHOT_RETRY_MS = 500,
     /* maximum number of times that a restore retries without any progress */
     SNAPSHOT_RETRIES_MAX = 60,
@@ -408,8 +408,11 @@ static void restore_retry(struct snapshot_request *snapshot, struct restore_prop
         }
         (void)uv_timer_init(snapshot->v1->loop, snapshot->timer);
     }
+    /* Several chunks can fail together. Once one has succeeded, the others need not wait. */
+    const uint64_t delay_ms = snapshot->retries > 0 ? SNAPSHOT_RETRY_MS : 0;
+
     snapshot->timer->data = proposal;
-    (void)uv_timer_start(snapshot->timer, restore_on_timer, SNAPSHOT_RETRY_MS, 0);
+    (void)uv_timer_start(snapshot->timer, restore_on_timer, delay_ms, 0);
 }
 
 /* Takes the next step after a chunk has been read or a command has ended. Any step but another read

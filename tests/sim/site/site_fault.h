@@ -1,0 +1,56 @@
+#ifndef TESTS_SIM_SITE_SITE_FAULT_H
+#define TESTS_SIM_SITE_SITE_FAULT_H
+
+/* Declarations that the files with the simulator's faults share. */
+
+#include "tests/sim/site/site.h"
+
+enum { MIB = 1 << 20, TEXT_BYTES = 256 };
+
+#define LONG_OUTAGE (60 * SECOND)
+
+enum defect { DEFECT_FULL, DEFECT_HANG, DEFECT_CUT_OFF, DEFECT_LEADER_LINK, DEFECTS };
+
+/* --- site_fault.c --- */
+
+uint64_t pick(uint64_t low, uint64_t high);
+bool one_in(unsigned count);
+/* Returns a random duration for a fault. A short fault ends before anyone notices it, and a long
+ * one outlasts Patroni's session. */
+uint64_t pick_duration(void);
+/* Returns a set of nodes that is not empty, with one bit for each. */
+unsigned pick_nodes(void);
+/* Returns the primary's node, or the first database if there is no primary. */
+struct node *primary_or_first(void);
+/* Waits for `duration` while a fault is in effect. Usually also requests a Patroni switchover at a
+ * random moment in that time. */
+void endure(uint64_t duration);
+/* Blocks the TRAFFIC_ bits `traffic` between the set of nodes `side` and all others. */
+void block(unsigned side, unsigned traffic);
+/* Blocks traffic for `duration`, and then restores it. */
+void partition(unsigned side, unsigned traffic, uint64_t duration);
+/* Gives a server a defect that leaves it within reach of the client agents, or repairs it. */
+void set_defect(struct node *node, enum defect defect, bool on);
+void crash_and_restart(void *context);
+void transfer_to(const struct node *server);
+
+/* --- site_fault_tolerated.c --- */
+
+/* Each function injects one fault, and returns when it has ended. */
+void fault_slow(void);
+void fault_lag(void);
+void fault_election(void);
+void fault_checkpoints(void);
+void fault_stall(void);
+void fault_frozen(void);
+void fault_link(void);
+void fault_snapshot(void);
+void fault_starve(void);
+void fault_star(void);
+void fault_small(void);
+void fault_reboot(void);
+void fault_replace(void);
+void fault_gossip(void);
+void fault_isolate(void);
+
+#endif

@@ -462,6 +462,26 @@ static void find_contacts(void)
     }
 }
 
+/* Returns true if autopilot has removed the server, and gossip could not yet tell the leader that
+ * it is back. Without ACLs, the leader keeps removing the services of such a node, as in Consul. */
+static bool counts_as_left(const struct node *node)
+{
+    if (site.acl || !node->server || leader == NULL || view_of(node)->serf == HEALTH_PASSING) {
+        return false;
+    }
+    struct replica_peer peers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_peers(leader->replica, peers, REPLICA_HEALTH_MAX);
+
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(peers[i].name, node->host->name) == 0) {
+            return false;
+        }
+    }
+    const uint64_t in_reach_since = view_of(node)->server_since[leader->host->index];
+
+    return in_reach_since == 0 || now - in_reach_since <= CONTACT_TIME_MAX;
+}
+
 static void check_catalog(const struct node *node)
 {
     struct view *view = view_of(node);
@@ -476,7 +496,8 @@ static void check_catalog(const struct node *node)
     if (patroni == NULL || site.setup != SETUP_AGENTS) {
         return;
     }
-    const bool known = view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN;
+    const bool known =
+        view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN && !counts_as_left(node);
 
     if (check_exceeds(CHECK_CATALOG, check_lasting(known && view->role != patroni->registered,
                                                    &view->role_wrong_since))) {

@@ -152,11 +152,12 @@ static void responses_from_the_store_allocate_no_memory(void **state)
     static uint8_t queries[QUESTIONS][DNS_UDP_BYTES_DEFAULT];
     size_t sizes[QUESTIONS];
     struct errmsg err = {""};
+    /* The warm-up might not reach a second thread, which would then allocate later. */
     const struct dns_options options = {.store = fixture.store,
                                         .config = &fixture.config,
                                         .addresses = {"127.0.0.1"},
                                         .address_count = 1,
-                                        .threads = 2,
+                                        .threads = 1,
                                         .seed = 1};
 
     (void)state;

@@ -376,7 +376,6 @@ static void snapshot_taken(struct replica *replica, struct replica_snapshot_work
         snapshot_failed(replica, &work->err);
         return;
     }
-    atomic_store(&replica->volume.snapshot_failed, false);
     replica->snapshots.newest = work->meta;
     replica->snapshots.damaged = false;
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_PERSIST,
@@ -486,6 +485,8 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
         return;
     }
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_CREATE, uv_hrtime() - start_ns);
+    /* The log must leave space for this attempt, even if the last one did not fit. */
+    atomic_store(&replica->volume.snapshot_failed, false);
     snapshot_start(replica, SNAPSHOT_TAKE, writer, NULL, NULL, NULL);
 }
 

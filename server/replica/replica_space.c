@@ -174,9 +174,11 @@ void replica_space_check(struct replica *replica, size_t bytes)
     bool full;
 
     space->unchecked_bytes += bytes;
-    if (duration_since_ms(space->checked_ms, now_ms) < REPLICA_STALL_RETRY_MS &&
-        space->unchecked_bytes < unit_bytes / REPLICA_CHECKS_PER_RESERVE &&
-        space->checked_ms != 0) {
+    if (space->unchecked_bytes >= unit_bytes / REPLICA_CHECKS_PER_RESERVE) {
+        /* A fast client could make the state too large for the volume before the next tick. */
+        replica_space_read_state(replica);
+    } else if (duration_since_ms(space->checked_ms, now_ms) < REPLICA_STALL_RETRY_MS &&
+               space->checked_ms != 0) {
         return;
     }
     space->checked_ms = now_ms;

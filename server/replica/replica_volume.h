@@ -15,7 +15,7 @@ struct replica_volume {
     /* the size of the log plus the free space, at the last measurement; UINT64_MAX if unknown */
     atomic_uint_fast64_t capacity_bytes;
     atomic_uint_fast64_t state_bytes; /* expected size of a snapshot; set by replica_space.c */
-    atomic_bool snapshot_failed;      /* the last attempt to take a snapshot failed */
+    atomic_bool snapshot_failed;      /* the last snapshot failed, and no other has started */
 };
 
 /* Measures the volume for the first time, and logs a warning if it is too small even for an empty

@@ -151,6 +151,18 @@ def test_patroni_and_deletes_go_on_after_a_client_has_filled_the_volume(limits):
         server.store("key", VALUE)
 
 
+def test_a_fast_client_cannot_make_the_state_too_large_for_its_snapshots():
+    """Regression test: the leader learned the state's size too late to refuse the writes."""
+    with cluster_on(64) as (cluster, _):
+        cluster.extra = {**STEADY, "limits": {"state_max_size": 1 << 30}}
+        cluster.start()
+        server = cluster.wait_leader()
+        wait_for("the limit", lambda: gauge_of(server, "state.logical_bytes"), 60)
+        accepted = write_until_refused(server, b"no space left for the state", VALUE, 200)
+        # Two snapshots, a log of half their size and three segments of 2 MiB must fit.
+        assert (accepted - 1) * len(VALUE) * 2.5 <= (64 - 6) << 20
+
+
 def test_a_full_state_can_be_saved_and_restored():
     with cluster_on(64) as (cluster, _):
         cluster.start()

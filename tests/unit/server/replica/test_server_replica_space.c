@@ -383,6 +383,31 @@ static void a_snapshot_that_cannot_be_received_is_logged_once(void **state)
     cluster_free(cluster);
 }
 
+/* Regression test: after a failed snapshot, the partial file of the next attempt made it seem that
+ * no snapshot could fit. The log then took the rest of the volume, and was never trimmed again. */
+static void the_log_leaves_space_for_a_snapshot_that_is_being_retried(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+
+    (void)state;
+    struct replica *replica = cluster->servers[cluster_leader(cluster)].replica;
+    cluster_put(cluster, 0, "key", "1");
+    cluster_written(cluster);
+    while (replica->snapshots.work != NULL) {
+        cluster_run(cluster, 1);
+    }
+    atomic_store(&replica->volume.state_bytes, UINT64_MAX / 2);
+    atomic_store(&replica->volume.snapshot_failed, true);
+    assert_int_equal(replica_volume_on_allocate(replica, 0).growth_bytes, UINT64_MAX);
+
+    replica->snapshots.damaged = true; /* This makes a snapshot necessary. */
+    replica->snapshots.next_ms = 0;
+    replica_snapshot_tick(replica, replica_now_ms(replica));
+    assert_non_null(replica->snapshots.work);
+    assert_int_equal(replica_volume_on_allocate(replica, 0).growth_bytes, 0);
+    cluster_free(cluster);
+}
+
 static bool target_has_tried_or_given_up(struct cluster *cluster)
 {
     const struct replica_space *space = &cluster->servers[cluster->target].replica->space;
@@ -419,6 +444,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_full_leader_evaluates_each_forwarded_write_separately),
         cmocka_unit_test(a_follower_that_lost_its_log_is_not_a_transfer_target),
         cmocka_unit_test(a_snapshot_that_cannot_be_received_is_logged_once),
+        cmocka_unit_test(the_log_leaves_space_for_a_snapshot_that_is_being_retried),
         cmocka_unit_test(a_leader_with_a_full_log_stays_if_the_others_are_no_majority),
     };
 

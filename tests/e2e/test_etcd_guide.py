@@ -126,8 +126,14 @@ class Site(Group):
     def held_keys(self, store):
         return {os.path.basename(key) for key in self.shell(GUIDE["held-in-" + store]).split()}
 
+    def run_until_all_log(self, script, text):
+        starts = [len(node.log("patroni")) for node in self.nodes]
+        self.shell(script)
+        for node, start in zip(self.nodes, starts):
+            wait_for(text, lambda: text in node.log("patroni")[start:], 120)
+
     def follow_guide(self, source, target):
-        assert "Success" in self.shell(GUIDE["pause"])
+        self.run_until_all_log(GUIDE["pause"], "INFO: PAUSE:")
         assert self.shell(GUIDE["copy-to-" + target]).endswith("\ntrue\n")
         version = self.shell("patroni --version").split()[1]
         if self.synchronous and [int(part) for part in version.split(".")] < [3, 1, 2]:
@@ -143,7 +149,7 @@ class Site(Group):
                 node.move_to(target)
         assert self.held_keys(target) == {"leader", *(node.name for node in self.nodes)}
         self.wait_standby()
-        assert "Success" in self.shell(GUIDE["resume"])
+        self.run_until_all_log(GUIDE["resume"], "INFO: no action")
 
     def move(self, source, target):
         self.primary.sql("TRUNCATE t")

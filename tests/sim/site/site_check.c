@@ -10,7 +10,7 @@
 #include "dns/dns_wire.h"
 #include "kv/catalog/primary.h"
 #include "kv/kv.h"
-#include "server/replica/replica.h"
+#include "server/replica/replica_internal.h"
 #include "tests/sim/site/site.h"
 
 #define TICK (50 * MS)
@@ -190,7 +190,9 @@ static unsigned followers_of(const struct node *candidate)
         if (server_works(node) && net_passes(node->host, candidate->host, TRAFFIC_SERVER)) {
             replica_freshness(node->replica, &freshness);
         }
+        /* Each direction has its own link. A follower that cannot respond receives no entries. */
         if (freshness.known_leader &&
+            (node == candidate || peers_reaches(node->replica->peers, candidate->replica->id)) &&
             freshness.last_contact_ms <= FOLLOWER_CONTACT_MS * candidate->multiplier &&
             term_of(node) == term_of(candidate)) {
             set |= node_bit(node);

@@ -175,6 +175,8 @@ def test_a_full_state_can_be_saved_and_restored():
             """The previous restore occupies the volume until the log has been trimmed."""
             status, _, body = server.request("PUT", "/v1/snapshot", archive, timeout=60)
             assert status == 200 or b"free disk space" in body, body
+            if status != 200:  # An idle server takes no snapshot, and so does not trim its log.
+                server.request("PUT", "/v1/kv/key/0", VALUE, timeout=60)
             return status == 200
 
         for _ in range(3):

@@ -316,10 +316,10 @@ int64_t membership_expelled_age_s(const struct membership *membership)
     return at_us == 0 ? -1 : (int64_t)((pool_now_us() - at_us) / US_PER_S);
 }
 
-static bool is_outcast(void *context, const struct gossip_member *node)
+static bool is_outcast(void *context, const struct gossip_member *node, bool joining)
 {
     return member_is_consul_server(&(struct member){.tags = node->meta}) &&
-           admission(context).refuses_consul;
+           (admission(context).refuses_consul || (joining && admission(context).undecided));
 }
 
 static bool on_peeked(void *context, bool requested)

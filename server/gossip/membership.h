@@ -85,6 +85,7 @@ struct membership_admission {
     bool refuses_consul;
     bool expels_consul; /* The outcasts in this member's own pool are expelled. */
     bool admits_strays; /* See gossip_admit_strays. */
+    bool undecided;     /* This member may turn out to expel, so no pool of Consul's may join it. */
 };
 
 /* The decisions that depend on a migration from Consul. Set all callbacks or none. Without them,

@@ -439,11 +439,11 @@ static const char *pool_on_newcomer(void *context, const struct gossip_member *n
     return pool->refuse(pool->context, newcomer);
 }
 
-static bool pool_is_outcast(void *context, const struct gossip_member *node)
+static bool pool_is_outcast(void *context, const struct gossip_member *node, bool joining)
 {
     struct pool *pool = context;
 
-    return pool->is_outcast(pool->context, node);
+    return pool->is_outcast(pool->context, node, joining);
 }
 
 /* --- creation and destruction --- */

@@ -76,7 +76,7 @@ struct pool_options {
      * the reason for refusing it, as gossip_callbacks.refuse does. May be NULL. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     /* See gossip_callbacks.is_outcast. May be NULL. */
-    bool (*is_outcast)(void *context, const struct gossip_member *node);
+    bool (*is_outcast)(void *context, const struct gossip_member *node, bool joining);
     /* Called after the GOSSIP_EVENT_PEEKED events of each response. `requested` is true for
      * pool_peek(). Returns whether pool_screen_joins() applies to that pool. May be NULL. */
     bool (*on_peeked)(void *context, bool requested);

@@ -65,7 +65,7 @@ struct pool {
     void (*on_back)(void *context);
     void (*on_tick)(void *context);
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
-    bool (*is_outcast)(void *context, const struct gossip_member *node);
+    bool (*is_outcast)(void *context, const struct gossip_member *node, bool joining);
     bool (*on_peeked)(void *context, bool requested);
     const char *(*check_join)(void *context, bool requested);
     void *context;

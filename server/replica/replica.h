@@ -274,6 +274,8 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
  * replica_outdate_state, until this server has caught up with a leader, or while the store differs
  * from the majority's. */
 bool replica_has_state(const struct replica *replica);
+/* Returns whether this server started with a log, and is waiting for a current state. */
+bool replica_is_rebuilding(const struct replica *replica);
 /* Takes the store out of use, as a crash does, because this server has relayed responses from a
  * newer one. Cannot fail. */
 void replica_outdate_state(struct replica *replica);

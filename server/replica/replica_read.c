@@ -41,6 +41,11 @@ bool replica_has_state(const struct replica *replica)
     return replica->rebuild.phase == REBUILD_DONE && !replica->compare.differs;
 }
 
+bool replica_is_rebuilding(const struct replica *replica)
+{
+    return replica->rebuild.phase != REBUILD_DONE && replica->rebuild.last_index > 0;
+}
+
 bool replica_leads_with_state(const struct replica *replica)
 {
     return replica->role == RAFT_LEADER && replica_has_state(replica);

@@ -376,6 +376,7 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         server.store("a", "new")
         fake.start(server.address)
         assert "cannot share members with a Consul server" in fake.member.output
+        wait_for("the phase", lambda: "takeover" in members(server)[server.name]["Tags"], 60)
         assert run("switch", server)[0] == 0 and server.request("GET", "/v1/kv/a?raw")[2] == b"new"
         assert (
             join_as_pool(server) == ""
@@ -769,6 +770,45 @@ def test_imported_sessions_keep_a_cluster_out_of_standby_for_as_long_as_they_liv
         )
         assert server.request("PUT", "/v1/session/destroy/" + session)[0] == 200
         everywhere(cluster, "the standby", in_standby)
+
+
+def test_a_crashed_server_refuses_a_consul_site_before_it_knows_its_phase():
+    """Regression test: the pools merged, and the other site's servers were expelled later."""
+    with Cluster(2, server_class=PlainServer) as cluster:
+        server, other = cluster.servers
+        cluster.wait_members()
+        assert server.request("PUT", "/v1/session/create")[0] == 200
+
+        def is_established(one):
+            return members(one)[one.name]["Tags"].get("takeover") == "established"
+
+        everywhere(cluster, "the phase", is_established)
+        server.kill()
+        other.kill()
+        server.start()
+        wait_for("gossip", lambda: members(server), 60)
+        assert not is_established(server)
+        assert "is rebuilding its state" in join_as_pool(server)
+        other.start()
+        everywhere(cluster, "the phase after the crash", is_established)
+        assert set(members(server)) == {server.name, other.name}
+
+
+def test_servers_in_standby_return_to_consuls_pool_after_a_crash():
+    with Cluster(2, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        everywhere(cluster, "the standby", in_standby)
+        fake.start()
+        assert run("join", cluster.servers[0])[0] == 0
+        for server in cluster.servers:
+            server.kill()
+        cluster.start()
+
+        def joins(server):
+            fake.start(server.address)
+            return members(server).get("old", {}).get("Status") == ALIVE
+
+        everywhere(cluster, "the Consul server", joins)
+        everywhere(cluster, "the standby after the crash", in_standby)
 
 
 def test_on_the_way_back_only_a_quorum_expels_a_consul_server():

@@ -48,7 +48,8 @@ bool admission_refuses_consul(const struct admission *admission,
 static struct membership_admission policy_admission(void *context,
                                                     const struct membership *membership)
 {
-    const enum takeover_phase phase = deciding_phase(context, membership);
+    const struct admission *admission = context;
+    const enum takeover_phase phase = deciding_phase(admission, membership);
 
     return (struct membership_admission){
         .refuses_consul = phase_owns_data(phase),
@@ -57,6 +58,7 @@ static struct membership_admission policy_admission(void *context,
         /* Only after a migration does an agent of this site have a reason to know a Consul server.
          */
         .admits_strays = phase == TAKEOVER_SWITCHED,
+        .undecided = admission->rebuilding,
     };
 }
 

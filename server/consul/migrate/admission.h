@@ -8,11 +8,12 @@
 #include "server/gossip/membership.h"
 #include "server/state/takeover.h"
 
-/* Only a server changes the first two members. */
+/* Only a server changes the first three members. */
 struct admission {
     /* The phase that this server knows. With TAKEOVER_NONE, the tags of the live servers decide. */
     enum takeover_phase phase;
     bool delays_joins; /* membership_join() uses `joins`. */
+    bool rebuilding;   /* The phase is unknown, because of replica_is_rebuilding(). */
     struct delayed_joins joins;
 };
 

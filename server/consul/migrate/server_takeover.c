@@ -273,7 +273,7 @@ static bool takeover_screens(const struct server_takeover *takeover)
         return duration_since_ms(takeover->started_ms, uv_now(takeover->options.loop)) <
                TAKEOVER_AGENTS_MS;
     }
-    return !takeover_is_informed(takeover);
+    return replica_is_rebuilding(takeover->options.replica) || !takeover_is_informed(takeover);
 }
 
 static bool takeover_has_ttl_session(const struct server_takeover *takeover)
@@ -520,6 +520,7 @@ static void takeover_advertise(struct server_takeover *takeover)
     admission->delays_joins =
         phase == TAKEOVER_NONE && !takeover->consul.any && !takeover_owns_data(takeover);
     admission->phase = defers ? TAKEOVER_NONE : phase;
+    admission->rebuilding = replica_is_rebuilding(options->replica);
     membership_takeover(options->membership, &tags);
     pool_screen_joins(membership_pool(options->membership), defers && takeover_screens(takeover));
     delayed_joins_resume(&admission->joins, NULL);

@@ -141,9 +141,9 @@ struct gossip_callbacks {
      * callback may be NULL. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     /* Decides whether a node must be kept out of the whole pool. Such a node is not only refused.
-     * The core also makes other members, which would accept the node, drop it. This callback may be
-     * NULL. */
-    bool (*is_outcast)(void *context, const struct gossip_member *node);
+     * The core also makes other members, which would accept the node, drop it. With `joining`, the
+     * node's pool is asking to join this one, and only that request is at stake. May be NULL. */
+    bool (*is_outcast)(void *context, const struct gossip_member *node, bool joining);
 };
 
 /* Consul's gossip_lan settings. They must be the same on all members. */

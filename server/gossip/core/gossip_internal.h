@@ -393,7 +393,7 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
     "a Proconsul cluster that is in use cannot share members with a Consul server; stop that "     \
     "server, or see docs/how-to/migration.md"
 /* Returns whether the node in an `alive` message is an outcast (gossip_callbacks.is_outcast). */
-bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive);
+bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive, bool joining);
 /* Reports the node in an `alive` message with GOSSIP_EVENT_PEEKED. */
 void gossip_notify_peeked(struct gossip *gossip, const struct message *alive);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);

@@ -222,10 +222,10 @@ static bool may_grow(struct gossip *gossip)
     return gossip->grown++ < GROWTH_MAX;
 }
 
-static bool is_outcast(const struct gossip *gossip, const struct gossip_member *node)
+static bool is_outcast(const struct gossip *gossip, const struct gossip_member *node, bool joining)
 {
     return gossip->callbacks.is_outcast != NULL &&
-           gossip->callbacks.is_outcast(gossip->callbacks.context, node);
+           gossip->callbacks.is_outcast(gossip->callbacks.context, node, joining);
 }
 
 /* Announces that a node has left, with the highest incarnation so that the node cannot refute it.
@@ -237,7 +237,7 @@ static void expel(struct gossip *gossip, const struct gossip_member *node)
     const bool known = member != NULL && member->state != STATE_UNKNOWN;
 
     gossip_refuse(gossip, node->name, &node->address, GOSSIP_OUTCAST_REASON);
-    if (known && !is_outcast(gossip, &member->shown)) {
+    if (known && !is_outcast(gossip, &member->shown, false)) {
         return; /* The name now belongs to a proper member. */
     }
     if ((member == NULL &&
@@ -262,11 +262,11 @@ static void expel(struct gossip *gossip, const struct gossip_member *node)
     }
 }
 
-bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive)
+bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive, bool joining)
 {
     struct gossip_member claimed;
 
-    return alive_read(alive, &claimed) && is_outcast(gossip, &claimed);
+    return alive_read(alive, &claimed) && is_outcast(gossip, &claimed, joining);
 }
 
 void gossip_notify_peeked(struct gossip *gossip, const struct message *alive)
@@ -301,7 +301,7 @@ void gossip_expel_outcasts(struct gossip *gossip, uint64_t now_us)
     for (size_t i = 0; i < gossip->member_count && !gossip->spares_outcasts; i++) {
         const struct gossip_peer *member = gossip->members[i];
 
-        if (member->state <= STATE_SUSPECT && is_outcast(gossip, &member->shown)) {
+        if (member->state <= STATE_SUSPECT && is_outcast(gossip, &member->shown, false)) {
             expel(gossip, &member->shown);
         }
     }
@@ -364,7 +364,7 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         hear_alive_self(gossip, &claimed);
         return;
     }
-    if (!gossip->spares_outcasts && is_outcast(gossip, &claimed)) {
+    if (!gossip->spares_outcasts && is_outcast(gossip, &claimed, false)) {
         expel(gossip, &claimed);
         return;
     }

@@ -300,7 +300,8 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
                              const struct gossip_address *from, enum sync_use use)
 {
     struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
-    size_t outcasts = 0, known = 0, unknown = 0;
+    size_t known = 0, unknown = 0;
+    const char *objection = NULL; /* set if the pool has an outcast */
     struct message head;
     struct message node;
 
@@ -321,8 +322,13 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
             sync_merge_node(gossip, &node);
         } else if (node.state != STATE_ALIVE || !(head.join || use == SYNC_PEEK)) {
             continue;
-        } else if (gossip_is_outcast(gossip, &node)) {
-            outcasts++;
+        } else if (gossip_is_outcast(gossip, &node, false)) {
+            objection = GOSSIP_OUTCAST_REASON;
+        } else if (from != NULL && gossip_find(gossip, node.name) == NULL &&
+                   gossip_is_outcast(gossip, &node, true)) {
+            objection =
+                "a Proconsul server that is rebuilding its state cannot share members with a "
+                "Consul server; join again when its cluster has a leader";
         } else {
             const char *reason = NULL;
 
@@ -340,11 +346,12 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
     /* A pool around an outcast that shares no member with this one is another site. Merging with it
      * would expel that site's servers and give its agents this cluster's data. gossip_admit_strays
      * makes an exception for a single agent, which would otherwise stay with the outcast. */
-    if (outcasts > 0 && known == 0 && (from == NULL || unknown != 1 || !gossip->admits_strays)) {
+    if (objection != NULL && known == 0 &&
+        (from == NULL || unknown != 1 || !gossip->admits_strays)) {
         if (from != NULL) {
-            gossip_refuse(gossip, SLICE_EMPTY, from, GOSSIP_OUTCAST_REASON);
+            gossip_refuse(gossip, SLICE_EMPTY, from, objection);
         }
-        return GOSSIP_OUTCAST_REASON;
+        return objection;
     }
     const struct slice state = reader_bytes(&reader, head.user_state_bytes);
     if (use == SYNC_MERGE && (head.nodes > 0 || state.size > 0)) {

@@ -217,7 +217,9 @@ void site_put_pgbouncer(struct buffer *out, struct slice scope)
              "server_lifetime = 60\n"
              "server_login_retry = 0.1\n"
              "server_connect_timeout = 2\n"
-             "tcp_user_timeout = 3000\n");
+             "tcp_user_timeout = 5000\n"
+             "tcp_keepidle = 1\n"
+             "tcp_keepintvl = 1\n");
 }
 
 void site_put_dnsmasq(struct buffer *out)

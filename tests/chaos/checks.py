@@ -11,6 +11,7 @@ REASON_LASTS = 45  # Patroni's ttl and loop_wait, and an election
 SHORTEST_REASON = 5  # half of retry_timeout, and the delay of early failover
 LONG_OUTAGE = 40
 CYCLE = 10
+LAST_COMMIT_AGE_MAX = 5
 # Proconsul may exceed Consul's figures by this much. Four writes are one for each writer.
 MARGINS = {"failovers": 0, "lost rows": 4, "refused writes": 4, "longest pause": CYCLE}
 CRASHES = (-signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL, -signal.SIGFPE)
@@ -90,8 +91,13 @@ def possible_findings(history):
 
 def check_recovery(history):
     final = history["final"]
+    since = history["end"] - LAST_COMMIT_AGE_MAX
+    # Only these two writers have the timeouts that the guides recommend.
+    stuck = {"direct", "pgbouncer"} - {one.writer for one in commits(history) if one.time > since}
     if final["failing"]:
         yield "new connections cannot write: " + ", ".join(final["failing"])
+    elif stuck:
+        yield "writers have not resumed: " + ", ".join(sorted(stuck))
     elif final["rows"] is None:
         yield "the lock's last holder is not a primary"
     elif final["audit"]:

@@ -150,6 +150,12 @@ def test_new_connections_must_write_in_the_end():
     assert_fails(record, "cannot write: pgbouncer")
 
 
+def test_a_writer_with_timeouts_must_resume():
+    record = failover()
+    record["commits"] = [one for one in record["commits"] if one[0] < MOVE or one[1] == "direct"]
+    assert_fails(record, "writers have not resumed: pgbouncer")
+
+
 def test_the_doctor_may_report_only_what_is_true():
     record = failover()
     record["final"]["audit"]["Findings"] = [{"Code": "patroni-no-replica", "Summary": "None."}]

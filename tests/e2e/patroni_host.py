@@ -38,14 +38,16 @@ PGBOUNCER = {
     "server_lifetime": 60,
     "server_login_retry": 0.1,
     "server_connect_timeout": 2,
-    "tcp_user_timeout": 3000,
+    "tcp_user_timeout": 5000,
+    "tcp_keepidle": 1,
+    "tcp_keepintvl": 1,
 }
 TIMEOUTS = {  # docs/how-to/applications.md
     "connect_timeout": 2,
-    "tcp_user_timeout": 3000,
-    "keepalives_idle": 3,
+    "tcp_user_timeout": 5000,
+    "keepalives_idle": 1,
     "keepalives_interval": 1,
-    "keepalives_count": 3,
+    "keepalives_count": 4,
 }
 
 

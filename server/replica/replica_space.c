@@ -175,7 +175,8 @@ void replica_space_check(struct replica *replica, size_t bytes)
 
     space->unchecked_bytes += bytes;
     if (space->unchecked_bytes >= unit_bytes / REPLICA_CHECKS_PER_RESERVE) {
-        /* A fast client could make the state too large for the volume before the next tick. */
+        /* A fast client could make the state too large for the volume before the next tick. That
+         * justifies this read, although it commits the open transaction early. */
         replica_space_read_state(replica);
     } else if (duration_since_ms(space->checked_ms, now_ms) < REPLICA_STALL_RETRY_MS &&
                space->checked_ms != 0) {

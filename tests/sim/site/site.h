@@ -103,6 +103,7 @@ struct site {
     bool eager;     /* Patroni registers a new role even if it cannot reach the servers. */
     bool starved;   /* The servers will lack CPU time, and have Consul's raft_multiplier of 5. */
     bool snapshots; /* The servers take snapshots often, and keep no entries that one contains. */
+    bool unlimited; /* limits.state_max_size is larger than the servers' volumes. */
     uint64_t disk_bytes; /* If not 0, the servers have small volumes of this size. */
     struct {
         uint64_t ttl, loop_wait, retry_timeout;

@@ -700,6 +700,9 @@ void check_write(uint64_t began_at, bool failed)
 {
     static uint64_t first_failed_at;
 
+    if (site.unlimited) {
+        return; /* The fault fills the state, so ordinary writes are rightly refused. */
+    }
     if (failed) {
         find_contacts(); /* The leader may have crashed since the last tick. */
     }

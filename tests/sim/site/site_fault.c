@@ -648,7 +648,7 @@ static struct fault server_faults[] = {
     {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
 };
 
-/* These faults run with the probes. The last five run only if they are selected. */
+/* These faults run with the probes. The last six run only if they are selected. */
 static struct fault probed_faults[] = {
     {"slow", fault_slow, KIND_DISK},
     {"election", fault_election, KIND_DISK},
@@ -663,6 +663,7 @@ static struct fault probed_faults[] = {
     {"starve", fault_starve, KIND_ALONE},
     {"star", fault_star, KIND_ALONE},
     {"small", fault_small, KIND_ALONE},
+    {"fill", fault_fill, KIND_ALONE},
 };
 
 enum {
@@ -691,7 +692,7 @@ static struct fault *fault_named(const char *name)
 
 static struct fault *pick_fault(void)
 {
-    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 6)]
+    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 7)]
                                     : &faults[pick(0, FAULTS - 1)];
 }
 
@@ -716,6 +717,10 @@ void fault_prepare(void)
         fault != NULL && (fault->inject == fault_commit || fault->inject == fault_power);
     if (fault != NULL && fault->inject == fault_small) {
         site.disk_bytes = (uint64_t)64 * MIB << (site.seed + 2) % 3; /* Seed 1 is the quickest. */
+    }
+    if (fault != NULL && fault->inject == fault_fill) {
+        site.disk_bytes = (uint64_t)64 * MIB;
+        site.unlimited = true;
     }
     /* The promise of availability is made for Patroni's default ttl and retry_timeout. The other
      * runs use shorter ones, which makes failovers more frequent. */

@@ -48,6 +48,7 @@ void fault_snapshot(void);
 void fault_starve(void);
 void fault_star(void);
 void fault_small(void);
+void fault_fill(void);
 void fault_reboot(void);
 void fault_replace(void);
 void fault_gossip(void);

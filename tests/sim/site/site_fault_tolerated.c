@@ -8,6 +8,8 @@
 #include "tests/sim/site/site_fault.h"
 
 enum { SMALL_VALUE_BYTES = 256 * 1024 };
+enum { FILL_VALUE_BYTES = 60000 }; /* A Patroni cluster may write this much to a full state. */
+enum { FILL_ATTEMPTS = 15 };
 
 /* Autopilot removes or promotes a server within this time, whatever the settings. */
 #define AUTOPILOT_TIME_MAX (180 * SECOND)
@@ -274,6 +276,49 @@ void fault_small(void)
         }
         thread_sleep(status == 200 ? 20 * MS : 200 * MS);
     }
+}
+
+static bool fill_request(const char *method, const char *path, size_t bytes)
+{
+    static const char value[SMALL_VALUE_BYTES];
+
+    return http_call(site.applications->host, method, path, slice_from(value, bytes),
+                     OPERATOR_TIMEOUT, NULL) == 200;
+}
+
+/* Repeats a request once a second, because the log may have to wait for a snapshot. */
+static bool fill_insist(const char *method, const char *path, size_t bytes)
+{
+    for (int i = 0; i < FILL_ATTEMPTS; i++) {
+        if (fill_request(method, path, bytes)) {
+            return true;
+        }
+        thread_sleep(SECOND);
+    }
+    if (check_exceeds(CHECK_SPACE, FILL_ATTEMPTS * SECOND)) {
+        fail("space: %s %s keeps failing after a client has filled the state", method, path);
+    }
+    return false;
+}
+
+/* Adds keys as fast as possible until one is refused. Patroni's keys must remain writable for more
+ * than the size of a volume, and the added keys can then be deleted. */
+void fault_fill(void)
+{
+    const size_t bytes = pick(FILL_VALUE_BYTES, SMALL_VALUE_BYTES);
+    unsigned count = 0;
+    char path[32];
+
+    do {
+        (void)snprintf(path, sizeof(path), "/v1/kv/fill/%u", count++);
+    } while (fill_request("PUT", path, bytes));
+    trace("the state is full after %u keys of %zu bytes", count, bytes);
+    for (uint64_t written = 0; written < site.disk_bytes; written += FILL_VALUE_BYTES) {
+        if (!fill_insist("PUT", "/v1/kv/service/" SCOPE "/history", FILL_VALUE_BYTES)) {
+            return;
+        }
+    }
+    (void)fill_insist("DELETE", "/v1/kv/fill/?recurse", 0);
 }
 
 /* Waits for up to `limit` until the leader counts `server` as a voter, or no longer does. Returns

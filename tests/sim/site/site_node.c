@@ -157,6 +157,9 @@ static void node_put_config(struct buffer *out, struct node *node)
     if (node->patroni != NULL && site.setup == SETUP_FILES) {
         node_put_services(out, node->host);
     }
+    if (node->server && site.unlimited) {
+        buffer_append_text(out, "limits { state_max_size = 1073741824 }\n");
+    }
     if (node->server && site.snapshots) {
         buffer_append_text(out, "raft_snapshot_threshold = 32\nraft_snapshot_interval = \"1s\"\n"
                                 "raft_trailing_logs = 1\n");

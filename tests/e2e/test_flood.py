@@ -15,7 +15,9 @@ from test_budget import PEER_MIB, REFUSAL, peak_mib
 from test_primary_name import ACL, MASTER, READ_CATALOG, grant
 from test_tls import HTTPS, CertificateAuthority
 
-COUNT = 2100  # more than LISTING_CHUNK_COUNT_MAX
+# This exceeds LISTING_CHUNK_COUNT_MAX. The instances take more than HTTP_WHOLE_BYTES_MAX plus one
+# chunk, so their listing is always streamed.
+COUNT = 2400
 
 
 @pytest.fixture(name="ca", scope="module")

@@ -56,6 +56,7 @@ def test_a_rebuilt_server_keeps_its_node_and_services():
         lock = session(rebuilt, Name="app", LockDelay="0s")
         assert rebuilt.put("lock", "held", "?acquire=" + lock)
         register(rebuilt, "db")
+        wait_for("the new service", lambda: named(leader, "db") == {rebuilt.name}, 30)
         cluster.wait_voters(cluster.servers)  # After this, the predecessor has been cleaned up.
         assert leader.get_json("/v1/kv/lock")[0]["Session"] == lock
         assert named(leader, "db") == {rebuilt.name}

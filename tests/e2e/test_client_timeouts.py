@@ -1,4 +1,4 @@
-"""Tests the TCP timeouts that the guides recommend for PgBouncer and libpq, with a running query."""
+"""Tests the recommended TCP timeouts of PgBouncer and libpq, while a query is running."""
 import concurrent.futures
 import pathlib
 

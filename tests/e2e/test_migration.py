@@ -105,6 +105,7 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
                 fake.restored += chunk
             self.reply(500 if fake.breaks else 200, b"")
         elif self.path.startswith("/v1/agent/join/"):
+            fake.joined.append(self.path.rpartition("/")[2])
             self.reply(200, b"")
         else:
             fake.member.terminate()
@@ -123,6 +124,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         self.peer, self.address, self.member = peer, peer.cluster.network + "1", None
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
         self.left = self.breaks = self.apart = self.heir = False
+        self.joined = []  # The addresses that the server was asked to join.
         self.denies = None  # A path that gets status 403.
         self.late = set()  # The paths that were requested after the server left.
         self.leader = self.address
@@ -437,10 +439,12 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         fake.lists = {"/v1/kv/": [{**copy[0], "CreateIndex": 99}]}
         assert "its keys would be erased" in run("back", server, " -accept-loss=expelled-names")[1]
         fake.lists = {"/v1/kv/": copy}
+        fake.agents = [{**fake.describe()["Member"], "Name": "peer", "Addr": "192.0.2.2"}]
         assert (
             run("back", server, " -accept-loss=expelled-names")[0] == 0
             and members(server)["old"]["Status"] == ALIVE
         )
+        assert fake.joined[-1:] == ["192.0.2.2:8301"], "Each server must hear that it has left."
         assert watching.reply()["Entries"], "A watch must end, so that it moves to Consul."
         everywhere(cluster, "the standby after going back", in_standby)
         pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)

@@ -152,6 +152,13 @@ def start_empty_consul(site):
 
 def finish_going_back(site):
     """Follows the steps after `migrate -back`."""
+
+    def sees_all_servers(host):
+        alive = {one["Name"] for one in host.get_json("/v1/agent/members") if one["Status"] == 1}
+        return alive >= {server.name for server in site.old}
+
+    # The servers have their former names. Without help, Consul can take a minute to accept them.
+    wait_for("Consul's servers", lambda: all(map(sees_all_servers, site.old + site.agents)), 10)
     for server in site.new:
         site.run("back-leave", server)
         server.process.wait(60)

@@ -612,23 +612,34 @@ static bool join_member(struct migration *migration, const struct cli_call *side
     return send_request(migration, side, "PUT", path, 0) == 200;
 }
 
-static bool back_join(struct migration *migration)
+/* Makes the -from server exchange its member list with each of `members` that runs Consul. After a
+ * failure, gossip does the same later. */
+static void join_consul_members(struct migration *migration, const json_t *members)
 {
-    if (!join_member(migration, migration->proconsul,
-                     migration_at(migration->consul_self, "Member"))) {
-        return false;
-    }
-    /* The agents may remember that a server of the same name has left. The server must hear that
-     * from an agent to refute it, which otherwise takes up to 30 s. */
-    for (size_t i = 0; i < json_array_size(migration->members); i++) {
-        const json_t *member = json_array_get(migration->members, i);
+    for (size_t i = 0; i < json_array_size(members); i++) {
+        const json_t *member = json_array_get(members, i);
 
-        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
-            join_member(migration, &migration->consul, member)) {
-            break;
+        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member)) {
+            (void)join_member(migration, &migration->consul, member);
         }
     }
-    return true;
+}
+
+static bool back_join(struct migration *migration)
+{
+    json_t *servers = cli_fetch(&migration->consul, "/v1/agent/members", &migration->err);
+    const bool joined = join_member(migration, migration->proconsul,
+                                    migration_at(migration->consul_self, "Member"));
+
+    /* Any agent may remember that servers of the same names have left. Each server must hear that
+     * to refute it, but Consul does not gossip to a member that has left. The -from server
+     * therefore collects these reports from the agents, and passes them on to the servers. */
+    if (joined) {
+        join_consul_members(migration, migration->members);
+        join_consul_members(migration, servers);
+    }
+    json_decref(servers);
+    return joined;
 }
 
 static const char *primary_datacenter(const struct migration *migration)

@@ -105,8 +105,12 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
                 fake.restored += chunk
             self.reply(500 if fake.breaks else 200, b"")
         elif self.path.startswith("/v1/agent/join/"):
-            fake.joined.append(self.path.rpartition("/")[2])
-            self.reply(200, b"")
+            address = self.path.rpartition("/")[2].removesuffix(":8301")
+            fake.joined.append(address)
+            if address in fake.unreachable:
+                self.rfile.read()  # Wait until the client gives up.
+            else:
+                self.reply(200, b"")
         else:
             fake.member.terminate()
             wait_for(
@@ -125,6 +129,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         super().__init__((self.address, HTTP_PORT), FakeConsulApi)
         self.left = self.breaks = self.apart = self.heir = False
         self.joined = []  # The addresses that the server was asked to join.
+        self.unreachable = []  # A request to join one of these addresses gets no response.
         self.denies = None  # A path that gets status 403.
         self.late = set()  # The paths that were requested after the server left.
         self.leader = self.address
@@ -439,16 +444,34 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         fake.lists = {"/v1/kv/": [{**copy[0], "CreateIndex": 99}]}
         assert "its keys would be erased" in run("back", server, " -accept-loss=expelled-names")[1]
         fake.lists = {"/v1/kv/": copy}
-        fake.agents = [{**fake.describe()["Member"], "Name": "peer", "Addr": "192.0.2.2"}]
         assert (
             run("back", server, " -accept-loss=expelled-names")[0] == 0
             and members(server)["old"]["Status"] == ALIVE
         )
-        assert fake.joined[-1:] == ["192.0.2.2:8301"], "Each server must hear that it has left."
         assert watching.reply()["Entries"], "A watch must end, so that it moves to Consul."
         everywhere(cluster, "the standby after going back", in_standby)
         pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)
         assert "bmV3ZXN0" in server.cli("snapshot", "decode", "back").stdout
+
+
+@pytest.mark.parametrize("peer_responds", [True, False])
+def test_unreachable_agents_do_not_keep_consuls_servers_apart_after_going_back(peer_responds):
+    """Any agent may report that a server has left, and that server must hear of it at once."""
+    with Cluster(1, server_class=NewServer) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server, peer = cluster.servers[0], "192.0.2.2"
+        fake.start()
+        assert run("join", server)[0] == run("switch", server)[0] == 0
+        fake.start()
+        fake.apart, fake.lists = True, {}
+        fake.agents = [{**fake.describe()["Member"], "Name": "peer", "Addr": peer}]
+        agents = [cluster.network + "4", cluster.network + "5"]
+        fake.unreachable = agents if peer_responds else [peer]
+        with running(gossip(cluster, "first", 4, server.address)):
+            with running(gossip(cluster, "second", 5, server.address)):
+                status, output = run("back", server, " -accept-loss=agents")
+        assert status == 0, output
+        assert fake.joined[::2] == [peer] * 3 and sorted(fake.joined[1::2]) == agents
+        assert ("run `consul join`" in output) != peer_responds
 
 
 def test_a_switch_stops_if_another_consul_server_takes_over():

@@ -37,6 +37,10 @@ enum {
      * push/pull, until it forgets that member. Consul 1.8 never does. The agents count as having
      * forgotten after this time without a repetition, plus two seconds for each member. */
     MIGRATE_FORGET_S = 120,
+    /* The time limits of refute_departures, for one join and for trying further agents. Consul
+     * waits 10 s for an unreachable member, which is Patroni's whole retry_timeout. */
+    MIGRATE_JOIN_S = 1,
+    MIGRATE_REFUTE_MS = 15 * 1000,
     MIGRATE_POLL_US = 50 * 1000,
 };
 
@@ -532,9 +536,8 @@ static int migrate(struct migration *migration, bool switches)
 static bool back_preflight(struct migration *migration)
 {
     const json_t *self = migration->consul_self;
-    json_t *members = cli_fetch(&migration->consul, "/v1/agent/members", &migration->err);
 
-    if (members == NULL) {
+    if (!refetch(migration, &migration->consul, "/v1/agent/members", &migration->target_servers)) {
         return false;
     }
     if (!migration_is(self, "Member.Tags.role", "consul") ||
@@ -545,8 +548,8 @@ static bool back_preflight(struct migration *migration)
         migration_object(migration, NULL,
                          "-from must be a Consul server of this datacenter that has a leader");
     }
-    for (size_t i = 0; i < json_array_size(members); i++) {
-        const json_t *member = json_array_get(members, i);
+    for (size_t i = 0; i < json_array_size(migration->target_servers); i++) {
+        const json_t *member = json_array_get(migration->target_servers, i);
 
         if (migration_status(member) == SERF_ALIVE &&
             !migration_is(member, "Tags.role", "consul")) {
@@ -555,7 +558,6 @@ static bool back_preflight(struct migration *migration)
                              migration_text(member, "Name"));
         }
     }
-    json_decref(members);
     for (size_t i = 0; i < json_array_size(migration->members); i++) {
         const json_t *member = json_array_get(migration->members, i);
 
@@ -599,9 +601,9 @@ static bool back_preflight(struct migration *migration)
            errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
 }
 
-/* Makes `side` join the given element of /v1/agent/members. */
+/* Makes `side` join the given element of /v1/agent/members. `seconds` is as in send_request. */
 static bool join_member(struct migration *migration, const struct cli_call *side,
-                        const json_t *member)
+                        const json_t *member, unsigned seconds)
 {
     const char *address = migration_text(member, "Addr");
     const bool ipv6 = strchr(address, ':') != NULL;
@@ -609,37 +611,52 @@ static bool join_member(struct migration *migration, const struct cli_call *side
 
     (void)snprintf(path, sizeof(path), "/v1/agent/join/%s%s%s:%d", ipv6 ? "%5B" : "", address,
                    ipv6 ? "%5D" : "", (int)json_integer_value(migration_at(member, "Port")));
-    return send_request(migration, side, "PUT", path, 0) == 200;
+    return send_request(migration, side, "PUT", path, seconds) == 200;
 }
 
-/* Makes the -from server exchange its member list with each of `members` that runs Consul. After a
- * failure, gossip does the same later. */
-static void join_consul_members(struct migration *migration, const json_t *members)
+/* Makes the -from server exchange its member list with each server of its cluster. Returns false if
+ * any exchange has failed. */
+static bool join_target_servers(struct migration *migration)
 {
-    for (size_t i = 0; i < json_array_size(members); i++) {
-        const json_t *member = json_array_get(members, i);
+    bool joined = true;
 
-        if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member)) {
-            (void)join_member(migration, &migration->consul, member);
+    for (size_t i = 0; i < json_array_size(migration->target_servers); i++) {
+        const json_t *server = json_array_get(migration->target_servers, i);
+
+        if (migration_status(server) == SERF_ALIVE &&
+            !join_member(migration, &migration->consul, server, MIGRATE_JOIN_S)) {
+            joined = false;
         }
     }
+    return joined;
 }
 
-static bool back_join(struct migration *migration)
+/* Any agent may remember that Consul servers of the same names have left. Each server must hear
+ * that to refute it, but Consul does not gossip to a member that has left. The -from server
+ * therefore fetches these reports from the agents. It passes each one on at once, because it cannot
+ * forward requests to a server while it believes such a report.
+ *
+ * Most agents have the same reports, so those that fail or are left over are skipped. If only they
+ * have a report, the server hears it later, in one of its own periodic exchanges. */
+static void refute_departures(struct migration *migration)
 {
-    json_t *servers = cli_fetch(&migration->consul, "/v1/agent/members", &migration->err);
-    const bool joined = join_member(migration, migration->proconsul,
-                                    migration_at(migration->consul_self, "Member"));
+    const uint64_t deadline_ms = monotonic_now_ms() + MIGRATE_REFUTE_MS;
+    bool joined = join_target_servers(migration);
 
-    /* Any agent may remember that servers of the same names have left. Each server must hear that
-     * to refute it, but Consul does not gossip to a member that has left. The -from server
-     * therefore collects these reports from the agents, and passes them on to the servers. */
-    if (joined) {
-        join_consul_members(migration, migration->members);
-        join_consul_members(migration, servers);
+    for (size_t i = 0; i < json_array_size(migration->members) && monotonic_now_ms() < deadline_ms;
+         i++) {
+        const json_t *agent = json_array_get(migration->members, i);
+
+        if (migration_status(agent) == SERF_ALIVE && !migration_is_new_server(agent)) {
+            (void)join_member(migration, &migration->consul, agent, MIGRATE_JOIN_S);
+            /* Each exchange carries the whole list, so only the last result matters. */
+            joined = join_target_servers(migration);
+        }
     }
-    json_decref(servers);
-    return joined;
+    if (!joined) {
+        migration_say(migration, "Next: run `consul join` on each Consul server, with the address "
+                                 "of an agent. The -from server could not join every server");
+    }
 }
 
 static const char *primary_datacenter(const struct migration *migration)
@@ -733,9 +750,12 @@ static int go_back(struct migration *migration)
         return fail(migration);
     }
     if (!set_phase(migration, "returned") ||
-        !await_phase(migration, migration->proconsul, "returned") || !back_join(migration)) {
+        !await_phase(migration, migration->proconsul, "returned") ||
+        !join_member(migration, migration->proconsul,
+                     migration_at(migration->consul_self, "Member"), 0)) {
         return fail(migration);
     }
+    refute_departures(migration);
     migration_say(migration, "Switched back: the agents use Consul. Run `proconsul leave` on each "
                              "Proconsul server");
     return 0;
@@ -779,6 +799,7 @@ int cli_migrate(const struct cli_call *call)
     json_decref(migration.record);
     json_decref(migration.members);
     json_decref(migration.consul_servers);
+    json_decref(migration.target_servers);
     json_decref(migration.losses);
     json_decref(migration.left_out);
     json_decref(migration.lost_records);

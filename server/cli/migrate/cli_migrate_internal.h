@@ -15,6 +15,7 @@ struct migration {
     json_t *record;         /* Proconsul's /v1/operator/takeover */
     json_t *members;        /* Proconsul's /v1/agent/members */
     json_t *consul_servers; /* maps the name of each Consul server to its Serf status */
+    json_t *target_servers; /* with -back, Consul's /v1/agent/members from before the join */
     json_t *losses;         /* has a member for each kind of loss that is not accepted yet */
     json_t *left_out;       /* has a member for each "Left out:" line of the copies */
     /* These map names to the Consul server whose own node has them: the IDs of sessions and

@@ -56,6 +56,12 @@ def pytest_terminal_summary(terminalreporter):
         crash = getattr(report.longrepr, "reprcrash", None)
         message = crash.message if crash else str(report.longrepr)
         terminalreporter.line("FAIL %s: %s" % (report.nodeid, message.replace("\n", " | ")))
+    # A site that several tests share prints its logs after the last one, which may have passed.
+    for report in reports.get("", []):
+        if failed and report.nodeid not in failed:
+            for title, text in report.get_sections("Captured stdout teardown"):
+                terminalreporter.section(title)
+                terminalreporter.line(text)
     # A test that fails in its teardown has also been reported as passed.
     passed = {report.nodeid for report in reports.get("passed", [])} - failed
     terminalreporter.line("%d passed, %d failed" % (len(passed), len(failed)))

@@ -65,6 +65,9 @@ class Host(NetworkServer):
     def boot(self):
         """Starts the host. No service is enabled after a boot."""
         shutil.rmtree(self.directory / "run/systemd", ignore_errors=True)
+        # A real boot empties /run. PostgreSQL does not start if an old lock file names a live PID.
+        for path in (self.directory / "run/postgresql").glob(".s.PGSQL.*"):
+            path.unlink()
         mounts = {
             self.cluster.dir: self.cluster.dir,
             self.config_dir: "/etc/proconsul.d",

@@ -190,5 +190,6 @@ def test_a_relaying_server_that_loses_its_source_does_not_return_to_its_old_stor
         assert records(follower, "consul", "SOA")  # PgBouncer polls this record.
     for server in others:
         server.start()
-    wait_for("the name", lambda: records(follower, "master.lost.service.consul", "A"), 60)
+    name = "master.lost.service.consul"
+    wait_for("the name", lambda: all(records(one, name, "A") for one in cluster.servers), 60)
     assert_names_member_2(pg, follower)

@@ -191,5 +191,7 @@ def test_a_relaying_server_that_loses_its_source_does_not_return_to_its_old_stor
     for server in others:
         server.start()
     name = "master.lost.service.consul"
-    wait_for("the name", lambda: all(records(one, name, "A") for one in cluster.servers), 60)
+    wait_for("the name", lambda: records(follower, name, "A"), 60)
+    wait_for("the DNS port", lambda: accepts(pg.server.address, DNS_PORT), 60)
+    wait_for("the name on the former leader", lambda: records(pg.server, name, "A"), 60)
     assert_names_member_2(pg, follower)

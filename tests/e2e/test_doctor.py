@@ -235,7 +235,7 @@ def test_the_findings_respect_the_callers_permissions(site):
     members = Member(server, "payroll", 1), Member(server, "payroll", 2)
     with reloaded(site.agents[0], **acl(dns="")):
         finds(server, "patroni-no-primary dns-denied")
-        finds(server, "patroni-no-primary dns-denied", token=monitor)
+        assert set(findings(server, token=monitor)) == {"patroni-no-primary", "dns-denied"}
         result = audit(server, token=operator)
         assert result["Status"] == "critical" and not re.search(
             "payroll|main|agent-100", json.dumps(result)

@@ -636,8 +636,8 @@ static bool join_target_servers(struct migration *migration)
  * therefore fetches these reports from the agents. It passes each one on at once, because it cannot
  * forward requests to a server while it believes such a report.
  *
- * Most agents have the same reports, so those that fail or are left over are skipped. If only they
- * have a report, the server hears it later, in one of its own periodic exchanges. */
+ * Most agents have the same reports, so an agent is skipped if it fails or the time runs out. A
+ * server hears any remaining report later, in one of its own periodic exchanges. */
 static void refute_departures(struct migration *migration)
 {
     const uint64_t deadline_ms = monotonic_now_ms() + MIGRATE_REFUTE_MS;

@@ -238,7 +238,7 @@ MODULES = (
     ),
     ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
 )
-# These modules call each other, so each may include all headers of the other.
+# These modules include each other's headers, until server/state is divided.
 STATE_MACHINE = {"server/state", "server/patroni/rules"}
 PUBLIC = {name: public.split() for name, public, _ in MODULES}
 ALLOWED = {name: allowed.split() for name, _, allowed in MODULES}

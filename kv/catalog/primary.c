@@ -338,3 +338,27 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
     }
     return tags->failed || checks->failed ? STORE_ENOMEM : rc;
 }
+
+/* --- notes for the state machine --- */
+
+void primary_note_instance(struct store_txn *txn, const struct catalog_service *service)
+{
+    struct catalog_key key;
+
+    if (primary_concerns(service) && catalog_key_begin(&key, service->node) &&
+        catalog_key_add(&key, service->id)) {
+        store_note(txn, STORE_TOPIC_TIE, catalog_key_slice(&key));
+    }
+}
+
+void primary_note_check(struct store_txn *txn, struct slice node, const struct catalog_check *check)
+{
+    const struct slice id = check->service_id;
+    const bool serf = slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
+    const bool tied = !serf && id.size > 0 && memchr(id.data, '/', id.size) != NULL;
+    struct catalog_key key;
+
+    if ((serf || tied) && catalog_key_begin(&key, node) && (serf || catalog_key_add(&key, id))) {
+        store_note(txn, STORE_TOPIC_TIE_HEALTH, catalog_key_slice(&key));
+    }
+}

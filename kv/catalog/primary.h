@@ -247,4 +247,13 @@ bool primary_tie_decode(struct slice bytes, struct primary_tie *out);
 bool primary_declared(const struct catalog_service *service, struct slice *leader_key,
                       struct slice *member);
 
+/* Records in `txn` that a service instance is about to be written or removed, so that
+ * primary_follow updates its tie to a Patroni leader key. Does nothing if the instance cannot have
+ * a tie. */
+void primary_note_instance(struct store_txn *txn, const struct catalog_service *service);
+/* Like primary_note_instance, for a check of `node` that is about to be added, removed or given
+ * another status. */
+void primary_note_check(struct store_txn *txn, struct slice node,
+                        const struct catalog_check *check);
+
 #endif

@@ -15,11 +15,11 @@
 #include "kv/util/volume.h"
 #include "server/backup/backup_helper.h"
 #include "server/base/duration.h"
+#include "server/base/file_queue.h"
 #include "server/base/json.h"
 #include "server/base/random.h"
 #include "server/base/wall.h"
 #include "server/check/script.h"
-#include "server/http/http.h"
 #include "server/snapshot/archive.h"
 
 #define BACKUP_LOG "agent.backup"
@@ -83,7 +83,7 @@ static void backup_fail(struct backup *backup, struct slice reason)
 /* Ends an attempt. Closing the archive frees its blocks, so a worker does that. */
 static void backup_finish(struct backup *backup)
 {
-    http_close_file(backup->options.loop, backup->archive.fd);
+    file_close_later(backup->options.loop, backup->archive.fd);
     backup->archive.fd = -1;
     backup->paused_ms =
         uv_now(backup->options.loop) + (backup->settings.interval_ms / 2 < BACKUP_PAUSE_MS
@@ -137,7 +137,7 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
         (void)errmsg_set(&err, -1, "the process that writes to %.200s did not finish: %.*s",
                          backup->settings.directory, (int)output.size, output.data);
         backup_fail(backup, slice_from_text(err.text));
-    } else if (saved && archive->bytes > HTTP_RESPONSE_BYTES_MAX) {
+    } else if (saved && archive->bytes > ARCHIVE_BYTES_MAX) {
         backup_fail(backup, SLICE_LITERAL("the backup was saved, but is too large for `snapshot "
                                           "restore`; delete data that is not needed"));
     } else {
@@ -402,7 +402,7 @@ void backup_free(struct backup *backup)
         backup->archive.fd = -1;
     }
     if (!backup->working) {
-        http_close_file(backup->options.loop, backup->archive.fd);
+        file_close_later(backup->options.loop, backup->archive.fd);
         free(backup);
     }
 }

@@ -323,3 +323,23 @@ void file_queue_remove(struct file_queue *queue, const char *directory, const ch
 {
     change_submit(queue, directory, name, NULL, true);
 }
+
+static void file_on_closed(uv_fs_t *request)
+{
+    uv_fs_req_cleanup(request);
+    free(request);
+}
+
+void file_close_later(uv_loop_t *loop, int fd)
+{
+    uv_fs_t *request;
+
+    if (fd < 0) {
+        return;
+    }
+    request = malloc(sizeof(*request));
+    if (request == NULL || uv_fs_close(loop, request, fd, file_on_closed) != 0) {
+        free(request);
+        (void)close(fd); /* The data is not needed, so errors do not matter. */
+    }
+}

@@ -61,4 +61,8 @@ void file_queue_replace_unsynced(struct file_queue *queue, const char *directory
 /* Queues the durable removal of a file, which need not exist. */
 void file_queue_remove(struct file_queue *queue, const char *directory, const char *name);
 
+/* Closes an unlinked file on a worker thread, because freeing its disk space may take a while.
+ * It needs no queue. Errors are ignored. Accepts -1. */
+void file_close_later(uv_loop_t *loop, int fd);
+
 #endif

@@ -11,18 +11,11 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
-#include "server/net/http_writer.h"
 
 /* maximum size of the data that a command reads from a file or stdin */
 enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 };
 
 /* --- shared helpers --- */
-
-void cli_put_key(struct buffer *out, const char *key)
-{
-    buffer_append_text(out, "/v1/kv/");
-    http_path_escape(out, slice_from_text(key));
-}
 
 bool cli_read_data(const char *argument, struct buffer *out)
 {

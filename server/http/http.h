@@ -70,7 +70,7 @@ enum {
      * steps, so that it does not block the event loop. This is the approximate number of bytes per
      * step. */
     HTTP_CHUNK_BYTES = 256 * 1024,
-    /* Maximum size of a response that is built as a whole, such as a snapshot. */
+    /* Maximum size of a response that is built as a whole. */
     HTTP_RESPONSE_BYTES_MAX = 256 * 1024 * 1024,
 };
 
@@ -724,8 +724,5 @@ void http_save_release(struct http_request *request);
  * NULL. Responds with 500 instead if memory runs out. */
 void http_reply_file(struct http_request *request, const char *content_type,
                      const struct http_meta *meta, int fd, uint64_t bytes);
-/* Closes an unlinked file on a worker thread, because freeing its disk space may take a while.
- * Errors are ignored. Accepts -1. */
-void http_close_file(uv_loop_t *loop, int fd);
 
 #endif

@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 
@@ -56,7 +57,7 @@ void http_file_free(struct http_file *file)
     }
     assert(file->http->saves > 0);
     file->http->saves--;
-    http_close_file(file->http->loop, file->fd);
+    file_close_later(file->http->loop, file->fd);
     http_body_unref(file->body);
     free(file);
 }

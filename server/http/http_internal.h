@@ -27,8 +27,6 @@ enum {
     HTTP_JSON_LARGE_BYTES = 1024 * 1024,
     /* A response for a Consul agent is translated in steps of this many bytes. */
     HTTP_CALL_STEP_BYTES = 32 * 1024,
-    /* Maximum compressed size of a snapshot archive to restore. */
-    HTTP_SNAPSHOT_BYTES_MAX = 256 * 1024 * 1024,
     /* Maximum number of concurrent snapshot uploads. Further requests get a 503. */
     HTTP_ARCHIVES_MAX = 2,
     /* Maximum number of snapshots that are being created or downloaded at the same time. Further

@@ -9,6 +9,7 @@
 #include <time.h>
 
 #include "kv/util/units.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 
@@ -398,7 +399,7 @@ void http_reply_file(struct http_request *request, const char *content_type,
     struct http_file *file = http_file_new(conn, fd, bytes);
 
     if (file == NULL) {
-        http_close_file(conn->http->loop, fd);
+        file_close_later(conn->http->loop, fd);
         http_reply_error(request, 500, "out of memory");
         return;
     }

@@ -9,6 +9,7 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 #include "server/http/http_timeouts.h"
@@ -59,26 +60,6 @@ struct http_spool *http_spool_new(struct http_conn *conn)
     return spool;
 }
 
-static void spool_on_closed(uv_fs_t *request)
-{
-    uv_fs_req_cleanup(request);
-    free(request);
-}
-
-void http_close_file(uv_loop_t *loop, int fd)
-{
-    uv_fs_t *request;
-
-    if (fd < 0) {
-        return;
-    }
-    request = malloc(sizeof(*request));
-    if (request == NULL || uv_fs_close(loop, request, fd, spool_on_closed) != 0) {
-        free(request);
-        (void)close(fd); /* The data is not needed, so errors do not matter. */
-    }
-}
-
 void http_spool_free(struct http_spool *spool)
 {
     if (spool == NULL) {
@@ -91,7 +72,7 @@ void http_spool_free(struct http_spool *spool)
     }
     assert(spool->http->archives > 0);
     spool->http->archives--;
-    http_close_file(spool->http->loop, spool->fd);
+    file_close_later(spool->http->loop, spool->fd);
     buffer_deinit(&spool->coming);
     buffer_deinit(&spool->writing);
     free(spool);

@@ -9,7 +9,7 @@
 #include "kv/catalog/catalog_key.h"
 #include "kv/catalog/query_result.h"
 #include "server/mirror/mirror_store.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command.h"
 
 /* Each fetched entry has a record in STORE_SETTING, called its mark. The record's key is this

@@ -17,7 +17,6 @@
 #include <uv.h>
 
 #include "kv/util/macros.h"
-#include "server/net/http_writer.h"
 
 struct tls_context {
     SSL_CTX *ssl;
@@ -822,8 +821,7 @@ void tls_take_output(struct tls *tls, struct buffer *cipher)
     }
     if (tls->spoken_to_in_http) {
         tls->spoken_to_in_http = false;
-        http_put_status_line(cipher, true, 400);
-        http_put_head_end(cipher);
-        buffer_append_text(cipher, "Client sent an HTTP request to an HTTPS server.\n");
+        buffer_append_text(cipher, "HTTP/1.0 400 Bad Request\r\n\r\n"
+                                   "Client sent an HTTP request to an HTTPS server.\n");
     }
 }

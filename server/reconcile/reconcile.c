@@ -14,7 +14,7 @@
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
 #include "server/state/acl.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command.h"
 
 /* A Raft command that has been proposed and awaits its result. reconcile_stop() sets `reconcile` to

@@ -8,7 +8,7 @@
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/base/version.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command.h"
 
 static const char ALIVE_OUTPUT[] = "Agent alive and reachable";

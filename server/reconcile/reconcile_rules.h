@@ -14,7 +14,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 
 enum {
     /* A catalog node counts as failed once gossip has had no member for it for this long. */

@@ -335,7 +335,7 @@ static int level_check_entries(struct replica *replica, raft_index index, bool p
         if (command_type_of(command) == COMMAND_FEATURE_LEVEL) {
             break;
         }
-        if (feature_level_4_differs(command, plain_state)) {
+        if (command_differs_at_level_4(command, plain_state)) {
             return errmsg_set(err, STORE_EIO, OLD_ENTRY_MESSAGE, (unsigned long long)index);
         }
     }
@@ -379,7 +379,7 @@ int replica_feature_level_guard(const struct replica *replica, struct store_txn 
     const int rc = feature_level_inspect(txn, &level, &plain);
 
     if (rc == STORE_OK && level < FEATURE_LEVEL_MIN &&
-        feature_level_4_differs(slice_from(entry->data, entry->size), plain)) {
+        command_differs_at_level_4(slice_from(entry->data, entry->size), plain)) {
         replica_fatal(OLD_ENTRY_MESSAGE, (unsigned long long)entry->index);
     }
     return rc;

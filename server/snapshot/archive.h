@@ -24,8 +24,9 @@ enum {
      * versions 0 and 1, so this value makes Consul reject the archive before it changes anything.
      * Older Proconsul archives have version 1, and Proconsul can still read them. */
     ARCHIVE_VERSION = 2,
-    ARCHIVE_META_BYTES_MAX = 256 * 1024, /* maximum size of meta.json */
-    ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,   /* maximum size of SHA256SUMS */
+    ARCHIVE_BYTES_MAX = 256 * 1024 * 1024, /* maximum compressed size, to save or restore */
+    ARCHIVE_META_BYTES_MAX = 256 * 1024,   /* maximum size of meta.json */
+    ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,     /* maximum size of SHA256SUMS */
     ARCHIVE_REPORT_LINES_MAX = 100, /* Maximum number of invalid records that a restore names. */
 };
 

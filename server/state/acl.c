@@ -14,7 +14,7 @@
 #include "kv/util/ascii.h"
 #include "kv/util/macros.h"
 #include "server/state/feature_level.h"
-#include "server/state/restore.h"
+#include "server/state/restore_record.h"
 #include "server/state/site_token.h"
 
 #define ACL_INDEX_NAME SLICE_LITERAL("acl")

@@ -1,76 +1,15 @@
 #ifndef SERVER_STATE_CATALOG_INTERNAL_H
 #define SERVER_STATE_CATALOG_INTERNAL_H
 
-/* A catalog write in progress, shared by the files that implement catalog_write.h. */
+/* Shared by the files that implement catalog_register.h. */
 
-#include <stdbool.h>
-#include <stddef.h>
+#include "server/state/catalog_change.h"
+#include "server/state/catalog_register.h"
 
-#include "kv/catalog/catalog_key.h"
-#include "server/state/catalog_write.h"
-
-/* The state of one catalog write. catalog_change_finish updates the indexes of the tables and of
- * the node's services once, at the end. */
-struct catalog_change {
-    struct store_txn *txn;
-    uint64_t index;
-    struct session_stamp stamp;
-    /* Borrowed buffer to which each session that this write invalidates is appended. */
-    struct buffer *ended;
-    /* IDs of the checks that became critical or were removed, each with a reason. The sessions that
-     * depend on these checks are invalidated at the end of the write. */
-    struct buffer lost;
-    size_t lost_count;
-    struct buffer record; /* Scratch space for encoding a record. */
-    bool nodes;
-    bool services;
-    bool checks;
-    bool node_wide;      /* The change affects all services of the node. */
-    bool other_node;     /* A second node has changed (catalog_change_note_node). */
-    bool spare_sessions; /* If set, checks that become critical do not invalidate sessions. */
-    bool keep_tags;      /* If set, a check that is written keeps its copy of the service's tags. */
-    bool service_goes;   /* The checks that are being removed are followed by their service. */
-};
-
-void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
-                         struct session_stamp stamp, struct buffer *ended);
-/* Completes a write that changed records of `node`. Invalidates the sessions that depend on checks
- * that became critical or were removed. Also updates the indexes and records the changes for
- * blocking queries. */
-int catalog_change_finish(struct catalog_change *change, struct slice node);
-/* Marks `node` as changed, so that blocking queries on it wake up. Use it when a write affects a
- * node other than the one passed to catalog_change_finish, as a rename does. */
-void catalog_change_note_node(struct catalog_change *change, struct slice node);
-void catalog_change_deinit(struct catalog_change *change);
-
-/* Advances the index of the service name `service` after one of its instances was added, changed or
- * removed. If no instance is left, records instead that the name has disappeared. */
-int catalog_change_touch_service(struct catalog_change *change, struct slice service);
-/* Advances the indexes affected by adding, changing or removing a check. `check` may borrow from
- * the store, because the function does not read `check` after its first write. */
-int catalog_change_touch_check(struct catalog_change *change, struct slice node,
-                               const struct catalog_check *check);
-/* Queues a check whose dependent sessions must be invalidated. catalog_change_finish handles all
- * queued checks in one pass over the node's sessions, because one pass per check would take
- * quadratic time. `reason` is a word such as "critical". */
-int catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
-                              const char *reason);
-
-/* Invalidates all sessions of the node. With `spare_ttl`, sessions that depend only on their TTL
- * survive. */
-int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl);
-/* Appends the IDs of a service's checks to `ids`, with buffer_put_string. Returns 0 or a store
- * error. */
-int catalog_collect_checks(struct catalog_change *change, struct slice node,
-                           struct slice service_id, struct buffer *ids);
 /* Writes a check. Its defaults must have been filled in, and its node must exist. */
 int catalog_write_check(struct catalog_change *change, struct catalog_check *check);
 /* Writes a node record, replacing any node of the same name. */
 int catalog_write_node(struct catalog_change *change, const struct catalog_node *record);
-
-/* Removes all services and checks of a node, except the check with the ID `except_id` (which may be
- * empty). */
-int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id);
 
 /* Retires a node whose gossip member has left permanently. Removes the node's services and checks,
  * because no agent updates them any more. Invalidates the node's sessions, except those that depend
@@ -78,22 +17,11 @@ int catalog_strip_node(struct catalog_change *change, struct slice node, struct 
  * ID and a critical serfHealth check, and a later CATALOG_MEMBER_GONE removes it once the sessions
  * have ended. Call this function before making any other change in `change`. */
 int catalog_retire_node(struct catalog_change *change, struct slice node);
-/* Like catalog_node_is_retired, but reports store errors. */
-int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node,
-                              bool *retired);
-/* Copies a service without its checks to the node `target`, which becomes a retired copy of `node`.
- * Does nothing if the service does not exist. This is a write of its own, and uses only the context
- * in `change`. No name may borrow from the store. */
-int catalog_copy_service(const struct catalog_change *change, struct slice node,
-                         struct slice service_id, struct slice target);
-
-/* The following functions remove a record, and succeed if it does not exist. `node` and the IDs
- * must not borrow from the store. */
-int catalog_remove_node(struct catalog_change *change, struct slice node);
-int catalog_remove_service(struct catalog_change *change, struct slice node,
-                           struct slice service_id);
-int catalog_remove_check(struct catalog_change *change, struct slice node, struct slice check_id,
-                         const char *reason);
+/* Must be called before `node` loses its services because its agent is gone. Copies the instances
+ * that primary_node_departs selects to a substitute node. Sets `*moved` if there are any; the
+ * caller must then remove the node's services. Sessions that end as a result are appended to
+ * change->ended. `node` must not borrow from the store. Returns 0 or a store error. */
+int catalog_node_departs(const struct catalog_change *change, struct slice node, bool *moved);
 
 /* Checks a valid registration against the limits on the work that it causes (catalog_cost.c).
  * `service` is its service with the defaults filled in, or NULL. Returns 0, CATALOG_EINVAL with a

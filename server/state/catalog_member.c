@@ -8,10 +8,6 @@
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")
-/* The output of the serfHealth check that marks a node as retired. A retired node's gossip member
- * has left, but the node stays in the catalog because it still has sessions. No agent writes this
- * text. */
-#define MEMBER_RETIRED_OUTPUT SLICE_LITERAL("Agent left, the node stays for its sessions")
 
 /* Sets `*has` to whether the node has any sessions. If `check` is not empty, only sessions that
  * depend on that check count. */
@@ -40,14 +36,14 @@ static struct catalog_check member_retired_check(struct slice name)
         .id = MEMBER_CHECK,
         .name = MEMBER_CHECK_NAME,
         .status = SLICE_LITERAL("critical"),
-        .output = MEMBER_RETIRED_OUTPUT,
+        .output = CATALOG_RETIRED_OUTPUT,
         .service_tags = STRINGS_NULL,
     };
 }
 
 /* Marks a node as retired: its gossip member has left, and it stays in the catalog only because it
  * still has sessions. Clears the node's ID and writes a critical serfHealth check with
- * MEMBER_RETIRED_OUTPUT. */
+ * CATALOG_RETIRED_OUTPUT. */
 static int member_mark_retired(struct catalog_change *change, struct slice name)
 {
     struct catalog_check check = member_retired_check(name);
@@ -71,8 +67,11 @@ static int member_mark_retired(struct catalog_change *change, struct slice name)
     return rc == 0 ? catalog_write_check(change, &check) : rc;
 }
 
-int catalog_copy_service(const struct catalog_change *change, struct slice node,
-                         struct slice service_id, struct slice target)
+/* Copies a service without its checks to the node `target`, which becomes a retired copy of `node`.
+ * Does nothing if the service does not exist. This is a write of its own, and uses only the context
+ * in `change`. No name may borrow from the store. */
+static int member_copy_service(const struct catalog_change *change, struct slice node,
+                               struct slice service_id, struct slice target)
 {
     const struct catalog_check check = member_retired_check(target);
     struct catalog_registration copy = {.has_service = true, .check_count = 1};
@@ -113,6 +112,20 @@ int catalog_copy_service(const struct catalog_change *change, struct slice node,
     return rc == CATALOG_EINVAL ? 0 : rc;
 }
 
+int catalog_node_departs(const struct catalog_change *change, struct slice node, bool *moved)
+{
+    struct buffer substitute = {0}, moving = {0};
+    int rc = primary_node_departs(change->txn, change->index, node, &substitute, &moving);
+
+    *moved = moving.size > 0;
+    for (struct reader it = reader_from(buffer_slice(&moving)); rc == 0 && !reader_done(&it);) {
+        rc = member_copy_service(change, node, reader_string(&it), buffer_slice(&substitute));
+    }
+    buffer_deinit(&substitute);
+    buffer_deinit(&moving);
+    return rc;
+}
+
 /* Removes the instances on a substitute node that their members no longer need. Sets `*needed` if
  * others remain. Does nothing for any other node. */
 static int member_prune(const struct catalog_change *change, struct slice node, bool *needed)
@@ -136,7 +149,7 @@ int catalog_retire_node(struct catalog_change *change, struct slice node)
     if (rc != 0 || stays) {
         return rc;
     }
-    rc = primary_node_departs(change, node, &moved);
+    rc = catalog_node_departs(change, node, &moved);
     if (rc == 0) {
         rc = catalog_change_end_sessions(change, node, true);
     }
@@ -151,23 +164,6 @@ int catalog_retire_node(struct catalog_change *change, struct slice node)
     }
     rc = catalog_strip_node(change, node, MEMBER_CHECK);
     return rc == 0 ? member_mark_retired(change, node) : rc;
-}
-
-int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node, bool *retired)
-{
-    struct catalog_check check;
-    const int rc = node->id.size == 0 ? catalog_check_get(txn, node->name, MEMBER_CHECK, &check)
-                                      : STORE_ENOTFOUND;
-
-    *retired = rc == 0 && slice_equal(check.output, MEMBER_RETIRED_OUTPUT);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
-}
-
-bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)
-{
-    bool retired;
-
-    return catalog_node_read_retired(txn, node, &retired) == 0 && retired;
 }
 
 /* Says who has a gossip member's name in the catalog: no node (FREE), the node with the member's
@@ -197,7 +193,7 @@ static int member_retire(struct store_txn *txn, uint64_t index, struct session_s
     int rc;
 
     catalog_change_init(&change, txn, index, stamp, ended);
-    rc = remove ? primary_node_departs(&change, name, &moved) : catalog_retire_node(&change, name);
+    rc = remove ? catalog_node_departs(&change, name, &moved) : catalog_retire_node(&change, name);
     if (rc == 0 && remove) {
         rc = catalog_remove_node(&change, name);
     }

@@ -4,8 +4,8 @@
 #include <assert.h>
 #include <stdio.h>
 
+#include "kv/catalog/primary.h"
 #include "kv/util/ascii.h"
-#include "server/patroni/rules/primary_write.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/journal.h"
 
@@ -183,7 +183,7 @@ static int check_node(struct registration_plan *plan)
 
     plan->taken_over = other_id && plan->registration->of_member;
     /* An agent registers its node without checks. Checks could refer to the services that
-     * are removed after primary_node_departs. */
+     * are removed after catalog_node_departs. */
     plan->replaced = plan->taken_over || (other_id && plan->registration->check_count == 0);
     return plan->node_exists && !same && !plan->registration->of_member
                ? check_name_free(plan, &by_name)
@@ -676,7 +676,7 @@ static int registration_write(struct catalog_change *change, const struct regist
         node.create_index = plan->renamed_create_index;
     }
     if (rc == 0 && plan->replaced) {
-        rc = primary_node_departs(change, node.name, &moved);
+        rc = catalog_node_departs(change, node.name, &moved);
     }
     if (rc == 0 && (plan->taken_over || moved)) {
         /* A new gossip member takes over this node name, so remove the previous member's services

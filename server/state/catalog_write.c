@@ -4,12 +4,12 @@
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
-#include "server/patroni/rules/primary_write.h"
-#include "server/state/catalog_internal.h"
+#include "kv/catalog/primary.h"
+#include "server/state/catalog_change.h"
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
-#include "server/state/session_check.h"
 
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
@@ -565,7 +565,34 @@ bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
     return true;
 }
 
+int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node, bool *retired)
+{
+    struct catalog_check check;
+    const int rc =
+        node->id.size == 0
+            ? catalog_check_get(txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check)
+            : STORE_ENOTFOUND;
+
+    *retired = rc == 0 && slice_equal(check.output, CATALOG_RETIRED_OUTPUT);
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)
+{
+    bool retired;
+
+    return catalog_node_read_retired(txn, node, &retired) == 0 && retired;
+}
+
 /* --- lookups for the session module --- */
+
+bool session_check_is(const struct catalog_check *check)
+{
+    static const struct slice member = SLICE_LITERAL("\"SessionName\":");
+
+    return slice_equal(check->type, SLICE_LITERAL("session")) && check->definition.size > 0 &&
+           memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
+}
 
 static int sessions_node_get(struct store_txn *txn, struct slice node)
 {

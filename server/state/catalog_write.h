@@ -1,8 +1,8 @@
 #ifndef SERVER_STATE_CATALOG_WRITE_H
 #define SERVER_STATE_CATALOG_WRITE_H
 
-/* Changes to the catalog: registrations, deregistrations and the status of members. Every function
- * is deterministic and writes at a Raft index. catalog.h declares the records and the reads. */
+/* Removals from the catalog, and the results that all catalog writes share. Every function is
+ * deterministic and writes at a Raft index. catalog.h declares the records and the reads. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -17,34 +17,12 @@ enum catalog_error {
     CATALOG_EINVAL = -201,
 };
 
-/* Each check holds a copy of its service's tags. These limits keep the cost
- * of a registration in proportion to its size. */
-enum {
-    /* The copies that a registration adds may take this many bytes, */
-    CATALOG_NEW_TAGS_BYTES = 64 * 1024,
-    /* plus this multiple of the tags and checks in the registration itself. */
-    CATALOG_NEW_TAGS_FACTOR = 32,
-    /* Maximum size of all copies that a registration writes, including those that exist already. */
-    CATALOG_COPIED_TAGS_BYTES_MAX = 4 * 1024 * 1024,
-};
-
 /* Iterates over the sessions that a catalog write has invalidated. The functions below append each
  * such session to their `ended` buffer, with a cause such as "check 'x' critical". `it` is a reader
  * over that buffer. Sets `*id` and `*cause`, which borrows from the buffer. Returns false at the
  * end. */
 bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause);
 
-/* Applies a registration, and invalidates the sessions that depend on checks that become critical.
- *
- * If the node's ID is stored under another name, the node has been renamed. The old node is then
- * treated as for CATALOG_MEMBER_GONE. The rename is rejected if the new name belongs to a live
- * node, that is, a node whose serfHealth check exists and is not critical.
- *
- * The registration is validated first, so CATALOG_EINVAL leaves the transaction unchanged. After a
- * store error, the caller must abort the transaction. */
-int catalog_register(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                     const struct catalog_registration *registration, struct buffer *ended,
-                     struct errmsg *err);
 /* Removes the service `service_id` if that is not empty. Otherwise removes the check `check_id`. If
  * both are empty, removes the node with everything on it. Removing something that does not exist
  * succeeds. Invalidated sessions are appended to `ended`. Returns 0 or a store error. */
@@ -52,45 +30,11 @@ int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_sta
                        struct slice node, struct slice service_id, struct slice check_id,
                        struct buffer *ended);
 
-/* --- members --- */
-
-/* The status that the leader reports for a gossip member. A member is GONE if it has left, has been
- * unreachable for too long, or has been replaced by another member. */
-enum catalog_member_status {
-    CATALOG_MEMBER_ALIVE = 1,
-    CATALOG_MEMBER_FAILED,
-    CATALOG_MEMBER_GONE,
-    /* A leader uses the next two values if session_check_grace or leave_ends_sessions is set. */
-    CATALOG_MEMBER_SILENT,
-    CATALOG_MEMBER_REMOVED,
-    CATALOG_MEMBER_STATUS_LAST = CATALOG_MEMBER_REMOVED,
-};
-
-/* Updates the catalog with the status of one member. Consul identifies members by name, but here
- * the ID in `registration->node` counts. Only ALIVE changes a node that has another ID.
- * - ALIVE: The member takes over the node of that name, with the service and checks in the
- *   registration. If another ID had the node, its services and checks are removed, because no agent
- *   updates them any more. Only sessions that depend on the removed checks end.
- * - FAILED: The registration's checks are written, and the sessions that depend on them end.
- * - SILENT: Like FAILED, but the sessions survive until FAILED is reported.
- * - GONE: The node is removed with its services and checks. If it has sessions that depend only on
- *   their TTL, an empty, critical node stays for them, and the leader reports GONE again once they
- *   have ended.
- * - REMOVED: The node is removed with everything on it, including those sessions, as in Consul.
- * `ended` and the errors are as for catalog_register. */
-int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       enum catalog_member_status status,
-                       const struct catalog_registration *registration, struct buffer *ended,
-                       struct errmsg *err);
-/* Returns true if the catalog already reflects the member's status, so that catalog_member_set
- * would change nothing. The leader then need not append a command to the Raft log. Only reads
- * `txn`. */
-bool catalog_member_is_current(struct store_txn *txn, enum catalog_member_status status,
-                               const struct catalog_registration *registration);
 /* Returns true if the node's gossip member has left, and the node remains in the catalog only
  * because it still has sessions. */
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node);
-
+/* Returns true if the check follows a session (see session_check.h). */
+bool session_check_is(const struct catalog_check *check);
 /* The catalog lookups that session_create needs. */
 extern const struct session_catalog catalog_for_sessions;
 

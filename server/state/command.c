@@ -4,7 +4,7 @@
 
 #include <assert.h>
 
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/cluster_id.h"
 #include "server/state/coordinate.h"
 #include "server/state/facts.h"
@@ -586,4 +586,30 @@ bool command_ends_locks(struct store_txn *txn, struct slice bytes)
 
     store_scan_end(&scan);
     return holds;
+}
+
+bool command_differs_at_level_4(struct slice bytes, bool plain_state)
+{
+    struct command command;
+
+    /* command_apply reports a command that it does not know. */
+    if (!command_decode(bytes, &command) || command.type == COMMAND_FEATURE_LEVEL) {
+        return false;
+    }
+    if (!plain_state) {
+        return true;
+    }
+    if (command.type == COMMAND_REGISTER) {
+        return command.registration.check_count > 0 ||
+               (command.registration.has_service &&
+                primary_concerns(&command.registration.service));
+    }
+    if (command.type == COMMAND_KV) {
+        return command.kv.verb == COMMAND_KV_DELETE_PREFIX;
+    }
+    if (command.type == COMMAND_REAP) {
+        return command.tombstone_index > 0;
+    }
+    return command.type == COMMAND_SESSION_CREATE || command.type == COMMAND_TXN ||
+           command.type == COMMAND_RESTORE;
 }

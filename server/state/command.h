@@ -23,7 +23,7 @@
 #include "server/state/acl_replication.h"
 #include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/journal.h"
 #include "server/state/query_write.h"
 #include "server/state/restore.h"
@@ -316,5 +316,10 @@ struct command_observer {
  * transaction or reset the observer's state. Those for sessions run only if 0 is returned. */
 int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct slice bytes,
                   const struct command_observer *observer, struct command_result *result);
+
+/* Returns true if the encoded command may have had another effect at level 4, whose rules this
+ * version lacks. `plain_state` comes from feature_level_inspect. A command for which the result is
+ * false leaves a plain state plain. */
+bool command_differs_at_level_4(struct slice bytes, bool plain_state);
 
 #endif

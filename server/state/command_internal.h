@@ -4,7 +4,7 @@
 /* The decoded form of a command, shared by the decoder (command_record.c) and the state machine
  * (command.c). */
 
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command.h"
 
 /* A decoded command. Its slices borrow from the encoded bytes. */

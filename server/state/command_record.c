@@ -3,7 +3,7 @@
 #include <endian.h>
 
 #include "kv/catalog/catalog_fields.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command_internal.h"
 #include "server/state/coordinate.h"
 #include "server/state/facts.h"

@@ -4,7 +4,7 @@
 
 #include <assert.h>
 
-#include "server/state/catalog_internal.h"
+#include "server/state/catalog_change.h"
 
 #define COORDINATE_INDEX_NAME SLICE_LITERAL("coordinates")
 

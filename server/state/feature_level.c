@@ -2,7 +2,7 @@
 
 #include "server/state/feature_level.h"
 
-#include "server/state/command_internal.h"
+#include "kv/catalog/primary.h"
 
 int feature_level_get(struct store_txn *txn, enum feature_level *out)
 {
@@ -77,30 +77,4 @@ int feature_level_inspect(struct store_txn *txn, enum feature_level *level, bool
         rc = store_visit(txn, STORE_CHECK, SLICE_EMPTY, visit_check, plain);
     }
     return rc;
-}
-
-bool feature_level_4_differs(struct slice bytes, bool plain_state)
-{
-    struct command command;
-
-    /* command_apply reports a command that it does not know. */
-    if (!command_decode(bytes, &command) || command.type == COMMAND_FEATURE_LEVEL) {
-        return false;
-    }
-    if (!plain_state) {
-        return true;
-    }
-    if (command.type == COMMAND_REGISTER) {
-        return command.registration.check_count > 0 ||
-               (command.registration.has_service &&
-                primary_concerns(&command.registration.service));
-    }
-    if (command.type == COMMAND_KV) {
-        return command.kv.verb == COMMAND_KV_DELETE_PREFIX;
-    }
-    if (command.type == COMMAND_REAP) {
-        return command.tombstone_index > 0;
-    }
-    return command.type == COMMAND_SESSION_CREATE || command.type == COMMAND_TXN ||
-           command.type == COMMAND_RESTORE;
 }

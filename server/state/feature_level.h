@@ -21,8 +21,5 @@ int feature_level_raise(struct store_txn *txn, enum feature_level level);
 /* Like feature_level_get. Also sets `*plain` if the level is 4 and the state has no session, no
  * check of a service, and no instance that could be tied to a Patroni leader key. */
 int feature_level_inspect(struct store_txn *txn, enum feature_level *level, bool *plain);
-/* Returns true if the encoded command may have had another effect at level 4, whose rules this
- * version lacks. A command for which the result is false leaves a plain state plain. */
-bool feature_level_4_differs(struct slice bytes, bool plain_state);
 
 #endif

@@ -26,6 +26,7 @@
 #include "kv/util/uuid.h"
 #include "server/state/agent_ca.h"
 #include "server/state/autopilot.h"
+#include "server/state/restore_record.h"
 #include "session/session.h"
 
 enum restore_error {
@@ -44,21 +45,11 @@ bool restore_takes(enum store_table table);
  * restore_takes. */
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value);
 
-/* Appends a record to a chunk of restore data. The record is encoded as two strings. The first
- * holds the table number (one byte) and the key, and the second holds the value. A chunk is
- * valid only if restore_takes accepts all of its tables. Sets out->failed if memory
- * runs out. */
-void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
-                        struct slice value);
 /* Like restore_record_put, but needs feature level 6. A KV entry that has no flags and has never
  * been locked is encoded without those fields. It consists of an empty string, the entry's two
  * indexes, and a record that holds only the entry's value. */
 void restore_record_put_compact(struct buffer *out, enum store_table table, struct slice key,
                                 struct slice value);
-/* Like restore_record_put, but builds the catalog key from `node` and `id`. `id` is a service ID, a
- * check ID or empty. Returns false and appends nothing if a name is invalid. */
-bool restore_record_put_named(struct buffer *out, enum store_table table, struct slice node,
-                              struct slice id, struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
 /* Returns the highest feature level that a record in the chunk needs. Levels up to

@@ -10,14 +10,6 @@
 
 #include "server/state/catalog_internal.h"
 
-bool session_check_is(const struct catalog_check *check)
-{
-    static const struct slice member = SLICE_LITERAL("\"SessionName\":");
-
-    return slice_equal(check->type, SLICE_LITERAL("session")) && check->definition.size > 0 &&
-           memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
-}
-
 /* The checks of one node that follow a session. A command may end many sessions of a node, and
  * scanning all checks for each of them would take quadratic time. */
 struct followers {

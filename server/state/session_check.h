@@ -6,14 +6,12 @@
  * that of Consul 1.21. */
 
 #include "kv/catalog/catalog.h"
+#include "server/state/catalog_write.h"
 #include "session/session.h"
 
 /* Maximum number of such checks on one node. It bounds the records that the
  * creation or the end of a session rewrites. */
 enum { SESSION_CHECKS_PER_NODE_MAX = 64 };
-
-/* Returns true if the check follows a session. */
-bool session_check_is(const struct catalog_check *check);
 
 /* Makes the checks passing that follow `session`, which has just been created. `ended` is as for
  * catalog_register. Returns 0 or a store error. */

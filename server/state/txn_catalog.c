@@ -1,7 +1,7 @@
 /* Transaction operations on nodes, services and checks, with the error messages of Consul 1.8. */
 
 #include "kv/util/macros.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/txn_internal.h"
 
 /* Strips the prefix that the catalog endpoint puts on an error message, because transactions report

@@ -18,6 +18,7 @@
 #include "kv/util/volume.h"
 #include "server/acl_replication/acl_fetch.h"
 #include "server/backup/backup.h"
+#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/config/config.h"
@@ -116,7 +117,7 @@ static void snapshot_free(struct snapshot_request *snapshot)
         uv_close((uv_handle_t *)snapshot->timer, snapshot_on_timer_closed);
     }
     archive_free(snapshot->archive);
-    http_close_file(snapshot->v1->loop, snapshot->fd);
+    file_close_later(snapshot->v1->loop, snapshot->fd);
     buffer_deinit(&snapshot->servers);
     buffer_deinit(&snapshot->records);
     for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
@@ -184,7 +185,7 @@ static void snapshot_save(struct snapshot_request *snapshot)
     snapshot->rc = archive_save(snapshot->v1->store, &snapshot->configuration, &cluster,
                                 snapshot->exporter, snapshot->v1->spool_dir, &snapshot->meta,
                                 &snapshot->fd, &snapshot->bytes, &snapshot->err);
-    if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > HTTP_RESPONSE_BYTES_MAX) {
+    if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > ARCHIVE_BYTES_MAX) {
         snapshot->rc = errmsg_set(&snapshot->err, SNAPSHOT_EINVAL,
                                   "the snapshot exceeds the maximum size of an HTTP response");
     }

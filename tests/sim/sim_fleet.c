@@ -16,7 +16,7 @@
 #include <string.h>
 
 #include "server/reconcile/reconcile_rules.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command.h"
 #include "tests/sim/sim_full.h"
 

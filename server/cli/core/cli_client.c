@@ -191,6 +191,12 @@ void cli_put_escaped(struct buffer *out, const char *text)
     percent_encode(out, slice_from_text(text), PERCENT_UNRESERVED);
 }
 
+void cli_put_key(struct buffer *out, const char *key)
+{
+    buffer_append_text(out, "/v1/kv/");
+    http_path_escape(out, slice_from_text(key));
+}
+
 static void client_put_target(struct buffer *out, const struct cli_call *call, const char *method,
                               const char *path)
 {

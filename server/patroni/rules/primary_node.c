@@ -12,7 +12,7 @@
 
 #include <stdlib.h>
 
-#include "server/state/catalog_internal.h"
+#include "server/state/catalog_change.h"
 
 #define SUBSTITUTE_SUFFIX SLICE_LITERAL("-removed")
 #define MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
@@ -262,27 +262,29 @@ static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
     return rc == STORE_OK ? catalog_node_read_retired(txn, &node, moves) : store_ignore_missing(rc);
 }
 
-/* Remembers a tie, which must not borrow from the store. If its instance must be moved, copies that
- * to `substitute` and sets `*moved`. */
-static int instance_departs(const struct catalog_change *change, struct primary_tie tie,
-                            struct slice substitute, bool *moved)
+/* Remembers a tie, which must not borrow from the store. If its instance must be moved, appends its
+ * ID to `moving`. */
+static int instance_departs(struct store_txn *txn, uint64_t index, struct primary_tie tie,
+                            struct slice substitute, struct buffer *moving)
 {
-    struct remembered record = {.index = change->index, .tie = tie};
+    struct remembered record = {.index = index, .tie = tie};
     bool moves = false;
 
     record.tie.flags = 0;
-    int rc = remembered_put(change->txn, &record);
+    int rc = remembered_put(txn, &record);
 
-    rc = rc != STORE_OK ? rc : instance_moves(change->txn, &tie, substitute, &moves);
+    rc = rc != STORE_OK ? rc : instance_moves(txn, &tie, substitute, &moves);
     if (rc != STORE_OK || !moves) {
         return rc;
     }
-    *moved = true;
+    buffer_put_string(moving, tie.service_id);
     /* The moved instance recalls this record, so that it does not wait for another renewal. */
     record.tie.flags = tie.flags & PRIMARY_KEEPING_FLAGS;
     record.tie.node = substitute;
-    rc = remembered_put(change->txn, &record);
-    return rc != STORE_OK ? rc : catalog_copy_service(change, tie.node, tie.service_id, substitute);
+    if (moving->failed) {
+        return STORE_ENOMEM;
+    }
+    return remembered_put(txn, &record);
 }
 
 /* Appends the encoded ties on `node` to `out` as packed strings. Declared ties are left out,
@@ -310,26 +312,25 @@ static int node_copy_ties(struct store_txn *txn, struct slice node, struct buffe
     return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
 }
 
-int primary_node_departs(const struct catalog_change *change, struct slice node, bool *moved)
+int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
+                         struct buffer *substitute, struct buffer *moving)
 {
-    struct buffer ties = {0}, substitute = {0};
+    struct buffer ties = {0};
     struct primary_tie tie;
 
-    *moved = false;
-    buffer_append_slice(&substitute, node);
-    buffer_append_slice(&substitute, SUBSTITUTE_SUFFIX);
-    int rc = substitute.failed ? STORE_ENOMEM : node_copy_ties(change->txn, node, &ties);
+    buffer_append_slice(substitute, node);
+    buffer_append_slice(substitute, SUBSTITUTE_SUFFIX);
+    int rc = substitute->failed ? STORE_ENOMEM : node_copy_ties(txn, node, &ties);
 
     for (struct reader it = reader_from(buffer_slice(&ties));
          rc == STORE_OK && !reader_done(&it);) {
         rc = primary_tie_decode(reader_string(&it), &tie)
-                 ? instance_departs(change, tie, buffer_slice(&substitute), moved)
+                 ? instance_departs(txn, index, tie, buffer_slice(substitute), moving)
                  : STORE_ECORRUPT;
     }
     if (rc == STORE_OK && ties.size > 0) {
-        rc = remembered_trim(change->txn);
+        rc = remembered_trim(txn);
     }
-    buffer_deinit(&substitute);
     buffer_deinit(&ties);
     return rc;
 }

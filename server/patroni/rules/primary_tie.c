@@ -6,7 +6,7 @@
 
 #include "server/patroni/keys/patroni.h"
 #include "server/patroni/rules/claim.h"
-#include "server/state/catalog_internal.h"
+#include "server/state/catalog_change.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
 enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEEPING_FLAGS };

@@ -13,28 +13,6 @@
 
 /* --- following a command --- */
 
-void primary_note_instance(struct store_txn *txn, const struct catalog_service *service)
-{
-    struct catalog_key key;
-
-    if (primary_concerns(service) && catalog_key_begin(&key, service->node) &&
-        catalog_key_add(&key, service->id)) {
-        store_note(txn, STORE_TOPIC_TIE, catalog_key_slice(&key));
-    }
-}
-
-void primary_note_check(struct store_txn *txn, struct slice node, const struct catalog_check *check)
-{
-    const struct slice id = check->service_id;
-    const bool serf = slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
-    const bool tied = !serf && id.size > 0 && memchr(id.data, '/', id.size) != NULL;
-    struct catalog_key key;
-
-    if ((serf || tied) && catalog_key_begin(&key, node) && (serf || catalog_key_add(&key, id))) {
-        store_note(txn, STORE_TOPIC_TIE_HEALTH, catalog_key_slice(&key));
-    }
-}
-
 /* Starts an update, which primary_update_finish must end, and sets `*on` if the rule is on. */
 static int update_begin(struct primary_update *update, const struct primary_write *write, bool *on)
 {

@@ -27,14 +27,6 @@ struct primary_write {
     primary_report report; /* May be NULL. */
 };
 
-/* Records in `txn` that a service instance is about to be written or removed, so that
- * primary_follow updates its tie to a Patroni leader key. Does nothing if the instance cannot have
- * a tie. */
-void primary_note_instance(struct store_txn *txn, const struct catalog_service *service);
-/* Like primary_note_instance, for a check of `node` that is about to be added, removed or given
- * another status. */
-void primary_note_check(struct store_txn *txn, struct slice node,
-                        const struct catalog_check *check);
 /* Updates the ties between service instances and Patroni leader keys to match the changes that a
  * command has made. `mark` is what store_changes_mark returned before the command ran. */
 int primary_follow(const struct primary_write *write, size_t mark);
@@ -52,14 +44,13 @@ int primary_upgrade(const struct primary_write *write);
 
 /* --- removed nodes --- */
 
-struct catalog_change;
-
 /* Must be called before `node` loses its services because its agent is gone. Remembers the ties on
- * the node, so that they apply again if the agent returns. Copies the instances of members that are
- * still running without that agent to a substitute node, because Patroni will not register them
- * again. Sets `*moved` if there are any; the caller must then remove the node's services. Sessions
- * that end as a result are appended to change->ended. `node` must not borrow from the store. */
-int primary_node_departs(const struct catalog_change *change, struct slice node, bool *moved);
+ * the node, so that they apply again if the agent returns. Appends to `moving`, as packed strings,
+ * the service IDs of the members that are still running without that agent. The caller must copy
+ * those instances to the node whose name is appended to `substitute`, because Patroni will not
+ * register them again. `node` must not borrow from the store. */
+int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
+                         struct buffer *substitute, struct buffer *moving);
 /* Sets `*needed` if `node` is a substitute node with an instance that its member still needs, and
  * appends the IDs of its other instances to `obsolete` as packed strings. For any other node,
  * clears

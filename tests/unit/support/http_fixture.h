@@ -24,7 +24,7 @@
 #include "server/gossip/events.h"
 #include "server/http/http_internal.h"
 #include "server/reconcile/coordinate_batch.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/v1/v1.h"
 #include "session/timers.h"
 

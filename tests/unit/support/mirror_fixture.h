@@ -7,7 +7,7 @@
 
 #include "kv/watch.h"
 #include "server/mirror/mirror.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 
 enum { RANDOM_ENTRIES = 6 };
 

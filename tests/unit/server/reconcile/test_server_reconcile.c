@@ -11,7 +11,7 @@
 #include "server/gossip/membership.h"
 #include "server/gossip/wan.h"
 #include "server/reconcile/reconcile.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "tests/unit/support/http_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -4,7 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "kv/catalog/catalog.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "tests/unit/support/unit.h"
 
 #define ID1 "deadbeef-0000-4000-8000-00000000abc1"

@@ -3,7 +3,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "kv/catalog/catalog_health.h"
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "tests/unit/support/unit.h"
 
 static void register_check(struct store_txn *txn, const char *node, const char *service_id,

@@ -3,7 +3,7 @@
 
 #include "tests/unit/support/state_fixture.h"
 
-#include "server/state/catalog_write.h"
+#include "server/state/catalog_register.h"
 #include "server/state/command.h"
 #include "tests/unit/support/unit.h"
 

@@ -246,7 +246,7 @@ struct agent {
     bool closing;
     bool leaving; /* The node is leaving, so nothing more is written to the catalog. */
 
-    /* agent_sync.c */
+    /* agent_sync.c and agent_proposal.c */
     struct agent_proposal *proposals;
     unsigned proposals_in_flight;
     struct agent_sync node;
@@ -570,6 +570,16 @@ void agent_sync_on_timer(uv_timer_t *timer);
 void agent_sync_free(struct agent *agent);
 /* Logs a failure and suspends all writes until the retry delay has passed. */
 void agent_sync_failed(struct agent *agent, const char *failure);
+/* Logs a failure and doubles the retry delay, up to `limit_ms`. Returns the time of the next
+ * attempt. */
+uint64_t agent_sync_back_off(struct agent *agent, const char *failure, uint64_t limit_ms);
+
+/* --- agent_proposal.c --- */
+
+/* Sends the changed records, until AGENT_PROPOSALS_MAX writes are in flight. */
+void agent_send_changes(struct agent *agent);
+/* Ignores the results of the writes in flight. */
+void agent_proposals_abandon(struct agent *agent);
 
 /* --- agent_compare.c --- */
 

@@ -1,5 +1,4 @@
-/* Turns gossip events into the list of members, publishes this agent's tags, and saves the known
- * members for the next start. */
+/* Turns gossip events into the list of members, and publishes this agent's tags. */
 
 #include "server/gossip/membership.h"
 
@@ -9,19 +8,14 @@
 #include <string.h>
 
 #include "kv/util/decimal.h"
-#include "kv/util/hash.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
-#include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
 #include "server/gossip/membership_internal.h"
 #include "server/gossip/serf_dir.h"
-#include "server/gossip/serf_snapshot.h"
 #include "server/net/address.h"
 #include "server/net/hello.h"
-
-#define LOG_MODULE "agent.server.membership"
 
 /* The value of MEMBER_TAG_CLUSTER until the server has a cluster id. */
 #define CLUSTER_NONE "new"
@@ -225,7 +219,7 @@ static void entry_update(struct membership *membership, struct entry *entry,
     member_describe(member, source);
     if (before.serf_port != 0 &&
         (before.serf_port != member->serf_port || strcmp(before.address, member->address) != 0)) {
-        log_write(LOG_INFO, LOG_MODULE,
+        log_write(LOG_INFO, MEMBERSHIP_LOG,
                   "member changed its address: name=%s address=%s:%u was=%s:%u", member->name,
                   member->address, member->serf_port, before.address, before.serf_port);
     }
@@ -235,15 +229,6 @@ static void entry_update(struct membership *membership, struct entry *entry,
         free((char *)(uintptr_t)old_tags);
     }
     wake(membership);
-}
-
-/* Makes the saved keys take precedence over `encrypt` from now on. */
-static void confirm_keys(struct membership *membership)
-{
-    if (membership->keys_untried) {
-        membership->keys_untried = false;
-        serf_dir_remove(membership->dir, SERF_FILE_UNTRIED_KEYS);
-    }
 }
 
 static void on_gossip(void *context, const struct gossip_event *event)
@@ -264,7 +249,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
         if (membership->keeps_keys) {
             serf_dir_write_keys(membership->dir, SERF_FILE_KEYS,
                                 gossip_keyring(pool_gossip(membership->pool)));
-            confirm_keys(membership);
+            membership_confirm_keys(membership);
         }
     } else if (event->member != NULL) {
         struct entry *entry = member_index_find(&membership->member_index, event->member->name);
@@ -384,64 +369,6 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
 
 /* --- deferred work --- */
 
-void membership_put_peer(struct buffer *out, const char *id, const char *name, const char *address,
-                         uint16_t port)
-{
-    buffer_printf(out, SERF_PEER_PREFIX "%s %s %s %u\n", id, name, address, port);
-}
-
-static void remember_server(struct buffer *text, const char *prefix, const struct member *server)
-{
-    char id[UUID_TEXT_BYTES + 1];
-
-    uuid_format(&server->id, id);
-    buffer_printf(text, "%s%s %s %s %u\n", prefix, id, server->name, server->address,
-                  server->server_port);
-}
-
-/* Saves the members' addresses to serf/local.snapshot, so that this node can rejoin after a
- * restart. Failed members are included: they may only appear failed because this node is cut off
- * from the network. */
-static void remember(struct membership *membership)
-{
-    struct buffer text = {0};
-    char endpoint[96];
-
-    for (size_t i = 1; i < membership->member_index.shown_count; i++) {
-        const struct member *member = &membership->member_index.shown[i]->member;
-
-        if (member->status != MEMBER_LEFT) {
-            link_endpoint(endpoint, sizeof(endpoint), member->address, member->serf_port);
-            buffer_printf(&text, "alive: %s %s\n", member->name, endpoint);
-            if (member->server_port != 0) {
-                remember_server(&text, SERF_SERVER_PREFIX, member);
-            }
-        }
-    }
-    for (size_t i = 0; i < membership->saved_server_count && text.size > 0; i++) {
-        remember_server(&text, SERF_SERVER_PREFIX, &membership->saved_servers[i]);
-    }
-    if (text.size > 0) {
-        confirm_keys(membership);
-    }
-    if (membership->left) {
-        buffer_append_text(&text, "leave\n");
-    }
-    /* If no other member is known, keep the old file, because its addresses may still help this
-     * node to rejoin after a restart. */
-    if (text.size > 0) {
-        for (size_t i = 0; i < membership->peer_count; i++) {
-            remember_server(&text, SERF_PEER_PREFIX, &membership->peers[i]);
-        }
-        binding_save(&membership->client.binding, &text);
-        buffer_printf(&text, "event-clock: %llu\n",
-                      (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);
-        serf_dir_write(membership->dir, SERF_FILE_MEMBERS, &text);
-        membership->remembered_ms = uv_now(membership->loop);
-    }
-    membership->remember_ms = 0;
-}
-
 static void on_timer(uv_timer_t *timer)
 {
     struct membership *membership = timer->data;
@@ -471,7 +398,7 @@ static void on_timer(uv_timer_t *timer)
     }
     if (membership->dir != NULL && membership->remember_ms != 0) {
         if (now_ms >= membership->remember_ms) {
-            remember(membership);
+            membership_save_members(membership);
         } else {
             (void)uv_timer_start(timer, on_timer, membership->remember_ms - now_ms, 0);
         }
@@ -590,71 +517,10 @@ static void on_alone(void *context)
 {
     const struct membership *membership = context;
 
-    log_write(LOG_ERROR, LOG_MODULE, "max join retry exhausted");
+    log_write(LOG_ERROR, MEMBERSHIP_LOG, "max join retry exhausted");
     if (membership->on_alone != NULL) {
         membership->on_alone(membership->context);
     }
-}
-
-static bool holds_key(const struct gossip_keyring *keyring, const struct gossip_key *key)
-{
-    for (size_t i = 0; i < keyring->count; i++) {
-        if (slice_equal(slice_from(keyring->keys[i].bytes, keyring->keys[i].size),
-                        slice_from(key->bytes, key->size))) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
- * `encrypt` setting, because they include any later key rotation. The exception is a saved key that
- * no other member has accepted yet, so that an operator can correct a wrong one. */
-static int load_keys(struct membership *membership, const char *encrypt, bool server,
-                     struct gossip_keyring *out, struct errmsg *err)
-{
-    struct gossip_keyring configured = {0};
-    struct buffer key = {0};
-    struct errmsg reason;
-
-    *out = (struct gossip_keyring){0};
-    const bool damaged =
-        membership->keeps_keys && serf_dir_read_keys(membership->dir, out, err) != 0;
-
-    /* A client agent may fall back on its configured key, but never on plain text. */
-    if (damaged && (encrypt == NULL || server)) {
-        return -1;
-    }
-    membership->keys_untried = membership->keeps_keys && serf_dir_keys_are_untried(membership->dir);
-    if (encrypt == NULL) {
-        return 0;
-    }
-    const char *failure = json_base64_decode(&key, slice_from_text(encrypt), &reason)
-                              ? keyring_install(&configured, buffer_slice(&key))
-                              : reason.text;
-    buffer_deinit(&key);
-    if (failure != NULL) {
-        return errmsg_set(err, -1, "invalid `encrypt`: %s", failure);
-    }
-    if (damaged) {
-        *out = configured; /* The file stays, because it may become readable again. */
-    }
-    if (holds_key(out, &configured.keys[0])) {
-        return 0;
-    }
-    if (out->count > 0 && !membership->keys_untried) {
-        log_write(LOG_WARN, LOG_MODULE,
-                  "ignoring `encrypt` because serf/local.keyring in data_dir holds other keys; "
-                  "update `encrypt` after a key rotation, or delete that file to use `encrypt`");
-        return 0;
-    }
-    *out = configured;
-    if (membership->keeps_keys) {
-        membership->keys_untried = true;
-        serf_dir_write_keys(membership->dir, SERF_FILE_KEYS, out);
-        serf_dir_write_keys(membership->dir, SERF_FILE_UNTRIED_KEYS, out);
-    }
-    return 0;
 }
 
 static int read_networks(struct membership *membership, const struct membership_options *options,
@@ -672,99 +538,6 @@ static int read_networks(struct membership *membership, const struct membership_
         membership->allowed_count++;
     }
     return 0;
-}
-
-/* Reads the servers on the lines of one kind into `out`, and returns their number. Sets `*left` if
- * this member has left. */
-static size_t read_servers(const struct membership *membership, struct slice snapshot,
-                           enum serf_record_kind kind, struct member out[SAVED_SERVERS_MAX],
-                           bool *left)
-{
-    struct serf_record record;
-    uint16_t serf_port = membership->identity.serf_port;
-    char host[sizeof(membership->identity.address)];
-    char endpoint[96];
-    size_t count = 0;
-
-    while (serf_snapshot_next(&snapshot, &record)) {
-        struct member server = {.id = record.id,
-                                .serf_port = serf_port,
-                                .server_port = record.port,
-                                .status = kind == SERF_RECORD_PEER ? MEMBER_ALIVE : MEMBER_FAILED};
-
-        *left |= record.kind == SERF_RECORD_LEAVE;
-        /* The line before that of a server has its gossip port. */
-        if (record.kind == SERF_RECORD_ALIVE &&
-            slice_copy_text(record.address, endpoint, sizeof(endpoint))) {
-            (void)address_parse(endpoint, serf_port, host, sizeof(host), &serf_port);
-        } else if (record.kind == kind && count < SAVED_SERVERS_MAX &&
-                   slice_copy_text(record.name, server.name, sizeof(server.name)) &&
-                   slice_copy_text(record.address, server.address, sizeof(server.address))) {
-            out[count++] = server;
-        }
-    }
-    return count;
-}
-
-static void load_servers(struct membership *membership, struct slice snapshot,
-                         const struct membership_options *options)
-{
-    bool left = false;
-
-    membership->scanned_server_count =
-        read_servers(membership, snapshot, SERF_RECORD_SERVER, membership->saved_servers, &left);
-    const bool stays_away = left && !options->rejoin_after_leave;
-
-    if (!stays_away) {
-        membership->saved_server_count = membership->scanned_server_count;
-    }
-    if (options->acls && (!stays_away || options->join_count > 0)) {
-        membership->peer_count =
-            read_servers(membership, snapshot, SERF_RECORD_PEER, membership->peers, &left);
-    }
-}
-
-void membership_confirm_servers(struct membership *membership, struct slice text)
-{
-    const uint64_t hash = hash_slice(HASH_INITIAL, text);
-    bool left = false;
-
-    membership->peer_count =
-        read_servers(membership, text, SERF_RECORD_PEER, membership->peers, &left);
-    if (hash != membership->peers_hash) {
-        membership->peers_hash = hash;
-        membership_save_now(membership);
-    }
-}
-
-size_t membership_peers(const struct membership *membership, const struct member **out)
-{
-    *out = membership->peers;
-    return membership->peer_count;
-}
-
-/* Reads serf/local.snapshot. The results are those of serf_dir_read_members(). */
-static int load_members(struct membership *membership, const struct membership_options *options,
-                        struct buffer *known, size_t *known_count, uint64_t *event_clock,
-                        struct errmsg *err)
-{
-    struct buffer text = {0};
-
-    if (membership->dir != NULL) {
-        serf_dir_read_snapshot(membership->dir, &text);
-        *known_count =
-            serf_dir_read_members(membership->dir, options->rejoin_after_leave, known, event_clock);
-    }
-    const bool ok = membership->identity.server_port != 0 ||
-                    membership_client_init(membership, options, buffer_slice(&text));
-
-    if (membership_is_reconfigured(membership)) {
-        *known_count = 0;
-    } else {
-        load_servers(membership, buffer_slice(&text), options);
-    }
-    buffer_deinit(&text);
-    return ok ? 0 : errmsg_set(err, -1, "out of memory");
 }
 
 /* Starts the gossip pool. `known` holds the member addresses that an earlier run saved, as
@@ -827,8 +600,8 @@ static int start_pool(struct membership *membership, const struct membership_opt
         rc = errmsg_set(err, -1, "failed to start gossip with advertise address %s",
                         identity->address);
     } else {
-        rc = load_keys(membership, options->encrypt, options->self.server_port != 0,
-                       &pool.gossip.keyring, err);
+        rc = membership_load_keys(membership, options->encrypt, options->self.server_port != 0,
+                                  &pool.gossip.keyring, err);
     }
     if (rc == 0) {
         rc = pool_new(&pool, &membership->pool, err);
@@ -890,7 +663,7 @@ int membership_new(const struct membership_options *options, struct membership *
         membership->keeps_keys = !options->forget_keys;
     }
     if (rc == 0) {
-        rc = load_members(membership, options, &known, &known_count, &event_clock, err);
+        rc = membership_load_members(membership, options, &known, &known_count, &event_clock, err);
     }
     if (rc == 0) {
         rc = start_pool(membership, options, known.data, known_count, event_clock, err);
@@ -970,12 +743,6 @@ size_t membership_count(const struct membership *membership)
 size_t membership_server_count(const struct membership *membership)
 {
     return membership->member_index.server_count;
-}
-
-size_t membership_saved_servers(const struct membership *membership, const struct member **out)
-{
-    *out = membership->saved_servers;
-    return membership->saved_server_count;
 }
 
 const struct member *membership_at(const struct membership *membership, size_t position)

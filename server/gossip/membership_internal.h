@@ -1,13 +1,15 @@
 #ifndef SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
 #define SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
 
-/* The state that membership.c shares with membership_client.c, which keeps a client agent in its
- * cluster. */
+/* The state that membership.c shares with membership_saved.c, and with membership_client.c, which
+ * keeps a client agent in its cluster. */
 
 #include "server/base/cidr.h"
 #include "server/gossip/binding.h"
 #include "server/gossip/member_index.h"
 #include "server/gossip/pool.h"
+
+#define MEMBERSHIP_LOG "agent.server.membership"
 
 enum {
     /* Maximum number of networks in serf_lan_allowed_cidrs. */
@@ -85,6 +87,23 @@ struct membership {
 void membership_save_now(struct membership *membership);
 /* Advertises MEMBER_TAG_UNSYNCED and calls membership_options.on_back. */
 void membership_report_back(struct membership *membership);
+
+/* --- membership_saved.c --- */
+/* Records that another member has accepted the saved keys. */
+void membership_confirm_keys(struct membership *membership);
+/* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
+ * `encrypt` setting, because they include any later key rotation. The exception is a saved key that
+ * no other member has accepted yet, so that an operator can correct a wrong one. */
+int membership_load_keys(struct membership *membership, const char *encrypt, bool server,
+                         struct gossip_keyring *out, struct errmsg *err);
+/* Saves the members' addresses to serf/local.snapshot, so that this node can rejoin after a
+ * restart. Failed members are included: they may only appear failed because this node is cut off
+ * from the network. */
+void membership_save_members(struct membership *membership);
+/* Reads serf/local.snapshot. The results are those of serf_dir_read_members(). */
+int membership_load_members(struct membership *membership, const struct membership_options *options,
+                            struct buffer *known, size_t *known_count, uint64_t *event_clock,
+                            struct errmsg *err);
 
 /* --- membership_client.c --- */
 /* Takes the join addresses and the saved binding. Call it before the pool starts. Returns false if

@@ -12,6 +12,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_catalog,
     v1_routes_health,
     v1_routes_acl,
+    v1_routes_acl_unsupported,
     v1_routes_misc,
     v1_routes_txn,
     v1_routes_query,

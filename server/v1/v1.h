@@ -111,6 +111,7 @@ static inline struct slice v1_node_of(const struct http_request *request)
 extern const struct http_route *const v1_routes[];
 extern const struct http_route *const v1_client_routes[];
 extern const struct http_route v1_routes_acl[];
+extern const struct http_route v1_routes_acl_unsupported[];
 extern const struct http_route v1_routes_agent[];
 extern const struct http_route v1_routes_auto_encrypt[];
 extern const struct http_route v1_routes_overview[];

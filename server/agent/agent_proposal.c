@@ -1,0 +1,535 @@
+/* Sends the changed records of this node to the catalog, with a few writes in flight, and records
+ * the result of each write. */
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/agent/agent_internal.h"
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/version.h"
+#include "server/json/catalog_json.h"
+#include "server/state/validate.h"
+
+enum agent_proposal_kind { AGENT_PROPOSAL_NODE, AGENT_PROPOSAL_SERVICE, AGENT_PROPOSAL_CHECK };
+
+/* Identifies the service or check in a catalog write, and which version of it was sent. */
+struct agent_proposal_object {
+    char *id;
+    uint64_t generation;
+};
+
+struct agent_proposal {
+    struct agent *agent; /* NULL once the agent has been freed */
+    struct agent_proposal *next, *previous;
+    enum agent_proposal_kind kind;
+    uint64_t sent_ms;
+    struct slice token; /* ACL token for the write; borrowed until the write has been sent */
+    /* the service or check being written; object.id is NULL if the node record is written */
+    struct agent_proposal_object object;
+    /* checks sent together with a service */
+    struct agent_proposal_object checks[AGENT_PROPOSAL_OBJECTS_MAX];
+    size_t check_count;
+};
+
+/* The outcome of a write to the catalog. */
+enum agent_outcome {
+    AGENT_OUTCOME_DONE,
+    /* ACLs denied the write. The agent treats the record as synced, so it does not try again before
+     * the next comparison with the catalog. */
+    AGENT_OUTCOME_DENIED,
+    AGENT_OUTCOME_REFUSED, /* The catalog rejected the record. */
+    AGENT_OUTCOME_FAILED,  /* There is no leader, or it is unknown whether the write was applied. */
+};
+
+/* --- records --- */
+
+static struct slice agent_node_name(const struct agent *agent)
+{
+    return slice_from_text(agent->config->node_name);
+}
+
+void agent_sync_node(const struct agent *agent, struct catalog_node *node, struct buffer *tagged,
+                     struct buffer *meta)
+{
+    const struct config *config = agent->config;
+    const char *address = config->advertise_addr;
+    const char *wan = config->wan.advertise_addr != NULL ? config->wan.advertise_addr : address;
+    const char *const tags[] = {
+        "lan", address, strchr(address, ':') != NULL ? "lan_ipv6" : "lan_ipv4", address,
+        "wan", wan,     strchr(wan, ':') != NULL ? "wan_ipv6" : "wan_ipv4",     wan};
+    /* Add consul-network-segment and consul-version to the configured node_meta. The keys end up
+     * sorted, as in Consul's output. */
+    json_t *pairs = config->node_meta == NULL ? json_object() : json_deep_copy(config->node_meta);
+
+    buffer_clear(tagged);
+    for (size_t i = 0; i < ARRAY_COUNT(tags); i++) {
+        strings_pack_add(tagged, slice_from_text(tags[i]));
+    }
+    const bool whole =
+        json_object_set_new(pairs, "consul-network-segment", json_string("")) == 0 &&
+        json_object_set_new(pairs, "consul-version", json_string(PROCONSUL_CONSUL_VERSION)) == 0;
+
+    *node = (struct catalog_node){
+        .id = slice_from_text(agent->node_id),
+        .name = agent_node_name(agent),
+        .address = slice_from_text(address),
+        .datacenter = slice_from_text(config->datacenter),
+        .tagged_addresses = strings_from_packed(buffer_slice(tagged), 8),
+        .meta = catalog_json_pack_map(meta, pairs),
+    };
+    meta->failed = meta->failed || !whole;
+    json_decref(pairs);
+}
+
+/* --- results --- */
+
+static void agent_proposal_free(struct agent_proposal *proposal)
+{
+    free(proposal->object.id);
+    for (size_t i = 0; i < proposal->check_count; i++) {
+        free(proposal->checks[i].id);
+    }
+    free(proposal);
+}
+
+/* Records the outcome of a catalog write. `generation` is the number of the local change that was
+ * sent. Returns true if the record now counts as synced. */
+static bool agent_sync_complete(struct agent_sync *sync, uint64_t generation,
+                                enum agent_outcome outcome)
+{
+    sync->in_flight = false;
+    sync->written = true;
+    if (outcome == AGENT_OUTCOME_FAILED) {
+        if (sync->failed == 0) {
+            sync->failed = generation;
+        }
+        return false;
+    }
+    sync->failed = 0;
+    sync->token_source = AGENT_TOKEN_OWN;
+    sync->rejected = outcome != AGENT_OUTCOME_DONE;
+    sync->listed = sync->listed || !sync->rejected;
+    /* The record changed again during the write, so the catalog still lacks the changes after the
+     * one that was sent. */
+    if (sync->generation != generation) {
+        sync->oldest = generation + 1;
+        return false;
+    }
+    /* Do not resend a rejected record immediately, because that would delay the other records. The
+     * record is sent again after the next comparison with the catalog. */
+    sync->state = outcome == AGENT_OUTCOME_REFUSED ? AGENT_SYNC_UNKNOWN : AGENT_SYNC_DONE;
+    return sync->state == AGENT_SYNC_DONE;
+}
+
+static bool agent_check_has_failed(const struct agent_check *check)
+{
+    return !check->deleted && !check->awaits_result && check->status == PROBE_CRITICAL;
+}
+
+size_t agent_unreported_checks(const struct agent *agent)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < agent->check_count; i++) {
+        const struct agent_check *check = agent->checks[i];
+
+        count +=
+            agent_check_has_failed(check) &&
+            (check->sync.rejected || (agent->resyncing && check->sync.state != AGENT_SYNC_DONE));
+    }
+    return count;
+}
+
+/* Records the outcome of a check's write. `alone` is false if it was sent with its service. */
+static void agent_proposal_complete_check(struct agent *agent,
+                                          const struct agent_proposal_object *object,
+                                          enum agent_outcome outcome, bool alone)
+{
+    struct agent_check *check = agent_check_find_any(agent, slice_from_text(object->id));
+
+    if (check == NULL) {
+        return;
+    }
+    /* Send the check again on its own if the fault may lie with its service or its token. */
+    if ((!alone && outcome != AGENT_OUTCOME_DONE) ||
+        (outcome == AGENT_OUTCOME_DENIED && agent_token_advance(agent, NULL, check))) {
+        outcome = AGENT_OUTCOME_FAILED;
+    }
+    const bool synced = agent_sync_complete(&check->sync, object->generation, outcome);
+
+    if (outcome != AGENT_OUTCOME_FAILED && check->sync.rejected && agent_check_has_failed(check)) {
+        log_write(LOG_WARN, "agent",
+                  "failed to report a critical check to the catalog, so lookups may still return "
+                  "its service; register the check again with a valid token: check=%s",
+                  check->id);
+    }
+    if (!synced) {
+        return;
+    }
+    if (check->deleted) {
+        agent_check_drop(agent, check);
+    } else if (outcome == AGENT_OUTCOME_DONE) {
+        log_write(LOG_DEBUG, "agent", "Synced check: check=%s", check->id);
+    }
+}
+
+static void agent_proposal_complete_service(struct agent *agent,
+                                            const struct agent_proposal *proposal,
+                                            enum agent_outcome outcome)
+{
+    const struct agent_proposal_object *object = &proposal->object;
+    struct agent_service *service = agent_service_find_any(agent, slice_from_text(object->id));
+    const uint64_t now_ms = uv_now(agent->loop);
+
+    /* A write that failed or was slow may have been sent to several servers, and a delayed copy
+     * could still reach the catalog. Note how long to distrust old tags that such a copy could
+     * bring back. */
+    if (service != NULL && (outcome == AGENT_OUTCOME_FAILED ||
+                            duration_since_ms(proposal->sent_ms, now_ms) >= AGENT_OVERDUE_MS)) {
+        service->stray_until_ms = now_ms + AGENT_STRAY_WRITE_MS;
+    }
+    if (service != NULL && outcome == AGENT_OUTCOME_DENIED &&
+        agent_token_advance(agent, service, NULL)) {
+        outcome = AGENT_OUTCOME_FAILED; /* The service stays dirty. */
+    }
+    if (service == NULL || !agent_sync_complete(&service->sync, object->generation, outcome)) {
+        return;
+    }
+    if (service->deleted) {
+        agent_service_drop(agent, service);
+    } else if (outcome == AGENT_OUTCOME_DONE) {
+        log_write(LOG_INFO, "agent", "Synced service: service=%s", service->id);
+        agent_tags_confirmed(agent, service);
+    }
+}
+
+static void agent_proposal_complete(struct agent *agent, const struct agent_proposal *proposal,
+                                    enum agent_outcome outcome)
+{
+    switch (proposal->kind) {
+    case AGENT_PROPOSAL_NODE:
+        if (agent_sync_complete(&agent->node, proposal->object.generation, outcome) &&
+            outcome == AGENT_OUTCOME_DONE) {
+            log_write(LOG_INFO, "agent", "Synced node info");
+        }
+        break;
+    case AGENT_PROPOSAL_SERVICE:
+        agent_proposal_complete_service(agent, proposal, outcome);
+        break;
+    case AGENT_PROPOSAL_CHECK:
+        agent_proposal_complete_check(agent, &proposal->object, outcome, true);
+        break;
+    }
+    for (size_t i = 0; i < proposal->check_count; i++) {
+        agent_proposal_complete_check(agent, &proposal->checks[i], outcome, false);
+    }
+}
+
+static void agent_proposal_on_done(void *context, int error, const struct command_result *result)
+{
+    struct agent_proposal *proposal = context;
+    struct agent *agent = proposal->agent;
+    enum agent_outcome outcome = error == 0 ? AGENT_OUTCOME_DONE : AGENT_OUTCOME_FAILED;
+    const bool outdated = error == 0 && result->status == COMMAND_OUTDATED;
+    const char *failure;
+
+    if (agent == NULL) {
+        agent_proposal_free(proposal);
+        return;
+    }
+    failure =
+        error == 0 ? result->error.text : agent->catalog.strerror(agent->catalog.context, error);
+    if (error == 0 && result->status == COMMAND_REFUSED) {
+        /* If the catalog rejected the node's record, it would also reject all of the node's
+         * services and checks. In that case, suspend all writes until the retry. */
+        outcome =
+            proposal->kind == AGENT_PROPOSAL_NODE ? AGENT_OUTCOME_FAILED : AGENT_OUTCOME_REFUSED;
+    }
+    if (error == 0 && result->status == COMMAND_DENIED) {
+        static const char *const what[] = {"Node info update", "Service registration",
+                                           "Check registration"};
+
+        outcome = AGENT_OUTCOME_DENIED;
+        log_write(LOG_WARN, "agent", "%s blocked by ACLs: id=%s error=\"%s\"", what[proposal->kind],
+                  proposal->kind == AGENT_PROPOSAL_NODE ? agent->node_id : proposal->object.id,
+                  failure);
+    }
+    proposal->next->previous = proposal->previous;
+    proposal->previous->next = proposal->next;
+    if (agent->proposals == proposal) {
+        agent->proposals = proposal->next == proposal ? NULL : proposal->next;
+    }
+    assert(agent->proposals_in_flight > 0);
+    agent->proposals_in_flight--;
+    /* The records of an outdated write stay dirty. They are sent again at once, because the catalog
+     * is working. */
+    agent_proposal_complete(agent, proposal, outdated ? AGENT_OUTCOME_FAILED : outcome);
+    agent_proposal_free(proposal);
+    switch (outcome) {
+    case AGENT_OUTCOME_DONE:
+    case AGENT_OUTCOME_DENIED:
+        agent->backoff_ms = 0;
+        agent->overdue_ms = 0;
+        agent->sync_is_late = false;
+        break;
+    case AGENT_OUTCOME_REFUSED:
+        /* The catalog may have rejected the record because someone else changed this node's
+         * records, so schedule an early comparison. Meanwhile, continue to send the other
+         * records. */
+        agent->full_due_ms = agent_sync_back_off(agent, failure, AGENT_RETRY_MS_MAX);
+        break;
+    case AGENT_OUTCOME_FAILED:
+        agent->retry_at_ms = agent_sync_back_off(
+            agent, failure, error == 0 ? AGENT_RETRY_MS_MAX : AGENT_OUTAGE_RETRY_MS_MAX);
+        agent->full_due_ms = agent->retry_at_ms;
+        agent->compare_wanted = true;
+        break;
+    }
+    agent_wake_synced(agent);
+    agent_sync_kick(agent);
+}
+
+/* --- sending --- */
+
+static void agent_propose(struct agent *agent, struct agent_proposal *proposal)
+{
+    proposal->agent = agent;
+    proposal->sent_ms = uv_now(agent->loop);
+    if (agent->proposals == NULL) {
+        proposal->next = proposal->previous = proposal;
+        agent->proposals = proposal;
+    } else {
+        proposal->next = agent->proposals;
+        proposal->previous = agent->proposals->previous;
+        proposal->previous->next = proposal;
+        proposal->next->previous = proposal;
+    }
+    agent->proposals_in_flight++;
+}
+
+static void agent_encode_checks(struct buffer *out, struct catalog_check *check)
+{
+    struct buffer encoded = {0};
+
+    check->service_tags = STRINGS_NULL; /* The catalog copies them from the service. */
+    catalog_check_encode(&encoded, check);
+    buffer_put_u32(out, (uint32_t)encoded.size);
+    buffer_append_slice(out, buffer_slice(&encoded));
+    out->failed = out->failed || encoded.failed;
+    buffer_deinit(&encoded);
+}
+
+/* Sends a registration and takes ownership of `proposal`. A registration that contains a service or
+ * checks does not change the node's record in the catalog. If memory runs out, nothing is sent and
+ * the records stay dirty. */
+static void agent_send_register(struct agent *agent, struct agent_proposal *proposal,
+                                const struct catalog_service *service, uint32_t check_count,
+                                const struct buffer *checks)
+{
+    struct buffer tagged = {0};
+    struct buffer meta = {0};
+    struct catalog_registration registration = {
+        .skip_node_update = service != NULL || check_count > 0,
+        .has_service = service != NULL,
+        .check_count = check_count,
+        .checks = buffer_slice(checks),
+    };
+
+    agent_sync_node(agent, &registration.node, &tagged, &meta);
+    if (service != NULL) {
+        registration.service = *service;
+        registration.service.node = registration.node.name;
+    }
+    if (tagged.failed || meta.failed || checks->failed) {
+        agent_proposal_complete(agent, proposal, AGENT_OUTCOME_FAILED);
+        agent_proposal_free(proposal);
+        agent_sync_failed(agent, "out of memory");
+    } else {
+        agent_propose(agent, proposal);
+        agent->catalog.send_register(agent->catalog.context, proposal->token, &registration,
+                                     agent_proposal_on_done, proposal);
+    }
+    buffer_deinit(&tagged);
+    buffer_deinit(&meta);
+}
+
+/* Removes a service or a check from the catalog. Takes ownership of `proposal`. */
+static void agent_send_deregister(struct agent *agent, struct agent_proposal *proposal,
+                                  struct slice service_id, struct slice check_id)
+{
+    agent_propose(agent, proposal);
+    agent->catalog.send_deregister(agent->catalog.context, proposal->token, agent_node_name(agent),
+                                   service_id, check_id, agent_proposal_on_done, proposal);
+}
+
+static void agent_send_node(struct agent *agent)
+{
+    struct agent_proposal *proposal = calloc(1, sizeof(*proposal));
+    const struct buffer none = {0};
+
+    if (proposal == NULL) {
+        agent_sync_failed(agent, "out of memory");
+        return;
+    }
+    proposal->kind = AGENT_PROPOSAL_NODE;
+    proposal->token = agent_token(agent, NULL, false);
+    agent->node.in_flight = true;
+    agent_send_register(agent, proposal, NULL, 0, &none);
+}
+
+static bool agent_proposal_note(struct agent_proposal_object *object, const char *id,
+                                uint64_t generation)
+{
+    object->id = strdup(id);
+    object->generation = generation;
+    return object->id != NULL;
+}
+
+/* Returns whether the check can be sent in the same write as its service, which uses `token`. */
+static bool agent_check_may_join(const struct agent_check *check,
+                                 const struct agent_service *service, struct slice token)
+{
+    struct slice own;
+
+    return !check->deleted && !check->sync.in_flight && check->sync.state != AGENT_SYNC_DONE &&
+           slice_equal(check->spec.service_id, slice_from_text(service->id)) &&
+           agent_check_token(check, AGENT_TOKEN_OWN, &own) && slice_equal(own, token);
+}
+
+/* Sends a service together with those of its checks that have changed and have the same token. */
+static void agent_send_service(struct agent *agent, struct agent_service *service)
+{
+    struct agent_proposal *proposal = calloc(1, sizeof(*proposal));
+    struct buffer checks = {0};
+
+    if (proposal == NULL ||
+        !agent_proposal_note(&proposal->object, service->id, service->sync.generation)) {
+        free(proposal);
+        agent_sync_failed(agent, "out of memory");
+        return;
+    }
+    proposal->kind = AGENT_PROPOSAL_SERVICE;
+    if (!agent_service_token(agent, service, service->sync.token_source, &proposal->token)) {
+        proposal->token = agent_token(agent, service->definition, service->from_config);
+    }
+    service->sync.in_flight = true;
+    if (service->deleted) {
+        agent_send_deregister(agent, proposal, slice_from_text(service->id), SLICE_EMPTY);
+        return;
+    }
+    for (size_t i = 0; i < agent->check_count; i++) {
+        struct agent_check *check = agent->checks[i];
+        struct catalog_check record;
+        if (proposal->check_count == AGENT_PROPOSAL_OBJECTS_MAX ||
+            !agent_check_may_join(check, service, proposal->token)) {
+            continue;
+        }
+        agent_check_record(agent, check, &record);
+        if (checks.size + validate_check_bytes(&record) > AGENT_PROPOSAL_CHECKS_BYTES_MAX ||
+            !agent_proposal_note(&proposal->checks[proposal->check_count], check->id,
+                                 check->sync.generation)) {
+            continue;
+        }
+        proposal->check_count++;
+        check->sync.in_flight = true;
+        check->output_deferred = false;
+        agent_encode_checks(&checks, &record);
+    }
+    agent_send_register(agent, proposal, &service->record, (uint32_t)proposal->check_count,
+                        &checks);
+    buffer_deinit(&checks);
+}
+
+static void agent_send_check(struct agent *agent, struct agent_check *check)
+{
+    struct agent_proposal *proposal = calloc(1, sizeof(*proposal));
+    struct buffer checks = {0};
+    struct catalog_check record;
+
+    if (proposal == NULL ||
+        !agent_proposal_note(&proposal->object, check->id, check->sync.generation)) {
+        free(proposal);
+        agent_sync_failed(agent, "out of memory");
+        return;
+    }
+    proposal->kind = AGENT_PROPOSAL_CHECK;
+    if (!agent_check_token(check, check->sync.token_source, &proposal->token)) {
+        proposal->token = agent_token(agent, check->definition, check->from_config);
+    }
+    check->sync.in_flight = true;
+    if (check->deleted) {
+        agent_send_deregister(agent, proposal, SLICE_EMPTY, slice_from_text(check->id));
+        return;
+    }
+    check->output_deferred = false;
+    agent_check_record(agent, check, &record);
+    agent_encode_checks(&checks, &record);
+    agent_send_register(agent, proposal, NULL, 1, &checks);
+    buffer_deinit(&checks);
+}
+
+/* Returns whether the check can be sent now. A check must wait for its service, because the catalog
+ * rejects a check of an unknown service. It does not wait for a service that was rejected, because
+ * the catalog may still list an older version of that service as healthy. */
+static bool agent_check_may_go(const struct agent *agent, const struct agent_check *check)
+{
+    if (check->sync.in_flight || check->sync.state != AGENT_SYNC_DIRTY) {
+        return false;
+    }
+    if (check->deleted || check->spec.service_id.size == 0) {
+        return true;
+    }
+    const struct agent_service *service = agent_service_find(agent, check->spec.service_id);
+    return service != NULL && !service->sync.in_flight &&
+           (service->sync.state == AGENT_SYNC_DONE ||
+            (service->sync.state == AGENT_SYNC_UNKNOWN && service->sync.rejected));
+}
+
+/* Sends the changed records that were registered with this agent or, if `foreign` is set, the
+ * removal of those that were not. */
+static void agent_send_records(struct agent *agent, bool foreign)
+{
+    for (size_t i = 0; i < agent->service_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
+         i++) {
+        if ((agent->services[i]->definition == NULL) == foreign &&
+            !agent->services[i]->sync.in_flight &&
+            agent->services[i]->sync.state == AGENT_SYNC_DIRTY) {
+            agent_send_service(agent, agent->services[i]);
+        }
+    }
+    for (size_t i = 0; i < agent->check_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
+         i++) {
+        if ((agent->checks[i]->definition == NULL) == foreign &&
+            agent_check_may_go(agent, agent->checks[i])) {
+            agent_send_check(agent, agent->checks[i]);
+        }
+    }
+}
+
+void agent_send_changes(struct agent *agent)
+{
+    if (agent->node.state != AGENT_SYNC_DONE) {
+        if (!agent->node.in_flight) {
+            agent_send_node(agent);
+        }
+        return; /* Send services and checks only after the catalog has the node's record. */
+    }
+    /* Others can add any number of records to this node. Removing those must not delay the agent's
+     * own changes. */
+    agent_send_records(agent, false);
+    agent_send_records(agent, true);
+}
+
+void agent_proposals_abandon(struct agent *agent)
+{
+    struct agent_proposal *it = agent->proposals;
+    while (it != NULL && it->agent != NULL) {
+        /* The catalog write still completes, and agent_proposal_on_done() then frees its state. */
+        it->agent = NULL;
+        it = it->next;
+    }
+    agent->proposals = NULL;
+}

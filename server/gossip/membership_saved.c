@@ -1,0 +1,236 @@
+/* Saves the gossip keys and the known members in data_dir/serf, and loads them at the next
+ * start. */
+
+#include "server/gossip/membership.h"
+
+#include "kv/util/hash.h"
+#include "server/base/json.h"
+#include "server/base/log.h"
+#include "server/gossip/membership_internal.h"
+#include "server/gossip/serf_dir.h"
+#include "server/gossip/serf_snapshot.h"
+#include "server/net/address.h"
+#include "server/net/hello.h"
+
+/* --- keys --- */
+
+void membership_confirm_keys(struct membership *membership)
+{
+    if (membership->keys_untried) {
+        membership->keys_untried = false;
+        serf_dir_remove(membership->dir, SERF_FILE_UNTRIED_KEYS);
+    }
+}
+
+static bool holds_key(const struct gossip_keyring *keyring, const struct gossip_key *key)
+{
+    for (size_t i = 0; i < keyring->count; i++) {
+        if (slice_equal(slice_from(keyring->keys[i].bytes, keyring->keys[i].size),
+                        slice_from(key->bytes, key->size))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+int membership_load_keys(struct membership *membership, const char *encrypt, bool server,
+                         struct gossip_keyring *out, struct errmsg *err)
+{
+    struct gossip_keyring configured = {0};
+    struct buffer key = {0};
+    struct errmsg reason;
+
+    *out = (struct gossip_keyring){0};
+    const bool damaged =
+        membership->keeps_keys && serf_dir_read_keys(membership->dir, out, err) != 0;
+
+    /* A client agent may fall back on its configured key, but never on plain text. */
+    if (damaged && (encrypt == NULL || server)) {
+        return -1;
+    }
+    membership->keys_untried = membership->keeps_keys && serf_dir_keys_are_untried(membership->dir);
+    if (encrypt == NULL) {
+        return 0;
+    }
+    const char *failure = json_base64_decode(&key, slice_from_text(encrypt), &reason)
+                              ? keyring_install(&configured, buffer_slice(&key))
+                              : reason.text;
+    buffer_deinit(&key);
+    if (failure != NULL) {
+        return errmsg_set(err, -1, "invalid `encrypt`: %s", failure);
+    }
+    if (damaged) {
+        *out = configured; /* The file stays, because it may become readable again. */
+    }
+    if (holds_key(out, &configured.keys[0])) {
+        return 0;
+    }
+    if (out->count > 0 && !membership->keys_untried) {
+        log_write(LOG_WARN, MEMBERSHIP_LOG,
+                  "ignoring `encrypt` because serf/local.keyring in data_dir holds other keys; "
+                  "update `encrypt` after a key rotation, or delete that file to use `encrypt`");
+        return 0;
+    }
+    *out = configured;
+    if (membership->keeps_keys) {
+        membership->keys_untried = true;
+        serf_dir_write_keys(membership->dir, SERF_FILE_KEYS, out);
+        serf_dir_write_keys(membership->dir, SERF_FILE_UNTRIED_KEYS, out);
+    }
+    return 0;
+}
+
+/* --- members --- */
+
+void membership_put_peer(struct buffer *out, const char *id, const char *name, const char *address,
+                         uint16_t port)
+{
+    buffer_printf(out, SERF_PEER_PREFIX "%s %s %s %u\n", id, name, address, port);
+}
+
+static void remember_server(struct buffer *text, const char *prefix, const struct member *server)
+{
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&server->id, id);
+    buffer_printf(text, "%s%s %s %s %u\n", prefix, id, server->name, server->address,
+                  server->server_port);
+}
+
+void membership_save_members(struct membership *membership)
+{
+    struct buffer text = {0};
+    char endpoint[96];
+
+    for (size_t i = 1; i < membership->member_index.shown_count; i++) {
+        const struct member *member = &membership->member_index.shown[i]->member;
+
+        if (member->status != MEMBER_LEFT) {
+            link_endpoint(endpoint, sizeof(endpoint), member->address, member->serf_port);
+            buffer_printf(&text, "alive: %s %s\n", member->name, endpoint);
+            if (member->server_port != 0) {
+                remember_server(&text, SERF_SERVER_PREFIX, member);
+            }
+        }
+    }
+    for (size_t i = 0; i < membership->saved_server_count && text.size > 0; i++) {
+        remember_server(&text, SERF_SERVER_PREFIX, &membership->saved_servers[i]);
+    }
+    if (text.size > 0) {
+        membership_confirm_keys(membership);
+    }
+    if (membership->left) {
+        buffer_append_text(&text, "leave\n");
+    }
+    /* If no other member is known, keep the old file, because its addresses may still help this
+     * node to rejoin after a restart. */
+    if (text.size > 0) {
+        for (size_t i = 0; i < membership->peer_count; i++) {
+            remember_server(&text, SERF_PEER_PREFIX, &membership->peers[i]);
+        }
+        binding_save(&membership->client.binding, &text);
+        buffer_printf(&text, "event-clock: %llu\n",
+                      (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);
+        serf_dir_write(membership->dir, SERF_FILE_MEMBERS, &text);
+        membership->remembered_ms = uv_now(membership->loop);
+    }
+    membership->remember_ms = 0;
+}
+
+/* Reads the servers on the lines of one kind into `out`, and returns their number. Sets `*left` if
+ * this member has left. */
+static size_t read_servers(const struct membership *membership, struct slice snapshot,
+                           enum serf_record_kind kind, struct member out[SAVED_SERVERS_MAX],
+                           bool *left)
+{
+    struct serf_record record;
+    uint16_t serf_port = membership->identity.serf_port;
+    char host[sizeof(membership->identity.address)];
+    char endpoint[96];
+    size_t count = 0;
+
+    while (serf_snapshot_next(&snapshot, &record)) {
+        struct member server = {.id = record.id,
+                                .serf_port = serf_port,
+                                .server_port = record.port,
+                                .status = kind == SERF_RECORD_PEER ? MEMBER_ALIVE : MEMBER_FAILED};
+
+        *left |= record.kind == SERF_RECORD_LEAVE;
+        /* The line before that of a server has its gossip port. */
+        if (record.kind == SERF_RECORD_ALIVE &&
+            slice_copy_text(record.address, endpoint, sizeof(endpoint))) {
+            (void)address_parse(endpoint, serf_port, host, sizeof(host), &serf_port);
+        } else if (record.kind == kind && count < SAVED_SERVERS_MAX &&
+                   slice_copy_text(record.name, server.name, sizeof(server.name)) &&
+                   slice_copy_text(record.address, server.address, sizeof(server.address))) {
+            out[count++] = server;
+        }
+    }
+    return count;
+}
+
+static void load_servers(struct membership *membership, struct slice snapshot,
+                         const struct membership_options *options)
+{
+    bool left = false;
+
+    membership->scanned_server_count =
+        read_servers(membership, snapshot, SERF_RECORD_SERVER, membership->saved_servers, &left);
+    const bool stays_away = left && !options->rejoin_after_leave;
+
+    if (!stays_away) {
+        membership->saved_server_count = membership->scanned_server_count;
+    }
+    if (options->acls && (!stays_away || options->join_count > 0)) {
+        membership->peer_count =
+            read_servers(membership, snapshot, SERF_RECORD_PEER, membership->peers, &left);
+    }
+}
+
+void membership_confirm_servers(struct membership *membership, struct slice text)
+{
+    const uint64_t hash = hash_slice(HASH_INITIAL, text);
+    bool left = false;
+
+    membership->peer_count =
+        read_servers(membership, text, SERF_RECORD_PEER, membership->peers, &left);
+    if (hash != membership->peers_hash) {
+        membership->peers_hash = hash;
+        membership_save_now(membership);
+    }
+}
+
+size_t membership_peers(const struct membership *membership, const struct member **out)
+{
+    *out = membership->peers;
+    return membership->peer_count;
+}
+
+size_t membership_saved_servers(const struct membership *membership, const struct member **out)
+{
+    *out = membership->saved_servers;
+    return membership->saved_server_count;
+}
+
+int membership_load_members(struct membership *membership, const struct membership_options *options,
+                            struct buffer *known, size_t *known_count, uint64_t *event_clock,
+                            struct errmsg *err)
+{
+    struct buffer text = {0};
+
+    if (membership->dir != NULL) {
+        serf_dir_read_snapshot(membership->dir, &text);
+        *known_count =
+            serf_dir_read_members(membership->dir, options->rejoin_after_leave, known, event_clock);
+    }
+    const bool ok = membership->identity.server_port != 0 ||
+                    membership_client_init(membership, options, buffer_slice(&text));
+
+    if (membership_is_reconfigured(membership)) {
+        *known_count = 0;
+    } else {
+        load_servers(membership, buffer_slice(&text), options);
+    }
+    buffer_deinit(&text);
+    return ok ? 0 : errmsg_set(err, -1, "out of memory");
+}

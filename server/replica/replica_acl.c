@@ -191,7 +191,7 @@ static void acl_warn_of_followers(const struct replica *replica)
     }
 }
 
-void replica_acl_tick(struct replica *replica, uint64_t now_ms)
+void replica_acl_sweep(struct replica *replica, uint64_t now_ms)
 {
     const bool leads = replica->role == RAFT_LEADER;
     const uint64_t configuration = raft_configuration(replica->raft)->index;

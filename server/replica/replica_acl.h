@@ -23,6 +23,6 @@ void replica_acl_announce(struct replica *replica, raft_id to);
 void replica_acl_hear(struct replica *replica, struct replica_peer_status *peer,
                       struct slice payload);
 /* Lets the leader decide the cluster's restrictions, and warns of servers that lack some. */
-void replica_acl_tick(struct replica *replica, uint64_t now_ms);
+void replica_acl_sweep(struct replica *replica, uint64_t now_ms);
 
 #endif

@@ -137,7 +137,7 @@ static void agents_forget(struct replica_agents *agents, uint64_t at_ms)
     }
 }
 
-void replica_agents_tick(struct replica *replica)
+void replica_agents_announce(struct replica *replica)
 {
     struct buffer *unsent = &replica->agents.unsent;
 

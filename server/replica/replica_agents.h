@@ -13,7 +13,7 @@ struct replica_agents {
 };
 
 void replica_on_agent_heartbeats(struct replica *replica, struct slice payload);
-void replica_agents_tick(struct replica *replica);
+void replica_agents_announce(struct replica *replica);
 void replica_agents_deinit(struct replica *replica);
 
 #endif

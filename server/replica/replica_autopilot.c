@@ -124,7 +124,7 @@ static void autopilot_watch_all(struct replica *replica, uint64_t now_ms)
     memcpy(replica->autopilot.servers, servers, configuration->count * sizeof(servers[0]));
 }
 
-void replica_autopilot_tick(struct replica *replica, uint64_t now_ms)
+void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms)
 {
     if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         replica->autopilot.term = 0;

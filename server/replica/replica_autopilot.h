@@ -36,7 +36,7 @@ struct replica_autopilot {
 /* Appends to `out` the command that stores the first autopilot settings, if the cluster has none.
  */
 void replica_autopilot_start(struct replica *replica, struct buffer *out);
-void replica_autopilot_tick(struct replica *replica, uint64_t now_ms);
+void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms);
 /* The first function returns the next server to promote to voter, and the second returns the next
  * server to remove. Both return 0 if there is none. */
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms);

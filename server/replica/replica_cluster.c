@@ -119,7 +119,7 @@ void replica_cluster_start(struct replica *replica, struct buffer *out)
     }
 }
 
-void replica_cluster_tick(struct replica *replica)
+void replica_cluster_sweep(struct replica *replica)
 {
     if (uuid_is_zero(&replica->cluster.id) && cluster_learn(replica)) {
         peers_cluster_id(replica->peers, &replica->cluster.id);

@@ -19,6 +19,6 @@ int replica_cluster_open(struct replica *replica, struct errmsg *err);
 void replica_cluster_start(struct replica *replica, struct buffer *out);
 /* Runs periodically until the cluster ID is known. Checks whether an ID has appeared in the store.
  */
-void replica_cluster_tick(struct replica *replica);
+void replica_cluster_sweep(struct replica *replica);
 
 #endif

@@ -102,7 +102,7 @@ static void disk_watch_commits(struct replica *replica, uint64_t now_ms)
 /* Checks whether a write to the Raft log has been waiting for longer than disk_stall_timeout_ms.
  * The disk counts as stalled only if two consecutive calls find such a write. One call is not
  * enough, because after a pause of the whole process every queued write looks overdue. */
-void replica_disk_tick(struct replica *replica, uint64_t now_ms)
+void replica_disk_announce(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;
     const uint64_t limit_ms = replica->options.disk_stall_timeout_ms;

@@ -38,7 +38,7 @@ struct replica_disk {
     uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 
-void replica_disk_tick(struct replica *replica, uint64_t now_ms);
+void replica_disk_announce(struct replica *replica, uint64_t now_ms);
 /* Records the duration of a sync of the Raft log. Runs on the log writer thread. */
 void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes);
 

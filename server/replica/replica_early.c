@@ -255,7 +255,7 @@ static void early_evaluate(struct replica *replica, struct store_txn *txn,
     early_propose_record(replica, &before, &after);
 }
 
-void replica_early_tick(struct replica *replica)
+void replica_early_sweep(struct replica *replica)
 {
     struct replica_early *early = &replica->early;
     const struct replica_probed *cluster;

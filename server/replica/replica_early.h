@@ -24,7 +24,7 @@ struct replica_early {
 
 /* Evaluates the reports on all clusters, and proposes the resulting commands. Does nothing unless
  * this server is the leader. */
-void replica_early_tick(struct replica *replica);
+void replica_early_sweep(struct replica *replica);
 /* Returns true if a command that ends this session early may be in the log. A renewal must not be
  * acknowledged then, because the command could still be committed. */
 bool replica_early_is_ending(const struct replica *replica, const struct uuid *session);

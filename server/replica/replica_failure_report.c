@@ -57,7 +57,7 @@ void replica_report_failures(struct replica *replica, struct slice ids)
     replica_wake(replica); /* replica_end_iteration flushes the queued frames. */
 }
 
-void replica_failure_report_tick(struct replica *replica, uint64_t now_ms)
+void replica_failure_report_announce(struct replica *replica, uint64_t now_ms)
 {
     if (duration_since_ms(replica->failure_reports.sent_ms, now_ms) >= REPLICA_FAILURE_REPORT_MS) {
         replica->failure_reports.sent_ms = now_ms;

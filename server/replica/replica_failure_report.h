@@ -29,7 +29,7 @@ struct replica_failure_reports {
 
 void replica_on_failure_report(struct replica *replica, raft_id from, struct slice payload);
 void replica_failure_report_announce_to(struct replica *replica, raft_id id);
-void replica_failure_report_tick(struct replica *replica, uint64_t now_ms);
+void replica_failure_report_announce(struct replica *replica, uint64_t now_ms);
 void replica_failure_report_deinit(struct replica *replica);
 
 #endif

@@ -1,14 +1,16 @@
 #ifndef SERVER_REPLICA_REPLICA_INTERNAL_H
 #define SERVER_REPLICA_REPLICA_INTERNAL_H
 
-/* struct replica, and the constants and functions of replica.c. Every other source file has a
- * private header of its own. This header includes only those whose state struct replica embeds.
+/* struct replica, and the functions of replica_base.c, replica_step.c and replica_loop.c. Every
+ * other source file has a private header of its own. This header includes only those whose state
+ * struct replica embeds.
  *
  * During an event loop iteration, the replica records incoming messages, proposals, reads and
  * completed disk writes, or passes them to the Raft core. At the end of the iteration,
  * replica_end_iteration handles them as a batch: it proposes commands, applies entries, responds to
  * clients and writes to the peers. The "sweep" is the part of replica_end_iteration that runs only
- * every REPLICA_SWEEP_MS, for timeouts and periodic work.
+ * every REPLICA_SWEEP_MS, for timeouts and periodic work. A function whose name ends in _tick runs
+ * in every iteration, and one that ends in _announce or _sweep runs with the sweep.
  *
  * Three things limit what the replica's code may assume, and therefore what it may assert:
  * - Any event that is passed to the Raft core can end this server's leadership.
@@ -95,7 +97,7 @@ static_assert(REPLICA_LEASE_MS < REPLICA_ELECTION_MS,
               "a deposed leader must stop serving before another one can be elected");
 
 /* The libuv handles that drive the replica, and the state for detecting pauses and suspends. Only
- * replica.c changes these fields. */
+ * replica_loop.c and replica_base.c change these fields. */
 struct replica_loop {
     uv_check_t *check;
     uv_idle_t
@@ -108,8 +110,8 @@ struct replica_loop {
     uint64_t suspended_ms;     /* how long the machine has been suspended since startup */
 };
 
-/* State that the thread writing the Raft log reports to the event loop. Only replica.c changes
- * these fields. */
+/* State that the thread writing the Raft log reports to the event loop. Only replica_loop.c and
+ * replica_base.c change these fields. */
 struct replica_log {
     uv_async_t *durable_async;
     /* sequence number of the last log write that is on disk */
@@ -133,7 +135,7 @@ struct replica {
     struct replica_loop loop;
     struct replica_log log;
 
-    /* replica.c copies these fields from the Raft core's last update. */
+    /* replica_step.c copies these fields from the Raft core's last update. */
     raft_index apply_index; /* can be ahead of the update's; see replica_apply_limit */
     uint64_t raft_deadline_ms;
     enum raft_role role;
@@ -191,6 +193,9 @@ static inline uint64_t replica_extended_ms(const struct replica *replica, uint64
     return base_ms + (uint64_t)REPLICA_ELECTION_MS * (replica->options.raft_multiplier - 1);
 }
 
+/* --- replica_base.c --- */
+
+/* Makes replica_end_iteration run in this event loop iteration or the next. */
 void replica_wake(struct replica *replica);
 /* Records a change of leader. The waiting writes, reads and renewals are notified later, in
  * replica_end_iteration, because this function may be called in the middle of processing one of
@@ -200,8 +205,8 @@ void replica_note_leader_changed(struct replica *replica);
 uint64_t replica_next_request(struct replica *replica);
 /* A close callback for libuv that frees the handle. */
 void replica_on_closed(uv_handle_t *handle);
-void replica_take(struct replica *replica, const struct raft_update *update);
-void replica_step(struct replica *replica, const struct raft_event *event, int *rc);
+/* Starts to measure the time that the machine spends suspended. */
+void replica_clock_init(struct replica *replica);
 /* Returns the event loop's cached time, plus the time that the machine has spent suspended. */
 uint64_t replica_now_ms(const struct replica *replica);
 /* Refreshes the cached time and returns it. Use this function where an outdated time would be
@@ -212,14 +217,31 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
                                 size_t out_bytes);
 /* Logs an error and exits the process immediately with status 1. */
 _Noreturn void replica_fatal(const char *format, ...) __attribute__((format(printf, 1, 2)));
-
-/* Callbacks that run on the log writer thread. */
-void replica_on_durable(void *context, uint64_t sequence);
-void replica_on_log_failed(void *context, const char *message);
-void replica_on_log_full(void *context, bool full);
 /* Reads a log entry, which stays valid until the next call on the log. Logs an error and returns
  * false if file descriptors or memory are temporarily exhausted. Any other failure ends the
  * process. */
 bool replica_log_entry(struct replica *replica, raft_index index, struct raft_entry *out);
+
+/* --- replica_step.c --- */
+
+/* Passes one event to the Raft core and acts on the update. Sets `*rc` to the core's result. An
+ * event that fails changes nothing. */
+void replica_step(struct replica *replica, const struct raft_event *event, int *rc);
+/* Acts on an update from the Raft core. New entries go to the log first, because the outgoing
+ * messages read their entries from there. */
+void replica_take(struct replica *replica, const struct raft_update *update);
+
+/* --- replica_loop.c --- */
+
+/* Creates the libuv handles. Returns 0, or STORE_ENOMEM with a message in `err`. */
+int replica_loop_open(struct replica *replica, struct errmsg *err);
+/* Makes the event loop call replica_end_iteration from now on. */
+void replica_loop_start(struct replica *replica);
+/* Closes the handles, if they are open. The event loop frees them. */
+void replica_loop_close(struct replica *replica);
+/* Callbacks that run on the log writer thread. */
+void replica_on_durable(void *context, uint64_t sequence);
+void replica_on_log_failed(void *context, const char *message);
+void replica_on_log_full(void *context, bool full);
 
 #endif

@@ -145,11 +145,11 @@ static void journal_on_noted(void *context, enum replica_error error,
         assert(!it.failed);
         notes->size = (size_t)(it.end - it.at);
         memmove(notes->data, it.at, notes->size);
-        replica_journal_tick(replica);
+        replica_journal_submit(replica);
     }
 }
 
-void replica_journal_tick(struct replica *replica)
+void replica_journal_submit(struct replica *replica)
 {
     struct replica_journal *journal = &replica->journal;
     struct reader it = reader_from(buffer_slice(&journal->notes));
@@ -221,7 +221,7 @@ void replica_journal_sweep(struct replica *replica, uint64_t now_ms)
             replica_extended_ms(replica, REPLICA_OUTAGE_MS)) {
         journal_count_heard(replica, &journal->heard);
     }
-    replica_journal_tick(replica);
+    replica_journal_submit(replica);
 }
 
 void replica_journal_leader(struct replica *replica, raft_id leader)

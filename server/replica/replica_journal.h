@@ -64,7 +64,7 @@ void replica_journal_leader(struct replica *replica, raft_id leader);
 void replica_journal_peer_lost(struct replica *replica, raft_id id);
 void replica_journal_servers_changed(struct replica *replica);
 /* Proposes the next journal entry that replica_note queued, if there is a leader. */
-void replica_journal_tick(struct replica *replica);
+void replica_journal_submit(struct replica *replica);
 void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
 
 #endif

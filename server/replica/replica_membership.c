@@ -437,7 +437,7 @@ static bool membership_is_ready(const struct replica *replica)
            raft_configuration(replica->raft)->index <= raft_commit_index(replica->raft);
 }
 
-void replica_membership_tick(struct replica *replica, uint64_t now_ms)
+void replica_membership_sweep(struct replica *replica, uint64_t now_ms)
 {
     replica_bootstrap_forget(replica);
     if (!membership_is_ready(replica)) {

@@ -29,7 +29,7 @@ struct replica_admission {
 
 /* Closes links that are no longer needed. On the leader, also proposes at most one configuration
  * change that adds, promotes, updates or removes a server. */
-void replica_membership_tick(struct replica *replica, uint64_t now_ms);
+void replica_membership_sweep(struct replica *replica, uint64_t now_ms);
 /* Proposes a configuration without server `id`. Returns RAFT_OK and sets `*index` to the new
  * entry's index. Returns RAFT_EINVAL if the server is unknown or is the last voter, or another
  * error of RAFT_EVENT_PROPOSE. */

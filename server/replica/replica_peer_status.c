@@ -124,7 +124,7 @@ void replica_peer_status_announce_to(struct replica *replica, raft_id id)
     peer_status_send(replica, id, &now);
 }
 
-void replica_peer_status_tick(struct replica *replica, uint64_t now_ms)
+void replica_peer_status_announce(struct replica *replica, uint64_t now_ms)
 {
     const struct message_peer_status now = peer_status_now(replica);
     const struct message_peer_status *last = &replica->peer_statuses.announced;
@@ -139,7 +139,7 @@ void replica_peer_status_tick(struct replica *replica, uint64_t now_ms)
         replica->peer_statuses.announced = now;
         replica->peer_statuses.announced_ms = now_ms;
         peer_status_send(replica, 0, &now);
-        replica_space_announce(replica);
+        replica_space_broadcast(replica);
     }
 }
 
@@ -156,7 +156,7 @@ void replica_choose(struct replica *replica, raft_id id)
         replica->peer_statuses.choice = 0;
         replica->peer_statuses.choose_from_ms = now_ms + REPLICA_CHOICE_MS;
     }
-    replica_peer_status_tick(replica, now_ms);
+    replica_peer_status_announce(replica, now_ms);
 }
 
 /* --- other servers --- */

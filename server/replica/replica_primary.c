@@ -192,14 +192,14 @@ static void primary_on_proposed(void *context, enum replica_error error,
 {
     struct replica *replica = context;
 
-    /* Errors are ignored, because the next replica_primary_tick proposes the command again. */
+    /* Errors are ignored, because the next replica_primary_sweep proposes the command again. */
     (void)error;
     (void)result;
     assert(replica->primary.proposals > 0);
     replica->primary.proposals--;
 }
 
-void replica_primary_tick(struct replica *replica, uint64_t now_ms)
+void replica_primary_sweep(struct replica *replica, uint64_t now_ms)
 {
     struct buffer commands = {0};
     struct store_txn txn;

@@ -35,7 +35,7 @@ void replica_primary_announce(struct replica *replica);
 /* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
  * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
  * which it does while it still renews its session. */
-void replica_primary_tick(struct replica *replica, uint64_t now_ms);
+void replica_primary_sweep(struct replica *replica, uint64_t now_ms);
 /* Undoes replica_primary_start. It may be called again. */
 void replica_primary_stop(struct replica *replica);
 /* Logs that primary_follows_lock has omitted a service instance from the primary's DNS name,

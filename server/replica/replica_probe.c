@@ -532,7 +532,7 @@ static void cluster_tick(struct replica *replica, struct replica_probed *cluster
     early_probe_assign(cluster->probe, duties);
 }
 
-void replica_probe_tick(struct replica *replica, uint64_t now_ms)
+void replica_probe_sweep(struct replica *replica, uint64_t now_ms)
 {
     struct replica_probes *probes = &replica->probes;
 

@@ -64,7 +64,7 @@ void replica_probe_init(struct replica *replica);
 /* Ends all probes and forgets the clusters. */
 void replica_probe_stop(struct replica *replica);
 /* Follows the clusters in the store. The leader also asks the other servers for their reports. */
-void replica_probe_tick(struct replica *replica, uint64_t now_ms);
+void replica_probe_sweep(struct replica *replica, uint64_t now_ms);
 /* Handles a MESSAGE_PROBE_POLL. */
 void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice payload);
 /* Handles a MESSAGE_PROBE_REPORT. */

@@ -104,7 +104,7 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_PROBE_REPORT:
         replica_on_probe_report(replica, from, payload);
-        replica_early_tick(replica);
+        replica_early_sweep(replica);
         break;
     case MESSAGE_OPERATE:
         replica_on_operate(replica, from, payload);

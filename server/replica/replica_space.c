@@ -252,7 +252,7 @@ static struct slice space_word(const struct replica *replica)
     return slice_from(replica->space.announced ? "\1" : "\0", 1);
 }
 
-void replica_space_announce(struct replica *replica)
+void replica_space_broadcast(struct replica *replica)
 {
     peers_send_all(replica->peers, MESSAGE_SPACE, space_word(replica));
 }
@@ -264,7 +264,7 @@ void replica_space_report_change(struct replica *replica)
 
     if (runs_short != replica->space.announced) {
         replica->space.announced = runs_short;
-        replica_space_announce(replica);
+        replica_space_broadcast(replica);
     }
 }
 
@@ -306,7 +306,7 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
     }
 }
 
-void replica_space_tick(struct replica *replica, uint64_t now_ms)
+void replica_space_announce(struct replica *replica, uint64_t now_ms)
 {
     struct replica_space *space = &replica->space;
 

@@ -57,12 +57,12 @@ bool replica_space_is_short(const struct replica *replica, raft_id id);
 void replica_space_forget(struct replica *replica, raft_id id);
 /* Tells all connected servers whether this one is short of space. The report is repeated with the
  * status, because a peer forgets it when its link to this server closes. */
-void replica_space_announce(struct replica *replica);
-/* Calls replica_space_announce if this server has become short of space, or no longer is. Does no
+void replica_space_broadcast(struct replica *replica);
+/* Calls replica_space_broadcast if this server has become short of space, or no longer is. Does no
  * I/O on the disk. */
 void replica_space_report_change(struct replica *replica);
 void replica_space_peer_up(struct replica *replica, raft_id id);
 void replica_on_space(struct replica *replica, raft_id from, struct slice payload);
-void replica_space_tick(struct replica *replica, uint64_t now_ms);
+void replica_space_announce(struct replica *replica, uint64_t now_ms);
 
 #endif

@@ -40,7 +40,7 @@ static size_t healthy_after(struct cluster *cluster, uint64_t silent_ms)
     size_t count = 0;
 
     replica->autopilot.next_ms = 0;
-    replica_autopilot_tick(replica, replica_now_ms(replica) + silent_ms);
+    replica_autopilot_sweep(replica, replica_now_ms(replica) + silent_ms);
     for (size_t i = 0; i < replica->autopilot.count; i++) {
         count += replica->autopilot.servers[i].healthy ? 1 : 0;
     }
@@ -88,10 +88,10 @@ static void a_server_that_responds_stays_although_gossip_says_it_left(void **sta
         (struct replica_peer_status *)(uintptr_t)replica_peer_status_of(replica, id);
 
     member->status = MEMBER_LEFT;
-    replica_membership_tick(replica, replica_now_ms(replica));
+    replica_membership_sweep(replica, replica_now_ms(replica));
     assert_false(target_is_out(cluster));
     peer_status->heard_ms -= REPLICA_PEER_STATUS_MS + 1;
-    replica_membership_tick(replica, replica_now_ms(replica));
+    replica_membership_sweep(replica, replica_now_ms(replica));
     assert_true(target_is_out(cluster));
     member->status = MEMBER_ALIVE;
     cluster_free(cluster);

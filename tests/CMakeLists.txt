@@ -35,7 +35,7 @@ foreach(path IN LISTS UNIT_TESTS)
   endif()
   target_link_libraries(${name} PRIVATE module::${module} PkgConfig::CMOCKA)
   if(directory MATCHES "^dns/")
-    target_link_libraries(${name} PRIVATE state) # The fixture registers services.
+    target_link_libraries(${name} PRIVATE module::server_state) # The fixture registers services.
   endif()
   if(name MATCHES "^test_gossip_wire$")
     target_compile_definitions(${name} PRIVATE GOSSIP_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/gossip/vectors")
@@ -47,12 +47,12 @@ endforeach()
 
 file(GLOB SIM_SOURCES CONFIGURE_DEPENDS sim/*.c)
 add_executable(sim ${SIM_SOURCES})
-target_link_libraries(sim PRIVATE reconcile)
+target_link_libraries(sim PRIVATE module::server_reconcile)
 
 # The site simulator runs whole agents. Each WRAP in its sources replaces a function at link time.
 file(GLOB SITE_SOURCES CONFIGURE_DEPENDS sim/site/*.c)
 add_library(site OBJECT ${SITE_SOURCES})
-target_link_libraries(site PUBLIC role)
+target_link_libraries(site PUBLIC module::server_role)
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${SITE_SOURCES})
 foreach(source IN LISTS SITE_SOURCES)
   file(STRINGS ${source} wraps REGEX "^WRAP[(]")
@@ -64,14 +64,14 @@ target_link_libraries(site_sim PRIVATE site)
 
 # gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim gossip/gossip_sim.c)
-target_link_libraries(gossip_sim PRIVATE gossip_core)
+target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
 add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/test_gossip.py
-target_link_libraries(gossip_member PRIVATE gossip)
+target_link_libraries(gossip_member PRIVATE module::server_gossip)
 
 # Benchmark programs in tests/bench. ctest does not run them, but they are always built so that
 # they keep compiling.
 add_executable(bench_wal bench/bench_wal.c)
-target_link_libraries(bench_wal PRIVATE raft)
+target_link_libraries(bench_wal PRIVATE module::raft)
 add_executable(bench_echo bench/bench_echo.c)
 add_executable(bench_floor bench/bench_floor.c)
 target_link_libraries(bench_floor PRIVATE Threads::Threads)
@@ -83,7 +83,7 @@ if(PROCONSUL_FUZZ)
   foreach(source IN LISTS FUZZ_TARGETS)
     get_filename_component(name ${source} NAME_WE)
     add_executable(${name} ${source})
-    target_link_libraries(${name} PRIVATE cli PkgConfig::CMOCKA)
+    target_link_libraries(${name} PRIVATE module::server_cli PkgConfig::CMOCKA)
     target_link_options(${name} PRIVATE -fsanitize=fuzzer)
     add_dependencies(fuzzers ${name})
   endforeach()
@@ -122,7 +122,7 @@ if(MUTANT_FILES)
     add_executable(${program}_mutants EXCLUDE_FROM_ALL ${copies} sim/mutants/mutant.c)
   endforeach()
   target_sources(sim_mutants PRIVATE ${SIM_SOURCES})
-  target_link_libraries(sim_mutants PRIVATE reconcile)
+  target_link_libraries(sim_mutants PRIVATE module::server_reconcile)
   target_link_libraries(site_mutants PRIVATE site)
   add_dependencies(sim_mutants site_mutants) # sim/mutants/run needs both.
 endif()

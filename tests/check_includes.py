@@ -1,10 +1,8 @@
 #!/usr/bin/env python3
 """Checks the layout of the source tree: which module may include which header.
 
-Each directory with C files is a module, and MODULES lists them from the bottom up. A module may
-include its own headers, and the public headers of the earlier modules that its entry names.
-docs/internals/architecture.md explains the layers. It also checks a few conventions that the
-compiler cannot, such as the words used in identifiers.
+server/layers.txt has the rules, and docs/internals/architecture.md explains the layers. This script
+also checks a few conventions that the compiler cannot, such as the words used in identifiers.
 
 Prints one line per violation. The last line is "N passed, M failed".
 """
@@ -17,231 +15,32 @@ import tokenize
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-KV = "kv/util kv kv/catalog kv/acl"
-BASE = KV + " server/base"
-# (directory, patterns of its public headers, the modules or single headers that it may include).
-# A header named *_internal.h is never public.
-MODULES = (
-    ("raft", "raft.h wal.h wal_file.h wal_inspect.h crc32c.h", ""),
-    ("kv/util", "*", ""),
-    ("kv", "*", "kv/util"),
-    ("kv/catalog", "*", "kv/util kv"),
-    ("kv/acl", "*", "kv/util kv kv/catalog"),
-    ("session", "session.h timers.h", KV),
-    ("dns", "dns.h dns_wire.h", KV),
-    ("dns/resolver", "dns_resolver.h", KV + " dns"),
-    ("dns/transport", "", KV + " dns dns/resolver"),
-    ("server/base", "*", "kv/util"),
-    ("server/net", "*", BASE + " raft/crc32c.h"),
-    ("server/pki", "*", "kv/util server/base/json.h"),
-    ("server/patroni/keys", "*", KV + " session"),
-    ("server/patroni/rules", "*", KV + " session server/patroni/keys"),
-    (
-        "server/state",
-        "*",
-        KV + " session server/patroni/keys server/base/duration.h server/base/json.h"
-        " server/base/rune.h",
-    ),
-    (
-        "server/patroni/status",
-        "patroni_scan.h",
-        BASE + " session server/patroni/keys server/patroni/rules",
-    ),
-    ("server/regex", "regex.h", BASE),
-    ("server/filter", "filter.h", BASE + " server/regex"),
-    ("server/explain", "explain.h", BASE + " session server/patroni/keys server/state"),
-    ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
-    (
-        "server/config",
-        "config.h hcl.h metadata.h policy.h",
-        BASE + " dns/dns.h server/regex server/state",
-    ),
-    ("server/json", "*", BASE + " session server/state server/config/policy.h"),
-    ("server/consul/records", "record_pack.h", BASE),
-    ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
-    (
-        "server/gossip",
-        "membership.h pool.h events.h wan.h",
-        BASE + " server/net server/gossip/core",
-    ),
-    (
-        "server/consul/bridge",
-        "bridge.h",
-        BASE + " server/net server/state server/json server/consul/records server/gossip/events.h",
-    ),
-    (
-        "server/forward",
-        "upstream.h router.h blocking_query.h",
-        BASE + " server/net server/consul/bridge",
-    ),
-    ("server/check", "probe.h script.h", BASE + " server/net"),
-    (
-        "server/patroni/probe",
-        "early_probe.h",
-        BASE + " server/net server/check server/patroni/keys server/patroni/rules",
-    ),
-    (
-        "server/replica",
-        "replica.h",
-        BASE + " raft session server/net server/patroni/keys server/patroni/rules server/state"
-        " server/snapshot server/gossip server/patroni/probe",
-    ),
-    (
-        "server/reconcile",
-        "reconcile.h reconcile_rules.h coordinate_batch.h",
-        BASE + " server/state server/gossip server/replica",
-    ),
-    (
-        "server/feed",
-        "feed.h feed_message.h subscription.h",
-        BASE + " server/net/budget.h server/state/command.h",
-    ),
-    (
-        "server/consul/subscribe",
-        "subscribe.h",
-        BASE + " server/net server/state server/forward server/replica server/feed/feed.h",
-    ),
-    (
-        "server/agent",
-        "agent.h",
-        BASE
-        + " server/net server/state server/json server/config server/check server/patroni/keys",
-    ),
-    (
-        "server/http",
-        "http.h",
-        BASE + " server/net server/patroni/rules/primary_write.h server/state server/snapshot"
-        " server/forward server/replica",
-    ),
-    (
-        "server/acl_replication",
-        "acl_fetch.h acl_lookup.h acl_replicator.h",
-        BASE + " server/state server/config/config.h server/json/acl_json.h server/forward"
-        " server/replica",
-    ),
-    (
-        "server/query",
-        "query.h query_dns.h query_fetch.h",
-        BASE
-        + " dns/dns.h server/state server/regex server/config/config.h server/config/metadata.h"
-        " server/json/query_json.h server/net/http_writer.h server/forward server/replica"
-        " server/acl_replication/acl_lookup.h",
-    ),
-    (
-        "server/mirror",
-        "mirror.h mirror_queue.h dns_feed.h remote_dns.h",
-        BASE
-        + " dns/dns.h server/regex server/state server/snapshot/snapshot.h server/config/config.h"
-        " server/forward server/query/query_fetch.h server/feed/feed_message.h",
-    ),
-    (
-        "server/sync",
-        "*",
-        BASE + " server/state server/config/config.h server/forward server/replica server/agent"
-        " server/net/http_writer.h server/patroni/probe"
-        " server/acl_replication/acl_lookup.h",
-    ),
-    (
-        "server/consul/snapshot",
-        "consul_state.h",
-        BASE + " server/snapshot/archive.h server/json server/consul/records server/query/query.h",
-    ),
-    (
-        "server/consul/migrate",
-        "admission.h server_takeover.h takeover_settings.h",
-        BASE + " session server/net/port.h server/state server/config/config.h server/gossip"
-        " server/forward/upstream.h server/replica server/http",
-    ),
-    (
-        "server/consul/rpc",
-        "rpc.h rpc_port.h",
-        BASE + " server/net server/config/config.h server/consul/records server/replica server/http"
-        " server/consul/migrate/server_takeover.h",
-    ),
-    (
-        "server/federation",
-        "wan_routes.h",
-        "server/base server/gossip/wan.h server/forward/router.h server/consul/migrate/admission.h",
-    ),
-    (
-        "server/acl",
-        "server_acl.h",
-        "kv dns/dns.h server/base server/state/site_token.h server/replica"
-        " server/acl_replication/acl_replicator.h",
-    ),
-    (
-        "server/auto_encrypt",
-        "*",
-        "kv server/base server/net server/pki server/state server/config/config.h server/gossip"
-        " server/replica",
-    ),
-    (
-        "server/report",
-        "*",
-        "raft/raft.h kv/util session server/base server/state server/patroni/status server/explain"
-        " server/config/config.h server/json/record_json.h server/gossip server/forward/upstream.h"
-        " server/replica",
-    ),
-    (
-        "server/backup",
-        "*",
-        BASE
-        + " server/snapshot/archive.h server/config/config.h server/check/script.h server/replica"
-        " server/http",
-    ),
-    (
-        "server/audit",
-        "audit.h audit_findings.h audit_responder.h",
-        BASE + " dns/dns.h session server/patroni/keys server/state server/patroni/status"
-        " server/explain server/config/config.h server/gossip server/forward server/replica",
-    ),
-    (
-        "server/v1",
-        "v1.h acl_secondary.h",
-        BASE + " session server/net server/pki server/state server/regex server/filter server/json"
-        " server/patroni/status server/explain server/snapshot server/config server/gossip/core"
-        " server/gossip server/forward server/replica server/reconcile/coordinate_batch.h"
-        " server/agent server/http server/audit server/feed server/backup server/acl_replication"
-        " server/query server/consul/snapshot server/consul/migrate/takeover_settings.h",
-    ),
-    (
-        "server/daemon",
-        "daemon.h daemon_dns.h preflight.h",
-        BASE + " dns/dns.h server/net server/state server/regex server/config server/gossip"
-        " server/agent server/http server/mirror/dns_feed.h server/consul/migrate/admission.h"
-        " server/pki server/auto_encrypt/client_certificate.h server/v1 server/audit"
-        " server/backup/backup_status.h server/consul/migrate/takeover_settings.h",
-    ),
-    (
-        "server/role",
-        "role.h",
-        BASE + " server/net/port.h server/config server/gossip server/forward server/replica"
-        " server/reconcile server/consul/subscribe server/feed server/query/query_dns.h"
-        " server/mirror server/sync server/consul/migrate server/consul/rpc server/federation"
-        " server/acl server/auto_encrypt server/backup server/report server/v1 server/daemon"
-        " server/net/address.h",
-    ),
-    ("server/cli/core", "cli_call.h cli_client.h", "kv/util server/base server/net"),
-    (
-        "server/cli/migrate",
-        "cli_migrate.h",
-        "kv/util server/base server/net server/consul/snapshot server/cli/core",
-    ),
-    (
-        "server/cli",
-        "cli.h",
-        BASE + " raft session server/net server/pki server/regex server/snapshot server/config"
-        " server/patroni/keys server/state/feature_level.h"
-        " server/json server/check server/agent server/state/site_token.h server/consul/snapshot"
-        " server/daemon/preflight.h server/role server/cli/core server/cli/migrate"
-        " server/patroni/keys",
-    ),
-    ("server", "", "kv/util server/backup/backup_helper.h server/cli"),
-)
-# These modules include each other's headers, until server/state is divided.
-STATE_MACHINE = {"server/state", "server/patroni/rules"}
-PUBLIC = {name: public.split() for name, public, _ in MODULES}
-ALLOWED = {name: allowed.split() for name, _, allowed in MODULES}
+
+def read(path):
+    with open(os.path.join(ROOT, path), encoding="utf-8") as source:
+        return source.read()
+
+
+def read_layers():
+    """Returns the module of each directory, the patterns of each module's public headers, and the
+    modules that each module may use."""
+    module_of, public, allowed, layers = {}, {}, {}, {}
+    for line in re.findall(r"^[^#\n].*", read("server/layers.txt"), re.M):
+        name, *words = line.split()
+        if name.endswith(":"):
+            below = [module for used in words for module in layers[used]]
+            layer = layers[name[:-1]] = []
+        elif name == "+":
+            module_of[words[0]] = layer[-1]
+        else:
+            module_of[name], public[name], allowed[name] = name, words, below + layer
+            layer.append(name)
+    # main.c is above all layers.
+    module_of["server"], public["server"], allowed["server"] = "server", [], list(allowed)
+    return module_of, public, allowed
+
+
+MODULE_OF, PUBLIC, ALLOWED = read_layers()
 
 # The header of a library, and the starts of the paths of the files that may use it.
 LIBRARIES = {
@@ -276,15 +75,15 @@ TOP_LEVEL = {
 
 
 def is_public(header):
-    module, name = os.path.split(header)
+    directory, name = os.path.split(header)
     return not name.endswith("_internal.h") and any(
-        fnmatch.fnmatch(name, pattern) for pattern in PUBLIC[module]
+        fnmatch.fnmatch(name, pattern) for pattern in PUBLIC[MODULE_OF[directory]]
     )
 
 
 def include_violation(path, header, quoted):
     """Returns the reason why the file at `path` must not include `header`, or None."""
-    module, target = os.path.dirname(path), os.path.dirname(header)
+    module, target = MODULE_OF[os.path.dirname(path)], MODULE_OF.get(os.path.dirname(header))
     if not quoted:
         if not path.startswith(LIBRARIES.get(header, "")):
             return "%s must not use <%s>" % (module, header)
@@ -292,11 +91,11 @@ def include_violation(path, header, quoted):
             path.startswith(prefix) and header in headers for prefix, headers in FORBIDDEN.items()
         ):
             return "this file must not do I/O, so it must not use <%s>" % header
-    elif target not in PUBLIC:
+    elif target is None:
         return "%s is in no module; include paths start at the root of the tree" % header
-    elif target == module or {target, module} == STATE_MACHINE:
+    elif target == module:
         return None
-    elif not {target, header} & set(ALLOWED[module]):
+    elif target not in ALLOWED[module]:
         return "%s must not include %s" % (module, header)
     elif not is_public(header):
         return "%s is private to %s" % (header, target)
@@ -311,17 +110,12 @@ def files(*tops):
     )
 
 
-def read(path):
-    with open(os.path.join(ROOT, path), encoding="utf-8") as source:
-        return source.read()
-
-
 def check_includes(top):
     if not files(top):
         yield "%s: no source files found" % top
     for path in files(top):
-        if os.path.dirname(path) not in PUBLIC:
-            yield "%s: its directory is not listed in MODULES" % path
+        if os.path.dirname(path) not in MODULE_OF:
+            yield "%s: its directory is not listed in server/layers.txt" % path
             continue
         with open(os.path.join(ROOT, path), encoding="utf-8") as source:
             for number, line in enumerate(source, 1):
@@ -340,16 +134,6 @@ def check_name_lookups():
             yield "%s: use server/net/resolve.h instead of %s" % (path, match[0])
 
 
-def check_order():
-    """A module may depend only on earlier ones, which rules out cycles."""
-    earlier = set()
-    for module, allowed in ALLOWED.items():
-        for entry in allowed:
-            if (os.path.dirname(entry) if entry.endswith(".h") else entry) not in earlier:
-                yield "MODULES: %s depends on %s, which is not listed before it" % (module, entry)
-        earlier.add(module)
-
-
 def check_placement():
     for name in sorted(set(os.listdir(ROOT)) - TOP_LEVEL - {"build"}):
         if not name.startswith("."):
@@ -360,8 +144,9 @@ def check_placement():
     for path in files("server"):
         if os.path.dirname(path) == "server" and path != "server/main.c":
             yield "%s: main.c is the only C file that belongs directly in server/" % path
+    directories = {*MODULE_OF, "sim", "support"}
     for path in files("tests/unit"):
-        if os.path.relpath(os.path.dirname(path), "tests/unit") not in {*PUBLIC, "sim", "support"}:
+        if os.path.relpath(os.path.dirname(path), "tests/unit") not in directories:
             yield "%s: a unit test belongs in the directory that is named like its module" % path
 
 
@@ -475,7 +260,6 @@ def check_words():
 
 def main():
     checks = [
-        check_order(),
         check_placement(),
         check_name_lookups(),
         check_unit_tests(),

@@ -186,8 +186,8 @@ target_link_libraries(server_base PUBLIC PkgConfig::LIBUV PkgConfig::JANSSON Pkg
                                          PkgConfig::OPENSSL PkgConfig::ZLIB)
 target_link_libraries(server_net PUBLIC llhttp PkgConfig::NGHTTP2 PkgConfig::CARES)
 
-file(GLOB UI_FILES CONFIGURE_DEPENDS server/ui/*)
-set_source_files_properties(server/v1/ui.c PROPERTIES OBJECT_DEPENDS "${UI_FILES}" COMPILE_DEFINITIONS UI_DIR="${PROJECT_SOURCE_DIR}/server/ui")
+file(GLOB UI_FILES CONFIGURE_DEPENDS server/api/ui/*)
+set_source_files_properties(server/api/v1/ui.c PROPERTIES OBJECT_DEPENDS "${UI_FILES}" COMPILE_DEFINITIONS UI_DIR="${PROJECT_SOURCE_DIR}/server/api/ui")
 
 add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE server_cli)
@@ -202,7 +202,8 @@ endif()
 # link the regular object code, because that builds faster.
 if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_COMPILER_ID STREQUAL "GNU")
   foreach(module raft kv_util kv kv_catalog kv_acl session dns dns_resolver dns_transport
-                 server_patroni_keys server_state)
+                 server_state_patroni server_state_tables server_state_primary
+                 server_state_commands)
     target_compile_options(${module} PRIVATE -flto -ffat-lto-objects)
   endforeach()
   target_link_options(proconsul PRIVATE -flto=auto)

@@ -71,19 +71,19 @@ enum store_table {
     /* lower-case service name, NUL, lower-case node name, NUL, service id -> empty */
     STORE_SERVICE_NAME,
     STORE_CHECK,      /* lower-case node name, NUL, check id -> check */
-    STORE_COORDINATE, /* lower-case node name -> coordinate (server/state/coordinate.h) */
+    STORE_COORDINATE, /* lower-case node name -> coordinate (server/state/tables/coordinate.h) */
     /* The records that a snapshot restore in progress has received so far
-     * (server/state/restore.h). */
+     * (server/state/commands/restore.h). */
     STORE_STAGED,
-    /* name -> a cluster setting (server/state/autopilot.h) or the cluster ID
-     * (server/state/cluster_id.h) */
+    /* name -> a cluster setting (server/state/tables/autopilot.h) or the cluster ID
+     * (server/state/tables/cluster_id.h) */
     STORE_SETTING,
-    STORE_ACL,        /* ACL tokens, policies and roles (server/state/acl.h). */
-    STORE_JOURNAL,    /* entry ID -> journal entry (server/state/journal.h) */
+    STORE_ACL,        /* ACL tokens, policies and roles (server/state/tables/acl.h). */
+    STORE_JOURNAL,    /* entry ID -> journal entry (server/state/tables/journal.h) */
     STORE_PRIMARY,    /* The ties of instances to Patroni leader keys (kv/catalog/primary.h). */
     STORE_QUERY,      /* query UUID -> prepared query (kv/catalog/query.h) */
     STORE_QUERY_NAME, /* a query's name or session -> query UUID */
-    STORE_CLAIM, /* Patroni members that may be accepting writes (server/patroni/rules/claim.h). */
+    STORE_CLAIM, /* Patroni members that may be accepting writes (server/state/primary/claim.h). */
     STORE_TABLE_COUNT
 };
 /* Returns the static name of a table, such as "lock-delay". */

@@ -9,8 +9,8 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/slice.h"
-#include "server/backup/backup_helper.h"
 #include "server/cli/cli.h"
+#include "server/cluster/backup/backup_helper.h"
 
 /* Opens /dev/null in place of any standard stream that the parent process closed. Otherwise the
  * next file opened would get that descriptor, and program output could end up in a Raft log

@@ -46,8 +46,8 @@ MODULE_OF, PUBLIC, ALLOWED = read_layers()
 LIBRARIES = {
     "lmdb.h": ("kv/",),
     "uv.h": ("server/",),
-    "llhttp.h": ("server/net/http_parser.",),
-    "nghttp2/nghttp2.h": ("server/net/",),
+    "llhttp.h": ("server/net/http/http_parser.",),
+    "nghttp2/nghttp2.h": ("server/net/http/",),
     "openssl/ssl.h": ("server/net/", "server/cli/migrate/"),
     "jansson.h": ("server/",),
     "msgpack.h": ("server/base/",),

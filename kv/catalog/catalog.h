@@ -3,7 +3,7 @@
 
 /* The catalog of nodes, services and checks, with the rules and indexes of Consul 1.8 (conformance
  * NOTES, section "Catalog, health, agent"). This header covers the records and read access;
- * server/state/catalog_register.h covers writes.
+ * server/state/commands/catalog_register.h covers writes.
  *
  * Reads work in any transaction, including those of the DNS threads. They do not allocate: keys are
  * built on the stack or in the scan, and records are decoded in place. Functions that return int

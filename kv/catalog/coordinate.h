@@ -2,7 +2,7 @@
 #define KV_CATALOG_COORDINATE_H
 
 /* Vivaldi network coordinates of nodes, as in Consul. The distance between two coordinates
- * estimates the round-trip time between the nodes. server/state/coordinate.h stores them. */
+ * estimates the round-trip time between the nodes. server/state/tables/coordinate.h stores them. */
 
 #include <stdbool.h>
 

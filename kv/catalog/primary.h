@@ -4,7 +4,7 @@
 /* Read access to "ties". A tie links a service instance to the leader key of its Patroni cluster.
  * While one Patroni member holds the lock on that key, lookups such as
  * master.<service>.service.consul omit all other tied instances (docs/reference/primary-name.md).
- * The state machine updates the ties with every command (server/patroni/rules/primary_write.h), so
+ * The state machine updates the ties with every command (server/state/primary/primary_write.h), so
  * a tie's flags always agree with the keys and the catalog of the same transaction. Readers
  * therefore need neither the keys nor the permission to read them.
  *
@@ -188,7 +188,7 @@ enum primary_record {
      * Raft index (u64), its Unix time in milliseconds or 0 (u64), and the tie */
     PRIMARY_RECORD_REMEMBERED = 'd',
     PRIMARY_RECORD_EARLY =
-        'e', /* leader key -> struct early_record (server/patroni/rules/early.h) */
+        'e', /* leader key -> struct early_record (server/state/primary/early.h) */
 };
 
 /* A buffer for building the key of a record in the STORE_PRIMARY table. */

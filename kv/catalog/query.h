@@ -2,9 +2,9 @@
 #define KV_CATALOG_QUERY_H
 
 /* Prepared queries: the record, its lookup, and the rules by which a query selects instances.
- * server/state/query_write.h creates and changes queries. Any thread may call the functions that
- * read. Functions that return int return an enum store_error. Source: Consul 1.8, as recorded in
- * tests/conformance/http-query. */
+ * server/state/commands/query_write.h creates and changes queries. Any thread may call the
+ * functions that read. Functions that return int return an enum store_error. Source: Consul 1.8, as
+ * recorded in tests/conformance/http-query. */
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -18,8 +18,8 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "server/config/config.h"
-#include "server/state/catalog_write.h"
-#include "server/state/command.h"
+#include "server/state/commands/command.h"
+#include "server/state/tables/catalog_write.h"
 
 struct agent;
 

@@ -7,7 +7,7 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 #include "server/config/config.h"
-#include "server/state/validate.h"
+#include "server/state/commands/validate.h"
 
 /* --- records --- */
 

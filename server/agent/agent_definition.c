@@ -10,10 +10,10 @@
 #include "server/agent/agent.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
-#include "server/check/script.h"
 #include "server/config/metadata.h"
-#include "server/json/catalog_json.h"
-#include "server/state/validate.h"
+#include "server/net/check/script.h"
+#include "server/state/commands/validate.h"
+#include "server/state/json/catalog_json.h"
 
 enum {
     /* Capacity of the table of JSON fields of a check definition. */

@@ -13,7 +13,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
-#include "server/json/service_json.h"
+#include "server/state/json/service_json.h"
 
 /* The source of a definition. It determines which field holds a check's id, and the prefix of error
  * messages. */

@@ -16,9 +16,9 @@
 #include "server/agent/agent.h"
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_store.h"
-#include "server/check/probe.h"
-#include "server/check/script.h"
-#include "server/state/check_schedule.h"
+#include "server/net/check/probe.h"
+#include "server/net/check/script.h"
+#include "server/state/tables/check_schedule.h"
 
 enum {
     /* Maximum number of services registered with one agent. */

@@ -10,8 +10,8 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
-#include "server/json/catalog_json.h"
-#include "server/state/validate.h"
+#include "server/state/commands/validate.h"
+#include "server/state/json/catalog_json.h"
 
 enum agent_proposal_kind { AGENT_PROPOSAL_NODE, AGENT_PROPOSAL_SERVICE, AGENT_PROPOSAL_CHECK };
 

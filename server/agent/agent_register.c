@@ -6,7 +6,7 @@
 
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
-#include "server/state/authorize.h"
+#include "server/state/commands/authorize.h"
 
 int agent_no_memory(struct errmsg *err)
 {

@@ -7,7 +7,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
-#include "server/state/site_token.h"
+#include "server/state/tables/site_token.h"
 
 static const struct acl_noun {
     const char *one, *many, *title;

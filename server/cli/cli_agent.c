@@ -8,7 +8,7 @@
 #include "server/cli/cli.h"
 #include "server/config/config.h"
 #include "server/daemon/preflight.h"
-#include "server/role/role.h"
+#include "server/daemon/role.h"
 
 static void cli_agent_usage(FILE *out)
 {

@@ -3,11 +3,11 @@
 #include "kv/kv.h"
 #include "server/base/json.h"
 #include "server/cli/cli_inspect.h"
-#include "server/json/acl_json.h"
-#include "server/json/catalog_json.h"
-#include "server/json/record_json.h"
-#include "server/json/session_json.h"
-#include "server/snapshot/archive.h"
+#include "server/state/json/acl_json.h"
+#include "server/state/json/catalog_json.h"
+#include "server/state/json/record_json.h"
+#include "server/state/json/session_json.h"
+#include "server/state/snapshot/archive.h"
 
 static void decode_begin(struct buffer *out, const char *type)
 {

@@ -6,9 +6,9 @@
 #include <strings.h>
 
 #include "kv/util/macros.h"
+#include "server/base/regex/regex.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
-#include "server/regex/regex.h"
 
 /* --- event --- */
 

@@ -1,5 +1,6 @@
-/* The commands that show the conclusions of server/explain. `explain` prints the history of a key,
- * node or service, and `operator patroni` concerns the present state of the Patroni clusters. */
+/* The commands that show the conclusions of server/diagnostics/explain. `explain` prints the
+ * history of a key, node or service, and `operator patroni` concerns the present state of the
+ * Patroni clusters. */
 
 #include <stdio.h>
 #include <string.h>

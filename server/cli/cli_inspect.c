@@ -11,9 +11,9 @@
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/cli_inspect.h"
-#include "server/patroni/keys/patroni_read.h"
-#include "server/snapshot/archive.h"
-#include "server/state/feature_level.h"
+#include "server/state/patroni/patroni_read.h"
+#include "server/state/snapshot/archive.h"
+#include "server/state/tables/feature_level.h"
 #include "session/session.h"
 
 enum {

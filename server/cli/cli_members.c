@@ -7,9 +7,9 @@
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
+#include "server/base/regex/regex.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
-#include "server/regex/regex.h"
 
 /* --- members --- */
 

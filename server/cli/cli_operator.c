@@ -7,7 +7,7 @@
 
 #include "raft/wal_inspect.h"
 #include "server/cli/cli.h"
-#include "server/snapshot/inspect.h"
+#include "server/state/snapshot/inspect.h"
 
 enum {
     /* maximum length of a path that `operator log` and `operator snapshot` read */

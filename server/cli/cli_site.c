@@ -15,12 +15,12 @@
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/hcl.h"
 #include "server/base/json.h"
 #include "server/base/random.h"
 #include "server/cli/cli.h"
-#include "server/config/hcl.h"
-#include "server/patroni/keys/patroni.h"
-#include "server/pki/pki.h"
+#include "server/net/pki/pki.h"
+#include "server/state/patroni/patroni.h"
 
 enum { SITE_FILE_BYTES_MAX = 1024 * 1024, SITE_GOSSIP_KEY_BYTES = 32, SITE_SERVERS_MAX = 7 };
 

@@ -9,7 +9,7 @@
 
 #include "kv/util/buffer.h"
 #include "server/cli/core/cli_call.h"
-#include "server/state/site_token.h"
+#include "server/state/tables/site_token.h"
 
 enum {
     SITE_NAME_BYTES_MAX = 63, /* maximum length of the name of a host, scope or service */

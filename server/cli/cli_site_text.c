@@ -4,7 +4,7 @@
 
 #include "server/base/json.h"
 #include "server/cli/cli_site.h"
-#include "server/patroni/keys/patroni.h"
+#include "server/state/patroni/patroni.h"
 
 #define HTTPS_PORT "8501"
 

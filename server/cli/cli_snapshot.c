@@ -11,11 +11,11 @@
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
+#include "server/api/consul/snapshot/consul_state.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
 #include "server/cli/core/cli_client.h"
-#include "server/consul/snapshot/consul_state.h"
-#include "server/snapshot/archive.h"
+#include "server/state/snapshot/archive.h"
 
 /* maximum uncompressed size of the state in a snapshot file that a command verifies or inspects */
 #define SNAPSHOT_STATE_BYTES_MAX ((uint64_t)64 << 30)
@@ -279,8 +279,8 @@ static bool contents_of_cluster(const struct cli_call *call, struct cli_contents
     return done;
 }
 
-/* Prints what a restore does to one Patroni cluster (server/state/restore_patroni.c). Removes the
- * locks that the restore spares from both contents. */
+/* Prints what a restore does to one Patroni cluster (server/state/commands/restore_patroni.c).
+ * Removes the locks that the restore spares from both contents. */
 static void print_cluster(const char *prefix, struct cli_contents *now, struct cli_contents *saved)
 {
     json_t *current = json_object_get(now->keys, prefix);

@@ -11,7 +11,7 @@
 
 #include "kv/util/buffer.h"
 #include "server/cli/cli.h"
-#include "server/pki/certificate.h"
+#include "server/net/pki/certificate.h"
 
 enum { TLS_DAYS_MAX = 36500 }; /* maximum validity of a generated certificate, in days */
 

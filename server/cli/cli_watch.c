@@ -13,11 +13,11 @@
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/json.h"
-#include "server/check/probe.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
 #include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
+#include "server/net/check/probe.h"
 
 enum {
     /* delay before retrying the first failed query; doubles after each further failure, except in

@@ -22,8 +22,8 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
-#include "server/state/acl.h"
-#include "server/state/autopilot.h"
+#include "server/state/tables/acl.h"
+#include "server/state/tables/autopilot.h"
 
 enum {
     CONFIG_ADDRESSES_MAX = 64,   /* maximum entries in a list setting such as retry_join */

@@ -6,8 +6,8 @@
 #include <string.h>
 #include <strings.h>
 
+#include "server/base/hcl.h"
 #include "server/config/config_internal.h"
-#include "server/config/hcl.h"
 
 /* The configuration file and the section that are being read. `keys` is the table of keys that are
  * valid there, and the other fields are used in error messages. */

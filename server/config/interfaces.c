@@ -12,7 +12,7 @@
 #include <strings.h>
 
 #include "kv/util/macros.h"
-#include "server/regex/regex.h"
+#include "server/base/regex/regex.h"
 
 enum { INTERFACES_WORD_BYTES = 64, INTERFACES_CRITERIA_MAX = 16 };
 

@@ -6,12 +6,12 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
-#include "server/audit/audit.h"
-#include "server/backup/backup_status.h"
+#include "server/api/consul/migrate/takeover_settings.h"
 #include "server/base/duration.h"
 #include "server/base/wall.h"
-#include "server/consul/migrate/takeover_settings.h"
+#include "server/cluster/backup/backup_status.h"
 #include "server/daemon/daemon_internal.h"
+#include "server/diagnostics/audit/audit.h"
 
 enum {
     AUDIT_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */

@@ -12,7 +12,7 @@
 #include "server/base/file.h"
 #include "server/base/wall.h"
 #include "server/daemon/daemon_internal.h"
-#include "server/pki/pki.h"
+#include "server/net/pki/pki.h"
 
 enum {
     CA_KEY_BYTES_MAX = 64 * 1024,

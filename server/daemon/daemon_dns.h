@@ -7,7 +7,7 @@
 
 #include "dns/dns.h"
 #include "kv/util/errmsg.h"
-#include "server/mirror/dns_feed.h"
+#include "server/agent/mirror/dns_feed.h"
 
 struct config;
 struct daemon;

@@ -1,9 +1,9 @@
 /* Passes gossip events to the components, and applies the filters of user events. */
 
 #include "server/base/log.h"
+#include "server/base/regex/regex.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/gossip/wan.h"
-#include "server/regex/regex.h"
 
 static const struct slice event_new_leader = SLICE_LITERAL("consul:new-leader");
 

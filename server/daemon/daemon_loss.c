@@ -6,7 +6,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/daemon/daemon_internal.h"
-#include "server/state/journal.h"
+#include "server/state/tables/journal.h"
 
 enum {
     /* Packet loss is evaluated over periods of this length. */

@@ -29,13 +29,13 @@ enum {
  * 8. */
 enum {
     PORT_BYTE_TLS = 3,      /* Consul's TLS. Another protocol byte follows inside TLS. */
-    PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/consul/rpc). */
+    PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/api/consul/rpc). */
     PORT_BYTE_YAMUX = 4,    /* Consul's RPC over yamux. */
     PORT_BYTE_SNAPSHOT = 5, /* Consul's snapshot save and restore. */
     /* Starts TLS without a client certificate, for one request for a certificate (auto_encrypt).
      * No further protocol byte follows. */
     PORT_BYTE_SIGN = 7,
-    PORT_BYTE_GRPC = 8, /* Consul's gRPC (server/consul/subscribe). */
+    PORT_BYTE_GRPC = 8, /* Consul's gRPC (server/api/consul/subscribe). */
     /* Starts TLS that is authenticated with the gossip key. If this byte is sent inside TLS
      * instead, it is followed by proof that the peer has the key (see tls_prove). */
     PORT_BYTE_KEY = 'K',

@@ -16,8 +16,8 @@
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/net/link.h"
-#include "server/state/autopilot.h"
-#include "server/state/command.h"
+#include "server/state/commands/command.h"
+#include "server/state/tables/autopilot.h"
 
 struct member;
 struct membership;
@@ -57,10 +57,10 @@ struct replica_options {
     /* whether this server records events in the journal, the cluster's event history */
     bool journal;
     /* Whether this server is configured to make the DNS name of a database's primary follow the
-     * holder of its leader lock (patroni/rules/primary_write.h). The leader turns the feature on
+     * holder of its leader lock (state/primary/primary_write.h). The leader turns the feature on
      * only if all servers set this. */
     bool primary_follows_lock;
-    /* Whether this server permits early failover (patroni/rules/early.h). All servers must. */
+    /* Whether this server permits early failover (state/primary/early.h). All servers must. */
     bool allow_early_failover;
     /* The cluster's feature level must not rise above this one. 0 means no limit. */
     uint32_t feature_level_max;

@@ -4,8 +4,8 @@
 /* Keeps one ACL policy for the whole cluster. */
 
 #include "raft/raft.h"
+#include "server/replica/membership/replica_peer_status.h"
 #include "server/replica/replica.h"
-#include "server/replica/replica_peer_status.h"
 
 struct replica_acl {
     uint8_t cluster;               /* the cluster's restrictions (enum acl_restriction) */

@@ -17,15 +17,15 @@
 #include "kv/watch.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
-#include "server/replica/replica_compare.h"
-#include "server/replica/replica_feature_level.h"
+#include "server/replica/membership/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_session.h"
-#include "server/replica/replica_space.h"
-#include "server/replica/replica_worker.h"
 #include "server/replica/replica_write.h"
+#include "server/replica/storage/replica_compare.h"
+#include "server/replica/storage/replica_space.h"
+#include "server/replica/storage/replica_worker.h"
 
 enum {
     /* If loading a snapshot or a restore into the store fails, the retry is delayed by this many

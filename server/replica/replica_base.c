@@ -10,10 +10,10 @@
 #include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/replica/replica_bootstrap.h"
+#include "server/replica/membership/replica_bootstrap.h"
+#include "server/replica/membership/replica_membership.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
-#include "server/replica/replica_membership.h"
 #include "server/replica/replica_session.h"
 
 void replica_fatal(const char *format, ...)

@@ -1,6 +1,7 @@
-/* This server's contributions to the journal (state/journal.h). The server attaches "evidence" to
- * the commands that it proposes, such as who sent them. It also writes "notes", which are journal
- * entries about events that it observes. Notes are queued here until there is a leader. */
+/* This server's contributions to the journal (state/tables/journal.h). The server attaches
+ * "evidence" to the commands that it proposes, such as who sent them. It also writes "notes", which
+ * are journal entries about events that it observes. Notes are queued here until there is a leader.
+ */
 
 #include "server/replica/replica_journal.h"
 

@@ -7,13 +7,13 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
-#include "server/replica/replica_autopilot.h"
-#include "server/replica/replica_bootstrap.h"
+#include "server/replica/membership/replica_autopilot.h"
+#include "server/replica/membership/replica_bootstrap.h"
+#include "server/replica/membership/replica_peer_status.h"
+#include "server/replica/primary/replica_primary.h"
 #include "server/replica/replica_internal.h"
-#include "server/replica/replica_peer_status.h"
-#include "server/replica/replica_primary.h"
-#include "server/replica/replica_volume.h"
 #include "server/replica/replica_write.h"
+#include "server/replica/storage/replica_volume.h"
 
 static void replica_metrics_wal(struct replica *replica, struct metrics *metrics)
 {

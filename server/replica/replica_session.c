@@ -9,10 +9,10 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/replica/replica_early.h"
+#include "server/replica/primary/replica_early.h"
+#include "server/replica/primary/replica_primary.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
-#include "server/replica/replica_primary.h"
 #include "server/replica/replica_read.h"
 #include "server/replica/replica_succession.h"
 

@@ -4,17 +4,17 @@
 #include <string.h>
 
 #include "server/base/log.h"
-#include "server/replica/replica_bootstrap.h"
-#include "server/replica/replica_catch_up.h"
-#include "server/replica/replica_feature_level.h"
+#include "server/replica/membership/replica_bootstrap.h"
+#include "server/replica/membership/replica_catch_up.h"
+#include "server/replica/membership/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_pace.h"
 #include "server/replica/replica_read.h"
-#include "server/replica/replica_snapshot.h"
 #include "server/replica/replica_succession.h"
 #include "server/replica/replica_write.h"
+#include "server/replica/storage/replica_snapshot.h"
 
 static void replica_send(struct replica *replica, const struct raft_message *message)
 {

@@ -11,17 +11,17 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
-#include "server/replica/replica_autopilot.h"
-#include "server/replica/replica_cluster.h"
+#include "server/replica/membership/replica_autopilot.h"
+#include "server/replica/membership/replica_cluster.h"
+#include "server/replica/membership/replica_feature_level.h"
+#include "server/replica/membership/replica_handover.h"
 #include "server/replica/replica_error.h"
-#include "server/replica/replica_feature_level.h"
-#include "server/replica/replica_handover.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_pace.h"
-#include "server/replica/replica_space.h"
-#include "server/replica/replica_volume.h"
+#include "server/replica/storage/replica_space.h"
+#include "server/replica/storage/replica_volume.h"
 
 static size_t write_bucket(raft_index index)
 {

@@ -125,7 +125,7 @@ BODIES = {
 def routes():
     """Returns the path of every endpoint."""
     paths = set()
-    for source in glob.glob(os.path.join(ROOT, "server", "v1", "*.c")):
+    for source in glob.glob(os.path.join(ROOT, "server", "api", "v1", "*.c")):
         with open(source, encoding="utf-8") as file:
             for table in re.findall(
                 r"struct http_route v1_routes_\w+\[\] = \{(.*?)\n\};", file.read(), re.S

@@ -1,7 +1,7 @@
 """Tests a datacenter whose peer runs Consul.
 
 A fake member of the WAN pool presents dc2's server as a Consul server. dc1 then calls it by
-Consul's RPC, which Proconsul's servers speak too. tests/unit/server/consul/bridge compares the
+Consul's RPC, which Proconsul's servers speak too. tests/unit/server/cluster/consul compares the
 calls with those of the real Consul."""
 import base64
 import concurrent.futures

@@ -82,10 +82,12 @@ def test_every_finding_is_documented_and_caused_by_a_test():
         return pathlib.Path(ROOT, path).read_text()
 
     codes = set(
-        re.findall(r'\[AUDIT_\w+\] =\s*\{"([a-z-]+)"', read("server/audit/audit_findings.c"))
+        re.findall(
+            r'\[AUDIT_\w+\] =\s*\{"([a-z-]+)"', read("server/diagnostics/audit/audit_findings.c")
+        )
     ) - {"patroni-"}
     statuses = re.findall(
-        r'\[PATRONI_\w+\] =\s*\{"([a-z-]+)"', read("server/patroni/status/patroni_text.c")
+        r'\[PATRONI_\w+\] =\s*\{"([a-z-]+)"', read("server/diagnostics/patroni/patroni_text.c")
     )
     codes |= {"patroni-" + status for status in statuses if status != "unknown"}
     assert len(codes) > 40 and codes == set(

@@ -1,5 +1,5 @@
 """Tests early failover on three servers and three client agents. The tests write what Patroni
-writes, and listen on its ports. tests/unit/server/patroni/rules/test_patroni_early.c has the
+writes, and listen on its ports. tests/unit/server/state/primary/test_patroni_early.c has the
 conditions in the keys, and test_server_early_decision.c the rules for the probes."""
 import concurrent.futures
 import json

@@ -300,7 +300,7 @@ def test_the_web_ui_is_small_and_served_at_the_configured_path():
         )
         responses = [
             agent.request("GET", "/a/b/" + name)
-            for name in os.listdir(os.path.join(ROOT, "server", "ui"))
+            for name in os.listdir(os.path.join(ROOT, "server", "api", "ui"))
         ]
         assert all(
             status == 200 and "default-src 'none'" in headers["Content-Security-Policy"]

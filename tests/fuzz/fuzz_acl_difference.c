@@ -5,8 +5,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/acl_replication/acl_difference.h"
-#include "server/state/command.h"
+#include "server/cluster/acl/acl_difference.h"
+#include "server/state/commands/command.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -15,9 +15,9 @@
 #include <unistd.h>
 #include <zlib.h>
 
-#include "server/consul/snapshot/consul_state.h"
-#include "server/snapshot/archive.h"
-#include "server/snapshot/sha256.h"
+#include "server/api/consul/snapshot/consul_state.h"
+#include "server/state/snapshot/archive.h"
+#include "server/state/snapshot/sha256.h"
 #include "tests/fuzz/snapshot_repair.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

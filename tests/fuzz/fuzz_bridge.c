@@ -4,8 +4,8 @@
 
 #include <assert.h>
 
-#include "server/consul/bridge/bridge_internal.h"
-#include "server/net/http_response.h"
+#include "server/cluster/consul/bridge_internal.h"
+#include "server/net/http/http_response.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

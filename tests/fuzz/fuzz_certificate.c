@@ -3,7 +3,7 @@
 
 #include <assert.h>
 
-#include "server/auto_encrypt/client_certificate.h"
+#include "server/daemon/client_certificate.h"
 #include "server/net/tls.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/state/command.h"
+#include "server/state/commands/command.h"
 
 enum { FUZZ_STORE_BYTES = 64 << 20, FUZZ_COMMANDS_MAX = 32 };
 

@@ -4,8 +4,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/feed/subscription.h"
-#include "server/mirror/mirror.h"
+#include "server/agent/mirror/mirror.h"
+#include "server/cluster/feed/subscription.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

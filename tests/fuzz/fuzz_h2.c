@@ -3,9 +3,9 @@
  * preface, and is fed in chunks to a session that has no socket. A request's path selects how it is
  * answered. */
 
-#include "server/check/probe_h2.h"
-#include "server/consul/subscribe/subscribe_internal.h"
-#include "server/net/h2.c" /* for its static input functions */
+#include "server/api/consul/subscribe/subscribe_internal.h"
+#include "server/net/check/probe_h2.h"
+#include "server/net/http/h2.c" /* for its static input functions */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -4,7 +4,7 @@
 
 #include <assert.h>
 
-#include "server/net/http_response.h"
+#include "server/net/http/http_response.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -4,7 +4,7 @@
 #include <assert.h>
 
 #include "server/base/json.h"
-#include "server/explain/explain.h"
+#include "server/diagnostics/explain/explain.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

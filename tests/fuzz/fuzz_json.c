@@ -5,7 +5,7 @@
 #define HTTP_FIXTURE_AGENT
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_internal.h"
-#include "server/v1/agent.h"
+#include "server/api/v1/agent.h"
 #include "tests/unit/support/http_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -4,8 +4,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/replica/membership/removed_servers.h"
 #include "server/replica/message.h"
-#include "server/replica/removed_servers.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

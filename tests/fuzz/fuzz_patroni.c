@@ -5,10 +5,10 @@
 #include <assert.h>
 
 #include "server/base/json.h"
-#include "server/patroni/keys/patroni_json.h"
-#include "server/patroni/keys/patroni_read.h"
-#include "server/patroni/status/patroni_scan.h"
-#include "server/state/command.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/state/commands/command.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

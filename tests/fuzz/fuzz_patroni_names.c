@@ -3,7 +3,7 @@
 
 #include <assert.h>
 
-#include "server/patroni/keys/patroni.h"
+#include "server/state/patroni/patroni.h"
 #include "tests/fuzz/lines.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

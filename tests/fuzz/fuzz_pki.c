@@ -3,8 +3,8 @@
 
 #include <assert.h>
 
-#include "server/pki/pki.h"
-#include "server/state/agent_ca.h"
+#include "server/net/pki/pki.h"
+#include "server/state/tables/agent_ca.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

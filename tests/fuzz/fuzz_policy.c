@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "kv/acl/caller.h"
-#include "server/config/policy.h"
+#include "server/state/json/policy.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -3,7 +3,7 @@
 
 #include <assert.h>
 
-#include "server/check/probe_url.h"
+#include "server/net/check/probe_url.h"
 #include "tests/fuzz/lines.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

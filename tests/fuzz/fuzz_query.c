@@ -4,8 +4,8 @@
 #include <assert.h>
 #include <string.h>
 
-#include "server/query/query.h"
-#include "server/regex/regex.h"
+#include "server/base/regex/regex.h"
+#include "server/cluster/query/query.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -6,8 +6,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/consul/records/record_pack.h"
-#include "server/consul/rpc/rpc.h"
+#include "server/api/consul/rpc/rpc.h"
+#include "server/state/json/record_pack.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

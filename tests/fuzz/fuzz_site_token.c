@@ -4,7 +4,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/state/site_token.h"
+#include "server/state/tables/site_token.h"
 
 #define KEY SLICE_LITERAL("5d1f7c0e-3b52-4c8e-9a41-6f0d2e7b8c93")
 

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "server/base/log.h"
-#include "server/snapshot/snapshot_internal.h"
+#include "server/state/snapshot/snapshot_internal.h"
 #include "tests/fuzz/snapshot_repair.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

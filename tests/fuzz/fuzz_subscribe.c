@@ -8,8 +8,8 @@
 #define remote_watch_new fuzz_remote_watch_new
 #define remote_watch_free fuzz_remote_watch_free
 
-#include "server/consul/subscribe/subscribe_call.c" /* so that the names above apply to it */
-#include "server/net/protobuf.h"
+#include "server/api/consul/subscribe/subscribe_call.c" /* so that the names above apply to it */
+#include "server/net/http/protobuf.h"
 #include "tests/unit/support/h2_peer.h"
 #include "tests/unit/support/http_fixture.h"
 

@@ -7,7 +7,7 @@
 #include <stdint.h>
 #include <string.h>
 
-#include "server/snapshot/snapshot_internal.h"
+#include "server/state/snapshot/snapshot_internal.h"
 
 static inline void fuzz_put_u32(uint8_t *at, uint32_t value)
 {

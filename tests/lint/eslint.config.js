@@ -7,6 +7,6 @@ module.exports = [
   js.configs.recommended,
   // prettier breaks neither comments nor strings.
   { rules: { "max-len": ["error", { code: 100 }] } },
-  { files: ["server/ui/*.js"], languageOptions: { globals: globals.browser } },
+  { files: ["server/api/ui/*.js"], languageOptions: { globals: globals.browser } },
   { files: ["tests/**/*.js"], languageOptions: { sourceType: "commonjs", globals: globals.node } },
 ];

@@ -29,10 +29,10 @@ if [ "$(cat "$stamp" 2>/dev/null)" != "$wanted" ]; then
     echo "$wanted" >"$stamp"
 fi
 
-set -- server/ui/*.js tests/e2e/clients/*.js tests/lint/*.js
+set -- server/api/ui/*.js tests/e2e/clients/*.js tests/lint/*.js
 status=0
 "$tools/node_modules/.bin/prettier" --config tests/lint/prettier.json "$prettier_mode" \
-    "$@" server/ui/*.css server/ui/*.html || status=1
+    "$@" server/api/ui/*.css server/api/ui/*.html || status=1
 "$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.js" "$eslint_mode" \
     --max-warnings 0 "$@" || status=1
 exit "$status"

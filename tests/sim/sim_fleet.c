@@ -15,9 +15,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/reconcile/reconcile_rules.h"
-#include "server/state/catalog_register.h"
-#include "server/state/command.h"
+#include "server/cluster/reconcile/reconcile_rules.h"
+#include "server/state/commands/catalog_register.h"
+#include "server/state/commands/command.h"
 #include "tests/sim/sim_full.h"
 
 enum {

@@ -1,6 +1,6 @@
-/* Runs the real snapshot code (server/snapshot) on simulated files. The disk model records the
- * index of the newest snapshot that was reported durable. At every start, that snapshot or a newer
- * one must exist and be intact. Snapshot faults use a separate random generator. */
+/* Runs the real snapshot code (server/state/snapshot) on simulated files. The disk model records
+ * the index of the newest snapshot that was reported durable. At every start, that snapshot or a
+ * newer one must exist and be intact. Snapshot faults use a separate random generator. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -118,7 +118,7 @@ void sim_snapshot_close(struct sim *sim, size_t node)
     server->snapshots = NULL;
 }
 
-/* Follows the startup sequence in server/replica/replica_open.c. */
+/* Follows the startup sequence in server/replica/storage/replica_open.c. */
 void sim_snapshot_open(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];

@@ -15,7 +15,7 @@
 #include "server/base/rune.h"
 #include "server/cli/core/cli_exchange.h"
 #include "server/net/address.h"
-#include "server/net/http_writer.h"
+#include "server/net/http/http_writer.h"
 
 const struct cli_option cli_client_options[] = {
     {"http-addr", CLI_TEXT, "address",

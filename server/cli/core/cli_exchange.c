@@ -10,8 +10,8 @@
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
-#include "server/net/http_response.h"
-#include "server/net/http_writer.h"
+#include "server/net/http/http_response.h"
+#include "server/net/http/http_writer.h"
 #include "server/net/resolve.h"
 #include "server/net/stream.h"
 

@@ -8,10 +8,10 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
+#include "server/api/consul/snapshot/consul_state.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
-#include "server/consul/snapshot/consul_state.h"
 
 enum {
     MIGRATE_DIFFERENCES_SHOWN = 10,

@@ -10,8 +10,8 @@
 
 #include "kv/watch.h"
 #include "server/base/log.h"
+#include "server/daemon/role.h"
 #include "server/replica/replica.h"
-#include "server/role/role.h"
 #include "tests/sim/site/site.h"
 
 #define RESTART_DELAY SECOND

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "server/replica/replica.h"
-#include "server/state/command.h"
+#include "server/state/commands/command.h"
 #include "session/session.h"
 #include "tests/sim/site/site.h"
 

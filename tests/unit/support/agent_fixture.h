@@ -4,9 +4,9 @@
 /* Fixture that runs an agent on top of the fake replica of http_fixture.h. Include this file after
  * cmocka.h, in only one source file per test program. */
 
-#include "server/acl_replication/acl_lookup.h"
 #include "server/agent/agent_internal.h"
-#include "server/sync/server_catalog.h"
+#include "server/cluster/acl/acl_lookup.h"
+#include "server/daemon/server/server_catalog.h"
 #include "tests/unit/support/http_fixture.h"
 
 struct fixture {

@@ -14,7 +14,7 @@
 #include "dns/dns_wire.h"
 #include "kv/catalog/catalog.h"
 #include "kv/store.h"
-#include "server/state/catalog_register.h"
+#include "server/state/commands/catalog_register.h"
 
 enum {
     DNS_FIXTURE_STORE_BYTES = 64 << 20,

@@ -11,7 +11,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "server/net/h2.h"
+#include "server/net/http/h2.h"
 
 enum { PEER_STREAMS_MAX = 16, PEER_FIELDS_MAX = 40 };
 

@@ -20,12 +20,12 @@
 #include <uv.h>
 
 #include "kv/watch.h"
+#include "server/api/http/http_internal.h"
+#include "server/api/v1/v1.h"
 #include "server/base/random.h"
+#include "server/cluster/reconcile/coordinate_batch.h"
 #include "server/gossip/events.h"
-#include "server/http/http_internal.h"
-#include "server/reconcile/coordinate_batch.h"
-#include "server/state/catalog_register.h"
-#include "server/v1/v1.h"
+#include "server/state/commands/catalog_register.h"
 #include "session/timers.h"
 
 struct fake_proposal {

@@ -4,8 +4,8 @@
 /* A state machine that measures each command: how much it enlarges the state, and how many store
  * operations and bytes it needs. All commands share one transaction. */
 
-#include "server/state/command.h"
-#include "server/state/state_limit.h"
+#include "server/state/commands/command.h"
+#include "server/state/commands/state_limit.h"
 #include "tests/unit/support/state_fixture.h"
 
 struct machine {

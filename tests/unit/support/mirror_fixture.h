@@ -6,8 +6,8 @@
 #include <stdio.h>
 
 #include "kv/watch.h"
-#include "server/mirror/mirror.h"
-#include "server/state/catalog_register.h"
+#include "server/agent/mirror/mirror.h"
+#include "server/state/commands/catalog_register.h"
 
 enum { RANDOM_ENTRIES = 6 };
 

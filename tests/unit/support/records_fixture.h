@@ -5,9 +5,9 @@
  * unit tests and the fuzz target share this file. Include it after <cmocka.h>. */
 
 #include "dns/dns.h"
-#include "server/consul/records/record_pack.h"
-#include "server/consul/snapshot/consul_state.h"
-#include "server/state/validate.h"
+#include "server/api/consul/snapshot/consul_state.h"
+#include "server/state/commands/validate.h"
+#include "server/state/json/record_pack.h"
 #include "tests/unit/support/dns_fixture.h"
 #include "tests/unit/support/http_client.h"
 

@@ -4,7 +4,7 @@
 /* Fixture with a client agent in front of two servers, all on one event loop. The servers share one
  * store, as if both had applied the same log. Include this file after <cmocka.h>. */
 
-#include "server/forward/upstream.h"
+#include "server/cluster/forward/upstream.h"
 #include "server/net/port.h"
 #include "tests/unit/support/http_client.h"
 

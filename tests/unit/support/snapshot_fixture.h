@@ -7,7 +7,7 @@
 #include <fcntl.h>
 #include <string.h>
 
-#include "server/snapshot/snapshot_internal.h"
+#include "server/state/snapshot/snapshot_internal.h"
 #include "tests/unit/support/kv_fixture.h"
 
 struct snapshot_fixture {

@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "dns/resolver/dns_resolver.h"
-#include "server/state/catalog_write.h"
+#include "server/state/tables/catalog_write.h"
 #include "tests/unit/support/dns_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -36,8 +36,8 @@
 #include "dns/resolver/dns_resolver.h"
 #include "kv/catalog/catalog_health.h"
 #include "kv/util/hash.h"
-#include "server/patroni/keys/patroni.h"
-#include "server/state/command.h"
+#include "server/state/commands/command.h"
+#include "server/state/patroni/patroni.h"
 #include "tests/unit/support/dns_fixture.h"
 #include "tests/unit/support/unit.h"
 

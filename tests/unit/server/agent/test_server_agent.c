@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "server/state/restore.h"
+#include "server/state/commands/restore.h"
 #include "tests/unit/support/agent_fixture.h"
 #include "tests/unit/support/unit.h"
 

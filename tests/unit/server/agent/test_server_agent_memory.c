@@ -17,7 +17,7 @@ static bool malloc_fails;
 /* Include the source under test with malloc() redefined, so that `malloc_fails` affects only the
  * allocations in that source. */
 #define malloc(size) (malloc_fails ? NULL : malloc(size))
-#include "server/json/catalog_json.c" /* NOLINT(bugprone-suspicious-include) */
+#include "server/state/json/catalog_json.c" /* NOLINT(bugprone-suspicious-include) */
 #undef malloc
 
 /* Regression test: these functions allocate an array to sort the keys of a JSON object. When that

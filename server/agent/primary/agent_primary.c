@@ -1,0 +1,180 @@
+/* Adapts the checks of this node's services that are "tied", that is, linked to the leader key of a
+ * Patroni cluster (kv/catalog/primary.h). When a member takes a new role, its checks run at once.
+ * The service of a member that is still running is not deregistered for being critical. */
+
+#include "kv/catalog/primary.h"
+#include "kv/util/hash.h"
+#include "server/agent/agent_internal.h"
+#include "server/state/patroni/patroni_api.h"
+
+/* Looks up a service in `ties`, the encoded list of services that are linked to a Patroni cluster.
+ * Returns true if it is there, and then sets `*flags` to its enum primary_flag bits. */
+static bool ties_find(struct slice ties, struct slice service_id, unsigned *flags)
+{
+    struct reader it = reader_from(ties);
+
+    while (!it.failed && it.at < it.end) {
+        const struct slice id = reader_string(&it);
+        const unsigned found = reader_u32(&it);
+
+        if (!it.failed && slice_equal_nocase(id, service_id)) {
+            *flags = found;
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns the enum primary_flag bits of a service, which are 0 if it is not tied. */
+static unsigned tie_flags(const struct agent *agent, struct slice service_id)
+{
+    unsigned flags = 0;
+
+    return ties_find(buffer_slice(&agent->ties), service_id, &flags) ? flags : 0;
+}
+
+static bool ties_valid(struct slice ties)
+{
+    struct reader it = reader_from(ties);
+
+    while (!it.failed && it.at < it.end) {
+        (void)reader_string(&it);
+        (void)reader_u32(&it);
+    }
+    return !it.failed;
+}
+
+/* Makes the service's checks run at short intervals until they pass or `until_ms` is reached.
+ * Checks that already pass are left alone. `inherited` means that a passing status may be left over
+ * from before the last registration. Such a status then counts only if a run since the registration
+ * has succeeded. */
+static void service_hurry(struct agent *agent, const struct agent_service *service,
+                          uint64_t until_ms, bool inherited)
+{
+    for (size_t i = 0; i < agent->check_count; i++) {
+        struct agent_check *check = agent->checks[i];
+        const bool passes = check->status == PROBE_PASSING && (!inherited || check->successes > 0);
+
+        if (!check->deleted && !passes &&
+            slice_equal(check->spec.service_id, slice_from_text(service->id))) {
+            agent_check_hurry(check, until_ms);
+        }
+    }
+}
+
+/* If the service was recently registered with a new role and is tied to a Patroni cluster, runs its
+ * checks at short intervals until they pass. This is also called when the list of ties changes,
+ * because the servers tie a new service only after its registration has reached them. */
+static void service_follow_role(struct agent *agent, struct agent_service *service)
+{
+    unsigned flags = 0;
+
+    if (uv_now(agent->loop) < service->role_until_ms &&
+        ties_find(buffer_slice(&agent->ties), slice_from_text(service->id), &flags) &&
+        (flags & PRIMARY_DECLARED) == 0) {
+        service_hurry(agent, service, service->role_until_ms, true);
+        service->role_until_ms = 0;
+    }
+}
+
+/* Watches the member's promotion from the moment at which it takes the lock. Normally, Patroni's
+ * next registration ends the watch. That never comes for a declared service, and may go to another
+ * agent for a remote one, so the member key must tell the end. */
+static void service_follow_lock(struct agent *agent, struct agent_service *service)
+{
+    const unsigned flags = tie_flags(agent, slice_from_text(service->id));
+    const bool over =
+        (flags & PRIMARY_LEADING) != 0 && (flags & (PRIMARY_DECLARED | PRIMARY_REMOTE)) != 0;
+
+    if ((flags & PRIMARY_HOLDER) != 0 && !over) {
+        agent_promotion_start(agent, service, (flags & PRIMARY_DECLARED) != 0);
+    } else {
+        agent_promotion_abandon(service);
+    }
+}
+
+void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client)
+{
+    struct reader it = strings_begin(service->record.tags);
+    struct slice tag;
+    uint64_t role = HASH_INITIAL;
+
+    /* Take the last tag as the role, because Patroni appends the role to the tags that the operator
+     * has configured. */
+    while (strings_next(&it, &tag)) {
+        role = hash_slice(HASH_INITIAL, tag);
+    }
+    if (by_client && role != service->role) {
+        service->role_until_ms = uv_now(agent->loop) + AGENT_HURRY_MS_MAX;
+    }
+    /* A restarted Patroni registers the same role, but the check has failed in its absence. */
+    if (by_client && (tie_flags(agent, slice_from_text(service->id)) &
+                      (PRIMARY_TAGGED | PRIMARY_REPLICA)) != 0) {
+        service_hurry(agent, service, uv_now(agent->loop) + AGENT_HURRY_MS_MAX, false);
+    }
+    service->role = role;
+    service_follow_role(agent, service);
+    service_follow_lock(agent, service);
+}
+
+bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
+{
+    return (tie_flags(agent, service_id) & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
+}
+
+bool agent_primary_is_early(const struct agent_check *check, struct slice output)
+{
+    const unsigned flags = tie_flags(check->agent, check->spec.service_id);
+
+    if ((flags & PRIMARY_DECLARED) == 0 || (flags & PRIMARY_LEADING) != 0 ||
+        check->status == PROBE_PASSING) {
+        return false;
+    }
+    const struct agent_service *service = agent_service_find(check->agent, check->spec.service_id);
+    const struct slice body = probe_output_body(output);
+
+    /* Patroni's /primary passes from the moment of the lock. A check without the body, such as a
+     * script, waits for the member key, but not for long, because that key may never change. */
+    if (service != NULL && uv_now(check->agent->loop) < service->promoting_until_ms) {
+        return !patroni_api_is_promoted(body);
+    }
+    return patroni_api_is_replica(body);
+}
+
+/* Returns true if `ties` gives the service all of the `wanted` flags. */
+static bool ties_have(struct slice ties, const struct agent_service *service, unsigned wanted)
+{
+    unsigned flags = 0;
+
+    return ties_find(ties, slice_from_text(service->id), &flags) && (flags & wanted) == wanted;
+}
+
+bool agent_set_ties(struct agent *agent, struct slice ties)
+{
+    const unsigned leads = PRIMARY_DECLARED | PRIMARY_LEADING;
+    struct buffer before = agent->ties, after = {0};
+
+    buffer_append_slice(&after, ties);
+    if (after.failed || !ties_valid(ties)) {
+        buffer_deinit(&after);
+        return false;
+    }
+    agent->ties = after;
+    for (size_t i = 0; i < agent->service_count; i++) {
+        struct agent_service *service = agent->services[i];
+
+        service_follow_role(agent, service);
+        service_follow_lock(agent, service);
+        if (ties_have(ties, service, PRIMARY_HOLDER) &&
+            !ties_have(buffer_slice(&before), service, PRIMARY_HOLDER)) {
+            service->promoting_until_ms = uv_now(agent->loop) + AGENT_HURRY_MS_MAX;
+        }
+        /* The member key is the only evidence of a promotion for a check that does not get the body
+         * of Patroni's response, such as a script. */
+        if (ties_have(ties, service, leads) && !ties_have(buffer_slice(&before), service, leads)) {
+            service_hurry(agent, service, uv_now(agent->loop) + AGENT_HURRY_MS_MAX, false);
+        }
+    }
+    buffer_deinit(&before);
+    return true;
+}

@@ -1,0 +1,97 @@
+/* Derives gossip's admission settings from the phase of a migration. */
+
+#include "server/api/consul/migrate/admission.h"
+
+#include "server/gossip/pool.h"
+
+static bool phase_owns_data(enum takeover_phase phase)
+{
+    return phase == TAKEOVER_SWITCHED || phase == TAKEOVER_RETURNING ||
+           phase == TAKEOVER_ESTABLISHED;
+}
+
+/* Returns the phase that a member advertises, or TAKEOVER_PHASES if there is none. */
+static enum takeover_phase member_phase(const struct member *member)
+{
+    return takeover_phase_parse(member_tag(member, MEMBER_TAG_TAKEOVER));
+}
+
+bool member_owns_data(const struct member *member)
+{
+    return phase_owns_data(member_phase(member));
+}
+
+/* Returns the phase that decides who owns the data. */
+static enum takeover_phase deciding_phase(const struct admission *admission,
+                                          const struct membership *membership)
+{
+    /* A server that knows the phase does not rely on the other servers' tags, which lag. */
+    if (admission->phase != TAKEOVER_NONE) {
+        return admission->phase;
+    }
+    for (size_t i = 0; i < membership_server_count(membership); i++) {
+        const struct member *server = membership_at(membership, i);
+
+        if (server->status == MEMBER_ALIVE && member_owns_data(server)) {
+            return member_phase(server);
+        }
+    }
+    return TAKEOVER_NONE;
+}
+
+bool admission_refuses_consul(const struct admission *admission,
+                              const struct membership *membership)
+{
+    return phase_owns_data(deciding_phase(admission, membership));
+}
+
+static struct membership_admission policy_admission(void *context,
+                                                    const struct membership *membership)
+{
+    const struct admission *admission = context;
+    const enum takeover_phase phase = deciding_phase(admission, membership);
+
+    return (struct membership_admission){
+        .refuses_consul = phase_owns_data(phase),
+        /* An expulsion cannot be undone, and the data may have been returned to Consul by now. */
+        .expels_consul = phase_owns_data(phase) && phase != TAKEOVER_RETURNING,
+        /* Only after a migration does an agent of this site have a reason to know a Consul server.
+         */
+        .admits_strays = phase == TAKEOVER_SWITCHED,
+        .undecided = admission->rebuilding,
+    };
+}
+
+static bool policy_on_peeked(void *context, bool requested, bool consul, bool proconsul)
+{
+    struct admission *admission = context;
+
+    admission->joins.consul_ahead |= requested && consul;
+    return consul && !proconsul;
+}
+
+static void policy_join(void *context, struct membership *membership, const char *address,
+                        void (*done)(void *context, const char *failure), void *done_context)
+{
+    struct admission *admission = context;
+
+    if (admission->delays_joins) {
+        delayed_joins_start(&admission->joins, membership, address, done, done_context);
+    } else {
+        pool_join(membership_pool(membership), address, done, done_context);
+    }
+}
+
+struct membership_policy admission_start(struct admission *admission, uv_loop_t *loop)
+{
+    *admission = (struct admission){.phase = TAKEOVER_NONE, .joins.loop = loop};
+    return (struct membership_policy){.context = admission,
+                                      .admission = policy_admission,
+                                      .on_peeked = policy_on_peeked,
+                                      .join = policy_join};
+}
+
+void admission_stop(struct admission *admission)
+{
+    delayed_joins_resume(&admission->joins, "the agent is shutting down");
+}

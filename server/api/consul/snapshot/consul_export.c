@@ -1,0 +1,270 @@
+/* Exports the state as state.bin, the main file of a snapshot archive, in a format that Consul can
+ * restore. Consul does not validate the records that it restores. The export therefore uses only
+ * record forms that Consul itself writes, and writes each record after the records that it refers
+ * to. */
+
+#include <inttypes.h>
+
+#include "kv/kv.h"
+#include "kv/util/macros.h"
+#include "server/api/consul/snapshot/consul_state.h"
+#include "server/base/json.h"
+#include "server/base/pack.h"
+#include "server/state/json/acl_json.h"
+#include "server/state/json/catalog_json.h"
+#include "server/state/json/query_json.h"
+#include "server/state/json/record_json.h"
+#include "server/state/json/record_pack.h"
+#include "server/state/json/session_json.h"
+
+struct exporter {
+    struct store_txn txn;
+    struct buffer json, out;
+    struct snapshot_meta *meta;
+};
+
+/* Converts the JSON in exporter->json to MessagePack and appends it as a record. */
+static bool put_record(struct exporter *exporter, enum consul_type type)
+{
+    buffer_put_u8(&exporter->out, (uint8_t)type);
+    return !exporter->json.failed &&
+           record_from_json(&exporter->out, buffer_slice(&exporter->json));
+}
+
+/* Appends a KV entry directly as MessagePack, because JSON would alter a key that is not valid
+ * UTF-8. */
+static bool put_key(struct buffer *out, const struct kv_entry *entry)
+{
+    static const char *const names[] = {"Flags", "LockIndex", "CreateIndex", "ModifyIndex"};
+    const uint64_t numbers[] = {entry->flags, entry->lock_index, entry->create_index,
+                                entry->modify_index};
+    msgpack_packer packer = pack_into(out);
+    char session[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&entry->session, session);
+    buffer_put_u8(out, CONSUL_KEY);
+    msgpack_pack_map(&packer, 7);
+    for (size_t i = 0; i < 4; i++) {
+        pack_put_text(out, names[i]);
+        msgpack_pack_uint64(&packer, numbers[i]);
+    }
+    pack_put_text(out, "Key");
+    pack_raw(&packer, entry->key);
+    pack_put_text(out, "Session");
+    pack_put_text(out, uuid_is_zero(&entry->session) ? "" : session);
+    pack_put_text(out, "Value");
+    pack_raw(&packer, entry->value.size > 0 ? entry->value : (struct slice){0});
+    return !out->failed;
+}
+
+/* Returns whether the node is a Proconsul server without sessions. The export omits the record of
+ * such a node, because Consul has no use for it. */
+static bool is_idle_server(struct store_txn *txn, struct slice node)
+{
+    struct catalog_service service;
+    struct session_scan scan;
+    struct session session;
+
+    if (catalog_service_get(txn, node, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID), &service) !=
+            STORE_OK ||
+        session_scan_begin_node(&scan, txn, node) != STORE_OK) {
+        return false;
+    }
+    const int rc = session_scan_next(&scan, &session);
+
+    session_scan_end(&scan);
+    return rc == STORE_ENOTFOUND;
+}
+
+/* Appends a registration of a node alone, or of a node with one service or one check. */
+static bool put_registration(struct exporter *exporter, struct slice name,
+                             const struct catalog_service *service, struct catalog_check *check)
+{
+    const struct slice own = service != NULL ? service->id
+                             : check != NULL ? check->service_id
+                                             : SLICE_EMPTY;
+    struct buffer *json = &exporter->json;
+    struct catalog_node node;
+
+    if (slice_equal_nocase(own, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID)) ||
+        (check != NULL && slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) ||
+        (service == NULL && check == NULL && is_idle_server(&exporter->txn, name))) {
+        return true;
+    }
+    if (catalog_node_get(&exporter->txn, name, &node) != STORE_OK) {
+        return false;
+    }
+    json_open(json, '{');
+    json_member_string(json, "Node", node.name);
+    json_member_string(json, "Address", node.address);
+    json_member_string(json, "Datacenter", node.datacenter);
+    json_member_map(json, "TaggedAddresses", node.tagged_addresses);
+    json_member_map(json, "NodeMeta", node.meta);
+    catalog_json_optional(json, &catalog_node_schema, &node);
+    json_member_u64(json, "CreateIndex", node.create_index);
+    json_member_u64(json, "ModifyIndex", node.modify_index);
+    if (service != NULL) {
+        struct catalog_service plain = *service;
+
+        /* Omit the service mesh fields, because Proconsul never validated them. */
+        plain.kind = plain.extra = SLICE_EMPTY;
+        json_member(json, "Service");
+        catalog_json_service_exact(json, &plain);
+    } else if (check != NULL) {
+        check->node = node.name;
+        json_member(json, "Check");
+        catalog_json_check_stored(json, check);
+    }
+    buffer_append_char(json, '}');
+    return put_record(exporter, CONSUL_REGISTER);
+}
+
+/* Appends a check. The export normally omits the serfHealth check. If that check is critical, it is
+ * exported under another ID instead. Otherwise Consul would report a dead node, such as a database
+ * primary, as healthy indefinitely. */
+static bool put_check(struct exporter *exporter, struct catalog_check *check)
+{
+    if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
+        catalog_check_is_critical(check)) {
+        /* The node's agent does not know this check ID, so it removes the check at its first sync
+         * with the catalog. */
+        check->id = SLICE_LITERAL("serfHealth-before");
+    }
+    return put_registration(exporter, check->node, NULL, check);
+}
+
+static bool put_acl(struct exporter *exporter, struct slice key, struct slice value)
+{
+    struct reader it = reader_from(value);
+    struct acl_record record;
+
+    if (slice_equal(key, ACL_BOOTSTRAP_KEY)) {
+        buffer_printf(&exporter->json,
+                      "{\"Key\":\"" CONSUL_BOOTSTRAP_INDEX "\",\"Value\":%" PRIu64 "}",
+                      reader_u64(&it));
+        return put_record(exporter, CONSUL_INDEX);
+    }
+    if (!acl_decode(value, &record)) {
+        /* This store entry is not a token, policy or role. It only maps a name to one of them, so
+         * it is not exported. */
+        return true;
+    }
+    acl_put_record(&exporter->json, &exporter->txn, &record, ACL_VIEW_WHOLE);
+    return put_record(exporter, record.kind == ACL_TOKEN  ? CONSUL_TOKEN
+                                : record.kind == ACL_ROLE ? CONSUL_ROLE
+                                                          : CONSUL_POLICY);
+}
+
+static bool put_entry(struct exporter *exporter, enum store_table table, struct slice key,
+                      struct slice value)
+{
+    struct catalog_service service;
+    struct catalog_check check;
+    struct session session;
+    struct kv_entry entry;
+    struct query query;
+
+    buffer_clear(&exporter->json);
+    switch (table) {
+    case STORE_NODE:
+        return put_registration(exporter, key, NULL, NULL);
+    case STORE_SERVICE:
+        return catalog_service_decode(value, &service) &&
+               put_registration(exporter, service.node, &service, NULL);
+    case STORE_CHECK:
+        return catalog_check_decode(value, &check) && put_check(exporter, &check);
+    case STORE_SESSION:
+        if (!session_decode(value, &session)) {
+            return false;
+        }
+        session_json_put(&exporter->json, &session);
+        return put_record(exporter, CONSUL_SESSION);
+    case STORE_QUERY:
+        if (!query_decode(value, &query)) {
+            return false;
+        }
+        query.as_targets = false; /* Consul 1.8 knows only Failover.Datacenters. */
+        query_put_json(&exporter->json, &query);
+        return put_record(exporter, CONSUL_QUERY);
+    case STORE_ACL:
+        return put_acl(exporter, key, value);
+    default:
+        return kv_entry_decode(key, value, &entry) == STORE_OK && put_key(&exporter->out, &entry);
+    }
+}
+
+/* Exports the entries of a table whose keys start with `prefix`. Each node is followed by its
+ * services and checks. */
+static int put_table(struct exporter *exporter, enum store_table table, struct slice prefix)
+{
+    char node[CATALOG_NAME_BYTES_MAX + 1];
+    struct store_scan scan;
+    struct slice key, value;
+    int rc = SNAPSHOT_OK, found;
+
+    if (store_scan_begin(&scan, &exporter->txn, table, prefix) != STORE_OK) {
+        return SNAPSHOT_EIO;
+    }
+    while (rc == SNAPSHOT_OK && (found = store_scan_next(&scan, &key, &value)) != STORE_ENOTFOUND) {
+        rc = found != STORE_OK || !put_entry(exporter, table, key, value) ? SNAPSHOT_EIO
+                                                                          : SNAPSHOT_OK;
+        if (rc == SNAPSHOT_OK && table == STORE_NODE && slice_copy_text(key, node, sizeof(node))) {
+            rc = put_table(exporter, STORE_SERVICE, slice_from(node, key.size + 1));
+            rc = rc != SNAPSHOT_OK
+                     ? rc
+                     : put_table(exporter, STORE_CHECK, slice_from(node, key.size + 1));
+        }
+    }
+    store_scan_end(&scan);
+    return rc;
+}
+
+/* Exports the whole state except the nodes' network coordinates, which the agents report again
+ * within a minute. */
+static int put_state(struct exporter *exporter)
+{
+    static const enum store_table tables[] = {STORE_NODE, STORE_SESSION, STORE_ACL, STORE_KV,
+                                              STORE_QUERY};
+    msgpack_packer packer = pack_into(&exporter->out);
+    struct snapshot_meta *meta = exporter->meta;
+    struct autopilot_config autopilot;
+    uint64_t offset;
+    int rc = SNAPSHOT_OK;
+
+    if (store_applied_get(&exporter->txn, &meta->term, &meta->index) != STORE_OK ||
+        restore_index_offset(&exporter->txn, &offset) != STORE_OK) {
+        return SNAPSHOT_EIO;
+    }
+    meta->index += offset;
+    msgpack_pack_map(&packer, 1);
+    pack_put_text(&exporter->out, "LastIndex");
+    msgpack_pack_uint64(&packer, meta->index);
+    if (autopilot_get(&exporter->txn, &autopilot) == STORE_OK) {
+        record_json_autopilot(&exporter->json, autopilot);
+        rc = put_record(exporter, CONSUL_AUTOPILOT) ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+    }
+    for (size_t i = 0; rc == SNAPSHOT_OK && i < ARRAY_COUNT(tables); i++) {
+        rc = put_table(exporter, tables[i], SLICE_EMPTY);
+    }
+    return exporter->out.failed ? SNAPSHOT_ENOMEM : rc;
+}
+
+int consul_export(struct store *store, const char *directory, int fd, struct snapshot_meta *meta,
+                  struct errmsg *err)
+{
+    struct exporter exporter = {.meta = meta};
+    int rc = errmsg_set(err, SNAPSHOT_EIO, "cannot export the state: read error or out of memory");
+
+    if (store_read_begin(store, &exporter.txn) == STORE_OK) {
+        rc = put_state(&exporter);
+        store_read_end(&exporter.txn);
+    }
+    /* The disk may stall, so it is written only after the transaction has ended. */
+    if (rc == SNAPSHOT_OK) {
+        meta->bytes = exporter.out.size;
+        rc = archive_file_write(directory, fd, buffer_slice(&exporter.out), 0, err);
+    }
+    buffer_deinit(&exporter.json);
+    buffer_deinit(&exporter.out);
+    return rc;
+}

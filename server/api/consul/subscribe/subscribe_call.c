@@ -1,0 +1,599 @@
+/* Serves the calls of StateChangeSubscription.Subscribe.
+ *
+ * Subscribers to the same service share a topic of the change feed. Those
+ * with the same token share a "grant", which holds the token's permissions. A change only marks
+ * calls as due. An idle handle then serves them, within a time budget per loop iteration.
+ *
+ * A subscriber to another datacenter gets its views from a remote_watch instead. */
+
+#include <openssl/crypto.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "server/api/consul/subscribe/subscribe_internal.h"
+#include "server/base/wall.h"
+
+#define CALL_PATH "/subscribe.StateChangeSubscription/Subscribe"
+/* Consul's text for the status Aborted, after which an agent discards its data. */
+#define CALL_RESET "subscription closed by server, client must reset state and resubscribe"
+
+enum {
+    SUBSCRIBE_REQUEST_BYTES_MAX = 8 * 1024, /* Maximum size of a subscription request. */
+    /* The initial instances of a subscription are sent in steps of about this size. */
+    SUBSCRIBE_STEP_BYTES = 16 * 1024,
+    /* A larger change restarts the subscription instead, because Consul 1.10 accepts messages of
+     * only 4 MiB. */
+    SUBSCRIBE_CHANGE_BYTES_MAX = 3 * 1024 * 1024,
+    /* Time budget per event loop iteration for serving subscriptions, in nanoseconds. */
+    SUBSCRIBE_ITERATION_NS = 2 * 1000 * 1000,
+    /* The memory that is charged for an idle subscription, apart from its HTTP/2 stream. */
+    SUBSCRIBE_CALL_BYTES = 1024,
+    SUBSCRIBE_REMOTE_BYTES = 2048, /* What a request to another datacenter adds to that. */
+};
+
+struct grant {
+    LIST_ENTRY(grant) entry; /* In use unless `revoked` is set. */
+    size_t references;
+    struct permissions *permissions;
+    uint64_t
+        acl_changes; /* The value of subscribe->acl_changes at which `permissions` was verified. */
+    bool revoked;    /* The token is gone, or its permissions differ from `permissions`. */
+    size_t size;
+    char secret[];
+};
+
+enum call_state {
+    CALL_RECEIVING, /* The request is incomplete. */
+    CALL_WAITING,   /* The store is catching up with the leader. */
+    CALL_FETCHING,  /* Another datacenter has not sent the instances yet. */
+    CALL_STARTING,
+    CALL_SNAPSHOT, /* The initial instances are being sent. */
+    CALL_FOLLOWING,
+};
+
+struct call {
+    struct subscribe *subscribe;
+    struct h2_stream *stream;
+    LIST_ENTRY(call) entry;
+    TAILQ_ENTRY(call) due_entry;
+    bool due;
+    enum call_state state;
+    struct budget_charge charge;
+    struct buffer body;
+    struct message_request request; /* Borrows from `body`, until CALL_SNAPSHOT. */
+    struct replica_read read;
+    bool confirmed;                /* The leader has confirmed that the store was current. */
+    struct feed_follower follower; /* In use for this datacenter. */
+    struct remote_watch *remote;   /* NULL for this datacenter. */
+    struct feed_view *view;        /* The latest known state of the service, or NULL. */
+    uint64_t remote_index;         /* The index of the other datacenter's last response. */
+    size_t topic_bytes;     /* The memory that the topic or the remote view is charged with. */
+    struct grant *grant;    /* NULL if ACLs are disabled. */
+    struct feed_view *sent; /* What the agent has, once it has read all output. */
+    size_t sent_count;      /* In CALL_SNAPSHOT, the number of instances that have been handled. */
+};
+
+static void calls_on_idle(uv_idle_t *idle);
+
+static void call_schedule(struct call *call)
+{
+    if (!call->due && call->state >= CALL_STARTING) {
+        call->due = true;
+        TAILQ_INSERT_TAIL(&call->subscribe->due, call, due_entry);
+        (void)uv_idle_start(&call->subscribe->idle, calls_on_idle); /* Cannot fail. */
+    }
+}
+
+static void call_unschedule(struct call *call)
+{
+    if (call->due) {
+        call->due = false;
+        TAILQ_REMOVE(&call->subscribe->due, call, due_entry);
+    }
+}
+
+static size_t bucket_of(struct slice key)
+{
+    return hash_slice(HASH_INITIAL, key) % SUBSCRIBE_BUCKETS;
+}
+
+/* --- topics --- */
+
+static void call_on_change(struct feed_follower *follower)
+{
+    call_schedule(CONTAINER_OF(follower, struct call, follower));
+}
+
+/* Sets call->view for a service of this datacenter. Returns 0 or a store error. */
+static int call_read(struct call *call)
+{
+    struct store_txn txn;
+    struct feed_view *view;
+    int rc = store_read_begin(call->subscribe->options.store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = feed_read(&call->follower, &txn, &view);
+        store_read_end(&txn);
+    }
+    if (rc == STORE_OK) {
+        feed_view_ref(view);
+        feed_view_unref(call->view);
+        call->view = view;
+    }
+    return rc;
+}
+
+/* --- grants --- */
+
+static int grant_resolve(struct subscribe *subscribe, struct slice secret, struct permissions **out)
+{
+    const struct subscribe_options *options = &subscribe->options;
+    struct store_txn txn;
+    int rc = acl_secret_valid(secret) ? store_read_begin(options->store, &txn) : STORE_ENOTFOUND;
+
+    if (rc == STORE_OK) {
+        rc =
+            acl_resolve(&txn, secret, options->datacenter, options->acl->allow, wall_now_ms(), out);
+        store_read_end(&txn);
+    }
+    if (rc == STORE_OK && (*out)->expires_ms != 0 &&
+        (subscribe->expiry_ms == 0 || (*out)->expires_ms < subscribe->expiry_ms)) {
+        subscribe->expiry_ms = (*out)->expires_ms;
+    }
+    return rc;
+}
+
+/* Returns true if the token still has the grant's permissions. */
+static bool grant_holds(struct subscribe *subscribe, struct grant *grant)
+{
+    struct permissions *permissions = NULL;
+
+    if (!grant->revoked && grant->acl_changes != subscribe->acl_changes) {
+        grant->acl_changes = subscribe->acl_changes;
+        grant->revoked = grant_resolve(subscribe, slice_from(grant->secret, grant->size),
+                                       &permissions) != STORE_OK ||
+                         !slice_equal(permissions->bytes, grant->permissions->bytes);
+        if (grant->revoked) {
+            LIST_REMOVE(grant, entry);
+        }
+        free(permissions);
+    }
+    return !grant->revoked;
+}
+
+/* Stores a reference to the token's grant in `*out`. Returns STORE_ENOTFOUND for an unknown token,
+ * or another store error. */
+static int grant_get(struct subscribe *subscribe, struct slice secret, struct grant **out)
+{
+    struct grant *grant;
+
+    LIST_FOREACH(grant, &subscribe->grants[bucket_of(secret)], entry)
+    {
+        if (grant->size == secret.size &&
+            CRYPTO_memcmp(grant->secret, secret.data, secret.size) == 0) {
+            break;
+        }
+    }
+    if (grant == NULL || !grant_holds(subscribe, grant)) {
+        grant = calloc(1, sizeof(*grant) + secret.size);
+        const int rc =
+            grant == NULL ? STORE_ENOMEM : grant_resolve(subscribe, secret, &grant->permissions);
+
+        if (rc == STORE_ENOTFOUND && subscribe->options.on_unknown_token != NULL) {
+            subscribe->options.on_unknown_token(subscribe->options.context, secret);
+        }
+        if (rc != STORE_OK) {
+            free(grant);
+            return rc;
+        }
+        grant->acl_changes = subscribe->acl_changes;
+        grant->size = secret.size;
+        memcpy(grant->secret, secret.data, secret.size);
+        LIST_INSERT_HEAD(&subscribe->grants[bucket_of(secret)], grant, entry);
+    }
+    grant->references++;
+    *out = grant;
+    return STORE_OK;
+}
+
+static void grant_unref(struct grant *grant)
+{
+    if (grant != NULL && --grant->references == 0) {
+        if (!grant->revoked) {
+            LIST_REMOVE(grant, entry);
+        }
+        free(grant->permissions);
+        free(grant);
+    }
+}
+
+/* --- ending calls --- */
+
+static void call_free(struct call *call)
+{
+    if (call->state == CALL_WAITING) {
+        replica_read_cancel(call->subscribe->options.replica, &call->read);
+    }
+    feed_unfollow(&call->follower);
+    remote_watch_free(call->remote);
+    feed_view_unref(call->view);
+    call_unschedule(call);
+    LIST_REMOVE(call, entry);
+    call->subscribe->call_count--;
+    grant_unref(call->grant);
+    feed_view_unref(call->sent);
+    buffer_deinit(&call->body);
+    budget_release(&call->charge);
+    free(call);
+}
+
+static void call_end(struct call *call, enum grpc_status status, const char *message)
+{
+    grpc_finish(call->stream, call->state >= CALL_SNAPSHOT, status, message);
+    call_free(call);
+}
+
+void calls_end(struct subscribe *subscribe, enum grpc_status status, const char *message)
+{
+    for (struct call *call = LIST_FIRST(&subscribe->calls), *next; call != NULL; call = next) {
+        next = LIST_NEXT(call, entry);
+        call_end(call, status, message);
+    }
+}
+
+void call_on_close(struct h2_stream *stream, uint32_t error)
+{
+    (void)error;
+    call_free(h2_stream_context(stream));
+}
+
+/* Charges the call's memory and `more` bytes to its agent. If that exceeds the agent's budget, ends
+ * the call and returns false. */
+static bool call_charge(struct call *call, size_t more)
+{
+    const size_t view_bytes =
+        call->sent == NULL || call->sent == call->view ? 0 : call->sent->count * sizeof(void *);
+
+    if (call->body.failed ||
+        !budget_set(&call->charge, SUBSCRIBE_CALL_BYTES + view_bytes + call->topic_bytes +
+                                       call->body.capacity + more)) {
+        call_end(call, GRPC_RESOURCE_EXHAUSTED,
+                 "the server holds too much memory for this address, try again later");
+        return false;
+    }
+    return true;
+}
+
+/* --- changes that concern all calls --- */
+
+static void calls_check_tokens(struct subscribe *subscribe)
+{
+    struct call *call;
+
+    subscribe->acl_changes++;
+    subscribe->expiry_ms = 0;
+    LIST_FOREACH(call, &subscribe->calls, entry)
+    {
+        call_schedule(call);
+    }
+}
+
+void calls_check_expiry(struct subscribe *subscribe)
+{
+    if (subscribe->expiry_ms != 0 && acl_is_expired(subscribe->expiry_ms, wall_now_ms())) {
+        calls_check_tokens(subscribe);
+    }
+}
+
+static void calls_on_acl_change(struct watch *watch)
+{
+    struct subscribe *subscribe = CONTAINER_OF(watch, struct subscribe, acl_watch);
+
+    calls_check_tokens(subscribe);
+    subscribe->acl_watched = false;
+}
+
+void subscribe_acl_changed(struct subscribe *subscribe)
+{
+    if (subscribe != NULL) {
+        calls_end(subscribe, GRPC_ABORTED, CALL_RESET);
+    }
+}
+
+static void calls_on_restore(struct watch *watch)
+{
+    struct subscribe *subscribe = CONTAINER_OF(watch, struct subscribe, restore_watch);
+
+    subscribe->restore_watched = false;
+    calls_end(subscribe, GRPC_ABORTED, CALL_RESET);
+}
+
+/* Starts the watches that are not waiting. Returns false if memory runs out. */
+static bool calls_watch(struct subscribe *subscribe)
+{
+    struct watch_table *table = subscribe->options.watches;
+
+    subscribe->acl_watch.on_wake = calls_on_acl_change;
+    subscribe->restore_watch.on_wake = calls_on_restore;
+    subscribe->acl_watched =
+        subscribe->acl_watched ||
+        watch_add_prefix(table, &subscribe->acl_watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    /* Changes are recorded under lower-case names, so this watch wakes only when the whole state is
+     * replaced. */
+    subscribe->restore_watched = subscribe->restore_watched ||
+                                 watch_add_key(table, &subscribe->restore_watch,
+                                               STORE_TOPIC_SERVICE, SLICE_LITERAL("RESTORE")) == 0;
+    return subscribe->acl_watched && subscribe->restore_watched;
+}
+
+/* --- sending --- */
+
+/* Authorizes the request and subscribes to its service. Returns false if it has ended the call. */
+static bool call_start(struct call *call)
+{
+    const struct message_request *request = &call->request;
+    const struct slice secret =
+        request->token.size > 0 ? request->token : SLICE_LITERAL(ACL_ANONYMOUS_SECRET);
+    const int rc = call->subscribe->options.acl->enabled
+                       ? grant_get(call->subscribe, secret, &call->grant)
+                       : STORE_OK;
+
+    if (rc == STORE_ENOTFOUND) {
+        call_end(call, GRPC_UNKNOWN, "ACL not found");
+        return false;
+    }
+    /* Proconsul has no service mesh. Its topic gets the empty name, which has no instances. */
+    const struct slice name = request->topic == TOPIC_HEALTH ? request->service : SLICE_EMPTY;
+
+    call->follower.on_change = call_on_change;
+    /* The topic and its watch each hold a copy of the name, which the agent has chosen. */
+    call->topic_bytes = 2 * name.size;
+    if (rc != STORE_OK ||
+        !feed_follow(call->subscribe->options.feed, &call->follower, &view_format, name)) {
+        call_end(call, GRPC_UNAVAILABLE, store_strerror(rc != STORE_OK ? rc : STORE_ENOMEM));
+        return false;
+    }
+    return true;
+}
+
+/* Appends the call's next messages to `out`. */
+static void call_put_next(struct call *call, struct buffer *out)
+{
+    const struct caller caller = {.permissions =
+                                      call->grant == NULL ? NULL : call->grant->permissions,
+                                  .unrestricted = call->grant == NULL};
+
+    if (call->state == CALL_STARTING) {
+        grpc_respond(call->stream);
+        if (call->request.index > 0) {
+            message_put_mark(out, 0, EVENT_NEW_SNAPSHOT);
+        }
+        buffer_deinit(&call->body);
+        call->sent = feed_view_ref(call->view);
+        call->state = CALL_SNAPSHOT;
+    }
+    if (call->state == CALL_FOLLOWING) {
+        if (call->sent != call->view) {
+            view_put_changes(out, call->sent, call->view, &caller);
+            feed_view_unref(call->sent);
+            call->sent = feed_view_ref(call->view);
+        }
+        return;
+    }
+    while (call->sent_count < call->sent->count && out->size < SUBSCRIBE_STEP_BYTES) {
+        view_put_instance(out, call->sent, call->sent_count++, &caller);
+    }
+    if (call->sent_count == call->sent->count) {
+        message_put_mark(out, call->sent->index, EVENT_END_OF_SNAPSHOT);
+        call->state = CALL_FOLLOWING;
+    }
+}
+
+static void call_step(struct call *call)
+{
+    struct subscribe *subscribe = call->subscribe;
+    struct buffer out = {0};
+
+    if (call->state == CALL_STARTING && call->view == NULL && !call_start(call)) {
+        return;
+    }
+    if (call->grant != NULL && !grant_holds(subscribe, call->grant)) {
+        call_end(call, GRPC_ABORTED, CALL_RESET);
+        return;
+    }
+    int rc = calls_watch(subscribe) ? STORE_OK : STORE_ENOMEM;
+
+    if (rc == STORE_OK && call->remote == NULL) {
+        rc = call_read(call);
+    }
+    if (rc != STORE_OK) {
+        call_end(call, GRPC_UNAVAILABLE, store_strerror(rc));
+        return;
+    }
+    /* Older data could name a former primary to an agent that already knows the new one. */
+    if (call->state == CALL_STARTING && !call->confirmed &&
+        call->request.index > call->view->index) {
+        call_end(call, GRPC_UNAVAILABLE, replica_strerror(REPLICA_ENOLEADER));
+        return;
+    }
+    const bool follows = call->state == CALL_FOLLOWING;
+
+    /* While output is waiting, call_on_sent continues later with the state at that time. */
+    if (h2_queue_bytes(call->stream) == 0) {
+        call_put_next(call, &out);
+    }
+    if (out.failed || (follows && out.size > SUBSCRIBE_CHANGE_BYTES_MAX)) {
+        call_end(call, GRPC_ABORTED, CALL_RESET);
+    } else if (call_charge(call, out.size) && out.size > 0) {
+        /* The stream pays for the output from here on. */
+        budget_force(&call->charge, call->charge.bytes - out.size);
+        h2_send(call->stream, buffer_slice(&out));
+    }
+    buffer_deinit(&out);
+}
+
+static void calls_on_idle(uv_idle_t *idle)
+{
+    struct subscribe *subscribe = idle->data;
+    const uint64_t until_ns = uv_hrtime() + SUBSCRIBE_ITERATION_NS;
+
+    for (struct call *call = TAILQ_FIRST(&subscribe->due), *next; call != NULL; call = next) {
+        next = TAILQ_NEXT(call, due_entry); /* A step frees no other call than its own. */
+        call_unschedule(call);
+        call_step(call);
+        if (uv_hrtime() >= until_ns) {
+            break;
+        }
+    }
+    if (TAILQ_EMPTY(&subscribe->due)) {
+        (void)uv_idle_stop(idle); /* Cannot fail. */
+    }
+}
+
+void call_on_sent(struct h2_stream *stream)
+{
+    call_schedule(h2_stream_context(stream));
+}
+
+/* --- receiving --- */
+
+void call_on_headers(struct h2_stream *stream, struct strings headers, bool last)
+{
+    const struct subscribe_conn *conn = h2_context(h2_stream_session(stream));
+
+    (void)last;
+    if (h2_stream_context(stream) != NULL) {
+        return; /* These are trailers. */
+    }
+    if (!slice_equal(h2_header_find(headers, ":path"), SLICE_LITERAL(CALL_PATH)) ||
+        !slice_equal(h2_header_find(headers, ":method"), SLICE_LITERAL("POST"))) {
+        grpc_finish(stream, false, GRPC_UNIMPLEMENTED, "Proconsul serves only " CALL_PATH);
+        return;
+    }
+    struct call *call = calloc(1, sizeof(*call));
+
+    if (call == NULL) {
+        grpc_finish(stream, false, GRPC_UNAVAILABLE, "out of memory");
+        return;
+    }
+    call->subscribe = conn->subscribe;
+    call->stream = stream;
+    h2_stream_set_context(stream, call);
+    LIST_INSERT_HEAD(&call->subscribe->calls, call, entry);
+    call->subscribe->call_count++;
+    budget_attach(&call->charge, h2_budget(conn->session));
+    (void)call_charge(call, 0); /* On failure, it has ended the call. */
+}
+
+void call_on_data(struct h2_stream *stream, struct slice bytes)
+{
+    struct call *call = h2_stream_context(stream);
+
+    if (call->body.size + bytes.size > SUBSCRIBE_REQUEST_BYTES_MAX) {
+        call_end(call, GRPC_RESOURCE_EXHAUSTED, "the request is too large");
+        return;
+    }
+    buffer_append_slice(&call->body, bytes);
+    (void)call_charge(call, 0); /* On failure, it has ended the call. */
+}
+
+static void call_on_fresh(void *context, enum replica_error error,
+                          const struct replica_freshness *freshness)
+{
+    struct call *call = context;
+
+    (void)freshness;
+    call->state = CALL_STARTING;
+    if (error != REPLICA_OK) {
+        call_end(call, GRPC_UNAVAILABLE, replica_strerror(error));
+    } else {
+        call_schedule(call);
+    }
+}
+
+static void call_on_remote(void *context, struct feed_view *view, size_t bytes, const char *problem)
+{
+    struct call *call = context;
+
+    if (view == NULL) {
+        call_end(call, GRPC_UNKNOWN, problem);
+    } else if (view->index < call->remote_index) {
+        call_end(call, GRPC_ABORTED, CALL_RESET); /* The datacenter was rebuilt. */
+    } else {
+        feed_view_ref(view);
+        feed_view_unref(call->view);
+        call->view = view;
+        call->remote_index = view->index;
+        call->topic_bytes = bytes + SUBSCRIBE_REMOTE_BYTES;
+        call->state = call->state == CALL_FETCHING ? CALL_STARTING : call->state;
+        call_schedule(call);
+    }
+}
+
+/* Subscribes to a service of another datacenter, which also authorizes the request. */
+static void call_start_remote(struct call *call)
+{
+    const struct subscribe_options *options = &call->subscribe->options;
+    const struct upstream *upstream =
+        options->router == NULL ? NULL : router_upstream(options->router, call->request.datacenter);
+
+    if (upstream == NULL) {
+        call_end(call, GRPC_UNKNOWN, UPSTREAM_NO_PATH);
+        return;
+    }
+    if (upstream_exchange_count(upstream) >= ROUTER_CLIENT_REQUESTS_MAX) {
+        call_end(call, GRPC_RESOURCE_EXHAUSTED, "too many requests are waiting for the datacenter");
+        return;
+    }
+    if (call->request.topic != TOPIC_HEALTH) {
+        call->state = CALL_STARTING; /* No datacenter has instances for the service mesh. */
+        call->confirmed = true;
+        call_schedule(call);
+        return;
+    }
+    call->remote = remote_watch_new(options, &call->request, call_on_remote, call);
+    if (call->remote == NULL) {
+        call_end(call, GRPC_UNAVAILABLE, "out of memory");
+        return;
+    }
+    call->confirmed = true; /* The leader over there responds. */
+    call->state = CALL_FETCHING;
+}
+
+static bool scope_is_default(struct slice name)
+{
+    return name.size == 0 || slice_equal_nocase(name, SLICE_LITERAL("default"));
+}
+
+void call_on_end(struct h2_stream *stream)
+{
+    struct call *call = h2_stream_context(stream);
+    const struct subscribe_options *options = &call->subscribe->options;
+    const struct message_request *request = &call->request;
+    struct replica_freshness freshness;
+
+    if (!message_get_request(buffer_slice(&call->body), &call->request)) {
+        call_end(call, GRPC_INVALID_ARGUMENT, "the body is not one uncompressed SubscribeRequest");
+    } else if (request->topic != TOPIC_HEALTH && request->topic != TOPIC_HEALTH_CONNECT) {
+        call_end(call, GRPC_UNIMPLEMENTED, "Proconsul streams only the health of services");
+    } else if (request->service.size == 0) {
+        call_end(call, GRPC_INVALID_ARGUMENT, "the request names no service");
+    } else if (!scope_is_default(request->namespace) || !scope_is_default(request->partition) ||
+               request->peer.size > 0) {
+        call_end(call, GRPC_INVALID_ARGUMENT,
+                 "Proconsul supports no namespaces, partitions or peers");
+    } else if (request->datacenter.size > 0 &&
+               !slice_equal_nocase(request->datacenter, slice_from_text(options->datacenter))) {
+        call_start_remote(call);
+    } else {
+        /* Catch up with the leader first, if there is one. The agent may have seen a later state on
+         * another server, and its token may be new. */
+        replica_freshness(options->replica, &freshness);
+        call->confirmed = freshness.known_leader;
+        call->state = CALL_WAITING;
+        replica_read(options->replica, &call->read,
+                     call->confirmed ? REPLICA_DEFAULT : REPLICA_STALE, call_on_fresh, call);
+    }
+}

@@ -1,0 +1,559 @@
+/* Serves the requests that client agents forward to the server port.
+ *
+ * Each agent uses one multiplexed connection for all its requests. The connection starts with a
+ * hello, which has a u8 version, the datacenter and the agent's node name. Each name is a u8 length
+ * followed by the text.
+ *
+ * Each channel carries one request and its response. The request is preceded by the address of the
+ * original client, as a u8 length and 4 or 16 bytes. The response ends when the channel ends. If
+ * the server closes a channel without responding, the agent retries the request on another server
+ * if that is safe.
+ *
+ * A server of another datacenter connects in the same way, and adds its datacenter to the hello.
+ *
+ * The server reports on the connection whether it is fit to serve (replica_fitness), and the agent
+ * chooses its server accordingly. */
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/api/http/http_internal.h"
+#include "server/base/log.h"
+#include "server/net/hello.h"
+#include "server/net/port.h"
+
+#define LOG_MODULE "agent.server"
+
+enum {
+    /* The server checks whether it is fit to serve agents at least this often, even if
+     * http_server_check_fitness is not called. */
+    AGENTS_TICK_MS = 500,
+
+};
+
+struct http_agent {
+    LIST_ENTRY(http_agent) entry;
+    struct http_server *http;
+    struct mux_conn *mux_conn; /* NULL if the connection has ended or is not multiplexed. */
+    /* Accounts for the resources of all requests that this agent forwards, as if they came from one
+     * client address. */
+    struct http_client client;
+    /* Reference count: one for the multiplexed connection and one for each http_conn. */
+    size_t references;
+    char node[256];
+    bool remote; /* The peer is a server of another datacenter. */
+
+    /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
+     * which sends HTTP. */
+    const struct http_adapter *adapter;
+    void *context;               /* The adapter's context. */
+    struct budget_charge charge; /* Keeps the peer's budget alive for the channels. */
+};
+
+/* The part of an HTTP response that the adapter has yet to translate, and its output so far. */
+struct http_translation {
+    struct http_body *body; /* A reference, or NULL. */
+    size_t at;
+    struct buffer reply;
+};
+
+static void translation_end(struct http_conn *conn)
+{
+    if (conn->translation != NULL) {
+        http_body_unref(conn->translation->body);
+        buffer_deinit(&conn->translation->reply);
+        free(conn->translation);
+        conn->translation = NULL;
+    }
+}
+
+static void agent_release(struct http_agent *agent)
+{
+    if (--agent->references == 0) {
+        budget_release(&agent->charge);
+        free(agent);
+    }
+}
+
+void http_agent_forget(struct http_conn *conn)
+{
+    free(conn->private.remote_node); /* A channel carries only one request. */
+    conn->private.remote_node = NULL;
+    if (conn->call != NULL) {
+        translation_end(conn);
+        conn->agent->adapter->forget(conn->call);
+        free(conn->call);
+        conn->call = NULL;
+    }
+    if (conn->agent != NULL) {
+        agent_release(conn->agent);
+        conn->agent = NULL;
+    }
+}
+
+const char *http_agent_node(const struct http_request *request)
+{
+    if (request->private->remote_node != NULL) {
+        return request->private->remote_node;
+    }
+    return request->conn->agent == NULL ? NULL : request->conn->agent->node;
+}
+
+bool http_is_remote(const struct http_request *request)
+{
+    return request->conn->agent != NULL && request->conn->agent->remote;
+}
+
+bool http_is_from_consul(const struct http_request *request)
+{
+    return request->conn->agent != NULL && request->conn->agent->adapter != NULL;
+}
+
+bool http_agent_take_address(struct http_conn *conn)
+{
+    const size_t size = conn->in.size == 0 ? 0 : (size_t)(unsigned char)conn->in.data[0];
+
+    if (size != 4 && size != 16) {
+        http_conn_close(conn);
+        return false;
+    }
+    if (conn->in.size < 1 + size) {
+        return false;
+    }
+    memcpy(conn->request.caller.address, conn->in.data + 1, size);
+    conn->addressed = true;
+    conn->in.size -= 1 + size;
+    memmove(conn->in.data, conn->in.data + 1 + size, conn->in.size);
+    return conn->in.size > 0;
+}
+
+bool http_is_call(const struct http_request *request)
+{
+    return request->conn->call != NULL || request->private->of_call;
+}
+
+bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)
+{
+    const struct http_agent *agent = conn->agent;
+    struct buffer request = {0};
+
+    input->size -= count;
+    bool ok = agent->adapter->hear(
+        agent->context, conn->call,
+        count == 0 ? SLICE_EMPTY : slice_from(input->data + input->size, count), &request);
+
+    buffer_append_slice(input, buffer_slice(&request));
+    ok = ok && !request.failed && !input->failed;
+    if (!ok) {
+        http_conn_close(conn);
+    } else if (request.size > 0) {
+        ok = http_conn_charge(conn); /* The request can be several times as large as the call. */
+    } else if (conn->state == HTTP_CONN_HEAD && count == 0) {
+        /* The peer closed its side between two RPC calls, which is a graceful close, so close ours
+         * too. */
+        (void)stream_shutdown(&conn->stream);
+    } else if (conn->state == HTTP_CONN_HEAD && conn->deadline_ms == UINT64_MAX) {
+        http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
+    }
+    buffer_deinit(&request);
+    return ok;
+}
+
+/* Translates the next step of the body. Returns false if it has closed the connection. */
+static bool translation_step(struct http_conn *conn)
+{
+    struct http_translation *translation = conn->translation;
+    const struct buffer *bytes = &translation->body->bytes;
+    const size_t left = bytes->size - translation->at;
+    const struct slice step = slice_from(bytes->data + translation->at,
+                                         left < HTTP_CALL_STEP_BYTES ? left : HTTP_CALL_STEP_BYTES);
+
+    translation->at += step.size;
+    if (!conn->agent->adapter->say(conn->agent->context, conn->call, step, &translation->reply)) {
+        http_conn_close(conn);
+        return false;
+    }
+    return true;
+}
+
+static void translation_run(struct http_conn *conn)
+{
+    struct http_translation *translation = conn->translation;
+    struct http_body *body = translation->body;
+
+    while (body != NULL && translation->at < body->bytes.size) {
+        if (!translation_step(conn)) {
+            return;
+        }
+        if (translation->at < body->bytes.size && http_defer(conn, translation_run)) {
+            /* The connection waits as it does for a client that is reading, but has no deadline. */
+            conn->state = HTTP_CONN_WRITE;
+            conn->deadline_ms = UINT64_MAX;
+            if (http_conn_charge(conn) && !http_body_charge(body, conn)) {
+                http_conn_close(conn);
+            }
+            return;
+        }
+    }
+    struct http_body *reply = translation->reply.failed ? NULL : http_body_new(&translation->reply);
+
+    translation_end(conn);
+    if (reply == NULL) {
+        http_conn_close(conn);
+    } else if (http_conn_charge(conn)) {
+        http_conn_write(conn, SLICE_EMPTY, reply);
+    }
+    http_body_unref(reply);
+}
+
+void http_call_say(struct http_conn *conn, struct slice head, struct http_body *body)
+{
+    const struct http_agent *agent = conn->agent;
+
+    assert(conn->translation == NULL);
+    conn->translation = calloc(1, sizeof(*conn->translation));
+    if (conn->translation == NULL ||
+        (head.size > 0 &&
+         !agent->adapter->say(agent->context, conn->call, head, &conn->translation->reply))) {
+        http_conn_close(conn);
+        return;
+    }
+    conn->translation->body = body == NULL ? NULL : http_body_ref(body);
+    translation_run(conn);
+}
+
+size_t http_call_cost(const struct http_conn *conn)
+{
+    return conn->agent->adapter->state_bytes + conn->agent->adapter->cost(conn->call);
+}
+
+bool http_call_responded(struct http_conn *conn)
+{
+    const size_t before = conn->ahead.size;
+
+    if (!conn->agent->adapter->resume(conn->agent->context, conn->call, &conn->ahead) ||
+        conn->ahead.failed) {
+        http_conn_close(conn);
+        return false;
+    }
+    return conn->ahead.size == before || http_conn_charge(conn);
+}
+
+/* Attaches a connection to the agent and starts reading. Its stream must already be open. */
+static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
+{
+    agent->references++;
+    agent->client.count++;
+    conn->agent = agent;
+    budget_attach(&conn->charge, agent->charge.budget);
+    conn->client = &agent->client;
+    memcpy(conn->request.caller.address, agent->client.address, sizeof(agent->client.address));
+    if ((agent->adapter != NULL && (conn->call = calloc(1, agent->adapter->state_bytes)) == NULL) ||
+        stream_read_start(&conn->stream) != 0) {
+        http_conn_close(conn);
+    } else if (http_conn_charge(conn)) {
+        http_conn_set_deadline(conn, HTTP_HEADER_TIMEOUT_MS);
+    }
+}
+
+static void agent_report_fitness(struct http_agent *agent, enum replica_fitness fitness)
+{
+    const uint32_t cluster = hello_cluster_bits(replica_cluster_id(agent->http->options.replica));
+
+    /* A report without the cluster must be repeated, like that of an unfit server. */
+    agent->http->unfit_reported |= fitness != REPLICA_FIT || cluster == 0;
+    mux_conn_set_status(agent->mux_conn,
+                        cluster | (fitness == REPLICA_FIT ? 0 : HELLO_SERVER_UNFIT));
+}
+
+static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
+{
+    struct http_agent *agent = mux_conn_context(mux_conn);
+    struct hello_agent hello;
+    struct slice origin = SLICE_EMPTY;
+    const int size =
+        agent->remote ? hello_remote_get(bytes, &hello, &origin) : hello_agent_get(bytes, &hello);
+
+    if (size < 0) {
+        log_write(LOG_WARN, LOG_MODULE, "rejected a client agent that sent a malformed handshake");
+        return -MUX_BAD_HELLO;
+    }
+    if (size == 0) {
+        return 0;
+    }
+    if (!slice_equal_nocase(hello.datacenter, slice_from_text(agent->http->options.datacenter))) {
+        log_write(LOG_WARN, LOG_MODULE,
+                  "rejected a client agent from another datacenter; check its datacenter setting: "
+                  "node=%.*s datacenter=%.*s",
+                  (int)hello.node.size, hello.node.data, (int)hello.datacenter.size,
+                  hello.datacenter.data);
+        return -MUX_OTHER_DATACENTER;
+    }
+    const char *objection = agent->remote ? port_remote_objection(agent->http->mux_conns.trust,
+                                                                  mux_conn_socket(mux_conn), origin)
+                                          : NULL;
+
+    if (objection != NULL) {
+        log_write(
+            LOG_WARN, LOG_MODULE,
+            "rejected a server of another datacenter: node=%.*s datacenter=%.*s reason=\"%s\"",
+            (int)hello.node.size, hello.node.data, (int)origin.size, origin.data, objection);
+        return -MUX_BAD_HELLO;
+    }
+    /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
+     * 256. */
+    (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
+    agent_report_fitness(agent, replica_fitness(agent->http->options.replica));
+    return size;
+}
+
+static void agent_on_channel(struct mux_conn *mux_conn)
+{
+    struct http_agent *agent = mux_conn_context(mux_conn);
+    struct http_conn *conn = http_conn_new_channel(agent->http);
+
+    if (conn == NULL) {
+        /* Out of memory. Returning without mux_conn_accept refuses the channel, and the agent
+         * retries the request. */
+        return;
+    }
+    mux_conn_accept(mux_conn, &conn->stream, &http_stream_handlers, conn);
+    agent_adopt(agent, conn);
+}
+
+static void agent_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
+{
+    /* Nothing needs to be done when an agent announces that it is going away. It closes the
+     * connection itself once it has received its last response. */
+    (void)mux_conn;
+    (void)reason;
+}
+
+static void agent_on_down(struct mux_conn *mux_conn, const char *reason)
+{
+    struct http_agent *agent = mux_conn_context(mux_conn);
+
+    if (agent->node[0] != '\0') {
+        log_write(LOG_DEBUG, LOG_MODULE, "client agent disconnected: node=%s reason=\"%s\"",
+                  agent->node, reason);
+    }
+    agent->mux_conn = NULL;
+    LIST_REMOVE(agent, entry);
+    agent_release(agent);
+}
+
+static const struct mux_conn_handlers agent_mux_conn_handlers = {
+    .on_hello = agent_on_hello,
+    .on_channel = agent_on_channel,
+    .on_go_away = agent_on_go_away,
+    .on_down = agent_on_down,
+};
+
+static const struct mux_conn_handlers adapter_mux_conn_handlers = {
+    .on_channel = agent_on_channel,
+    .on_go_away = agent_on_go_away,
+    .on_down = agent_on_down,
+};
+
+static void agent_new(struct http_server *http, struct stream *stream,
+                      const struct http_adapter *adapter, void *context, bool remote)
+{
+    struct http_agent *agent = malloc(sizeof(*agent));
+    struct sockaddr_storage from;
+    struct http_conn *conn;
+
+    if (agent == NULL) {
+        return;
+    }
+    /* http_client_put frees a client whose connection count drops to 0. This client is embedded in
+     * the agent and must not be freed that way, so its count starts at 1. */
+    *agent = (struct http_agent){.http = http,
+                                 .references = 1,
+                                 .client.count = 1,
+                                 .remote = remote,
+                                 .adapter = adapter,
+                                 .context = context};
+    budget_attach(&agent->charge, stream_budget(stream));
+    if (adapter != NULL && stream_peer(stream, &from) == 0) {
+        stream_address_bytes(&from, agent->client.address);
+    }
+    if (adapter == NULL || adapter->multiplexed) {
+        agent->mux_conn = mux_conn_take(
+            &http->mux_conns, stream,
+            adapter == NULL ? &agent_mux_conn_handlers : &adapter_mux_conn_handlers, agent);
+    } else if ((conn = http_conn_new(http)) != NULL) {
+        if (stream_take(&conn->stream, stream, &http_stream_handlers, conn) == 0) {
+            agent_adopt(agent, conn);
+        } else {
+            http_conn_close(conn);
+        }
+    }
+    if (agent->mux_conn != NULL) {
+        LIST_INSERT_HEAD(&http->agents, agent, entry);
+    } else {
+        agent_release(agent);
+    }
+}
+
+bool http_server_agent_address(const struct http_server *http, const char *node,
+                               struct sockaddr_storage *out)
+{
+    const struct http_agent *agent;
+
+    LIST_FOREACH(agent, &http->agents, entry)
+    {
+        if (!agent->remote && strcmp(agent->node, node) == 0) {
+            return stream_peer(mux_conn_socket(agent->mux_conn), out) == 0;
+        }
+    }
+    return false;
+}
+
+void http_server_take(struct http_server *http, struct stream *stream,
+                      const struct http_adapter *adapter, void *context)
+{
+    agent_new(http, stream, adapter, context, false);
+}
+
+static void agents_take(void *context, struct stream *stream)
+{
+    agent_new(context, stream, NULL, NULL, false);
+}
+
+static void agents_take_remote(void *context, struct stream *stream)
+{
+    agent_new(context, stream, NULL, NULL, true);
+}
+
+/* Makes Consul's agents use another server. Such an agent changes servers only after an error
+ * response, which its next call gets. Its waiting reads end now, so that it makes that call. */
+static void agents_dismiss_consul(struct http_server *http)
+{
+    struct http_conn *next;
+
+    for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
+        next = conn->next;
+        if (conn->call != NULL && conn->state == HTTP_CONN_BUSY) {
+            http_read_abandon(&conn->request);
+        }
+    }
+}
+
+/* Reports changes of this server's fitness to its agents. */
+static void agents_on_timer(uv_timer_t *timer)
+{
+    struct http_server *http = timer->data;
+    const enum replica_fitness fitness = replica_fitness(http->options.replica);
+    const bool changed = fitness != http->fitness;
+    struct http_agent *agent;
+
+    http->fitness = fitness;
+
+    if (fitness == REPLICA_FIT && !http->unfit_reported) {
+        return;
+    }
+    http->unfit_reported = false;
+    LIST_FOREACH(agent, &http->agents, entry)
+    {
+        /* An agent that has not sent its hello yet gets the report in reply to it. */
+        if (agent->adapter == NULL && agent->node[0] != '\0') {
+            agent_report_fitness(agent, fitness);
+        }
+    }
+    /* Without a leader, agents are dismissed only once. An agent that comes back has found no
+     * better server, and still needs stale reads. */
+    if (fitness == REPLICA_UNFIT_OTHERS_FIT || (fitness == REPLICA_UNFIT_LEADERLESS && changed)) {
+        agents_dismiss_consul(http);
+    }
+}
+
+void http_server_check_fitness(struct http_server *http)
+{
+    if (http->serves_agents && uv_is_active((uv_handle_t *)&http->agents_timer)) {
+        (void)uv_timer_start(&http->agents_timer, agents_on_timer, 0, AGENTS_TICK_MS);
+    }
+}
+
+void http_server_serve_agents(struct http_server *http, struct port *port)
+{
+    assert(http->port == NULL);
+    http->port = port;
+    http->handles += 2;
+    http->serves_agents = true;
+    /* Neither initializing nor starting the timer can fail. */
+    (void)uv_timer_init(http->loop, &http->agents_timer);
+    http->agents_timer.data = http;
+    (void)uv_timer_start(&http->agents_timer, agents_on_timer, AGENTS_TICK_MS, AGENTS_TICK_MS);
+    mux_conns_init(&http->mux_conns, http->loop);
+    http->mux_conns.trust = port_trust(port);
+    port_serve(port, PORT_BYTE_AGENT, agents_take, http);
+    port_serve(port, PORT_BYTE_REMOTE, agents_take_remote, http);
+}
+
+void http_agents_drain(struct http_server *http)
+{
+    struct http_agent *agent;
+
+    if (http->serves_agents) {
+        (void)uv_timer_stop(&http->agents_timer);
+    }
+
+    if (http->port != NULL) {
+        port_serve(http->port, PORT_BYTE_AGENT, NULL, NULL);
+        port_serve(http->port, PORT_BYTE_REMOTE, NULL, NULL);
+        http->port = NULL;
+    }
+    /* Consul agents would just reconnect. They change servers only after an error response. */
+    LIST_FOREACH(agent, &http->agents, entry)
+    {
+        if (agent->adapter == NULL) {
+            mux_conn_go_away(agent->mux_conn);
+        }
+    }
+}
+
+void http_agents_hang_up(struct http_server *http)
+{
+    for (struct http_agent *agent = LIST_FIRST(&http->agents), *next; agent != NULL; agent = next) {
+        next = LIST_NEXT(agent, entry);
+        if (agent->adapter != NULL) {
+            LIST_REMOVE(agent, entry);
+            mux_conn_end(agent->mux_conn);
+            agent_release(agent);
+        }
+    }
+}
+
+static void agents_on_closed(struct mux_conns *mux_conns)
+{
+    struct http_server *http = CONTAINER_OF(mux_conns, struct http_server, mux_conns);
+
+    http->handles--;
+    http_server_maybe_free(http);
+}
+
+static void agents_on_timer_closed(uv_handle_t *handle)
+{
+    struct http_server *http = handle->data;
+
+    http->handles--;
+    http_server_maybe_free(http);
+}
+
+void http_agents_close(struct http_server *http)
+{
+    struct http_agent *agent;
+
+    if (!http->serves_agents) {
+        return;
+    }
+    while ((agent = LIST_FIRST(&http->agents)) != NULL) {
+        LIST_REMOVE(agent, entry);
+        mux_conn_end(agent->mux_conn);
+        agent_release(agent);
+    }
+    uv_close((uv_handle_t *)&http->agents_timer, agents_on_timer_closed);
+    mux_conns_close(&http->mux_conns, agents_on_closed);
+}

@@ -1,0 +1,746 @@
+/* Serves reads, including consistency modes and blocking queries.
+ *
+ * A read is served from the local store once the replica (the Raft layer) reports that the store is
+ * current enough for the consistency mode. If the client already has the result's index, the
+ * request is "parked": it waits in the watch table. A parked request keeps its path and parameters
+ * and frees its other memory.
+ *
+ * When a change wakes the request, the store has just applied that change, so it can be read
+ * without asking the replica again (http_scheduler.c schedules the read). When the wait time
+ * expires instead, the replica is asked again, because this server may have lost its quorum in the
+ * meantime. */
+
+#include <assert.h>
+#include <string.h>
+
+#include "kv/util/hash.h"
+#include "kv/util/units.h"
+#include "kv/watch.h"
+#include "server/api/http/http_internal.h"
+#include "server/base/duration.h"
+#include "server/state/commands/authorize.h"
+
+enum {
+    WAIT_DEFAULT_MS = 5 * 60 * 1000,
+    /* Maximum wait time of a blocking query. A longer ?wait is reduced to this. */
+    WAIT_MS_MAX = 10 * 60 * 1000,
+
+    BODY_KEEP_BYTES = 1024 * 1024,
+    /* A query whose index may be void waits this long, in case this server is merely behind. */
+    READ_VOID_WAIT_MS = 1000,
+};
+
+/* --- parameters --- */
+
+static bool parse_consistency(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+    const struct slice max_stale = http_param_value(request, "max_stale");
+    const bool consistent = http_has_param(request, "consistent");
+    bool stale = http_has_param(request, "stale");
+
+    if (max_stale.size > 0) {
+        struct errmsg err;
+        int64_t ns = 0;
+
+        if (!duration_parse(max_stale, &ns, &err)) {
+            struct buffer text = {0};
+
+            buffer_append_text(&text, "Invalid max_stale value ");
+            buffer_append_quoted(&text, max_stale);
+            http_reply_text(request, 400, buffer_slice(&text));
+            buffer_deinit(&text);
+            return false;
+        }
+        stale = stale || ns > 0;
+    }
+    if (stale && consistent) {
+        http_reply_error(request, 400,
+                         "Cannot specify ?stale with ?consistent, conflicting semantics.");
+        return false;
+    }
+    if (consistent && http_has_param(request, "cached")) {
+        http_reply_error(request, 400,
+                         "Cannot specify ?cached with ?consistent, conflicting semantics.");
+        return false;
+    }
+    private->consistency = stale        ? REPLICA_STALE
+                           : consistent ? REPLICA_CONSISTENT
+                                        : REPLICA_DEFAULT;
+    return true;
+}
+
+/* Returns true if Go's strconv.Atoi accepts the text. */
+static bool is_go_int(struct slice text)
+{
+    const bool negative = text.size > 0 && text.data[0] == '-';
+    uint64_t number = 0;
+    struct errmsg err;
+
+    if (negative || (text.size > 0 && text.data[0] == '+')) {
+        text.data++;
+        text.size--;
+    }
+    return http_parse_u64(text, &number, &err) && number <= (uint64_t)INT64_MAX + negative;
+}
+
+/* Returns true if Consul accepts this Cache-Control directive. Directives are only validated,
+ * because Proconsul does not cache responses. */
+static bool cache_directive_valid(struct slice directive)
+{
+    directive = http_trim(directive);
+    const char *equals = directive.size == 0 ? NULL : memchr(directive.data, '=', directive.size);
+
+    if (equals == NULL) {
+        return true;
+    }
+    const struct slice name = {directive.data, (size_t)(equals - directive.data)};
+
+    if (!slice_equal_nocase(name, SLICE_LITERAL("max-age")) &&
+        !slice_equal_nocase(name, SLICE_LITERAL("stale-if-error"))) {
+        return true;
+    }
+    return is_go_int(slice_from(equals + 1, directive.size - name.size - 1));
+}
+
+static bool parse_cache_control(struct http_request *request)
+{
+    struct slice rest = http_header(request, "Cache-Control");
+
+    while (rest.size > 0) {
+        const char *comma = memchr(rest.data, ',', rest.size);
+        const size_t size = comma == NULL ? rest.size : (size_t)(comma - rest.data);
+        const size_t skip = comma == NULL ? size : size + 1;
+
+        if (!cache_directive_valid((struct slice){rest.data, size})) {
+            http_reply_error(request, 400, "Invalid Cache-Control header.");
+            return false;
+        }
+        rest.data += skip;
+        rest.size -= skip;
+    }
+    return true;
+}
+
+bool http_parse_wait(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+    const struct slice wait = http_param_value(request, "wait");
+    const struct slice index = http_param_value(request, "index");
+    struct errmsg err;
+    int64_t ns = 0;
+
+    if (wait.size > 0 && !duration_parse(wait, &ns, &err)) {
+        http_reply_error(request, 400, "Invalid wait time");
+        return false;
+    }
+    if (index.size > 0 && !http_parse_u64(index, &private->min_index, &err)) {
+        http_reply_error(request, 400, "Invalid index");
+        return false;
+    }
+    private->wait_ms = WAIT_DEFAULT_MS;
+    if (ns > 0) {
+        const int64_t ms = ns / NS_PER_MS + (ns % NS_PER_MS != 0);
+
+        private->wait_ms = ms < WAIT_MS_MAX ? (uint64_t)ms : WAIT_MS_MAX;
+    }
+    return true;
+}
+
+uint64_t http_wait_index(const struct http_request *request)
+{
+    return request->private->min_index;
+}
+
+uint64_t http_wait_ms(struct http_request *request)
+{
+    const uint64_t wait_ms = request->private->wait_ms;
+    /* A blocking query from a Consul agent's RPC call gets only half of the usual jitter. Consul
+     * agents from 1.14 on time out as soon as the wait time plus the full jitter has passed, so the
+     * response must come earlier. */
+    const uint64_t most_ms = duration_wait_jitter_ms(wait_ms) / (http_is_call(request) ? 2 : 1);
+
+    return wait_ms + http_random(request->conn->http) % (most_ms + 1);
+}
+
+bool http_parse_common(struct http_request *request)
+{
+    if (request->private->parsed) {
+        return true;
+    }
+    if (!parse_consistency(request) || !parse_cache_control(request) || !http_parse_wait(request)) {
+        return false;
+    }
+    request->private->parsed = true;
+    return true;
+}
+
+bool http_check_datacenter(struct http_request *request, unsigned flags)
+{
+    if (http_other_datacenter(request).size == 0) {
+        return true;
+    }
+    http_reply_failure(request, flags, "No path to datacenter");
+    return false;
+}
+
+bool http_check_named(struct http_request *request, unsigned flags, const char *missing)
+{
+    if (!http_parse_common(request)) {
+        return false;
+    }
+    if (request->rest.size == 0) {
+        http_reply_error(request, 400, "%s", missing);
+        return false;
+    }
+    return http_check_datacenter(request, flags);
+}
+
+bool http_parse_freshness(struct http_request *request)
+{
+    return parse_consistency(request) && parse_cache_control(request);
+}
+
+bool http_check_common(struct http_request *request, unsigned flags)
+{
+    return http_parse_common(request) && http_check_datacenter(request, flags);
+}
+
+/* --- running --- */
+
+static void read_on_fresh(void *context, enum replica_error error,
+                          const struct replica_freshness *freshness);
+
+void http_read_unwatch(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+
+    for (size_t i = 0; i < private->spec.watch_count; i++) {
+        watch_remove(request->conn->http->options.watches, &private->wait.watches[i].watch);
+    }
+}
+
+void http_read_set_watch(struct http_request *request, size_t index, struct slice key)
+{
+    assert(index < request->private->spec.watch_count);
+    request->private->spec.watches[index].key = key;
+}
+
+const char *http_read_consistency(const struct http_request *request)
+{
+    switch (request->private->consistency) {
+    case REPLICA_DEFAULT:
+        return "leader";
+    case REPLICA_CONSISTENT:
+        return "consistent";
+    case REPLICA_STALE:
+        return "stale";
+    }
+    return NULL;
+}
+
+struct http_meta http_read_meta(const struct http_request *request,
+                                const struct http_read_result *result,
+                                const struct replica_freshness *freshness)
+{
+    const struct http_request_private *private = request->private;
+
+    /* An error response gets no X-Consul headers, except for a 500 on endpoints with
+     * HTTP_READ_ERROR_HEADERS. A 403 does not count as an error here. It reports that the requested
+     * token or policy does not exist, and gets the same headers as a success. */
+    if (result->error && result->status != 403) {
+        return (struct http_meta){.index = result->status == 500 &&
+                                           (private->spec.flags & HTTP_READ_ERROR_HEADERS) != 0};
+    }
+    /* On endpoints with HTTP_READ_BARE_404, a 404 has no index headers. This imitates Consul, which
+     * sets them only after it has written the response head, so the client never gets them. With
+     * gzip, Consul writes the head later, and the headers are included. */
+    const bool bare =
+        result->status == 404 && !private->gzip && (private->spec.flags & HTTP_READ_BARE_404) != 0;
+
+    return (struct http_meta){
+        .index = (private->spec.flags & HTTP_READ_INDEX_HEADERS) != 0 && !bare,
+        .index_value = result->index,
+        .leader = (private->spec.flags & HTTP_READ_LEADER_HEADERS) != 0,
+        .known_leader = freshness->known_leader,
+        .last_contact_ms = freshness->last_contact_ms,
+        .effective = (private->spec.flags & HTTP_READ_EFFECTIVE) != 0
+                         ? http_read_consistency(request)
+                         : NULL,
+    };
+}
+
+/* Prepares a result for sending. It drops the body of a 404, and indents JSON for ?pretty. */
+static void read_finish(const struct http_request *request, struct http_read_result *result)
+{
+    if (result->error) {
+        result->content_type = "text/plain; charset=utf-8";
+    } else if (result->status == 404) {
+        buffer_clear(&result->body);
+        result->content_type = NULL;
+    } else if (request->pretty && result->content_type != NULL &&
+               strcmp(result->content_type, "application/json") == 0) {
+        struct buffer pretty = {0};
+
+        json_indent(&pretty, buffer_slice(&result->body));
+        buffer_deinit(&result->body);
+        result->body = pretty;
+    }
+}
+
+void http_read_reply(struct http_request *request, struct http_read_result *result,
+                     const struct replica_freshness *freshness)
+{
+    read_finish(request, result);
+    const struct http_meta meta = http_read_meta(request, result, freshness);
+
+    http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+}
+
+void http_read_finish(struct http_request *request, struct buffer *json)
+{
+    struct http_read_result result = {
+        .status = 200, .content_type = "application/json", .body = *json};
+    struct replica_freshness freshness;
+
+    replica_freshness(request->conn->http->options.replica, &freshness);
+    http_read_reply(request, &result, &freshness);
+    *json = result.body;
+}
+
+static void read_on_wake(struct watch *watch);
+
+/* Call this function in the same event loop callback as the read which found that the query must
+ * wait. Otherwise a change could be applied between the read and the watch, and would be missed. */
+bool http_read_watch(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+    struct watch_table *table = request->conn->http->options.watches;
+
+    memset(&private->wait, 0, sizeof(private->wait));
+    for (size_t i = 0; i < private->spec.watch_count; i++) {
+        struct http_watch *waiter = &private->wait.watches[i];
+        int rc;
+
+        waiter->request = request;
+        waiter->watch.on_wake = read_on_wake;
+        if (private->spec.watches[i].prefix) {
+            rc = watch_add_prefix(table, &waiter->watch, private->spec.watches[i].topic,
+                                  private->spec.watches[i].key);
+        } else {
+            rc = watch_add_key(table, &waiter->watch, private->spec.watches[i].topic,
+                               private->spec.watches[i].key);
+        }
+        if (rc != 0) {
+            http_read_unwatch(request);
+            return false;
+        }
+    }
+    return true;
+}
+
+void http_read_park(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+    struct http_conn *conn = request->conn;
+
+    private->phase = HTTP_PHASE_PARKED;
+    /* Set the deadline only on the first wait. A query that was woken without a new result and
+     * waits again keeps its original deadline. */
+    if (conn->deadline_ms == UINT64_MAX) {
+        http_conn_shrink(conn);
+        http_conn_set_deadline(conn, http_wait_ms(request));
+    }
+}
+
+/* Limits the remaining wait of a parked request. */
+static void read_shorten_wait(struct http_request *request, uint64_t wait_ms)
+{
+    struct http_conn *conn = request->conn;
+
+    if (uv_now(conn->http->loop) + wait_ms < conn->deadline_ms) {
+        http_conn_set_deadline(conn, wait_ms);
+    }
+}
+
+/* Returns true if the request may come from the cache of a Consul agent, which always uses stale
+ * reads, and has an index from before this cluster was rebuilt. The cache would keep that cluster's
+ * data until the wait ends. Other clients may pass any index, as with Consul. */
+static bool read_index_may_be_void(const struct http_request *request, uint64_t index)
+{
+    return (index > 0 ? index : 1) < request->private->min_index && http_is_from_consul(request) &&
+           http_has_param(request, "stale") &&
+           replica_lag_ms(request->conn->http->options.replica) < READ_VOID_WAIT_MS / 2;
+}
+
+bool http_read_blocks(const struct http_request *request, uint64_t index)
+{
+    const struct http_request_private *private = request->private;
+
+    /* An agent of another datacenter that has a later index got it before this cluster was rebuilt.
+     * It would keep that cluster's data until the wait ends. */
+    if ((index > 0 ? index : 1) < private->min_index && http_is_remote(request) &&
+        private->route->agents_only) {
+        return false;
+    }
+    return private->min_index > 0 && (index > 0 ? index : 1) <= private->min_index &&
+           !private->timed_out && !request->conn->http->draining && private->spec.watch_count > 0;
+}
+
+int http_read_txn(struct http_server *http)
+{
+    int rc;
+
+    if (http->txn_open) {
+        return store_read_renew(&http->txn);
+    }
+    rc = store_read_begin(http->options.store, &http->txn);
+    http->txn_open = rc == 0;
+    return rc;
+}
+
+/* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
+ * start and sets `*whole` to false. `woken` means that a change has woken this blocking query. It
+ * may then read for longer before it gives up on a whole result, because identical woken queries
+ * can share that result. */
+static int read_call(struct http_request *request, struct http_read_result *result, bool woken,
+                     bool *whole)
+{
+    const struct http_read_spec *spec = &request->private->spec;
+    struct http_server *http = request->conn->http;
+    struct http_chunk chunk = {.out = &result->body};
+    int rc;
+
+    *whole = true;
+    /* Drop the headers that an earlier run added. */
+    request->private->headers.size = request->private->headers_before;
+    if (spec->chunk == NULL) {
+        rc = spec->run(request, &http->txn, result);
+        return rc;
+    }
+    const uint64_t until_ns = woken ? uv_hrtime() + (uint64_t)HTTP_WOKEN_US_MAX * NS_PER_US : 0;
+
+    do {
+        rc = spec->chunk(request, &http->txn, &chunk);
+    } while (woken && rc == 0 && !chunk.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
+             uv_hrtime() < until_ns);
+    *whole = chunk.done;
+    result->status = http_chunk_status(&chunk);
+    result->index = chunk.index;
+    result->error = chunk.error;
+    result->deferred = chunk.deferred;
+    http_chunk_deinit(&chunk);
+    return rc;
+}
+
+/* Responds, and caches the response for other requests that the same change has woken. */
+static void read_reply_shared(struct http_request *request, struct http_read_result *result,
+                              const struct replica_freshness *freshness)
+{
+    struct http_body *body = NULL;
+
+    read_finish(request, result);
+    const struct http_meta meta = http_read_meta(request, result, freshness);
+
+    if (result->body.size > 0 && !result->body.failed) {
+        body = http_body_new(&result->body);
+    }
+    if (body == NULL) {
+        http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+        return;
+    }
+    http_shared_keep(request, result, body);
+    http_reply_body(request, result->status, result->content_type, &meta, body);
+    http_body_unref(body);
+}
+
+/* Parks the request if its endpoint wants to delay the response. Returns true if it has. */
+static bool read_hold(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+    struct http_conn *conn = request->conn;
+    const uint64_t hold_ms =
+        private->spec.hold_ms == NULL || private->timed_out || conn->http->draining
+            ? 0
+            : private->spec.hold_ms(request);
+
+    if (hold_ms == 0 || !http_read_watch(request)) {
+        return false;
+    }
+    http_read_park(request);
+    read_shorten_wait(request, hold_ms);
+    return true;
+}
+
+static void read_run(struct http_request *request, const struct replica_freshness *freshness,
+                     bool woken)
+{
+    struct http_request_private *private = request->private;
+    struct http_server *http = request->conn->http;
+    struct http_read_result result = {
+        .status = 200, .content_type = "application/json", .body = http->body};
+    bool whole;
+
+    /* Check the ACL permissions again, since the request may have waited. If a change has woken the
+     * request, http_read_woken has already done so, and has called read_hold. */
+    if (!woken && (!http_reauthorize(request) || read_hold(request))) {
+        return;
+    }
+    int rc = http_read_txn(http);
+
+    if (rc != 0) {
+        http_reply_failure(request, private->spec.flags, store_strerror(rc));
+        return;
+    }
+    http->body = (struct buffer){0};
+    buffer_clear(&result.body);
+    rc = read_call(request, &result, woken, &whole);
+    store_read_reset(&http->txn);
+    if (rc == CALLER_EDENIED) {
+        http_reply_denied(request);
+    } else if (rc != 0) {
+        http_reply_failure(request, private->spec.flags, store_strerror(rc));
+    } else if (result.deferred) {
+        assert(private->phase == HTTP_PHASE_HANDLER);
+    } else if (!whole) {
+        if (woken) {
+            http_shared_keep_long(request);
+        }
+        http_stream_start(request, freshness);
+    } else if (!result.error && http_read_blocks(request, result.index)) {
+        if (http_read_watch(request)) {
+            http_read_park(request);
+            if (read_index_may_be_void(request, result.index)) {
+                read_shorten_wait(request, READ_VOID_WAIT_MS);
+            }
+            /* There is no memory for the watch, so the query cannot wait. The client already has
+             * the current result, so respond with an error instead of repeating it. */
+        } else {
+            http_reply_failure(request, private->spec.flags, store_strerror(STORE_ENOMEM));
+        }
+    } else if (woken) {
+        read_reply_shared(request, &result, freshness);
+    } else {
+        http_read_reply(request, &result, freshness);
+    }
+    if (http->body.capacity == 0 && result.body.capacity <= BODY_KEEP_BYTES) {
+        http->body = result.body;
+    } else {
+        buffer_deinit(&result.body);
+    }
+}
+
+/* Runs a read that may have been deferred. The delay does not weaken consistency, because the store
+ * can only become more current. */
+static void read_resume(struct http_conn *conn)
+{
+    struct replica_freshness freshness;
+
+    http_conn_enter(conn);
+    replica_freshness(conn->http->options.replica, &freshness);
+    read_run(&conn->request, &freshness, false);
+    http_conn_leave(conn);
+}
+
+static void read_on_fresh(void *context, enum replica_error error,
+                          const struct replica_freshness *freshness)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    assert(request->private->phase == HTTP_PHASE_READ);
+    request->private->phase = HTTP_PHASE_HANDLER;
+    if (error != REPLICA_OK) {
+        metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
+        metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
+        http_reply_failure(request, request->private->spec.flags, replica_strerror(error));
+    } else if (http_defer(conn, read_resume)) {
+        request->private->phase = HTTP_PHASE_DEFERRED;
+    } else {
+        read_run(request, freshness, false);
+    }
+    http_conn_leave(conn);
+}
+
+/* Runs the read again when the store is usable and as current as the request demands. */
+static void read_confirm(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+
+    private->phase = HTTP_PHASE_READ;
+    replica_read(request->conn->http->options.replica, &private->wait.read, private->consistency,
+                 read_on_fresh, request);
+}
+
+static void read_on_wake(struct watch *watch)
+{
+    struct http_watch *waiter = (struct http_watch *)(void *)watch;
+    struct http_request *request = waiter->request;
+
+    static_assert(offsetof(struct http_watch, watch) == 0, "the cast above");
+    /* A query can have several watches. The first one that fires wakes it, so remove the others
+     * too. */
+    http_read_unwatch(request);
+    if (request->private->phase == HTTP_PHASE_STREAM) {
+        request->private->changed = true;
+        return;
+    }
+    assert(request->private->phase == HTTP_PHASE_PARKED);
+    http_wake_add(request);
+}
+
+void http_read_wake(struct http_request *request)
+{
+    if (request->private->phase == HTTP_PHASE_PARKED) {
+        http_read_unwatch(request);
+        http_wake_add(request);
+    }
+}
+
+void http_read_woken(struct http_request *request)
+{
+    struct http_conn *conn = request->conn;
+    struct replica_freshness freshness;
+
+    http_conn_enter(conn);
+    assert(request->private->phase == HTTP_PHASE_WOKEN);
+    request->private->phase = HTTP_PHASE_HANDLER;
+    if (!http_reauthorize(request) || read_hold(request)) {
+        http_conn_leave(conn);
+        return;
+    }
+    if (!replica_has_state(conn->http->options.replica)) {
+        read_confirm(request);
+        http_conn_leave(conn);
+        return;
+    }
+    replica_freshness(request->conn->http->options.replica, &freshness);
+    const struct http_shared *shared = &conn->http->shared;
+
+    const bool found = http_shared_find(request);
+
+    if (found && shared->is_long) {
+        http_stream_start(request, &freshness);
+    } else if (found &&
+               !(!shared->result.error && http_read_blocks(request, shared->result.index))) {
+        const struct http_meta meta = http_read_meta(request, &shared->result, &freshness);
+
+        http_reply_body(request, shared->result.status, shared->result.content_type, &meta,
+                        shared->body);
+    } else {
+        read_run(request, &freshness, true);
+    }
+    http_conn_leave(conn);
+}
+
+/* Ends the wait of a blocking query. If `local` is true, the leader is not consulted again. */
+static void read_end_wait(struct http_request *request, bool local)
+{
+    struct http_request_private *private = request->private;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    assert(private->phase == HTTP_PHASE_PARKED);
+    http_read_unwatch(request);
+    private->timed_out = true;
+    /* The store may have turned out to be wrong while the query waited. */
+    if ((local || private->consistency == REPLICA_STALE) &&
+        replica_has_state(conn->http->options.replica)) {
+        private->phase = HTTP_PHASE_HANDLER;
+        http_request_run(request, read_resume);
+    } else {
+        read_confirm(request);
+    }
+    http_conn_leave(conn);
+}
+
+void http_read_expire(struct http_request *request)
+{
+    read_end_wait(request, request->conn->http->draining);
+}
+
+void http_read_abandon(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+
+    if (private->phase == HTTP_PHASE_PARKED) {
+        read_end_wait(request, true);
+    } else if (private->phase == HTTP_PHASE_READ) {
+        replica_read_cancel(request->conn->http->options.replica, &private->wait.read);
+        read_on_fresh(request, REPLICA_ENOLEADER, &(struct replica_freshness){0});
+    }
+}
+
+void http_read_cancel(struct http_request *request)
+{
+    struct http_request_private *private = request->private;
+
+    switch (private->phase) {
+    case HTTP_PHASE_READ:
+        replica_read_cancel(request->conn->http->options.replica, &private->wait.read);
+        break;
+    case HTTP_PHASE_PARKED:
+        http_read_unwatch(request);
+        break;
+    case HTTP_PHASE_WOKEN:
+        http_wake_remove(request);
+        break;
+    case HTTP_PHASE_STREAM:
+        http_stream_cancel(request);
+        break;
+    case HTTP_PHASE_BODY:
+    case HTTP_PHASE_HANDLER:
+    case HTTP_PHASE_DEFERRED:
+    case HTTP_PHASE_HELD:
+    case HTTP_PHASE_RESPONDED:
+        assert(false && "nothing of a read is under way");
+        break;
+    }
+}
+
+/* Proconsul does not cache responses, but some clients count cache hits. The X-Cache header
+ * therefore imitates Consul: it reports a hit if the same request was made before. */
+void http_read_cache_header(struct http_request *request)
+{
+    const struct slice filter = http_param_value(request, "filter");
+    struct http_server *http = request->conn->http;
+    const uint64_t hash = hash_slice(hash_slice(HASH_INITIAL, request->path), filter);
+
+    uint64_t *slot = &http->cached[hash % HTTP_CACHED_MAX];
+    http_add_header(request, "X-Cache", *slot == hash ? "HIT" : "MISS");
+    if (*slot == hash) {
+        http_add_header(request, "Age", "0");
+    }
+    *slot = hash;
+}
+
+void http_read_start(struct http_request *request, const struct http_read_spec *spec)
+{
+    struct http_request_private *private = request->private;
+
+    assert(spec->watch_count <= HTTP_WATCHES_MAX);
+    private->spec = *spec;
+    /* A read may wait for long, and its parameters and filter are larger than the bytes for which
+     * it was admitted. */
+    if (!http_parse_common(request) || !http_check_datacenter(request, spec->flags) ||
+        !http_request_charge(request)) {
+        return;
+    }
+    if ((spec->flags & HTTP_READ_CACHEABLE) != 0 && http_has_param(request, "cached")) {
+        http_read_cache_header(request);
+    }
+    private->headers_before = private->headers.size;
+    metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
+    metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
+    private->phase = HTTP_PHASE_READ;
+    if ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == REPLICA_STALE) {
+        struct replica_freshness freshness;
+
+        replica_freshness(request->conn->http->options.replica, &freshness);
+        read_on_fresh(request, REPLICA_OK, &freshness);
+        return;
+    }
+    replica_read(request->conn->http->options.replica, &private->wait.read, private->consistency,
+                 read_on_fresh, request);
+}

@@ -1,0 +1,562 @@
+/* Composes responses. The status line, headers and body are passed to the connection in one write.
+ * Header names are capitalized as Go does it. */
+
+#include <assert.h>
+#include <ctype.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#include "kv/util/units.h"
+#include "server/api/http/http_internal.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+
+static const char TEXT_PLAIN[] = "text/plain; charset=utf-8";
+static const char APPLICATION_JSON[] = "application/json";
+
+const char *http_reply_date(struct http_server *http)
+{
+    static const char days[] = "SunMonTueWedThuFriSat";
+    static const char months[] = "JanFebMarAprMayJunJulAugSepOctNovDec";
+    const time_t now = time(NULL);
+    struct tm tm;
+
+    if ((int64_t)now != http->date_s && gmtime_r(&now, &tm) != NULL) {
+        http->date_s = (int64_t)now;
+        /* strftime is avoided because its day and month names depend on the locale. */
+        (void)snprintf(http->date, sizeof(http->date), "%.3s, %02d %.3s %04d %02d:%02d:%02d GMT",
+                       days + (size_t)tm.tm_wday * 3, tm.tm_mday % 100,
+                       months + (size_t)tm.tm_mon * 3, (tm.tm_year + 1900) % 10000,
+                       tm.tm_hour % 100, tm.tm_min % 100, tm.tm_sec % 100);
+    }
+    return http->date;
+}
+
+static void put_meta(struct buffer *out, const struct http_meta *meta, bool denies)
+{
+    if (meta->effective != NULL) {
+        http_put_header_text(out, "X-Consul-Effective-Consistency", meta->effective);
+    }
+    if (meta->index) {
+        /* Send 1 instead of 0. A client passes this value back as ?index, and ?index=0 does not
+         * block, so the client would poll in a busy loop. */
+        http_put_header_number(out, "X-Consul-Index",
+                               meta->index_value > 0 ? meta->index_value : 1);
+    } else if (!meta->leader) {
+        return;
+    }
+    http_put_header_text(out, "X-Consul-Knownleader", meta->known_leader ? "true" : "false");
+    http_put_header_number(out, "X-Consul-Lastcontact", meta->last_contact_ms);
+    /* Consul releases after 1.8 send these two headers, and dashboards and clients look for
+     * them. */
+    http_put_header_text(out, "X-Consul-Query-Backend", "blocking-query");
+    http_put_header_text(out, "X-Consul-Default-Acl-Policy", denies ? "deny" : "allow");
+}
+
+/* Returns true if the connection closes after this response. */
+static bool reply_closes(const struct http_conn *conn)
+{
+    /* Shutting down is a reason to close only for direct clients. The response to a forwarded
+     * request is passed on to a client of the client agent, and that client's connection stays
+     * open. */
+    if (conn->close_after || !conn->keep_alive || (conn->http->draining && conn->agent == NULL) ||
+        http_conn_ends(conn) || http_conn_body_is_uncertain(conn)) {
+        return true;
+    }
+    /* Close the connection rather than read a large body that the handler did not need. */
+    return !conn->complete && conn->request.has_content_length &&
+           conn->request.content_length > HTTP_DRAIN_BYTES_MAX;
+}
+
+static void put_connection(struct buffer *out, struct http_conn *conn)
+{
+    conn->close_after = reply_closes(conn);
+    if (conn->close_after) {
+        http_put_header_text(out, "Connection", "close");
+    } else if (conn->http_1_0) {
+        http_put_header_text(out, "Connection", "keep-alive");
+    }
+    http_put_header_text(out, "Date", http_reply_date(conn->http));
+}
+
+static void put_end(struct buffer *out, struct http_conn *conn, size_t body_bytes)
+{
+    put_connection(out, conn);
+    http_put_head_end_sized(out, body_bytes);
+}
+
+/* Writes the status line and all headers except Connection, Date and the body length to
+ * http->out. */
+static void put_head(struct http_request *request, int status, const char *content_type,
+                     const struct http_meta *meta)
+{
+    struct http_conn *conn = request->conn;
+    struct http_server *http = conn->http;
+    struct buffer *out = &http->out;
+
+    buffer_clear(out);
+    http_share_note_response(request->conn, status);
+    http_put_status_line(out, conn->http_1_0, status);
+    if (content_type != NULL) {
+        http_put_header_text(out, "Content-Type", content_type);
+    }
+    if (request->private->known) {
+        http_put_header_text(out, "Vary", "Accept-Encoding");
+        buffer_append_slice(out, buffer_slice(&http->response_headers));
+        if (http_translates(request)) {
+            http_put_header_text(out, "X-Consul-Translate-Addresses", "true");
+        }
+    }
+    if (meta != NULL) {
+        put_meta(out, meta, http->options.acl->enabled && !http->options.acl->allow);
+    }
+    if (request->private->headers.size > 0) {
+        buffer_append_slice(out, buffer_slice(&request->private->headers));
+    }
+}
+
+/* Composes and sends a response. The body is either `text`, which is copied, or `large`, which is
+ * referenced. */
+static void reply_compose(struct http_request *request, int status, const char *content_type,
+                          const struct http_meta *meta, struct slice text, struct http_body *large)
+{
+    struct http_conn *conn = request->conn;
+    struct buffer *out = &conn->http->out;
+
+    assert(request->private->phase == HTTP_PHASE_HANDLER);
+    assert(large == NULL || text.size == 0);
+    put_head(request, status, content_type, meta);
+    put_end(out, conn, large != NULL ? large->bytes.size : text.size);
+    if (!conn->no_body) {
+        buffer_append_slice(out, text);
+    }
+    if (conn->no_body) {
+        large = NULL;
+    }
+    if (out->failed || (large != NULL && large->bytes.failed) || request->private->headers.failed) {
+        /* Memory ran out, so closing the connection is the only way to signal the failure. */
+        conn->close_after = true;
+        buffer_clear(out);
+        large = NULL;
+    }
+    http_request_finish(request);
+    http_conn_send(conn, buffer_slice(out), large);
+}
+
+static void reply_compose_body(struct http_request *request, int status, const char *content_type,
+                               const struct http_meta *meta, struct http_body *body)
+{
+    if (body->bytes.size <= HTTP_COPY_BYTES_MAX && !body->bytes.failed) {
+        reply_compose(request, status, content_type, meta, buffer_slice(&body->bytes), NULL);
+    } else {
+        reply_compose(request, status, content_type, meta, SLICE_EMPTY, body);
+    }
+}
+
+/* --- gzip --- */
+
+/* Returns true if the response should be compressed. Like Consul, this compresses all responses of
+ * endpoints, whatever their size or status. An empty body is the exception. */
+static bool reply_gzips(const struct http_request *request, size_t body_bytes)
+{
+    return request->private->gzip && request->private->known && body_bytes > 0 &&
+           !request->private->headers.failed;
+}
+
+/* Compresses `body` into http->packed in a single call. Returns false if the body is too large,
+ * memory runs out, or this event loop iteration has used up its time for compression. */
+static bool reply_pack(struct http_server *http, struct slice body)
+{
+    /* uv_now is constant within an event loop iteration, so a new value starts a new time
+     * budget. */
+    const uint64_t now_ms = uv_now(http->loop);
+
+    if (http->gzip_iteration_ms != now_ms) {
+        http->gzip_iteration_ms = now_ms;
+        http->gzip_iteration_ns = 0;
+    }
+    if (body.size > HTTP_GZIP_WHOLE_BYTES_MAX ||
+        http->gzip_iteration_ns >= (uint64_t)HTTP_ITERATION_US_MAX * NS_PER_US) {
+        return false;
+    }
+    const uint64_t began_ns = uv_hrtime();
+
+    buffer_clear(&http->packed);
+    const bool packed = http_gzip_whole(&http->gzip, body, &http->packed);
+
+    http->gzip_iteration_ns += uv_hrtime() - began_ns;
+    return packed;
+}
+
+/* Sends the body with gzip. Returns false if nothing was sent, in which case the caller sends the
+ * body uncompressed. The compressed form is cached in `body` for other requests that share the
+ * body. */
+static bool reply_send_packed(struct http_request *request, int status, const char *content_type,
+                              const struct http_meta *meta, struct http_body *body)
+{
+    struct http_server *http = request->conn->http;
+
+    if (body->packed == NULL && reply_pack(http, buffer_slice(&body->bytes))) {
+        body->packed = http_body_new(&http->packed);
+    }
+    if (body->packed == NULL) {
+        return http_stream_pack(request, status, content_type, meta, body);
+    }
+    http_add_header(request, "Content-Encoding", "gzip");
+    reply_compose_body(request, status, content_type, meta, body->packed);
+    return true;
+}
+
+/* Like reply_send_packed, for a short body that is copied. */
+static bool reply_send_packed_text(struct http_request *request, int status,
+                                   const char *content_type, const struct http_meta *meta,
+                                   struct slice text)
+{
+    struct http_server *http = request->conn->http;
+
+    if (reply_pack(http, text)) {
+        http_add_header(request, "Content-Encoding", "gzip");
+        reply_compose(request, status, content_type, meta, buffer_slice(&http->packed), NULL);
+        return true;
+    }
+    struct buffer copy = {0};
+
+    buffer_append_slice(&copy, text);
+    struct http_body *body = copy.failed ? NULL : http_body_new(&copy);
+    const bool sent = body != NULL && http_stream_pack(request, status, content_type, meta, body);
+
+    http_body_unref(body);
+    buffer_deinit(&copy);
+    return sent;
+}
+
+/* --- bodies --- */
+
+/* Appends the log fields that name the permission which the request's token lacks, if it is known.
+ */
+static void put_denial(struct buffer *out, const struct caller *caller)
+{
+    const struct caller_denial *denial = caller->denial;
+
+    if (denial == NULL || denial->caller != caller || caller->permissions == NULL) {
+        return;
+    }
+    buffer_printf(out, " permission=%s:%s", caller_resource_names[denial->resource],
+                  denial->access == ACCESS_READ   ? "read"
+                  : denial->access == ACCESS_LIST ? "list"
+                                                  : "write");
+    /* The name of an unnamed resource is the rest of the path, which may be a secret. */
+    if (caller_resource_is_named(denial->resource)) {
+        buffer_append_text(out, " resource=");
+        buffer_append_quoted(out, slice_from(denial->name, denial->name_size));
+    }
+}
+
+/* Cuts `*error` off where it quotes the value of a query parameter literally. Returns whether the
+ * query has any value, which the error might also quote in part or escaped. */
+static bool reply_cut_values(const struct http_request *request, struct slice *error)
+{
+    bool any = false;
+
+    for (size_t i = 0; i < request->param_count; i++) {
+        const struct slice value = request->params[i].value;
+        const char *at =
+            value.size == 0 ? NULL : memmem(error->data, error->size, value.data, value.size);
+
+        any = any || value.size > 0;
+        /* A value of a few letters can occur by chance inside one of the error's own words. */
+        if (at != NULL && (at == error->data || !isalpha((unsigned char)at[-1]))) {
+            error->size = (size_t)(at - error->data);
+        }
+    }
+    return any;
+}
+
+static void reply_note_denial(const struct http_request *request)
+{
+    enum { REMEMBERED_MS = 30 * 1000 }; /* Three times Patroni's default loop_wait. */
+    struct http_server *http = request->conn->http;
+
+    if (slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL("Patroni/")) &&
+        slice_copy_text(http_evidence(request).text[JOURNAL_AGENT], http->denied_node,
+                        sizeof(http->denied_node))) {
+        http->denied_until_ms = uv_now(http->options.loop) + REMEMBERED_MS;
+    }
+}
+
+const char *http_server_denied_patroni(const struct http_server *http)
+{
+    return uv_now(http->options.loop) < http->denied_until_ms ? http->denied_node : NULL;
+}
+
+/* Logs a failed request. To keep secrets out of the log, it omits the query, the end of a path
+ * under /v1/acl/, and any error details that might quote a token, a key or a query parameter. */
+static void reply_log_failure(const struct http_request *request, int status, struct slice error)
+{
+    static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
+    const struct caller *caller = &request->caller;
+    const bool acl = slice_starts_with(request->path, SLICE_LITERAL("/v1/acl/"));
+    const bool secret = reply_cut_values(request, &error) || acl ||
+                        slice_starts_with(request->path, SLICE_LITERAL("/v1/agent/token/")) ||
+                        slice_equal(request->path, SLICE_LITERAL("/v1/operator/keyring")) ||
+                        memmem(error.data, error.size, " decode ", 8) != NULL;
+    const struct slice accessor =
+        caller->permissions == NULL ? SLICE_EMPTY : caller->permissions->accessor;
+    const char *agent = http_agent_node(request);
+    size_t url_size = acl ? strlen("/v1/acl/") : request->path.size, error_size = 0;
+
+    if (status == 403) {
+        reply_note_denial(request);
+    }
+    if (!rate_take(&request->conn->http->failures, &lines, uv_hrtime())) {
+        return;
+    }
+    while (url_size < request->path.size && request->path.data[url_size] != '/') {
+        url_size++;
+    }
+    while (error_size < error.size && !(secret && strchr(":\"'", error.data[error_size]) != NULL)) {
+        error_size++;
+    }
+    struct buffer denial = {0};
+
+    if (status == 403) {
+        put_denial(&denial, caller);
+    }
+    log_write(
+        LOG_ERROR, "agent.http",
+        "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s%.*s",
+        request->conn->method, (int)(url_size < 512 ? url_size : 512), request->path.data,
+        http_evidence(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
+        agent != NULL ? agent : "", (int)accessor.size, accessor.data, (int)denial.size,
+        denial.size > 0 ? denial.data : "");
+    buffer_deinit(&denial);
+}
+
+static void reply_send_text(struct http_request *request, int status, const char *content_type,
+                            const struct http_meta *meta, struct slice text)
+{
+    if (status >= 400 && status != 404 && content_type != NULL &&
+        strcmp(content_type, TEXT_PLAIN) == 0) {
+        reply_log_failure(request, status, text);
+    }
+    if (!reply_gzips(request, text.size) ||
+        !reply_send_packed_text(request, status, content_type, meta, text)) {
+        reply_compose(request, status, content_type, meta, text, NULL);
+    }
+}
+
+void http_reply_body(struct http_request *request, int status, const char *content_type,
+                     const struct http_meta *meta, struct http_body *body)
+{
+    if (body == NULL) {
+        reply_compose(request, status, content_type, meta, SLICE_EMPTY, NULL);
+    } else if (body->bytes.failed || !reply_gzips(request, body->bytes.size) ||
+               !reply_send_packed(request, status, content_type, meta, body)) {
+        reply_compose_body(request, status, content_type, meta, body);
+    }
+}
+
+void http_reply_buffer(struct http_request *request, int status, const char *content_type,
+                       const struct http_meta *meta, struct buffer *body)
+{
+    struct http_body *large;
+
+    if (body->size <= HTTP_COPY_BYTES_MAX && !body->failed) {
+        reply_send_text(request, status, content_type, meta, buffer_slice(body));
+        return;
+    }
+    large = body->failed ? NULL : http_body_new(body);
+    if (large == NULL) {
+        buffer_clear(body);
+        /* Memory ran out. Marking the headers as failed makes reply_compose close the connection
+         * without a response. */
+        request->private->headers.failed = true;
+    }
+    http_reply_body(request, status, content_type, meta, large);
+    http_body_unref(large);
+}
+
+void http_reply_open(struct http_request *request, int status, const char *content_type,
+                     const struct http_meta *meta)
+{
+    struct http_conn *conn = request->conn;
+    struct buffer *out = &conn->http->out;
+
+    put_head(request, status, content_type, meta);
+    if (conn->http_1_0) {
+        conn->close_after = true;
+    }
+    put_connection(out, conn);
+    http_put_head_end_streamed(out, !conn->http_1_0);
+}
+
+void http_reply_file(struct http_request *request, const char *content_type,
+                     const struct http_meta *meta, int fd, uint64_t bytes)
+{
+    struct http_conn *conn = request->conn;
+    struct http_file *file = http_file_new(conn, fd, bytes);
+
+    if (file == NULL) {
+        file_close_later(conn->http->loop, fd);
+        http_reply_error(request, 500, "out of memory");
+        return;
+    }
+    put_head(request, 200, content_type, meta);
+    put_end(&conn->http->out, conn, bytes);
+    const bool failed = conn->http->out.failed || request->private->headers.failed;
+
+    http_request_finish(request);
+    if (failed || conn->state == HTTP_CONN_CLOSED) {
+        http_file_free(file);
+        http_conn_close(conn);
+        return;
+    }
+    conn->file = file;
+    conn->slot_ms = uv_now(conn->http->loop);
+    http_conn_send(conn, buffer_slice(&conn->http->out), NULL);
+}
+
+void http_reply(struct http_request *request, int status, const char *content_type,
+                struct slice body)
+{
+    struct buffer copy = {0};
+
+    if (body.size <= HTTP_COPY_BYTES_MAX) {
+        reply_send_text(request, status, content_type, NULL, body);
+        return;
+    }
+    buffer_append_slice(&copy, body);
+    http_reply_buffer(request, status, content_type, NULL, &copy);
+    buffer_deinit(&copy);
+}
+
+void http_reply_json(struct http_request *request, struct slice json)
+{
+    struct buffer pretty = {0};
+
+    if (!request->pretty) {
+        http_reply(request, 200, APPLICATION_JSON, json);
+        return;
+    }
+    json_indent(&pretty, json);
+    http_reply_buffer(request, 200, APPLICATION_JSON, NULL, &pretty);
+    buffer_deinit(&pretty);
+}
+
+void http_reply_text(struct http_request *request, int status, struct slice text)
+{
+    http_reply(request, status, TEXT_PLAIN, text);
+}
+
+void http_reply_error(struct http_request *request, int status, const char *format, ...)
+{
+    struct buffer text = {0};
+    char fixed[1024];
+    va_list args;
+
+    va_start(args, format);
+    const int size = vsnprintf(fixed, sizeof(fixed), format, args);
+    va_end(args);
+    if (size < 0) {
+        fixed[0] = '\0';
+    }
+    if ((size_t)size < sizeof(fixed)) {
+        buffer_append_text(&text, fixed);
+    } else {
+        char *to = buffer_reserve(&text, (size_t)size + 1);
+
+        if (to != NULL) {
+            va_start(args, format);
+            (void)vsnprintf(to, (size_t)size + 1, format, args);
+            va_end(args);
+            text.size += (size_t)size;
+        }
+    }
+    http_reply_buffer(request, status, TEXT_PLAIN, NULL, &text);
+    buffer_deinit(&text);
+}
+
+void http_reply_empty(struct http_request *request, int status)
+{
+    struct buffer none = {0};
+
+    http_reply_buffer(request, status, NULL, NULL, &none);
+}
+
+void http_reply_failure(struct http_request *request, unsigned flags, const char *text)
+{
+    const struct http_meta meta = {.index = true};
+    struct buffer body = {0};
+
+    buffer_append_text(&body, text);
+    http_reply_buffer(request, 500, TEXT_PLAIN,
+                      (flags & HTTP_READ_ERROR_HEADERS) != 0 ? &meta : NULL, &body);
+    buffer_deinit(&body);
+}
+
+/* As with Go's http.Redirect, GET and HEAD get a short HTML body and other methods get none. */
+void http_reply_redirect(struct http_request *request, struct slice location)
+{
+    struct buffer body = {0};
+    struct buffer *headers = &request->private->headers;
+    const bool page = request->method == HTTP_METHOD_GET || request->method == HTTP_METHOD_HEAD;
+
+    http_put_header(headers, SLICE_LITERAL("Location"), location);
+    if (page) {
+        buffer_append_text(&body, "<a href=\"");
+        for (size_t i = 0; i < location.size; i++) {
+            /* Escape as Go's htmlEscape does. The path is percent-encoded, but the query is raw
+             * client input. */
+            switch (location.data[i]) {
+            case '&':
+                buffer_append_text(&body, "&amp;");
+                break;
+            case '<':
+                buffer_append_text(&body, "&lt;");
+                break;
+            case '>':
+                buffer_append_text(&body, "&gt;");
+                break;
+            case '"':
+                buffer_append_text(&body, "&#34;");
+                break;
+            case '\'':
+                buffer_append_text(&body, "&#39;");
+                break;
+            default:
+                buffer_append_char(&body, location.data[i]);
+            }
+        }
+        buffer_append_text(&body, "\">Moved Permanently</a>.\n\n");
+    }
+    http_reply_buffer(request, 301, page ? "text/html; charset=utf-8" : NULL, NULL, &body);
+    buffer_deinit(&body);
+}
+
+void http_reply_refuse(struct http_conn *conn, int status, const char *text)
+{
+    struct buffer *out = &conn->http->out;
+
+    conn->close_after = true;
+    conn->http_1_0 = false;
+    buffer_clear(out);
+    http_put_status_line(out, conn->http_1_0, status);
+    if (text != NULL) {
+        http_put_header_text(out, "Content-Type", TEXT_PLAIN);
+    }
+    put_end(out, conn, text == NULL ? 0 : strlen(text));
+    if (text != NULL) {
+        buffer_append_text(out, text);
+    }
+    http_request_finish(&conn->request);
+    http_conn_send(conn, buffer_slice(out), NULL);
+}
+
+void http_add_header(struct http_request *request, const char *name, const char *value)
+{
+    if (http_header_is_safe(name, value)) {
+        http_put_header_text(&request->private->headers, name, value);
+    }
+}

@@ -1,0 +1,283 @@
+/* Limits the connections of each client address, so that one program's blocking queries cannot lock
+ * out the other programs on its host, such as Patroni.
+ *
+ * A new connection counts in the general share, whose size is limits.http_max_conns_per_client. Its
+ * first blocking query moves it to the larger watch share. It stays there, because such a client
+ * sends its next blocking query as soon as the previous one returns. Each HTTP/2 stream counts like
+ * a connection, and starts in the watch share. Large request bodies always need a slot in the
+ * general share, which therefore still limits the memory for them.
+ *
+ * A request for another datacenter waits for seconds when the link fails, so it counts as a
+ * blocking query.
+ *
+ * With ACLs, a connection that has a token takes the slot of another one if its share is full. */
+
+#include <string.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+
+#include "server/api/http/http_internal.h"
+#include "server/base/log.h"
+
+enum {
+    /* A client address may have this many times limits.http_max_conns_per_client connections for
+     * blocking queries. */
+    HTTP_WATCH_SHARE_FACTOR = 10,
+    /* A connection above the per-address limit waits this long for a slot before it is refused.
+     * The connections ahead of it may turn out to carry blocking queries. */
+    HTTP_QUEUED_MS = 500,
+    /* A request with a larger body counts against limits.http_max_conns_per_client, even on a
+     * connection that is used for blocking queries. */
+    HTTP_SMALL_BODY_BYTES = 64 * 1024,
+    /* Maximum number of file descriptors that HTTP clients must leave free for other uses. If the
+     * open file limit is below 4096, a quarter of it is reserved. */
+    HTTP_DESCRIPTORS_RESERVED_MAX = 1024,
+    /* Maximum number of channels to the server that a client agent keeps free of blocking queries.
+     */
+    HTTP_CHANNELS_RESERVED = 1024,
+    /* The search for a token covers this much of a queued connection's request. */
+    HTTP_PEEK_BYTES = 2048,
+};
+
+/* Returns true if the connection got a file descriptor in one of the highest `reserves` reserves.
+ * The first is for the Raft log, other servers and DNS, and the second for requests that do not
+ * block. The kernel always allocates the lowest free descriptor number, so a high number means that
+ * few descriptors are left. */
+static bool share_takes_reserve(const struct http_conn *conn, unsigned reserves)
+{
+    const int fd = stream_descriptor(&conn->stream);
+    struct rlimit limit;
+
+    if (fd < 0 || getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY) {
+        return false;
+    }
+    const rlim_t reserved = limit.rlim_cur / 4 < HTTP_DESCRIPTORS_RESERVED_MAX
+                                ? limit.rlim_cur / 4
+                                : HTTP_DESCRIPTORS_RESERVED_MAX;
+
+    return (rlim_t)fd >= limit.rlim_cur - reserves * reserved;
+}
+
+/* Returns the size of a client's general share. */
+static uint64_t share_limit(const struct http_server *http)
+{
+    const uint32_t limit = http->options.limits.client_conns_max;
+
+    return limit == 0 ? UINT32_MAX : limit;
+}
+
+static bool share_has_capacity(const struct http_conn *conn, enum http_share share)
+{
+    const struct http_server *http = conn->http;
+    const unsigned used = conn->client->shares[share];
+
+    if (share == HTTP_SHARE_GENERAL) {
+        return used < share_limit(http);
+    }
+    return used < share_limit(http) * HTTP_WATCH_SHARE_FACTOR && !share_takes_reserve(conn, 2) &&
+           (http->options.upstream == NULL ||
+            http->watch_count < MUX_CHANNELS_MAX - HTTP_CHANNELS_RESERVED);
+}
+
+static void share_set(struct http_conn *conn, enum http_share share)
+{
+    struct http_client *client = conn->client;
+
+    if (conn->share == HTTP_SHARE_QUEUED) {
+        TAILQ_REMOVE(&client->waiting, conn, private.wait.queued);
+    }
+    if (share == HTTP_SHARE_QUEUED) {
+        TAILQ_INSERT_TAIL(&client->waiting, conn, private.wait.queued);
+    }
+    client->shares[conn->share] -= conn->share != HTTP_SHARE_NONE;
+    client->shares[share] += share != HTTP_SHARE_NONE;
+    conn->http->watch_count -= conn->share == HTTP_SHARE_WATCH;
+    conn->http->watch_count += share == HTTP_SHARE_WATCH;
+    conn->share = (uint8_t)share;
+}
+
+static void share_start_next(const struct http_server *http, struct http_client *client)
+{
+    struct http_conn *next = TAILQ_FIRST(&client->waiting);
+
+    if (next != NULL && !http->draining && share_has_capacity(next, HTTP_SHARE_GENERAL)) {
+        share_set(next, HTTP_SHARE_GENERAL);
+        http_conn_start(next);
+    }
+}
+
+/* Moves the connection to `share`, unless that is full. Returns true if it is there now. */
+static bool share_enter(struct http_conn *conn, enum http_share share)
+{
+    if (conn->share != share && share_has_capacity(conn, share)) {
+        share_set(conn, share);
+        share_start_next(conn->http, conn->client);
+    }
+    return conn->share == share;
+}
+
+/* Moves a connection with a token into the full `share`, and closes the oldest one without a token.
+ * A token may be invalid, so the next choice is the oldest connection that is waiting for its
+ * client. Returns false if there is none. */
+static bool share_displace(struct http_conn *conn, enum http_share share)
+{
+    struct http_conn *victim = NULL;
+    unsigned count = 0;
+
+    if (!conn->has_token || !conn->http->options.acl->enabled) {
+        return false;
+    }
+    /* The list begins with the newest connection. */
+    for (struct http_conn *other = conn->http->conns; other != NULL; other = other->next) {
+        if (other->client != conn->client || other->share != share) {
+            continue;
+        }
+        const bool waits =
+            other->state != HTTP_CONN_BUSY && other->spool == NULL && other->file == NULL;
+
+        count++;
+        if (!other->writes_locks &&
+            (!other->has_token || (waits && (victim == NULL || victim->has_token)))) {
+            victim = other;
+        }
+    }
+    /* HTTP/2 connections are not in the list, so plain HTTP may use their slots a second time. */
+    if (share == HTTP_SHARE_GENERAL && !conn->https && count < share_limit(conn->http)) {
+        share_set(conn, share);
+    } else if (victim != NULL) {
+        /* Take the slot first, or closing the victim would give it to a queued connection. */
+        share_set(conn, share);
+        http_conn_close(victim);
+    }
+    return conn->share == share;
+}
+
+/* Returns true if the unread request of a queued connection appears to have a token. */
+static bool share_peek_token(const struct http_conn *conn)
+{
+    char head[HTTP_PEEK_BYTES] = "";
+
+    return recv(stream_descriptor(&conn->stream), head, sizeof(head) - 1, MSG_PEEK | MSG_DONTWAIT) >
+               0 &&
+           (conn->https || strcasestr(head, "token") != NULL || strcasestr(head, "bearer") != NULL);
+}
+
+void http_share_note_response(struct http_conn *conn, int status)
+{
+    const struct http_request *request = &conn->request;
+
+    if (status == 200 && request->method == HTTP_METHOD_PUT &&
+        (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) ||
+         slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")))) {
+        conn->writes_locks = true;
+    }
+}
+
+void http_share_leave(struct http_conn *conn)
+{
+    if (conn->share != HTTP_SHARE_NONE) {
+        share_set(conn, HTTP_SHARE_NONE);
+        share_start_next(conn->http, conn->client);
+    }
+}
+
+void http_share_give_back(struct http_server *http, struct http_client *client)
+{
+    client->shares[HTTP_SHARE_GENERAL]--;
+    share_start_next(http, client);
+}
+
+static void share_reject(struct http_conn *conn, int status)
+{
+    http_share_leave(conn);
+    http_conn_refuse(conn, status,
+                     "Your IP is issuing too many concurrent connections, please rate limit your "
+                     "calls\n");
+}
+
+void http_share_end_wait(struct http_conn *conn)
+{
+    conn->has_token = share_peek_token(conn);
+    if (share_displace(conn, HTTP_SHARE_GENERAL)) {
+        http_conn_start(conn);
+        return;
+    }
+    /* An HTTPS connection is closed without a response, because handshakes are expensive. */
+    if (conn->https || stream_read_start(&conn->stream) != 0) {
+        http_conn_close(conn);
+    } else {
+        /* The request is unknown and may be Patroni's (see http_overload_status). */
+        share_reject(conn, 500);
+    }
+}
+
+void http_share_admit(struct http_conn *conn)
+{
+    if (share_takes_reserve(conn, 1)) {
+        log_write(LOG_WARN, "agent.http",
+                  "rejected an HTTP connection: too many open files; raise the open file limit "
+                  "(LimitNOFILE or ulimit -n)");
+        http_conn_close(conn);
+    } else if (conn->client == NULL || share_enter(conn, HTTP_SHARE_GENERAL)) {
+        http_conn_start(conn);
+    } else {
+        const bool full = !share_has_capacity(conn, HTTP_SHARE_QUEUED);
+
+        /* The oldest connection leaves a full queue, because its request has had time to arrive. */
+        share_set(conn, HTTP_SHARE_QUEUED);
+        http_conn_set_deadline(conn, HTTP_QUEUED_MS);
+        if (full && conn->share == HTTP_SHARE_QUEUED) {
+            http_share_end_wait(TAILQ_FIRST(&conn->client->waiting));
+        }
+    }
+}
+
+/* The first query of a watch has no index yet, but it has ?wait. It counts as well, because its
+ * connection may stay idle for a long time: Prometheus sends the next query only after 30 s. */
+static bool request_may_block(const struct http_request *request)
+{
+    const struct slice index = http_param_value(request, "index");
+
+    return request->method == HTTP_METHOD_GET &&
+           ((index.size > 0 && !slice_equal(index, SLICE_LITERAL("0"))) ||
+            http_param_value(request, "hash").size > 0 || http_has_param(request, "wait"));
+}
+
+static bool share_fits_request(struct http_conn *conn)
+{
+    const struct http_request *request = &conn->request;
+    const bool remote = http_other_datacenter(request).size > 0;
+    const bool half_free = conn->client->shares[HTTP_SHARE_GENERAL] <= share_limit(conn->http) / 2;
+
+    if (conn->http->options.acl->enabled) {
+        const struct slice token = http_token_sent(request);
+
+        conn->has_token =
+            token.size > 0 && !slice_equal(token, SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
+    }
+    if (request->chunked || request->content_length > HTTP_SMALL_BODY_BYTES) {
+        return (!remote || half_free) && share_enter(conn, HTTP_SHARE_GENERAL);
+    }
+    if (remote) {
+        return share_enter(conn, HTTP_SHARE_WATCH);
+    }
+    if (!request_may_block(request)) {
+        return conn->share != HTTP_SHARE_NONE || share_enter(conn, HTTP_SHARE_WATCH) ||
+               share_enter(conn, HTTP_SHARE_GENERAL);
+    }
+    /* Patroni watches its leader key. So that it still can when another program has filled the
+     * watch share, queries for keys may use up to half of the general share. */
+    return share_enter(conn, HTTP_SHARE_WATCH) ||
+           (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) && half_free &&
+            share_enter(conn, HTTP_SHARE_GENERAL)) ||
+           share_displace(conn, HTTP_SHARE_WATCH);
+}
+
+bool http_share_check(struct http_conn *conn)
+{
+    if (conn->client == NULL || conn->agent != NULL || share_fits_request(conn)) {
+        return true;
+    }
+    share_reject(conn, http_overload_status(&conn->request, 429));
+    return false;
+}

@@ -1,0 +1,210 @@
+/* Serves writes by proposing a command to Raft and responding with its result. */
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/api/http/http_internal.h"
+#include "server/state/commands/authorize.h"
+#include "server/state/commands/validate.h"
+
+/* Maximum number of times that a write is proposed while other writes keep changing the records on
+ * which its authorization relies. The client then gets status 500. */
+enum { WRITE_ATTEMPTS_MAX = 32 };
+
+static void write_respond(struct http_request *request, const struct command_result *result)
+{
+    http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));
+}
+
+/* Responds to a write that found the write queue full. Consul has no such limit, so there is no
+ * response to imitate. Status 503 with Retry-After is the standard way to ask a client to retry. */
+static void write_busy(struct http_request *request)
+{
+    http_add_header(request, "Retry-After", "1");
+    http_reply_text(request, http_overload_status(request, 503),
+                    slice_from_text(replica_strerror(REPLICA_EBUSY)));
+}
+
+static void write_on_done(void *context, enum replica_error error,
+                          const struct command_result *result)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    if (http_request_release(request)) {
+        if (error == REPLICA_EBUSY) {
+            write_busy(request);
+        } else if (error != REPLICA_OK) {
+            metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
+            metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
+            http_reply_failure(request, 0, replica_strerror(error));
+        } else if (result->status == COMMAND_REFUSED) {
+            /* The state machine refused the command. Send its error text unchanged, because clients
+             * match on the text's prefix. */
+            http_reply_failure(request, 0, result->error.text);
+        } else if (result->status == COMMAND_DENIED) {
+            http_reply_text(request, 403, slice_from_text(result->error.text));
+        } else {
+            request->private->write_done(request, result);
+        }
+    }
+    http_conn_leave(conn);
+}
+
+struct buffer *http_command(struct http_request *request)
+{
+    struct buffer *command = &request->conn->http->command;
+
+    buffer_clear(command);
+    return command;
+}
+
+struct journal_entry http_evidence(const struct http_request *request)
+{
+    static const unsigned char zeros[12];
+    struct http_server *http = request->conn->http;
+    const struct caller *caller = &request->caller;
+    const char *agent = http_agent_node(request);
+
+    if (memcmp(http->sender, caller->address, sizeof(http->sender)) != 0) {
+        memcpy(http->sender, caller->address, sizeof(http->sender));
+        (void)uv_inet_ntop(memcmp(caller->address + 4, zeros, sizeof(zeros)) == 0 ? AF_INET
+                                                                                  : AF_INET6,
+                           caller->address, http->sender_text, sizeof(http->sender_text));
+    }
+    return (struct journal_entry){
+        .text = {
+            [JOURNAL_ADDRESS] = slice_from_text(http->sender_text),
+            [JOURNAL_AGENT] = slice_from_text(agent != NULL ? agent : http->options.node_name),
+            [JOURNAL_ACCESSOR] =
+                caller->permissions != NULL ? caller->permissions->accessor : SLICE_EMPTY,
+        }};
+}
+
+/* Authorizes a command, as command_authorize does. Responds and returns false if that fails. */
+static bool write_is_permitted(struct http_request *request, struct slice command,
+                               struct buffer *guarded)
+{
+    struct http_server *http = request->conn->http;
+    struct errmsg err;
+
+    if (request->caller.unrestricted) {
+        return true;
+    }
+    int rc = http_read_txn(http);
+
+    if (rc == STORE_OK) {
+        rc = command_authorize(&http->txn, &request->caller, command, guarded, &err);
+        store_read_reset(&http->txn);
+    }
+    /* CALLER_EMISSING means that the record which determines the required permission does not
+     * exist. That is normally a 500, but the endpoints for client agents respond with 403, because
+     * an agent would keep retrying after a 500. */
+    if (rc == CALLER_EDENIED || (rc == CALLER_EMISSING && request->private->route->agents_only)) {
+        http_reply_denied(request);
+    } else if (rc != 0) {
+        http_reply_failure(request, 0, rc == CALLER_EMISSING ? err.text : store_strerror(rc));
+    }
+    return rc == 0;
+}
+
+static void write_submit(struct http_request *request, struct slice command,
+                         replica_propose_done done, void *context)
+{
+    struct replica *replica = request->conn->http->options.replica;
+
+    http_request_hold(request);
+    if (command_importance(command) == COMMAND_IGNORED) {
+        replica_propose(replica, command, done, context);
+    } else {
+        const struct journal_entry evidence = http_evidence(request);
+
+        replica_attest(replica, command, &evidence, done, context);
+    }
+}
+
+/* A write whose authorization depends on the state. It is authorized and proposed again if that
+ * state changes before the write is applied. */
+struct guarded_write {
+    struct http_request *request;
+    replica_propose_done done;
+    unsigned attempts;
+    size_t size;
+    char command[]; /* The command as the endpoint encoded it. */
+};
+
+static void guarded_on_done(void *context, enum replica_error error,
+                            const struct command_result *result)
+{
+    struct guarded_write *write = context;
+    struct http_request *request = write->request;
+    struct http_conn *conn = request->conn;
+    const struct slice command = slice_from(write->command, write->size);
+    struct buffer guarded = {0};
+
+    if (error != REPLICA_OK || result->status != COMMAND_OUTDATED) {
+        write->done(request, error, result);
+        free(write);
+        return;
+    }
+    http_conn_enter(conn);
+    const bool waits = http_request_release(request);
+
+    if (waits && ++write->attempts == WRITE_ATTEMPTS_MAX) {
+        http_reply_failure(request, 0, result->error.text);
+    } else if (waits && write_is_permitted(request, command, &guarded)) {
+        write_submit(request, guarded.size > 0 ? buffer_slice(&guarded) : command, guarded_on_done,
+                     write);
+        write = NULL;
+    }
+    free(write);
+    buffer_deinit(&guarded);
+    http_conn_leave(conn);
+}
+
+static bool write_is_valid(struct http_request *request, struct slice command)
+{
+    struct errmsg err;
+
+    if (validate_command(command, &err) != 0) {
+        /* A client agent takes 409 to mean that a retry would not help. */
+        http_reply_error(request, request->private->route->agents_only ? 409 : 400, "%s", err.text);
+        return false;
+    }
+    return true;
+}
+
+bool http_write_propose(struct http_request *request, struct slice command,
+                        replica_propose_done done)
+{
+    struct buffer guarded = {0};
+    struct guarded_write *write;
+    bool ok = write_is_permitted(request, command, &guarded) && write_is_valid(request, command);
+
+    if (ok && guarded.size == 0) {
+        write_submit(request, command, done, request);
+    } else if (ok && (write = malloc(sizeof(*write) + command.size)) != NULL) {
+        *write = (struct guarded_write){.request = request, .done = done, .size = command.size};
+        memcpy(write->command, command.data, command.size);
+        write_submit(request, buffer_slice(&guarded), guarded_on_done, write);
+    } else if (ok) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+        ok = false;
+    }
+    buffer_deinit(&guarded);
+    return ok;
+}
+
+void http_write_start(struct http_request *request, struct slice command,
+                      void (*done)(struct http_request *request,
+                                   const struct command_result *result))
+{
+    struct metrics *metrics = request->conn->http->options.metrics;
+
+    request->private->write_done = done != NULL ? done : write_respond;
+    if (http_write_propose(request, command, write_on_done)) {
+        metrics_count(metrics, METRIC_RPC_REQUEST, 1);
+        metrics_count(metrics, METRIC_CLIENT_RPC, 1);
+    }
+}

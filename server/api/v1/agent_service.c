@@ -1,0 +1,472 @@
+/* Implements the endpoints for the services and checks that are registered with this agent. */
+
+#include "server/api/v1/agent.h"
+#include "server/api/v1/listing.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/agent/agent.h"
+#include "server/api/v1/v1.h"
+#include "server/base/json_decode.h"
+#include "server/config/config.h"
+#include "server/state/json/catalog_json.h"
+
+/* --- Shared helpers --- */
+
+/* Returns true if `rc` is AGENT_OK. Otherwise sends the matching error response and returns
+ * false. */
+static bool agent_ok(struct http_request *request, int rc, const struct errmsg *err)
+{
+    switch (rc) {
+    case AGENT_OK:
+        return true;
+    case AGENT_EINVAL:
+        http_reply_error(request, 400, "%s", err->text);
+        return false;
+    case AGENT_EDENIED:
+        http_reply_error(request, 403, "%s", err->text);
+        return false;
+    case AGENT_ENOTFOUND:
+        http_reply_error(request, 404, "%s", err->text);
+        return false;
+    default:
+        http_reply_error(request, 500, "%s", err->text);
+        return false;
+    }
+}
+
+#define CLIENT(request) (&(struct agent_client){&(request)->caller, http_token_sent(request)})
+
+/* An HTTP request that is waiting on the local agent. It is either a write that waits until its
+ * change has been synced to the catalog, or a blocking query that waits until a local service
+ * changes. */
+struct agent_request {
+    struct agent_waiter waiter;
+    struct http_request *request;
+    bool blocks;
+    uint64_t hash; /* from ?hash: the service's content hash as the client last saw it */
+};
+
+static void agent_request_on_free(struct http_request *request)
+{
+    struct agent_request *wait = request->state;
+
+    agent_wait_cancel(&wait->waiter);
+    free(wait);
+}
+
+static void agent_request_on_cancel(struct http_request *request)
+{
+    struct agent_request *wait = request->state;
+
+    agent_wait_cancel(&wait->waiter);
+}
+
+/* Attaches wait state to the request. Returns NULL when out of memory. */
+static struct agent_request *agent_request_new(struct http_request *request,
+                                               void (*on_wake)(struct agent_waiter *waiter))
+{
+    struct agent_request *wait = calloc(1, sizeof(*wait));
+
+    if (wait != NULL) {
+        wait->request = request;
+        wait->waiter.on_wake = on_wake;
+        request->state = wait;
+        request->on_free = agent_request_on_free;
+        request->on_cancel = agent_request_on_cancel;
+    }
+    return wait;
+}
+
+static struct agent_request *agent_request_of(struct agent_waiter *waiter)
+{
+    return CONTAINER_OF(waiter, struct agent_request, waiter);
+}
+
+/* The status of a TTL check need not be on disk, because the application repeats it anyway. */
+static void agent_on_synced(struct agent_waiter *waiter)
+{
+    http_reply_empty(agent_request_of(waiter)->request, 200);
+}
+
+/* A crash would lose a change that is not on disk. Consul also returns status 500 then, which makes
+ * Patroni repeat its registration in every cycle. */
+static void agent_on_saved(struct agent_waiter *waiter)
+{
+    struct http_request *request = agent_request_of(waiter)->request;
+    const char *reason = agent_wait_unsaved(v1_of(request)->agent, waiter);
+
+    if (reason != NULL) {
+        http_reply_error(request, 500,
+                         "the change is in effect, but could not be saved for a restart: %s. "
+                         "Repair the disk, and repeat the request",
+                         reason);
+    } else {
+        http_reply_empty(request, 200);
+    }
+}
+
+/* Responds to a request that changed a local service or check. `rc` is the result of the change. On
+ * success, `reply` responds when the agent has synced the change to the catalog (see
+ * agent_wait_synced for the limits of that wait). */
+static void agent_reply_later(struct http_request *request, int rc, const struct errmsg *err,
+                              void (*reply)(struct agent_waiter *waiter))
+{
+    if (!agent_ok(request, rc, err)) {
+        return;
+    }
+    struct agent_request *wait = agent_request_new(request, reply);
+    if (wait == NULL) {
+        http_reply_error(request, 500, "out of memory");
+    } else if (!agent_wait_synced(v1_of(request)->agent, &wait->waiter)) {
+        reply(&wait->waiter);
+    }
+}
+
+static void agent_reply_done(struct http_request *request, int rc, const struct errmsg *err)
+{
+    agent_reply_later(request, rc, err, agent_on_saved);
+}
+
+/* --- Services --- */
+
+void v1_agent_put_service(struct buffer *out, const struct agent_service *service,
+                          const char *datacenter, bool hash)
+{
+    const struct catalog_service *record = agent_service_record(service);
+
+    buffer_append_char(out, '{');
+    if (record->kind.size > 0) {
+        json_member_string(out, "Kind", record->kind);
+    }
+    json_member_string(out, "ID", record->id);
+    json_member_string(out, "Service", record->name);
+    json_member(out, "Tags");
+    catalog_json_tags(out, record->tags);
+    json_member(out, "Meta");
+    catalog_json_map(out, record->meta);
+    json_member_u64(out, "Port", record->port);
+    json_member_string(out, "Address", record->address);
+    if (record->tagged_addresses.count > 0) {
+        json_member(out, "TaggedAddresses");
+        catalog_json_tagged_addresses(out, record);
+    }
+    json_member(out, "Weights");
+    catalog_json_weights(out, record);
+    json_member_bool(out, "EnableTagOverride", record->enable_tag_override);
+    /* `extra` holds the fields that are stored but not interpreted (Proxy, Connect) as a JSON
+     * object. Copy its members without the braces. */
+    if (record->extra.size > 2) {
+        json_next(out);
+        buffer_append(out, record->extra.data + 1, record->extra.size - 2);
+    }
+    catalog_json_optional(out, &catalog_service_schema, record);
+    json_member_text(out, "Datacenter", datacenter);
+    if (hash) {
+        json_member(out, "ContentHash");
+        buffer_printf(out, "\"%016" PRIx64 "\"", agent_service_hash(service));
+    }
+    buffer_append_char(out, '}');
+}
+
+void v1_agent_services(struct http_request *request)
+{
+    const struct agent_service *service;
+    struct buffer body = {0};
+    size_t position = 0;
+
+    if (!listing_filter_begin(request, FILTER_NODE_SERVICE, false)) {
+        return;
+    }
+    buffer_append_char(&body, '{');
+    while ((service = agent_service_next(v1_of(request)->agent, &position)) != NULL) {
+        if (!http_shows(request, caller_may(&request->caller, RESOURCE_SERVICE,
+                                            agent_service_record(service)->name, ACCESS_READ)) ||
+            !listing_filter_matches(
+                request, &(struct filter_record){.service = agent_service_record(service)})) {
+            continue;
+        }
+        json_member_named(&body, agent_service_record(service)->id);
+        v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, false);
+    }
+    buffer_append_char(&body, '}');
+    http_reply_json(request, buffer_slice(&body));
+    buffer_deinit(&body);
+}
+
+/* Responds to GET /v1/agent/service/<id>. If the request is a blocking query and the service's
+ * content hash still equals the client's ?hash, the request keeps waiting until its deadline
+ * instead. */
+static void agent_service_reply(struct agent_request *wait)
+{
+    struct http_request *request = wait->request;
+    struct agent *agent = v1_of(request)->agent;
+    const struct agent_service *service = agent_service_find(agent, request->rest);
+    struct buffer body = {0};
+    char hash[17];
+
+    if (service == NULL) {
+        http_reply_error(request, 404, "unknown service ID: %.*s", (int)request->rest.size,
+                         request->rest.data);
+        return;
+    }
+    if (!http_reauthorize(request) ||
+        !http_may(request, RESOURCE_SERVICE, agent_service_record(service)->name, ACCESS_READ)) {
+        return;
+    }
+    if (wait->blocks && agent_service_hash(service) == wait->hash && !http_is_draining(request) &&
+        uv_now(v1_of(request)->loop) < wait->waiter.deadline_ms &&
+        agent_wait(agent, &wait->waiter)) {
+        return;
+    }
+    (void)snprintf(hash, sizeof(hash), "%016" PRIx64, agent_service_hash(service));
+    http_add_header(request, "X-Consul-Contenthash", hash);
+    v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, true);
+    http_reply_json(request, buffer_slice(&body));
+    buffer_deinit(&body);
+}
+
+static void agent_service_on_wake(struct agent_waiter *waiter)
+{
+    agent_service_reply(agent_request_of(waiter));
+}
+
+/* Parses a hash of sixteen hexadecimal digits. Returns false for any other text, which cannot match
+ * a service's hash. */
+static bool agent_parse_hash(struct slice text, uint64_t *hash)
+{
+    *hash = 0;
+    for (size_t i = 0; i < text.size; i++) {
+        const int digit = slice_hex(text.data[i]);
+        if (digit < 0) {
+            return false;
+        }
+        *hash = *hash << 4 | (uint64_t)digit;
+    }
+    return text.size == 16;
+}
+
+void v1_agent_service(struct http_request *request)
+{
+    if (!http_parse_wait(request)) { /* This endpoint blocks on ?hash and ignores ?index. */
+        return;
+    }
+    struct agent_request *wait = agent_request_new(request, agent_service_on_wake);
+    if (wait == NULL) {
+        http_reply_error(request, 500, "out of memory");
+        return;
+    }
+    wait->waiter.deadline_ms = uv_now(v1_of(request)->loop) + http_wait_ms(request);
+    wait->blocks = agent_parse_hash(http_param_value(request, "hash"), &wait->hash);
+    request->sleeps = true;
+    agent_service_reply(wait);
+}
+
+void v1_agent_service_register(struct http_request *request)
+{
+    struct agent *agent = v1_of(request)->agent;
+    struct errmsg err;
+    json_t *json = http_body_json(request, "Request decode failed");
+
+    if (json == NULL) {
+        return;
+    }
+    const int rc = agent_service_register(agent, CLIENT(request), json,
+                                          http_has_param(request, "replace-existing-checks"), &err);
+    json_decref(json);
+    agent_reply_done(request, rc, &err);
+}
+
+void v1_agent_service_deregister(struct http_request *request)
+{
+    struct errmsg err;
+
+    agent_reply_done(
+        request,
+        agent_service_deregister(v1_of(request)->agent, CLIENT(request), request->rest, &err),
+        &err);
+}
+
+/* Parses ?enable as a Go boolean. If it is missing or invalid, sends an error response and returns
+ * false. */
+static bool agent_parse_enable(struct http_request *request, bool *enable)
+{
+    const struct http_param *param = http_param(request, "enable");
+
+    if (param == NULL) {
+        http_reply_error(request, 400, "Missing value for enable");
+        return false;
+    }
+    if (slice_parse_bool(param->value, enable)) {
+        return true;
+    }
+    http_reply_error(request, 400, "Invalid value for enable: \"%.*s\"", (int)param->value.size,
+                     param->value.data);
+    return false;
+}
+
+void v1_agent_service_maintenance(struct http_request *request)
+{
+    bool enable;
+    struct errmsg err;
+
+    if (request->rest.size == 0) {
+        http_reply_error(request, 400, "Missing service ID");
+    } else if (agent_parse_enable(request, &enable)) {
+        agent_reply_done(request,
+                         agent_service_maintenance(v1_of(request)->agent, CLIENT(request),
+                                                   request->rest, enable,
+                                                   http_param_value(request, "reason"), &err),
+                         &err);
+    }
+}
+
+void v1_agent_node_maintenance(struct http_request *request)
+{
+    bool enable;
+    struct errmsg err;
+
+    if (agent_parse_enable(request, &enable) &&
+        http_may(request, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE)) {
+        agent_reply_done(request,
+                         agent_node_maintenance(v1_of(request)->agent, CLIENT(request), enable,
+                                                http_param_value(request, "reason"), &err),
+                         &err);
+    }
+}
+
+/* --- Checks --- */
+
+/* Parses ?filter. As in Consul, an invalid selector is an error only if the agent has at least one
+ * check. Returns false if a response has been sent. */
+static bool agent_checks_filter(struct http_request *request)
+{
+    const struct slice expression = http_param_value(request, "filter");
+    struct catalog_check check;
+    struct errmsg err = {""};
+    size_t position = 0;
+
+    if (expression.size == 0) {
+        return true;
+    }
+    request->filter = filter_new(FILTER_CHECK, expression, &err);
+    request->filter_free = filter_free;
+    if (request->filter != NULL) {
+        return true;
+    }
+    if (strncmp(err.text, "Selector ", strlen("Selector ")) != 0) {
+        http_reply_error(request, 500, "Failed to create boolean expression evaluator: %s",
+                         err.text);
+    } else if (agent_check_next(v1_of(request)->agent, &position, &check)) {
+        http_reply_error(request, 500, "%s", err.text);
+    } else {
+        http_reply_json(request, SLICE_LITERAL("{}"));
+    }
+    return false;
+}
+
+void v1_agent_checks(struct http_request *request)
+{
+    struct catalog_check record;
+    struct buffer body = {0};
+    size_t position = 0;
+
+    if (!agent_checks_filter(request)) {
+        return;
+    }
+    buffer_append_char(&body, '{');
+    while (agent_check_next(v1_of(request)->agent, &position, &record)) {
+        if (!http_shows(request, caller_sees_check(&request->caller, &record)) ||
+            !listing_filter_matches(request,
+                                    &(struct filter_record){.checks = &record, .check_count = 1})) {
+            continue;
+        }
+        json_member_named(&body, record.id);
+        catalog_json_check(&body, &record);
+    }
+    buffer_append_char(&body, '}');
+    http_reply_json(request, buffer_slice(&body));
+    buffer_deinit(&body);
+}
+
+void v1_agent_check_register(struct http_request *request)
+{
+    struct errmsg err;
+    json_t *json = http_body_json(request, "Request decode failed");
+
+    if (json == NULL) {
+        return;
+    }
+    const int rc = agent_check_register(v1_of(request)->agent, CLIENT(request), json, &err);
+    json_decref(json);
+    agent_reply_done(request, rc, &err);
+}
+
+void v1_agent_check_deregister(struct http_request *request)
+{
+    struct errmsg err;
+
+    agent_reply_done(
+        request,
+        agent_check_deregister(v1_of(request)->agent, CLIENT(request), request->rest, &err), &err);
+}
+
+static void agent_check_set(struct http_request *request, const char *status)
+{
+    struct errmsg err;
+
+    agent_reply_later(request,
+                      agent_check_update_ttl(v1_of(request)->agent, CLIENT(request), request->rest,
+                                             status, http_param_value(request, "note"), &err),
+                      &err, agent_on_synced);
+}
+
+void v1_agent_check_pass(struct http_request *request)
+{
+    agent_check_set(request, "passing");
+}
+
+void v1_agent_check_warn(struct http_request *request)
+{
+    agent_check_set(request, "warning");
+}
+
+void v1_agent_check_fail(struct http_request *request)
+{
+    agent_check_set(request, "critical");
+}
+
+struct agent_check_change {
+    struct slice status;
+    struct slice output;
+};
+
+void v1_agent_check_update(struct http_request *request)
+{
+    static const struct json_field fields[] = {
+        {"Status", JSON_FIELD_STRING, offsetof(struct agent_check_change, status)},
+        {"Output", JSON_FIELD_STRING, offsetof(struct agent_check_change, output)},
+    };
+    struct agent_check_change change = {SLICE_EMPTY, SLICE_EMPTY};
+    struct errmsg err;
+    json_t *json = http_body_json(request, "Request decode failed");
+
+    if (json == NULL) {
+        return;
+    }
+    if (!json_decode(json, "checkUpdate", fields, ARRAY_COUNT(fields), &change, &err)) {
+        http_reply_error(request, 400, "Request decode failed: %s", err.text);
+    } else if (!agent_status_valid(change.status)) {
+        http_reply_error(request, 400, "Invalid check status: '%.*s'", (int)change.status.size,
+                         change.status.data);
+    } else {
+        /* The status is a jansson string, so it is NUL-terminated. */
+        const int rc = agent_check_update_ttl(v1_of(request)->agent, CLIENT(request), request->rest,
+                                              change.status.data, change.output, &err);
+        agent_reply_later(request, rc, &err, agent_on_synced);
+    }
+    json_decref(json);
+}

@@ -1,0 +1,225 @@
+/* Implements the server's side of auto_encrypt: the internal endpoints behind the RPC methods
+ * AutoEncrypt.Sign, ConnectCA.Sign and ConnectCA.Roots. Source: tests/wire/rpc-vectors.
+ *
+ * Signing reads only the local store and needs no leader, so an agent can restart during an
+ * election or while the cluster has lost its quorum. */
+
+#include "server/api/v1/v1.h"
+#include "server/base/wall.h"
+#include "server/net/pki/pki.h"
+#include "server/net/port.h"
+#include "server/state/tables/agent_ca.h"
+
+/* Returns the newest CA that can sign a certificate for its full lifetime, or NULL. */
+static const struct agent_ca *signer_of(const struct agent_cas *cas, const struct config *config)
+{
+    for (const struct agent_ca *ca = cas->items; ca < cas->items + cas->count; ca++) {
+        if (pki_ca_can_sign(ca->certificate, ca->key, config->auto_encrypt.lifetime_s)) {
+            return ca;
+        }
+    }
+    return NULL;
+}
+
+static void put_time(struct buffer *out, const char *name, uint64_t ms)
+{
+    char text[WALL_TEXT_BYTES];
+
+    json_member_text(out, name, wall_format(ms, text));
+}
+
+/* Appends Consul's IndexedCARoots. A Consul agent renews its certificate early if SigningKeyID of
+ * the active root differs from the certificate's authority key identifier. */
+static void put_roots(struct buffer *out, const struct agent_cas *cas,
+                      const struct agent_ca *signer)
+{
+    char domain[AGENT_CA_DOMAIN_BYTES_MAX + sizeof(".consul")];
+    struct pki_facts facts;
+
+    json_open(out, '{');
+    json_member_u64(out, "Index", cas->index > 0 ? cas->index : 1);
+    json_member_bool(out, "KnownLeader", true);
+    if (signer == NULL || !pki_describe(signer->certificate, &facts)) {
+        json_member_json(out, "Roots", "null}");
+        return;
+    }
+    (void)snprintf(domain, sizeof(domain), "%.*s.consul", (int)cas->domain.size, cas->domain.data);
+    json_member_text(out, "ActiveRootID", facts.id);
+    json_member_text(out, "TrustDomain", domain);
+    json_member_open(out, "Roots", '[');
+    for (const struct agent_ca *ca = cas->items; ca < cas->items + cas->count; ca++) {
+        if (pki_describe(ca->certificate, &facts)) {
+            json_next(out);
+            buffer_append_char(out, '{');
+            json_member_text(out, "ID", facts.id);
+            json_member_text(out, "Name", "Consul CA Root Cert");
+            json_member_text(out, "SigningKeyID", facts.key_id);
+            json_member_string(out, "ExternalTrustDomain", cas->domain);
+            put_time(out, "NotBefore", facts.not_before_ms);
+            put_time(out, "NotAfter", facts.not_after_ms);
+            json_member_string(out, "RootCert", ca->certificate);
+            json_member_bool(out, "Active", ca == signer);
+            buffer_append_char(out, '}');
+        }
+    }
+    buffer_append_text(out, "]}");
+}
+
+static int roots_run(struct http_request *request, struct store_txn *txn,
+                     struct http_read_result *result)
+{
+    struct agent_cas cas;
+    const int rc = agent_cas_get(txn, &cas);
+
+    result->status = 200;
+    result->index = cas.index;
+    put_roots(&result->body, &cas, signer_of(&cas, v1_of(request)->config));
+    return rc;
+}
+
+static void auto_encrypt_roots(struct http_request *request)
+{
+    http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_INDEX_HEADERS,
+                                                      .watches = {{.topic = STORE_TOPIC_AGENT_CA}},
+                                                      .watch_count = 1,
+                                                      .run = roots_run});
+}
+
+/* Issues the certificate and appends Consul's IssuedCert. Returns 0, or -1 with `err` set. */
+static int put_issued(struct buffer *out, const struct v1 *v1, const struct agent_cas *cas,
+                      const struct agent_ca *signer, const struct pki_request *csr,
+                      struct errmsg *err)
+{
+    const struct pki_issuer issuer = {.certificate = signer->certificate,
+                                      .key = signer->key,
+                                      .domain = cas->domain,
+                                      .server_name = v1->trust->server_name,
+                                      .seconds = v1->config->auto_encrypt.lifetime_s};
+    struct buffer certificate = {0}, uri = {0};
+    struct pki_facts facts;
+    int rc = pki_issue(&issuer, csr, &certificate, &uri, err);
+
+    if (rc == 0 && (uri.failed || !pki_describe(buffer_slice(&certificate), &facts))) {
+        rc = errmsg_set(err, -1, "out of memory");
+    } else if (rc == 0) {
+        buffer_append_char(out, '{');
+        json_member_text(out, "SerialNumber", facts.serial);
+        json_member_string(out, "CertPEM", buffer_slice(&certificate));
+        json_member_text(out, "Agent", csr->node);
+        json_member_string(out, "AgentURI", buffer_slice(&uri));
+        put_time(out, "ValidAfter", facts.not_before_ms);
+        put_time(out, "ValidBefore", facts.not_after_ms);
+        /* Nothing is written, so there is no Raft index. A Consul agent takes a renewed certificate
+         * only if its index differs from that of the previous one, so the time serves as one. */
+        json_member_u64(out, "CreateIndex", wall_now_ms());
+        json_member_u64(out, "ModifyIndex", wall_now_ms());
+        buffer_append_char(out, '}');
+        log_write(LOG_INFO, "agent.server", "issued an agent certificate: node=%s serial=%s",
+                  csr->node, facts.serial);
+    }
+    buffer_deinit(&certificate);
+    buffer_deinit(&uri);
+    return rc;
+}
+
+/* Appends Consul's SignedResponse, or only its IssuedCert if `bare` is set. */
+static int put_signed(struct buffer *out, const struct v1 *v1, const struct agent_cas *cas,
+                      const struct pki_request *csr, bool bare, struct errmsg *err)
+{
+    const struct agent_ca *signer = signer_of(cas, v1->config);
+    struct buffer manual = {0};
+
+    if (signer == NULL) {
+        return errmsg_set(err, -1,
+                          "the cluster has no CA for agents yet; the leader creates one when it "
+                          "has auto_encrypt.allow_tls and all servers support it");
+    }
+    if (bare) {
+        return put_issued(out, v1, cas, signer, csr, err);
+    }
+    buffer_append_char(out, '{');
+    json_member(out, "ConnectCARoots");
+    put_roots(out, cas, signer);
+    tls_context_write_authorities(v1->trust->certified, &manual);
+    json_member_open(out, "ManualCARoots", '[');
+    json_put_string(out, buffer_slice(&manual));
+    buffer_append_char(out, ']');
+    out->failed |= manual.failed;
+    buffer_deinit(&manual);
+    json_member_bool(out, "VerifyServerHostname", v1->trust->verify_server_hostname);
+    json_member(out, "IssuedCert");
+    const int rc = put_issued(out, v1, cas, signer, csr, err);
+
+    buffer_append_char(out, '}');
+    return rc;
+}
+
+static void sign_reply(struct http_request *request, const struct pki_request *csr)
+{
+    const struct v1 *v1 = v1_of(request);
+    struct errmsg err = {"cannot read the CA from the store"};
+    struct buffer out = {0};
+    struct agent_cas cas;
+    struct store_txn txn;
+    int rc = store_read_begin(v1->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = agent_cas_get(&txn, &cas);
+        rc = rc != STORE_OK ? rc
+                            : put_signed(&out, v1, &cas, csr,
+                                         slice_equal(request->rest, SLICE_LITERAL("leaf")), &err);
+        store_read_end(&txn);
+    }
+    if (rc != 0 || out.failed) {
+        http_reply_error(request, 500, "%s", out.failed ? "out of memory" : err.text);
+    } else {
+        http_reply_json(request, buffer_slice(&out));
+    }
+    buffer_deinit(&out);
+}
+
+/* Signs the request in the body. As in Consul, the token needs write access to the agent's node. */
+static void auto_encrypt_sign(struct http_request *request)
+{
+    const struct config *config = v1_of(request)->config;
+    struct pki_request csr = {.parsed = NULL};
+    struct errmsg err;
+
+    if (!config->auto_encrypt.allow_tls) {
+        http_reply_error(request, 500, "%s",
+                         slice_equal(request->rest, SLICE_LITERAL("leaf"))
+                             ? "Connect must be enabled in order to use this endpoint"
+                             : "AutoEncrypt must be enabled in order to use this endpoint");
+    } else if (pki_request_parse(request->body, &csr, &err) != 0) {
+        http_reply_error(request, 400, "%s", err.text);
+    } else if (strcmp(csr.datacenter, config->datacenter) != 0) {
+        http_reply_error(request, 400,
+                         "SPIFFE ID in CSR from a different datacenter: %s, we are %s",
+                         csr.datacenter, config->datacenter);
+    } else if (http_may(request, RESOURCE_NODE, slice_from_text(csr.node), ACCESS_WRITE)) {
+        sign_reply(request, &csr);
+    }
+    pki_request_deinit(&csr);
+}
+
+/* Consul enables Connect implicitly for auto_encrypt, and serves the CAs without a token. */
+static void connect_roots(struct http_request *request)
+{
+    if (v1_of(request)->config->auto_encrypt.allow_tls) {
+        auto_encrypt_roots(request);
+    } else {
+        http_reply_error(request, 500, "Connect must be enabled in order to use this endpoint");
+    }
+}
+
+const struct http_route v1_routes_auto_encrypt[] = {
+    {"/v1/connect/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = connect_roots},
+    {"/v1/agent/connect/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = connect_roots},
+    {"/v1/internal/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = auto_encrypt_roots, .agents_only = true},
+    {"/v1/internal/ca/sign/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = auto_encrypt_sign, .agents_only = true, .ignores_dc = true},
+    {.path = NULL},
+};

@@ -1,0 +1,526 @@
+/* Implements the read endpoints of /v1/catalog/. The write endpoints are in catalog_register.c. */
+
+#include <stdlib.h>
+
+#include "kv/catalog/catalog.h"
+#include "server/api/v1/catalog.h"
+#include "server/api/v1/listing.h"
+#include "server/api/v1/v1.h"
+#include "server/state/json/catalog_json.h"
+
+enum {
+    CATALOG_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS,
+};
+
+static const char *catalog_datacenter(const struct http_request *request)
+{
+    return v1_of(request)->config->datacenter;
+}
+
+/* --- Nodes --- */
+
+static int catalog_nodes_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    (void)request;
+    return catalog_index_nodes(txn, index);
+}
+
+static int catalog_nodes_scan(struct http_request *request, struct store_txn *txn,
+                              struct catalog_scan *scan)
+{
+    (void)request;
+    return catalog_nodes_begin(scan, txn);
+}
+
+static int catalog_put_node(struct listing *listing)
+{
+    struct catalog_node node;
+    const int rc = catalog_nodes_next(&listing->scan, &node);
+
+    if (rc != STORE_OK || !listing_meta_matches(listing->request, node.meta) ||
+        !listing_admit(listing, node.name, SLICE_EMPTY, &(struct filter_record){.node = &node})) {
+        return rc;
+    }
+    listing_open(listing);
+    node = listing_node_shown(listing->request, &node);
+    catalog_json_node(listing->out, &node, catalog_datacenter(listing->request));
+    return STORE_OK;
+}
+
+static int catalog_chunk_nodes(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
+{
+    static const struct listing_source source = {
+        .index = catalog_nodes_index, .begin = catalog_nodes_scan, .put = catalog_put_node};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+static void catalog_nodes(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = catalog_chunk_nodes};
+
+    if (!http_check_common(request, CATALOG_FLAGS) ||
+        !listing_filter_begin(request, FILTER_NODE, true)) {
+        return;
+    }
+    listing_watch(&spec, STORE_TOPIC_NODE);
+    http_read_start(request, &spec);
+}
+
+/* --- One node and its services --- */
+
+/* Stores in `*index` the Raft index of the last change to any node or service. This is the
+ * X-Consul-Index of responses that depend on both nodes and services. */
+static int catalog_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    uint64_t nodes_index;
+    int rc = catalog_index_nodes(txn, &nodes_index);
+
+    (void)request;
+    if (rc == STORE_OK) {
+        rc = catalog_index_services(txn, index);
+    }
+    if (rc == STORE_OK && nodes_index > *index) {
+        *index = nodes_index;
+    }
+    return rc;
+}
+
+/* Starts a scan of a node's services. The path contains the node's name or a prefix of its ID. */
+static int catalog_node_scan(struct http_request *request, struct store_txn *txn,
+                             struct catalog_scan *scan)
+{
+    struct catalog_node node;
+    const int rc = catalog_node_find(txn, request->rest, &node);
+
+    /* The response is written in chunks that all read the same snapshot of the store. The first
+     * chunk found the node, so a missing node means that the store is corrupt. */
+    return rc == STORE_OK ? catalog_services_begin(scan, txn, node.name)
+                          : (rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc);
+}
+
+static int catalog_put_service(struct listing *listing)
+{
+    struct catalog_service service;
+    const int rc = catalog_services_next(&listing->scan, &service);
+
+    if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
+                                        &(struct filter_record){.service = &service})) {
+        listing_open(listing);
+        listing_put_service(listing, &service);
+    }
+    return rc;
+}
+
+static int catalog_put_service_by_id(struct listing *listing)
+{
+    struct catalog_service service;
+    const int rc = catalog_services_next(&listing->scan, &service);
+
+    if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
+                                        &(struct filter_record){.service = &service})) {
+        listing_open_member(listing, service.id);
+        listing_put_service(listing, &service);
+    }
+    return rc;
+}
+
+/* Writes the next chunk of the response for one node and its services. `source` lists the services.
+ * If the node does not exist or is hidden by ACLs, writes the text `nothing` instead. */
+static int catalog_chunk_of_node(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk, const struct listing_source *source,
+                                 const char *nothing)
+{
+    struct catalog_node node;
+    int rc;
+
+    if (!chunk->indexed) {
+        rc = catalog_node_find(txn, request->rest, &node);
+        if (rc == STORE_ENOTFOUND) {
+            /* chunk->index stays 0 for an unknown node. As in Consul, the response then has an
+             * X-Consul-Index of 1. */
+            chunk->indexed = true;
+            chunk->done = true;
+            buffer_append_text(chunk->out, nothing);
+            return STORE_OK;
+        }
+        if (rc != STORE_OK) {
+            return rc;
+        }
+        if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
+            chunk->indexed = chunk->done = true;
+            buffer_append_text(chunk->out, nothing);
+            return source->index(request, txn, &chunk->index);
+        }
+        buffer_append_char(chunk->out, '{');
+        json_member(chunk->out, "Node");
+        node = listing_node_shown(request, &node);
+        catalog_json_node(chunk->out, &node, catalog_datacenter(request));
+        json_member(chunk->out, "Services");
+    }
+    rc = listing_chunk(request, txn, chunk, source);
+    if (rc == STORE_OK && chunk->done) {
+        buffer_append_char(chunk->out, '}');
+    }
+    return rc;
+}
+
+static int catalog_chunk_node(struct http_request *request, struct store_txn *txn,
+                              struct http_chunk *chunk)
+{
+    static const struct listing_source source = {.index = catalog_node_index,
+                                                 .begin = catalog_node_scan,
+                                                 .put = catalog_put_service_by_id,
+                                                 .by_name = true,
+                                                 .fixed = true};
+
+    return catalog_chunk_of_node(request, txn, chunk, &source, "null");
+}
+
+static int catalog_chunk_node_services(struct http_request *request, struct store_txn *txn,
+                                       struct http_chunk *chunk)
+{
+    static const struct listing_source source = {.index = catalog_node_index,
+                                                 .begin = catalog_node_scan,
+                                                 .put = catalog_put_service,
+                                                 .null = true,
+                                                 .fixed = true};
+
+    return catalog_chunk_of_node(request, txn, chunk, &source, "{\"Node\":null,\"Services\":null}");
+}
+
+/* Returns whether `name` could be a prefix of a node ID instead of a node name. Watches are keyed
+ * by node name, so a blocking query for such a value must watch all nodes. */
+static bool catalog_may_be_id(struct slice name)
+{
+    for (size_t i = 0; i < name.size; i++) {
+        if (slice_hex(name.data[i]) < 0 && name.data[i] != '-') {
+            return false;
+        }
+    }
+    return true;
+}
+
+static void catalog_start_node(struct http_request *request,
+                               int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                            struct http_chunk *chunk))
+{
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = chunk};
+
+    if (!http_check_named(request, CATALOG_FLAGS, "Missing node name")) {
+        return;
+    }
+    if (!listing_filter_begin(request, FILTER_NODE_SERVICE, true)) {
+        return;
+    }
+    if (catalog_may_be_id(request->rest)) {
+        listing_watch(&spec, STORE_TOPIC_NODE);
+        listing_watch(&spec, STORE_TOPIC_SERVICES);
+    } else if (!listing_watch_named(request, &spec, STORE_TOPIC_NODE) ||
+               !listing_watch_named(request, &spec, STORE_TOPIC_SERVICES)) {
+        return;
+    }
+    http_read_start(request, &spec);
+}
+
+static void catalog_node(struct http_request *request)
+{
+    catalog_start_node(request, catalog_chunk_node);
+}
+
+static void catalog_node_services(struct http_request *request)
+{
+    catalog_start_node(request, catalog_chunk_node_services);
+}
+
+/* --- Services --- */
+
+/* The state of a /v1/catalog/services request: the service names that have been collected so far,
+ * with their tags and their sort order. */
+struct catalog_names {
+    json_t *tags; /* maps each service name to an object whose keys are the service's tags */
+    struct listing_order *order;
+    bool complete;
+    size_t bytes; /* estimated memory use of the collected names and tags */
+};
+
+/* estimated memory overhead of each collected service name or tag */
+enum { CATALOG_NAME_COST_BYTES = 256 };
+
+static void catalog_names_free(void *state)
+{
+    struct catalog_names *names = state;
+
+    json_decref(names->tags);
+    listing_order_free(names->order);
+    free(names);
+}
+
+/* Returns the service names that this request has collected so far. The first call creates the
+ * empty collection in chunk->state. Returns NULL when out of memory. */
+static struct catalog_names *catalog_names_of(struct http_chunk *chunk)
+{
+    if (chunk->state == NULL) {
+        struct catalog_names *names = calloc(1, sizeof(*names));
+
+        if (names == NULL) {
+            return NULL;
+        }
+        names->tags = json_object();
+        names->order = listing_order_new();
+        chunk->state = names;
+        chunk->on_free = catalog_names_free;
+    }
+    struct catalog_names *names = chunk->state;
+
+    return names->tags == NULL || names->order == NULL ? NULL : names;
+}
+
+/* Adds one service instance to `names`: records its service name if that is new, and merges its
+ * tags into the tags of that name. */
+static int catalog_collect_service(struct catalog_names *names,
+                                   const struct catalog_service *service)
+{
+    const struct slice name = service->name;
+    json_t *tags = json_object_getn(names->tags, name.data, name.size);
+
+    if (tags == NULL) {
+        tags = json_object();
+        if (json_object_setn_new_nocheck(names->tags, name.data, name.size, tags) != 0 ||
+            listing_order_add(names->order, 0, name) != STORE_OK) {
+            return STORE_ENOMEM;
+        }
+        names->bytes += CATALOG_NAME_COST_BYTES + name.size;
+    }
+    struct reader it = strings_begin(service->tags);
+    struct slice tag;
+    while (strings_next(&it, &tag)) {
+        if (json_object_getn(tags, tag.data, tag.size) != NULL) {
+            continue;
+        }
+        if (json_object_setn_new_nocheck(tags, tag.data, tag.size, json_true()) != 0) {
+            return STORE_ENOMEM;
+        }
+        names->bytes += CATALOG_NAME_COST_BYTES + tag.size;
+    }
+    return names->bytes > LISTING_ORDER_BYTES_MAX ? STORE_ENOMEM : STORE_OK;
+}
+
+static int catalog_compare_tags(const void *left, const void *right)
+{
+    const struct slice *a = left;
+    const struct slice *b = right;
+
+    return slice_compare(*a, *b);
+}
+
+static void catalog_put_name(struct buffer *out, struct slice name, json_t *tags)
+{
+    struct slice *sorted = calloc(json_object_size(tags) + 1, sizeof(*sorted));
+    size_t count = 0;
+
+    if (sorted == NULL) {
+        out->failed = true;
+        return;
+    }
+    for (void *it = json_object_iter(tags); it != NULL; it = json_object_iter_next(tags, it)) {
+        /* A tag may contain a NUL byte. */
+        sorted[count++] = slice_from(json_object_iter_key(it), json_object_iter_key_len(it));
+    }
+    qsort(sorted, count, sizeof(*sorted), catalog_compare_tags);
+    json_member_named(out, name);
+    json_open(out, '[');
+    for (size_t i = 0; i < count; i++) {
+        json_next(out);
+        json_put_string(out, sorted[i]);
+    }
+    buffer_append_char(out, ']');
+    free(sorted);
+}
+
+/* Returns whether the instance, together with its node, matches ?filter. */
+static bool catalog_filter_takes(struct http_request *request, struct store_txn *txn,
+                                 const struct catalog_service *service)
+{
+    struct catalog_node node;
+
+    if (request->filter == NULL) {
+        return true;
+    }
+    if (catalog_node_get(txn, service->node, &node) != STORE_OK ||
+        !caller_sees(&request->caller, node.name, SLICE_EMPTY)) {
+        return false; /* A filter must not reveal data of a node that the caller cannot read. */
+    }
+    return listing_filter_matches(request,
+                                  &(struct filter_record){.node = &node, .service = service});
+}
+
+/* Scans service instances and collects their names and tags in `names`. Stops when all instances
+ * have been read, or when this chunk of the response has reached its work limit. */
+static int catalog_collect_names(struct listing *listing, struct catalog_names *names)
+{
+    struct http_request *request = listing->request;
+    const bool by_meta = http_has_param(request, "node-meta");
+    struct catalog_service service;
+    struct catalog_node node;
+    int rc = listing_resume(listing->chunk, &listing->scan);
+
+    while (rc == STORE_OK && (rc = catalog_services_next(&listing->scan, &service)) == STORE_OK) {
+        const bool meta_matches =
+            !by_meta || (catalog_node_get(listing->txn, service.node, &node) == STORE_OK &&
+                         listing_meta_matches(request, node.meta));
+
+        if (meta_matches &&
+            http_shows(request,
+                       caller_may(&request->caller, RESOURCE_SERVICE, service.name, ACCESS_READ)) &&
+            catalog_filter_takes(request, listing->txn, &service)) {
+            rc = catalog_collect_service(names, &service);
+        }
+        if (rc == STORE_OK && listing_full(listing)) {
+            return listing_pause(listing->chunk, listing->scan.key);
+        }
+    }
+    names->complete = rc == STORE_ENOTFOUND;
+    return names->complete ? STORE_OK : rc;
+}
+
+static void catalog_list_names(struct listing *listing, struct catalog_names *names)
+{
+    struct http_chunk *chunk = listing->chunk;
+    struct slice name;
+
+    while (listing_order_next(names->order, &name)) {
+        buffer_append_char(chunk->out, chunk->begun ? ',' : '{');
+        chunk->begun = true;
+        catalog_put_name(chunk->out, name, json_object_getn(names->tags, name.data, name.size));
+        if (listing_full(listing)) {
+            return;
+        }
+    }
+    buffer_append_text(chunk->out, chunk->begun ? "}" : "{}");
+    chunk->done = true;
+}
+
+static int catalog_services_index(struct http_request *request, struct store_txn *txn,
+                                  uint64_t *index)
+{
+    return http_has_param(request, "node-meta") ? catalog_node_index(request, txn, index)
+                                                : catalog_index_services(txn, index);
+}
+
+static int catalog_chunk_services(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk)
+{
+    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
+    struct catalog_names *names;
+    int rc;
+
+    if (listing_is_waited_for(request, txn, chunk, catalog_services_index, &rc)) {
+        return rc;
+    }
+    names = catalog_names_of(chunk);
+    if (names == NULL) {
+        return STORE_ENOMEM;
+    }
+    listing.began_bytes = chunk->out->size;
+    if (names->complete) {
+        catalog_list_names(&listing, names);
+        return STORE_OK;
+    }
+    rc = catalog_services_begin(&listing.scan, txn, SLICE_EMPTY);
+    if (rc == STORE_OK) {
+        rc = catalog_collect_names(&listing, names);
+        catalog_scan_end(&listing.scan);
+    }
+    buffer_deinit(&listing.scratch);
+    if (rc == STORE_OK && names->complete) {
+        catalog_list_names(&listing, names);
+    }
+    return rc;
+}
+
+static void catalog_services(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS | HTTP_READ_CACHEABLE,
+                                  .chunk = catalog_chunk_services};
+
+    /* Consul 1.8 ignores ?filter here. Proconsul applies it, as later releases do. */
+    if (!http_check_common(request, CATALOG_FLAGS) ||
+        !listing_filter_begin(request, FILTER_INSTANCE, true)) {
+        return;
+    }
+    listing_watch(&spec, STORE_TOPIC_SERVICES);
+    if (http_has_param(request, "node-meta")) {
+        listing_watch(&spec, STORE_TOPIC_NODE);
+    }
+    http_read_start(request, &spec);
+}
+
+/* --- One service --- */
+
+static int catalog_put_instance(struct listing *listing)
+{
+    struct catalog_service service;
+    struct catalog_node node;
+    bool wanted;
+    const int rc = listing_instance_next(listing, false, &service, &node, &wanted);
+
+    if (rc == STORE_OK && wanted &&
+        listing_admit(listing, node.name, service.name,
+                      &(struct filter_record){.node = &node, .service = &service})) {
+        listing_open(listing);
+        node = listing_node_shown(listing->request, &node);
+        service = listing_service_shown(listing->request, &service);
+        catalog_json_instance(listing->out, &node, &service, catalog_datacenter(listing->request));
+    }
+    return rc;
+}
+
+static int catalog_chunk_service(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk)
+{
+    static const struct listing_source source = {.index = listing_instances_index,
+                                                 .begin = listing_instances_begin,
+                                                 .put = catalog_put_instance};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+static void catalog_service(struct http_request *request)
+{
+    if (http_check_named(request, CATALOG_FLAGS, "Missing service name") &&
+        listing_filter_begin(request, FILTER_INSTANCE, true)) {
+        listing_start_service(request, CATALOG_FLAGS, STORE_TOPIC_INSTANCE, catalog_chunk_service);
+    }
+}
+
+static void catalog_connect(struct http_request *request)
+{
+    if (http_check_named(request, CATALOG_FLAGS, "Missing service name") &&
+        listing_filter_begin(request, FILTER_INSTANCE, true)) {
+        listing_start_none(request, CATALOG_FLAGS, true);
+    }
+}
+
+const struct http_route v1_routes_catalog[] = {
+    {"/v1/catalog/datacenters", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
+     .handler = v1_catalog_datacenters, .ignores_dc = true},
+    {"/v1/catalog/nodes", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = catalog_nodes},
+    {"/v1/catalog/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .handler = catalog_services},
+    {"/v1/catalog/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .exists = v1_is_stored, .handler = catalog_service},
+    {"/v1/catalog/connect/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .handler = catalog_connect},
+    {"/v1/catalog/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .exists = v1_is_stored, .handler = catalog_node},
+    {"/v1/catalog/node-services/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .exists = v1_is_stored, .handler = catalog_node_services},
+    {"/v1/catalog/register", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = v1_catalog_register, .ignores_dc = true},
+    {"/v1/catalog/deregister", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = v1_catalog_deregister, .ignores_dc = true},
+    {.path = NULL},
+};

@@ -1,0 +1,615 @@
+/* Implements the /v1/internal/ endpoints. Client agents call them, and they are served only on the
+ * server port.
+ *
+ * Catalog data is sent as the Raft registration commands that would recreate it. Each command is
+ * preceded by its size as a little-endian u32. Records contain only the fields of the feature level
+ * that ?level names, because an older client could not decode the others.
+ *
+ * A read with an unknown ACL token gets an empty result instead of an error. A client agent answers
+ * DNS queries from its copy of this data. After an error it would keep returning the old data, such
+ * as a former database primary. */
+
+#include "kv/catalog/catalog_fields.h"
+#include "kv/catalog/primary.h"
+#include "kv/util/decimal.h"
+#include "server/api/v1/listing.h"
+#include "server/api/v1/v1.h"
+#include "server/base/wall.h"
+#include "server/state/commands/command.h"
+#include "server/state/commands/validate.h"
+#include "server/state/json/catalog_json.h"
+
+enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
+
+enum feature_level v1_client_level(const struct http_request *request)
+{
+    const struct http_param *param = http_param(request, "level");
+    struct errmsg ignored;
+    uint64_t level;
+
+    if (param == NULL || !http_parse_u64(param->value, &level, &ignored) ||
+        level < FEATURE_LEVEL_MIN) {
+        return FEATURE_LEVEL_MIN;
+    }
+    return level < FEATURE_LEVEL_MAX ? (enum feature_level)level : FEATURE_LEVEL_MAX;
+}
+
+/* Appends `registration` to the response as a size-prefixed command, unless ACLs hide its node or
+ * service from the caller. The registration's checks must already be encoded in
+ * listing->scratch. */
+static void internal_put(struct listing *listing, struct catalog_registration *registration)
+{
+    struct buffer *out = listing->out;
+    const size_t start = out->size;
+    const enum feature_level level = v1_client_level(listing->request);
+
+    if (!http_shows(listing->request,
+                    caller_sees(&listing->request->caller, registration->node.name,
+                                registration->service.name))) {
+        return;
+    }
+    catalog_record_limit(&catalog_node_schema, &registration->node, level);
+    catalog_record_limit(&catalog_service_schema, &registration->service, level);
+    registration->checks = buffer_slice(&listing->scratch);
+    buffer_put_u32(out, 0);
+    command_encode_register(out, registration);
+    out->failed = out->failed || listing->scratch.failed;
+    if (!out->failed) {
+        const uint32_t size = (uint32_t)(out->size - start - sizeof(uint32_t));
+
+        for (size_t i = 0; i < sizeof(size); i++) {
+            out->data[start + i] = (char)(size >> (8 * i));
+        }
+    }
+}
+
+/* Encodes the checks of a service instance into listing->scratch, where internal_put expects them,
+ * and counts them in `registration`. If `of_node` is set, the node-level checks are included. */
+static int internal_add_checks(struct listing *listing, struct catalog_registration *registration,
+                               struct slice node, struct slice service_id, bool of_node)
+{
+    const enum feature_level level = v1_client_level(listing->request);
+    const struct catalog_check *check;
+    struct buffer record = {0};
+    const int rc = catalog_health_begin(&listing->health, listing->txn, node, service_id);
+
+    buffer_clear(&listing->scratch);
+    while (rc == STORE_OK && (check = catalog_health_next(&listing->health)) != NULL) {
+        if (of_node || check->service_id.size > 0) {
+            struct catalog_check sent = *check;
+
+            catalog_record_limit(&catalog_check_schema, &sent, level);
+            buffer_clear(&record);
+            catalog_check_encode(&record, &sent);
+            buffer_put_string(&listing->scratch, buffer_slice(&record));
+            listing->scratch.failed = listing->scratch.failed || record.failed;
+            registration->check_count++;
+        }
+    }
+    buffer_deinit(&record);
+    return rc;
+}
+
+/* Stores in `*index` the Raft index of the last change to the ACL records or to the first `count`
+ * of these catalog tables: nodes, services, checks. */
+static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *index)
+{
+    int (*const of_tables[])(struct store_txn *, uint64_t *) = {
+        acl_index, catalog_index_nodes, catalog_index_services, catalog_index_checks};
+
+    *index = 0;
+    for (size_t i = 0; i <= count; i++) {
+        uint64_t of_table;
+        const int rc = of_tables[i](txn, &of_table);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+        *index = of_table > *index ? of_table : *index;
+    }
+    return STORE_OK;
+}
+
+/* --- One node with its checks, followed by its services with their checks ---
+ * With ?restored, restore_history_mark is applied to the services. */
+
+static int internal_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    (void)request;
+    return internal_tables_index(txn, 3, index);
+}
+
+static int internal_node_begin(struct http_request *request, struct store_txn *txn,
+                               struct catalog_scan *scan)
+{
+    struct catalog_node node;
+    const int rc = catalog_node_find(txn, request->rest, &node);
+
+    /* For an unknown node, scan under the requested name. That scan finds no services, so the
+     * response is empty. */
+    return rc == STORE_OK || rc == STORE_ENOTFOUND
+               ? catalog_services_begin(scan, txn, rc == STORE_OK ? node.name : request->rest)
+               : rc;
+}
+
+static int internal_put_node(struct listing *listing)
+{
+    struct catalog_registration registration = {0};
+    int rc = catalog_node_find(listing->txn, listing->request->rest, &registration.node);
+
+    if (rc == STORE_OK) {
+        rc = internal_add_checks(listing, &registration, registration.node.name, SLICE_EMPTY, true);
+    }
+    if (rc == STORE_OK) {
+        internal_put(listing, &registration);
+    }
+    return rc;
+}
+
+static int internal_put_node_service(struct listing *listing)
+{
+    struct catalog_registration registration = {.has_service = true, .skip_node_update = true};
+    int rc;
+
+    if (!listing->chunk->begun) {
+        listing->chunk->begun = true;
+        rc = internal_put_node(listing);
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    rc = catalog_services_next(&listing->scan, &registration.service);
+    if (rc == STORE_OK && http_param(listing->request, "restored") != NULL) {
+        rc = restore_history_mark(&v1_of(listing->request)->restores, listing->txn,
+                                  &registration.service);
+    }
+    if (rc == STORE_OK) {
+        registration.node.name = registration.service.node;
+        rc = internal_add_checks(listing, &registration, registration.service.node,
+                                 registration.service.id, false);
+    }
+    if (rc == STORE_OK) {
+        internal_put(listing, &registration);
+    }
+    return rc;
+}
+
+static int internal_chunk_node(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
+{
+    static const struct listing_source source = {.index = internal_node_index,
+                                                 .begin = internal_node_begin,
+                                                 .put = internal_put_node_service,
+                                                 .fixed = true,
+                                                 .bare = true};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+static int internal_run_node_page(struct http_request *request, struct store_txn *txn,
+                                  struct http_read_result *result)
+{
+    const int rc = internal_node_index(request, txn, &result->index);
+
+    result->content_type = "application/octet-stream";
+    return rc != STORE_OK ? rc : v1_put_node_page(request, txn, &result->body);
+}
+
+static void internal_node(struct http_request *request)
+{
+    const bool paged = http_param(request, "page") != NULL;
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS,
+                                  .run = paged ? internal_run_node_page : NULL,
+                                  .chunk = paged ? NULL : internal_chunk_node};
+
+    if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
+        listing_watch_named(request, &spec, STORE_TOPIC_NODE) &&
+        listing_watch_named(request, &spec, STORE_TOPIC_SERVICES) &&
+        listing_watch_named(request, &spec, STORE_TOPIC_CHECK)) {
+        http_read_start(request, &spec);
+    }
+}
+
+/* --- The instances of one service, each with its node and all checks that affect it --- */
+
+static int internal_service_index(struct http_request *request, struct store_txn *txn,
+                                  uint64_t *index)
+{
+    uint64_t permissions_index = 0;
+    int rc = listing_instances_index(request, txn, index);
+
+    if (rc == STORE_OK && (rc = acl_index(txn, &permissions_index)) == STORE_OK &&
+        permissions_index > *index) {
+        *index = permissions_index;
+    }
+    return rc;
+}
+
+static int internal_put_instance(struct listing *listing)
+{
+    struct catalog_registration registration = {.has_service = true};
+    struct buffer tags = {0};
+    int rc = catalog_instances_next(&listing->scan, &registration.service, &registration.node);
+
+    if (rc == STORE_OK) {
+        rc = internal_add_checks(listing, &registration, registration.node.name,
+                                 registration.service.id, true);
+    }
+    if (rc == STORE_OK) {
+        rc = primary_mirror_adapt(listing->txn, &registration, &listing->scratch, &tags);
+    }
+    if (rc == STORE_OK) {
+        internal_put(listing, &registration);
+    }
+    buffer_deinit(&tags);
+    return rc;
+}
+
+static int internal_chunk_service(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk)
+{
+    static const struct listing_source source = {.index = internal_service_index,
+                                                 .begin = listing_instances_begin,
+                                                 .put = internal_put_instance,
+                                                 .fixed = true,
+                                                 .bare = true};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+static void internal_service(struct http_request *request)
+{
+    /* This makes the agent warn of its DNS token, even if that token is anonymous or unknown. */
+    if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
+        http_note_hidden(request);
+    }
+    if (http_check_named(request, INTERNAL_FLAGS, "Missing service name")) {
+        listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, internal_chunk_service);
+    }
+}
+
+/* --- The instances on one node that are tied to a Patroni leader key. Each is sent as its service
+ * ID (a string) and its enum primary_flag bits (u32). --- */
+
+static int internal_run_ties(struct http_request *request, struct store_txn *txn,
+                             struct http_read_result *result)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    uint64_t permissions_index = 0;
+    int rc = primary_index(txn, &result->index);
+
+    rc = rc != STORE_OK ? rc : acl_index(txn, &permissions_index);
+    result->index = permissions_index > result->index ? permissions_index : result->index;
+    result->content_type = "application/octet-stream";
+    if (rc != STORE_OK || !caller_sees(&request->caller, request->rest, SLICE_EMPTY) ||
+        (rc = primary_scan_node(&scan, txn, request->rest)) != STORE_OK) {
+        return rc;
+    }
+    /* An agent's token often covers only its node, and not the services on it. A caller that may
+     * write the node therefore sees the node's instances without needing permission for their
+     * services. */
+    const bool own = caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE);
+
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK &&
+           (rc = early_agent_flags(txn, &tie, &tie.flags)) == STORE_OK) {
+        if (own || caller_sees(&request->caller, tie.node, tie.service)) {
+            buffer_put_string(&result->body, tie.service_id);
+            buffer_put_u32(&result->body, tie.flags);
+        }
+    }
+    primary_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static void internal_ties(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .run = internal_run_ties};
+
+    if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
+        listing_watch_named(request, &spec, STORE_TOPIC_PRIMARY)) {
+        http_read_start(request, &spec);
+    }
+}
+
+/* --- JSON dumps for Consul's agents, which use them for reverse DNS and for their web UI --- */
+
+static int dump_nodes_begin(struct http_request *request, struct store_txn *txn,
+                            struct catalog_scan *scan)
+{
+    (void)request;
+    return catalog_nodes_begin(scan, txn);
+}
+
+static int dump_services_begin(struct http_request *request, struct store_txn *txn,
+                               struct catalog_scan *scan)
+{
+    (void)request;
+    return catalog_services_begin(scan, txn, SLICE_EMPTY);
+}
+
+/* Appends the next service instance with its node and checks. If the request path ends with an
+ * address, the format is that of /v1/catalog/service instead, and instances with a different
+ * service address are skipped. */
+static int dump_put_service(struct listing *listing)
+{
+    const struct slice address = listing->request->rest;
+    struct catalog_service service;
+    struct catalog_node node;
+    int rc = catalog_services_next(&listing->scan, &service);
+
+    if (rc != STORE_OK || (address.size > 0 && !slice_equal(address, service.address)) ||
+        (rc = catalog_node_get(listing->txn, service.node, &node)) != STORE_OK) {
+        return rc;
+    }
+    if (address.size == 0) {
+        return v1_put_health(listing, &node, &service);
+    }
+    if (listing_admit(listing, node.name, service.name, NULL)) {
+        listing_open(listing);
+        catalog_json_instance(listing->out, &node, &service,
+                              v1_of(listing->request)->config->datacenter);
+    }
+    return STORE_OK;
+}
+
+/* Appends a node's "Checks" member if `checks` is set, and otherwise its "Services" member. */
+static int dump_put_parts(struct listing *listing, struct slice node, bool checks)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    struct catalog_check check;
+    int rc = checks ? catalog_checks_begin(&scan, listing->txn, node)
+                    : catalog_services_begin(&scan, listing->txn, node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    json_member_open(listing->out, checks ? "Checks" : "Services", '[');
+    while ((rc = checks ? catalog_checks_next(&scan, &check)
+                        : catalog_services_next(&scan, &service)) == STORE_OK) {
+        if (checks && caller_sees(&listing->request->caller, node, check.service_name)) {
+            listing_put_check(listing, &check);
+        } else if (!checks && caller_sees(&listing->request->caller, node, service.name)) {
+            listing_put_service(listing, &service);
+        }
+    }
+    buffer_append_char(listing->out, ']');
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+/* Appends the next node with its services and checks. If the path names a node, all others are
+ * skipped. */
+static int dump_put_node(struct listing *listing)
+{
+    const struct slice name = listing->request->rest;
+    struct buffer *out = listing->out;
+    struct catalog_node node;
+    int rc = catalog_nodes_next(&listing->scan, &node);
+
+    if (rc != STORE_OK || (name.size > 0 && !slice_equal_nocase(name, node.name)) ||
+        !listing_admit(listing, node.name, SLICE_EMPTY, NULL)) {
+        return rc;
+    }
+    listing_open(listing);
+    catalog_json_node(out, &node, v1_of(listing->request)->config->datacenter);
+    out->size -= !out->failed; /* Remove the closing brace to add more members. */
+    rc = dump_put_parts(listing, node.name, false);
+    rc = rc != STORE_OK ? rc : dump_put_parts(listing, node.name, true);
+    buffer_append_char(out, '}');
+    return rc;
+}
+
+static bool dump_is_of_nodes(const struct http_request *request)
+{
+    return slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/dump/nodes/"));
+}
+
+static int dump_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+{
+    static const struct listing_source sources[] = {{.index = internal_node_index,
+                                                     .begin = dump_services_begin,
+                                                     .put = dump_put_service,
+                                                     .fixed = true},
+                                                    {.index = internal_node_index,
+                                                     .begin = dump_nodes_begin,
+                                                     .put = dump_put_node,
+                                                     .fixed = true}};
+
+    return listing_chunk(request, txn, chunk, &sources[dump_is_of_nodes(request)]);
+}
+
+static void internal_dump(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .chunk = dump_chunk};
+
+    if (listing_filter_begin(request, dump_is_of_nodes(request) ? FILTER_NODE : FILTER_HEALTH,
+                             true)) {
+        listing_watch(&spec, STORE_TOPIC_NODE);
+        listing_watch(&spec, STORE_TOPIC_SERVICES);
+        listing_watch(&spec, STORE_TOPIC_CHECK);
+        http_read_start(request, &spec);
+    }
+}
+
+/* Handles /v1/internal/nothing, which always responds with an empty list. A blocking query is made
+ * to watch the service with the empty name. That service never changes, so the query waits until
+ * its timeout. */
+static void internal_nothing(struct http_request *request)
+{
+    http_read_start(request, &(struct http_read_spec){.flags = INTERNAL_FLAGS,
+                                                      .watches = {{.topic = STORE_TOPIC_SERVICE}},
+                                                      .watch_count = 1,
+                                                      .run = listing_run_none});
+}
+
+/* --- Writing --- */
+
+/* Responds to a catalog write from a client agent once Raft has processed it. Unlike other write
+ * endpoints, this one responds with 409 if the state machine rejected the command, to show the
+ * agent that a retry would not help. Other failures get a 500. */
+static void internal_on_proposed(void *context, enum replica_error error,
+                                 const struct command_result *result)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    if (http_request_release(request)) {
+        if (error != REPLICA_OK) {
+            http_reply_error(request, 500, "%s", replica_strerror(error));
+        } else if (result->status == COMMAND_REFUSED) {
+            http_reply_error(request, 409, "%s", result->error.text);
+        } else {
+            http_reply_json(request, SLICE_LITERAL("true"));
+        }
+    }
+    http_conn_leave(conn);
+}
+
+static void internal_catalog(struct http_request *request)
+{
+    struct replica *replica = v1_of(request)->replica;
+    const bool valid = command_valid(request->body);
+    struct errmsg err;
+
+    if (!valid || (command_type_of(request->body) != COMMAND_REGISTER &&
+                   command_type_of(request->body) != COMMAND_DEREGISTER)) {
+        http_reply_error(request, 400, "the body is not a catalog command");
+        return;
+    }
+    if (validate_feature_level(request->body, replica_feature_level(replica), &err) != 0) {
+        http_reply_error(request, 409, "%s", err.text);
+        return;
+    }
+    (void)http_write_propose(request, request->body, internal_on_proposed);
+}
+
+/* Handles a client agent's report that it has stalled or is stopping, which only that agent can
+ * know, and records the report in the journal of cluster events. If ?paused and ?ago are given, the
+ * agent stalled for `paused` milliseconds, and the stall ended `ago` milliseconds ago. Without
+ * these parameters, the agent is stopping. */
+
+static void internal_note(struct http_request *request)
+{
+    struct journal_entry note = {.kind = JOURNAL_AGENT_STOPPED,
+                                 .text[JOURNAL_NODE] = v1_node_of(request)};
+    uint64_t paused_ms, ago_ms;
+    struct errmsg err;
+
+    if (http_parse_u64(http_param_value(request, "paused"), &paused_ms, &err) &&
+        http_parse_u64(http_param_value(request, "ago"), &ago_ms, &err)) {
+        note.kind = JOURNAL_NODE_PAUSED;
+        note.time_ms = wall_now_ms() - (uint32_t)ago_ms;
+        note.since_ms = note.time_ms - (uint32_t)paused_ms;
+    }
+    if (http_may(request, RESOURCE_NODE, note.text[JOURNAL_NODE], ACCESS_WRITE)) {
+        replica_note(v1_of(request)->replica, &note);
+        http_reply_empty(request, 200);
+    }
+}
+
+/* Records in the journal of cluster events that a client agent has restarted. The entry has the
+ * kind JOURNAL_MEMBER_ALIVE. */
+static void internal_restarted(struct http_request *request)
+{
+    const struct journal_entry note = {
+        .kind = JOURNAL_MEMBER_ALIVE,
+        .text = {
+            [JOURNAL_NODE] = v1_node_of(request), [JOURNAL_DETAIL] = SLICE_LITERAL("restarted")}};
+
+    if (http_may(request, RESOURCE_NODE, note.text[JOURNAL_NODE], ACCESS_WRITE)) {
+        replica_note(v1_of(request)->replica, &note);
+        http_reply_empty(request, 200);
+    }
+}
+
+/* Takes an agent's heartbeat, and lists the servers. It is a GET so that it needs no leader. An
+ * agent without a token gets an empty response, because a 403 would be logged every two seconds. */
+static void internal_heartbeat(struct http_request *request)
+{
+    struct replica *replica = v1_of(request)->replica;
+    struct buffer servers = {0};
+    struct uuid id;
+    uint64_t state;
+
+    if (caller_may(&request->caller, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE) &&
+        uuid_parse(http_param_value(request, "id"), &id) &&
+        decimal_parse(http_param_value(request, "state"), REPLICA_AGENT_SYNCED, &state)) {
+        replica_hear_agent(replica, v1_node_of(request), &id, (enum replica_agent_state)state);
+        replica_put_servers(replica, &servers);
+    }
+    http_reply_buffer(request, 200, "text/plain", NULL, &servers);
+    buffer_deinit(&servers);
+}
+
+/* Takes an agent's report on the primaries that it probes, and lists those that it is to probe. */
+static void internal_probes(struct http_request *request)
+{
+    struct buffer targets = {0};
+
+    if (http_may(request, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE)) {
+        replica_exchange_probes(v1_of(request)->replica, v1_node_of(request), request->body,
+                                &targets);
+        http_reply_buffer(request, 200, "application/octet-stream", NULL, &targets);
+    }
+    buffer_deinit(&targets);
+}
+
+/* Sends the permissions of the request's token, in the encoding that permissions_new reads. */
+
+static void internal_permissions(struct http_request *request)
+{
+    struct buffer bytes = {0};
+
+    if (request->caller.unrestricted) {
+        permissions_put_head(&bytes, SLICE_EMPTY, 0, true);
+    } else {
+        buffer_append_slice(&bytes, request->caller.permissions->bytes);
+    }
+    http_reply_buffer(request, 200, "application/octet-stream", NULL, &bytes);
+    buffer_deinit(&bytes);
+}
+
+/* Tells the RPC adapter whether the token may send a large call, before that call is translated. */
+static void internal_large_call(struct http_request *request)
+{
+    if (http_check_datacenter(request, 0) && http_may_send_large(request)) {
+        http_reply_empty(request, 200);
+    }
+}
+
+const struct http_route v1_routes_internal[] = {
+    {"/v1/internal/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = internal_node, .agents_only = true},
+    {"/v1/internal/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_ALL,
+     .handler = internal_service, .agents_only = true},
+    {"/v1/internal/feed", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_ALL,
+     .handler = v1_feed, .agents_only = true},
+    {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = internal_ties, .agents_only = true},
+    {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_catalog, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_note, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/restarted", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_restarted, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/heartbeat", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = internal_heartbeat, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/probes", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_probes, .agents_only = true, .ignores_dc = true},
+    {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_NAMES,
+     .handler = internal_permissions, .agents_only = true},
+    {"/v1/internal/dump/nodes/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_dump, .agents_only = true},
+    {"/v1/internal/dump/services", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_dump, .agents_only = true},
+    {"/v1/internal/dump/address/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_dump, .agents_only = true},
+    {"/v1/internal/large-call", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_NAMES,
+     .handler = internal_large_call, .agents_only = true},
+    {"/v1/internal/nothing", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = internal_nothing, .agents_only = true},
+    {.path = NULL},
+};

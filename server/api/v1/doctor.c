@@ -1,0 +1,165 @@
+/* Implements /v1/operator/doctor, which audits the site, and the two endpoints through which the
+ * hosts take part in an audit. See docs/reference/doctor.md. */
+
+#include <stdlib.h>
+
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
+#include "server/api/v1/v1.h"
+#include "server/base/duration.h"
+#include "server/diagnostics/audit/audit.h"
+
+struct doctor_request {
+    struct audit_waiter waiter;
+    struct http_request *request;
+};
+
+static void doctor_reply_buffer(struct http_request *request, struct buffer *json)
+{
+    if (json->failed) {
+        http_reply_failure(request, 0, "out of memory");
+    } else {
+        http_reply_json(request, buffer_slice(json));
+    }
+    buffer_deinit(json);
+}
+
+static void doctor_reply(struct http_request *request, bool quick)
+{
+    struct buffer json = {0};
+
+    (quick ? audit_put_quick : audit_put_result)(v1_of(request)->audit, &request->caller, &json);
+    doctor_reply_buffer(request, &json);
+}
+
+static void doctor_on_done(struct audit_waiter *waiter, bool finished)
+{
+    struct doctor_request *pending = CONTAINER_OF(waiter, struct doctor_request, waiter);
+    struct http_request *request = pending->request;
+    struct http_conn *conn = request->conn;
+
+    request->state = NULL;
+    free(pending);
+    http_conn_enter(conn);
+    if (!finished) {
+        http_reply_failure(request, 0, replica_strerror(REPLICA_ESTOPPED));
+    } else if (http_reauthorize(request)) {
+        doctor_reply(request, false);
+    }
+    http_conn_leave(conn);
+}
+
+static void doctor_on_cancel(struct http_request *request)
+{
+    struct doctor_request *pending = request->state;
+
+    if (pending != NULL) {
+        audit_cancel(v1_of(request)->audit, &pending->waiter);
+        request->state = NULL;
+        free(pending);
+    }
+}
+
+/* Parses an optional duration. On failure, sends an error response and returns false. */
+static bool doctor_read_duration(struct http_request *request, const char *name, uint64_t *ms)
+{
+    struct errmsg err;
+    int64_t ns;
+
+    if (!http_has_param(request, name)) {
+        return true;
+    }
+    if (!duration_parse(http_param_value(request, name), &ns, &err) || ns < 0) {
+        http_reply_error(request, 400, "%s must be a duration such as 10s", name);
+        return false;
+    }
+    *ms = (uint64_t)ns / NS_PER_MS;
+    return true;
+}
+
+static void doctor_wait(struct http_request *request, uint64_t settle_ms)
+{
+    struct doctor_request *pending = malloc(sizeof(*pending));
+
+    if (pending == NULL) {
+        http_reply_failure(request, 0, "out of memory");
+        return;
+    }
+    *pending = (struct doctor_request){{.done = doctor_on_done, .settle_ms = settle_ms}, request};
+    if (!audit_wait(v1_of(request)->audit, &pending->waiter)) {
+        free(pending);
+        http_reply_error(request, 429,
+                         "too many requests are waiting for an audit; try again later");
+        return;
+    }
+    request->state = pending;
+    request->on_cancel = request->on_free = doctor_on_cancel;
+    request->sleeps = true;
+}
+
+static void doctor_get(struct http_request *request)
+{
+    const struct audit *audit = v1_of(request)->audit;
+    const bool quick = http_has_param(request, "quick");
+    uint64_t settle_ms = AUDIT_SETTLE_MS, max_age_ms = 0;
+
+    if (!doctor_read_duration(request, "settle", &settle_ms) ||
+        !doctor_read_duration(request, "max_age", &max_age_ms) ||
+        !http_check_datacenter(request, 0)) {
+        return;
+    }
+    settle_ms = settle_ms < AUDIT_SETTLE_MS ? settle_ms : AUDIT_SETTLE_MS;
+    if (audit == NULL) {
+        http_reply_failure(request, 0, replica_strerror(REPLICA_ESTOPPED));
+    } else if (quick || audit_age_ms(audit, settle_ms) < max_age_ms) {
+        doctor_reply(request, quick);
+    } else {
+        doctor_wait(request, settle_ms);
+    }
+}
+
+/* --- the requests of hosts, which ?ticket authorizes --- */
+
+static bool doctor_read_ticket(const struct http_request *request, struct uuid *ticket)
+{
+    return v1_of(request)->audit != NULL && uuid_parse(http_param_value(request, "ticket"), ticket);
+}
+
+static void doctor_check(struct http_request *request)
+{
+    const enum acl_use use = acl_use_from(http_param_value(request, "use"));
+    struct buffer json = {0};
+    struct uuid ticket;
+
+    if (use != ACL_USES && doctor_read_ticket(request, &ticket) &&
+        audit_check_token(v1_of(request)->audit, &ticket, use, &request->caller, &json)) {
+        doctor_reply_buffer(request, &json);
+    } else {
+        http_reply_empty(request, 404);
+    }
+}
+
+static void doctor_report(struct http_request *request)
+{
+    struct uuid ticket;
+    const bool taken = doctor_read_ticket(request, &ticket) &&
+                       audit_take_report(v1_of(request)->audit, &ticket, request->body);
+
+    http_reply_empty(request, taken ? 200 : 404);
+}
+
+static uint64_t doctor_report_bytes_max(const struct http_request *request)
+{
+    (void)request;
+    return AUDIT_REPORT_BYTES_MAX;
+}
+
+const struct http_route v1_routes_doctor[] = {
+    {"/v1/operator/doctor", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_OPERATOR,
+     .handler = doctor_get},
+    {AUDIT_CHECK_PATH, HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_ALL,
+     .handler = doctor_check, .agents_only = true, .ignores_dc = true},
+    {AUDIT_REPORT_PATH, HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_PUBLIC, .handler = doctor_report,
+     .body_bytes_max = doctor_report_bytes_max, .agents_only = true, .ignores_dc = true},
+    {.path = NULL},
+};

@@ -1,0 +1,348 @@
+/* Implements the /v1/health/ endpoints, which list checks and service instances from the local
+ * store. */
+
+#include "kv/catalog/catalog.h"
+#include "kv/catalog/primary.h"
+#include "server/api/v1/listing.h"
+#include "server/api/v1/v1.h"
+#include "server/state/json/catalog_json.h"
+
+enum {
+    HEALTH_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS,
+};
+
+/* --- Lists of checks --- */
+
+static bool health_check_has_state(const struct catalog_check *check, struct slice state)
+{
+    return slice_equal(state, SLICE_LITERAL("any")) || slice_equal(state, check->status);
+}
+
+/* Returns whether the check's node matches ?node-meta. The parameter is ignored if the path already
+ * names the node. */
+static bool health_check_meta_matches(const struct http_request *request, struct store_txn *txn,
+                                      const struct catalog_check *check)
+{
+    struct catalog_node node;
+
+    if (!http_has_param(request, "node-meta") ||
+        slice_starts_with(request->path, SLICE_LITERAL("/v1/health/node/"))) {
+        return true;
+    }
+    return catalog_node_get(txn, check->node, &node) == STORE_OK &&
+           listing_meta_matches(request, node.meta);
+}
+
+static int health_checks_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    (void)request;
+    return catalog_index_checks(txn, index);
+}
+
+static int health_node_scan(struct http_request *request, struct store_txn *txn,
+                            struct catalog_scan *scan)
+{
+    return catalog_checks_begin(scan, txn, request->rest);
+}
+
+static int health_all_scan(struct http_request *request, struct store_txn *txn,
+                           struct catalog_scan *scan)
+{
+    (void)request;
+    return catalog_checks_begin(scan, txn, SLICE_EMPTY);
+}
+
+static int health_put_check(struct listing *listing,
+                            bool (*wanted)(const struct http_request *request,
+                                           const struct catalog_check *check))
+{
+    struct catalog_check check;
+    const int rc = catalog_checks_next(&listing->scan, &check);
+
+    if (rc == STORE_OK && wanted(listing->request, &check) &&
+        health_check_meta_matches(listing->request, listing->txn, &check) &&
+        listing_admit(listing, check.node, check.service_name,
+                      &(struct filter_record){.checks = &check, .check_count = 1})) {
+        listing_open(listing);
+        listing_put_check(listing, &check);
+    }
+    return rc;
+}
+
+static bool health_wants_node(const struct http_request *request, const struct catalog_check *check)
+{
+    return slice_equal_nocase(check->node, request->rest);
+}
+
+static bool health_wants_state(const struct http_request *request,
+                               const struct catalog_check *check)
+{
+    return health_check_has_state(check, request->rest);
+}
+
+static bool health_wants_service(const struct http_request *request,
+                                 const struct catalog_check *check)
+{
+    /* Match by service name alone, because a node-level check, which has no service ID, can also
+     * have a service name. */
+    return slice_equal_nocase(check->service_name, request->rest);
+}
+
+static int health_put_of_node(struct listing *listing)
+{
+    return health_put_check(listing, health_wants_node);
+}
+
+static int health_put_of_state(struct listing *listing)
+{
+    return health_put_check(listing, health_wants_state);
+}
+
+static int health_put_of_service(struct listing *listing)
+{
+    return health_put_check(listing, health_wants_service);
+}
+
+static int health_chunk_node(struct http_request *request, struct store_txn *txn,
+                             struct http_chunk *chunk)
+{
+    static const struct listing_source source = {
+        .index = health_checks_index, .begin = health_node_scan, .put = health_put_of_node};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+static int health_chunk_state(struct http_request *request, struct store_txn *txn,
+                              struct http_chunk *chunk)
+{
+    static const struct listing_source source = {
+        .index = health_checks_index, .begin = health_all_scan, .put = health_put_of_state};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+static int health_chunk_service_checks(struct http_request *request, struct store_txn *txn,
+                                       struct http_chunk *chunk)
+{
+    static const struct listing_source source = {
+        .index = health_checks_index, .begin = health_all_scan, .put = health_put_of_service};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+/* Starts a listing of checks. If `named` is set, a blocking query watches `topic` for the name in
+ * the path. Otherwise it watches the whole topic. */
+static void health_start_checks(struct http_request *request, const char *missing, bool named,
+                                enum store_topic topic,
+                                int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                             struct http_chunk *chunk))
+{
+    struct http_read_spec spec = {.flags = HEALTH_FLAGS, .chunk = chunk};
+
+    if (!http_check_named(request, HEALTH_FLAGS, missing)) {
+        return;
+    }
+    if (!listing_filter_begin(request, FILTER_CHECK, true)) {
+        return;
+    }
+    if (!named) {
+        listing_watch(&spec, topic);
+    } else if (!listing_watch_named(request, &spec, topic)) {
+        return;
+    }
+    if (http_has_param(request, "node-meta")) {
+        listing_watch(&spec, STORE_TOPIC_NODE);
+    }
+    http_read_start(request, &spec);
+}
+
+static void health_node(struct http_request *request)
+{
+    health_start_checks(request, "Missing node name", true, STORE_TOPIC_CHECK, health_chunk_node);
+}
+
+static void health_state_checks(struct http_request *request)
+{
+    health_start_checks(request, "Missing check state", false, STORE_TOPIC_CHECK,
+                        health_chunk_state);
+}
+
+static void health_service_checks(struct http_request *request)
+{
+    health_start_checks(request, "Missing service name", true, STORE_TOPIC_SERVICE_CHECK,
+                        health_chunk_service_checks);
+}
+
+/* --- Services with their checks --- */
+
+static bool health_parse_passing(const struct http_request *request, bool *passing);
+
+/* Returns whether the status of `check` excludes its instance from the response, for example a
+ * failing check with ?passing. */
+static bool health_check_excludes(const struct http_request *request,
+                                  const struct catalog_check *check)
+{
+    bool passing;
+
+    if (catalog_check_is_passing(check)) {
+        return false;
+    }
+    /* RPC calls from newer Consul agents include a HealthFilterType, which arrives here as
+     * ?health-filter. 1 excludes critical instances, and 2 keeps only passing ones. */
+    const struct slice filter =
+        http_is_call(request) ? http_param_value(request, "health-filter") : SLICE_EMPTY;
+
+    return (health_parse_passing(request, &passing) && passing) ||
+           slice_equal(filter, SLICE_LITERAL("2")) ||
+           (slice_equal(filter, SLICE_LITERAL("1")) && catalog_check_is_critical(check));
+}
+
+/* Adds the instance's checks to `record`, as the response shows them. They borrow from
+ * listing->scratch and from `added`. */
+static int health_read_checks(struct listing *listing, struct filter_record *record,
+                              struct primary_check *added)
+{
+    struct buffer *checks = &listing->scratch;
+    const struct catalog_check *check;
+    unsigned flags;
+    int rc = catalog_health_begin(&listing->health, listing->txn, record->node->name,
+                                  record->service->id);
+
+    if (rc != STORE_OK || (rc = primary_flags(listing->txn, record->service, &flags)) != STORE_OK) {
+        return rc;
+    }
+    buffer_clear(checks);
+    while ((check = catalog_health_next(&listing->health)) != NULL) {
+        const struct catalog_check shown = primary_check_shown(flags, check);
+
+        buffer_append(checks, &shown, sizeof(shown));
+    }
+    if (primary_adds_check(flags)) {
+        primary_check_make(added, record->service);
+        buffer_append(checks, &added->check, sizeof(added->check));
+    }
+    record->checks = (const void *)checks->data;
+    record->check_count = checks->size / sizeof(*check);
+    return checks->failed ? STORE_ENOMEM : STORE_OK;
+}
+
+int v1_put_health(struct listing *listing, const struct catalog_node *node,
+                  const struct catalog_service *service)
+{
+    const struct http_request *request = listing->request;
+    const bool filters_checks = request->filter != NULL && filter_selects_checks(request->filter);
+    struct filter_record record = {.node = node, .service = service};
+    struct buffer *out = listing->out;
+    struct primary_check added;
+    /* Reading the checks costs most, so it waits for the filter's result whenever possible. */
+    int rc = filters_checks ? health_read_checks(listing, &record, &added) : STORE_OK;
+
+    if (rc != STORE_OK || !listing_admit(listing, node->name, service->name, &record) ||
+        (!filters_checks && (rc = health_read_checks(listing, &record, &added)) != STORE_OK)) {
+        return rc;
+    }
+    for (size_t i = 0; i < record.check_count; i++) {
+        if (health_check_excludes(request, &record.checks[i])) {
+            return STORE_OK;
+        }
+    }
+    const struct catalog_node shown = listing_node_shown(request, node);
+
+    listing_open(listing);
+    buffer_append_char(out, '{');
+    json_member(out, "Node");
+    catalog_json_node(out, &shown, v1_of(request)->config->datacenter);
+    json_member(out, "Service");
+    listing_put_service(listing, service);
+    json_member_open(out, "Checks", '[');
+    for (size_t i = 0; i < record.check_count; i++) {
+        listing_put_check(listing, &record.checks[i]);
+    }
+    buffer_append_text(out, "]}");
+    return STORE_OK;
+}
+
+static int health_put_instance(struct listing *listing)
+{
+    struct catalog_service service;
+    struct catalog_node node;
+    bool wanted;
+    const int rc = listing_instance_next(listing, true, &service, &node, &wanted);
+
+    return rc != STORE_OK || !wanted ? rc : v1_put_health(listing, &node, &service);
+}
+
+static int health_chunk_service(struct http_request *request, struct store_txn *txn,
+                                struct http_chunk *chunk)
+{
+    static const struct listing_source source = {.index = listing_instances_index,
+                                                 .begin = listing_instances_begin,
+                                                 .put = health_put_instance};
+
+    return listing_chunk(request, txn, chunk, &source);
+}
+
+/* Parses ?passing, which is empty (true) or a Go boolean. Returns false if the value is invalid. */
+static bool health_parse_passing(const struct http_request *request, bool *passing)
+{
+    const struct http_param *param = http_param(request, "passing");
+
+    *passing = param != NULL && param->value.size == 0;
+    return param == NULL || param->value.size == 0 || slice_parse_bool(param->value, passing);
+}
+
+/* Validates the parameters shared by all service health listings. On failure, sends an error
+ * response and returns false. */
+static bool health_check_service(struct http_request *request)
+{
+    bool passing;
+
+    if (!http_check_named(request, HEALTH_FLAGS, "Missing service name") ||
+        !listing_filter_begin(request, FILTER_HEALTH, true)) {
+        return false;
+    }
+    if (!health_parse_passing(request, &passing)) {
+        http_reply_error(request, 400, "Invalid value for ?passing");
+        return false;
+    }
+    return true;
+}
+
+static void health_service(struct http_request *request)
+{
+    if (health_check_service(request)) {
+        listing_start_service(request, HEALTH_FLAGS, STORE_TOPIC_SERVICE, health_chunk_service);
+    }
+}
+
+/* Proconsul has no Connect, so the lists of Connect instances and ingress gateways are always
+ * empty. */
+static void health_connect(struct http_request *request)
+{
+    if (health_check_service(request)) {
+        listing_start_none(request, HEALTH_FLAGS, true);
+    }
+}
+
+static void health_ingress(struct http_request *request)
+{
+    if (health_check_service(request)) {
+        listing_start_none(request, HEALTH_FLAGS, false);
+    }
+}
+
+const struct http_route v1_routes_health[] = {
+    {"/v1/health/node/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .exists = v1_is_stored, .handler = health_node},
+    {"/v1/health/checks/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .exists = v1_is_stored, .handler = health_service_checks},
+    {"/v1/health/state/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
+     .handler = health_state_checks},
+    {"/v1/health/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .exists = v1_is_stored, .handler = health_service},
+    {"/v1/health/connect/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .handler = health_connect},
+    {"/v1/health/ingress/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_AUTHZ_NAMES,
+     .handler = health_ingress},
+    {.path = NULL},
+};

@@ -1,0 +1,439 @@
+/* Implements endpoints that Consul does not have: the journal of cluster events, the history of a
+ * key, node or service as derived from that journal, the status of Patroni clusters, and each
+ * server's Raft and disk statistics ("vitals"). See docs/reference/journal.md. */
+
+#include <stdlib.h>
+
+#include "kv/util/decimal.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
+#include "server/api/v1/listing.h"
+#include "server/api/v1/v1.h"
+#include "server/base/duration.h"
+#include "server/base/wall.h"
+#include "server/cluster/backup/backup_status.h"
+#include "server/diagnostics/explain/explain.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/net/pki/certificate_report.h"
+#include "server/state/json/record_json.h"
+
+/* maximum number of store entries examined for one chunk of a response */
+enum { JOURNAL_CHUNK_ENTRIES = 4096 };
+
+struct journal_range {
+    uint64_t now_ms, since_ms, until_ms, after;
+};
+
+/* Parses the query parameter `name`, which is a timestamp or a duration before now, into a
+ * wall-clock time in `*ms`. If the parameter is missing, `*ms` is unchanged. Returns false if it is
+ * invalid. */
+static bool range_time(const struct http_request *request, const char *name, uint64_t now_ms,
+                       uint64_t *ms)
+{
+    const struct slice text = http_param_value(request, name);
+    struct errmsg err;
+    int64_t ns;
+
+    if (text.size > 0 && duration_parse(text, &ns, &err) && ns >= 0) {
+        *ms = (uint64_t)ns / NS_PER_MS < now_ms ? now_ms - (uint64_t)ns / NS_PER_MS : 0;
+        return true;
+    }
+    return text.size == 0 || wall_parse(text, ms);
+}
+
+static bool range_parse(const struct http_request *request, struct journal_range *out)
+{
+    const struct slice after = http_param_value(request, "after");
+    struct errmsg err;
+
+    *out = (struct journal_range){.now_ms = wall_now_ms(), .until_ms = UINT64_MAX};
+    const bool valid = range_time(request, "since", out->now_ms, &out->since_ms) &&
+                       range_time(request, "until", out->now_ms, &out->until_ms) &&
+                       (after.size == 0 || http_parse_u64(after, &out->after, &err));
+
+    if (out->since_ms < journal_horizon_ms(out->now_ms)) {
+        out->since_ms = journal_horizon_ms(out->now_ms);
+    }
+    return valid;
+}
+
+static void journal_read(struct http_request *request, struct http_read_spec spec)
+{
+    if (!range_parse(request, &(struct journal_range){0})) {
+        http_reply_error(request, 400,
+                         "since and until must be a duration such as 90m or a timestamp such as "
+                         "2026-01-31T12:00:00Z, and after must be the ID of a journal entry");
+        return;
+    }
+    spec.flags = HTTP_READ_INDEX_HEADERS;
+    listing_watch(&spec, STORE_TOPIC_JOURNAL);
+    http_read_start(request, &spec);
+}
+
+/* --- Journal entries --- */
+
+/* Returns the permission that a caller needs to see a key in the results without having named that
+ * key in the request. */
+static enum caller_access listing_access(const struct http_request *request)
+{
+    return v1_of(request)->config->acl.key_list ? ACCESS_LIST : ACCESS_READ;
+}
+
+static bool may_list(const struct http_request *request, struct slice key)
+{
+    return caller_may(&request->caller, RESOURCE_KEY, key, listing_access(request));
+}
+
+static bool journal_matches(const struct http_request *request, const struct journal_entry *entry)
+{
+    static const struct {
+        const char *name;
+        enum journal_field field;
+    } filters[] = {{"key", JOURNAL_KEY},
+                   {"session", JOURNAL_SESSION},
+                   {"node", JOURNAL_NODE},
+                   {"service", JOURNAL_SERVICE}};
+
+    for (size_t i = 0; i < ARRAY_COUNT(filters); i++) {
+        const struct slice name = http_param_value(request, filters[i].name);
+
+        if (name.size > 0 && !explain_is_about(entry, filters[i].field, name)) {
+            return false;
+        }
+    }
+    if (entry->text[JOURNAL_KEY].size > 0 && http_param_value(request, "key").size == 0 &&
+        !may_list(request, entry->text[JOURNAL_KEY])) {
+        return false;
+    }
+    return slice_starts_with(entry->text[JOURNAL_KEY], http_param_value(request, "prefix")) &&
+           slice_starts_with(slice_from_text(journal_kind_names[entry->kind]),
+                             http_param_value(request, "kind"));
+}
+
+/* A callback that table_chunk calls for each record of a store table. If the record belongs in the
+ * response, the callback appends its JSON to `item` and may raise `*index`, the response's
+ * X-Consul-Index, to the record's index. */
+typedef int (*table_item)(const struct http_request *request, struct store_txn *txn,
+                          struct slice key, struct slice value, struct buffer *item,
+                          uint64_t *index);
+
+/* Writes the next chunk of a JSON array with the records of a store table, starting at the key in
+ * chunk->last. `put` formats each record. chunk->name serves only as a flag for placing commas: it
+ * is empty until the first item has been listed. */
+static int table_chunk(const struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk, enum store_table table, table_item put)
+{
+    struct buffer unwanted = {0}, item = {0};
+    struct buffer *out = chunk->out != NULL ? chunk->out : &unwanted;
+    const size_t full = out->size + HTTP_CHUNK_BYTES;
+    struct store_scan scan;
+    struct slice key, value;
+    int rc = store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&chunk->last));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    buffer_append_text(out, chunk->begun ? "" : "[");
+    chunk->begun = true;
+    for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
+         i++) {
+        if (i == JOURNAL_CHUNK_ENTRIES || out->size >= full) {
+            buffer_clear(&chunk->last);
+            buffer_append_slice(&chunk->last, key);
+            break;
+        }
+        buffer_clear(&item);
+        rc = put(request, txn, key, value, &item, &chunk->index);
+        if (item.size > 0) {
+            buffer_append_char(chunk->name.size == 0 ? &chunk->name : out, ',');
+            buffer_append_slice(out, buffer_slice(&item));
+        }
+        out->failed |= item.failed;
+    }
+    store_scan_end(&scan);
+    chunk->done = rc == STORE_ENOTFOUND;
+    buffer_append_text(out, chunk->done ? "]" : "");
+    buffer_deinit(&unwanted);
+    buffer_deinit(&item);
+    return chunk->last.failed || chunk->name.failed ? STORE_ENOMEM : chunk->done ? STORE_OK : rc;
+}
+
+static int journal_item(const struct http_request *request, struct store_txn *txn, struct slice key,
+                        struct slice value, struct buffer *item, uint64_t *index)
+{
+    const struct journal_range *range = request->state;
+    struct journal_entry entry;
+
+    (void)txn;
+    if (!journal_record_decode(key, value, &entry)) {
+        return STORE_ECORRUPT;
+    }
+    if (entry.time_ms >= range->since_ms && entry.time_ms <= range->until_ms &&
+        journal_redact(&request->caller, &entry) && journal_matches(request, &entry)) {
+        explain_put_entry(item, &entry);
+        *index = entry.index > *index ? entry.index : *index;
+    }
+    return STORE_OK;
+}
+
+static int journal_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
+{
+    struct journal_range range;
+    uint64_t key;
+
+    (void)range_parse(request, &range); /* journal_read has validated the range. */
+    if (!chunk->begun) {
+        buffer_append_slice(&chunk->last, journal_key_behind(range.after, range.since_ms, &key));
+    }
+    request->state = &range;
+    const int rc = table_chunk(request, txn, chunk, STORE_JOURNAL, journal_item);
+
+    request->state = NULL;
+    return rc;
+}
+
+static void journal_list(struct http_request *request)
+{
+    journal_read(request, (struct http_read_spec){.chunk = journal_chunk});
+}
+
+/* --- Explanations --- */
+
+/* Runs one step of computing the history of a key, node or service for /v1/operator/explain/. The
+ * whole response is written in the last step. Unlike other chunk callbacks, this one is therefore
+ * never called with a NULL chunk->out just to compute X-Consul-Index. */
+static int explain_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
+{
+    const char target = request->path.data[strlen("/v1/operator/explain/")];
+    struct replica_freshness freshness;
+    struct journal_range range;
+
+    replica_freshness(v1_of(request)->replica, &freshness);
+    (void)range_parse(request, &range); /* journal_read has validated the range. */
+    const struct explain_question question = {.target = target == 'k'   ? JOURNAL_KEY
+                                                        : target == 'n' ? JOURNAL_NODE
+                                                                        : JOURNAL_SERVICE,
+                                              .name = request->rest,
+                                              .caller = &request->caller,
+                                              .key_access = listing_access(request),
+                                              .since_ms = range.since_ms,
+                                              .now_ms = range.now_ms,
+                                              .known_leader = freshness.known_leader};
+
+    if (chunk->state == NULL) {
+        chunk->state = explain_begin(&question);
+        chunk->on_free = explain_free;
+    }
+    return chunk->state == NULL
+               ? STORE_ENOMEM
+               : explain_step(chunk->state, txn, chunk->out, &chunk->index, &chunk->done);
+}
+
+static void journal_explain(struct http_request *request)
+{
+    if (http_check_named(request, 0, "Missing name")) {
+        journal_read(request, (struct http_read_spec){.chunk = explain_chunk});
+    }
+}
+
+/* --- Endpoints for the web UI --- */
+
+static void journal_vitals(struct http_request *request)
+{
+    const struct v1 *v1 = v1_of(request);
+    struct replica_vitals all[REPLICA_HEALTH_MAX];
+    const size_t count = replica_vitals(v1->replica, all, REPLICA_HEALTH_MAX);
+    struct buffer out = {0};
+
+    json_open(&out, '[');
+    for (const struct replica_vitals *one = all; one < all + count; one++) {
+        json_open(&out, '{');
+        json_member_text(&out, "Name", one->peer.name);
+        json_member_text(&out, "Address", one->peer.address);
+        json_member_bool(&out, "Leader", one->peer.leader);
+        json_member_bool(&out, "Voter", one->peer.voter);
+        json_member_bool(&out, "Heard", one->heard);
+        json_member_text(&out, "Version", one->condition.version);
+        json_member_u64(&out, "AppliedIndex", one->condition.applied_index);
+        json_member_u64(&out, "SyncMicroseconds", one->condition.sync_us);
+        json_member_u64(&out, "StateBytes", one->condition.state_bytes);
+        json_member_u64(&out, "DiskFreeBytes", one->condition.disk_free_bytes);
+        json_member_bool(&out, "ShortOfSpace", one->condition.short_of_space);
+        json_member_bool(&out, "DiskStalled", one->condition.disk_stalled);
+        if (v1->backup != NULL && strcmp(one->peer.id, v1->node_id) == 0) {
+            json_member(&out, "Certificates");
+            certificate_report_put_json(&out, v1->certificates);
+            json_member(&out, "Backup");
+            backup_status_put_json(&out, v1->backup);
+        }
+        buffer_append_char(&out, '}');
+    }
+    buffer_append_char(&out, ']');
+    http_reply_json(request, buffer_slice(&out));
+    buffer_deinit(&out);
+}
+
+static void patroni_free(void *scan)
+{
+    patroni_scan_deinit(scan);
+    free(scan);
+}
+
+static bool patroni_matches(void *filter, struct slice leader_key, struct slice status,
+                            struct slice json)
+{
+    const struct filter_patroni cluster = {leader_key, status, json};
+
+    return filter_matches(filter, &(struct filter_record){.patroni = &cluster});
+}
+
+/* Sets the options of `scan` from the request. Returns false if a parameter is invalid. */
+static bool patroni_parse(const struct http_request *request, struct patroni_scan *scan)
+{
+    const struct slice limit = http_param_value(request, "limit");
+    const struct slice sort = http_param_value(request, "sort");
+    uint64_t count = 0;
+    const bool valid = limit.size == 0 || (decimal_parse(limit, UINT32_MAX, &count) && count > 0);
+
+    *scan = (struct patroni_scan){
+        .index = v1_of(request)->patroni,
+        .view = {.caller = &request->caller, .key_access = listing_access(request)},
+        .after = http_param_value(request, "after"),
+        .limit = (size_t)count,
+        .by_status = slice_equal(sort, SLICE_LITERAL("status")),
+        .matches = request->filter != NULL ? patroni_matches : NULL,
+        .context = request->filter};
+    return valid && (sort.size == 0 || (scan->by_status && scan->after.size == 0));
+}
+
+static int patroni_version(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    const struct v1 *v1 = v1_of(request);
+
+    (void)txn;
+    patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
+    return patroni_index_version(v1->patroni, index);
+}
+
+static int patroni_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
+{
+    int rc;
+
+    if (listing_is_waited_for(request, txn, chunk, patroni_version, &rc)) {
+        return rc;
+    }
+    if (chunk->state == NULL) {
+        if ((chunk->state = malloc(sizeof(struct patroni_scan))) == NULL) {
+            return STORE_ENOMEM;
+        }
+        chunk->on_free = patroni_free;
+        (void)patroni_parse(request, chunk->state); /* journal_patroni has validated it. */
+    }
+    return patroni_scan_step(chunk->state, chunk->out, &chunk->done);
+}
+
+static void journal_patroni(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS,
+                                  .watches = {{.key = SLICE_EMPTY, .topic = STORE_TOPIC_PATRONI}},
+                                  .watch_count = 1,
+                                  .chunk = patroni_chunk};
+
+    if (!patroni_parse(request, &(struct patroni_scan){0})) {
+        http_reply_error(request, 400,
+                         "limit must be a positive number, sort must be \"status\", and after "
+                         "cannot be combined with sort");
+    } else if (listing_filter_begin(request, FILTER_PATRONI, false)) {
+        http_read_start(request, &spec);
+    }
+}
+
+static void patroni_on_dismissed(struct http_request *request, const struct command_result *result)
+{
+    if (result->ok) {
+        http_reply_json(request, SLICE_LITERAL("true"));
+    } else {
+        http_reply_error(request, 404,
+                         "No such warning. Check the leader key and the member's name. A member "
+                         "that still holds its member key cannot be dismissed.");
+    }
+}
+
+static void journal_dismiss(struct http_request *request)
+{
+    const struct claim_dismissal dismissal = {.leader_key = http_param_value(request, "key"),
+                                              .member = http_param_value(request, "member")};
+
+    if (dismissal.leader_key.size == 0 ||
+        (dismissal.member.size > 0) == http_has_param(request, "no-replica")) {
+        http_reply_error(request, 400,
+                         "Specify ?key with the leader key, and either ?member or ?no-replica");
+    } else if (http_check_datacenter(request, 0)) {
+        struct buffer *command = http_command(request);
+
+        command_encode_dismiss(command, &dismissal);
+        if (command->failed) {
+            http_reply_failure(request, 0, "out of memory");
+        } else {
+            http_write_start(request, buffer_slice(command), patroni_on_dismissed);
+        }
+    }
+}
+
+static int locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
+                      struct slice value, struct buffer *item, uint64_t *index)
+{
+    struct kv_entry entry;
+    const int rc = kv_get(txn, slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), &entry);
+
+    (void)value;
+    (void)index;
+    if (rc == STORE_OK && may_list(request, entry.key)) {
+        record_json_kv_entry(item, &entry);
+    }
+    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+}
+
+static int locks_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
+{
+    const int rc = kv_index(txn, &chunk->index);
+
+    return rc != STORE_OK ? rc : table_chunk(request, txn, chunk, STORE_SESSION_KEY, locks_item);
+}
+
+/* Lists the keys that are locked by sessions, for the web UI. It reads the store's index of each
+ * session's keys, so it need not scan all keys. */
+static void journal_locks(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .chunk = locks_chunk};
+
+    listing_watch(&spec, STORE_TOPIC_KV);
+    http_read_start(request, &spec);
+}
+
+static void journal_writable(struct http_request *request)
+{
+    http_reply_json(request, caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_WRITE)
+                                 ? SLICE_LITERAL("true")
+                                 : SLICE_LITERAL("false"));
+}
+
+#define GET HTTP_METHOD_GET, "OPTIONS,GET"
+
+const struct http_route v1_routes_journal[] = {
+    {"/v1/operator/journal", GET, RESOURCE_OPERATOR, HTTP_AUTHZ_NAMES, .handler = journal_list},
+    {"/v1/operator/explain/key/", GET, RESOURCE_KEY, .handler = journal_explain},
+    {"/v1/operator/explain/node/", GET, RESOURCE_NODE, .handler = journal_explain},
+    {"/v1/operator/explain/service/", GET, RESOURCE_SERVICE, .handler = journal_explain},
+    {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals},
+    {"/v1/operator/patroni", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_patroni},
+    {"/v1/operator/patroni/dismiss", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_KEY, HTTP_AUTHZ_NAMES,
+     .handler = journal_dismiss},
+    {"/v1/internal/ui/locks", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_locks},
+    {"/v1/internal/ui/writable/", GET, RESOURCE_KEY, .handler = journal_writable},
+    {.path = NULL},
+};

@@ -1,0 +1,413 @@
+/* Implements /v1/kv/: reads, listings and writes. Requests are validated in the same order as in
+ * Consul. */
+
+#include <assert.h>
+
+#include "kv/kv.h"
+#include "kv/list.h"
+#include "server/api/v1/v1.h"
+#include "server/config/config.h"
+#include "server/state/commands/authorize.h"
+#include "server/state/json/record_json.h"
+
+/* --- Validation --- */
+
+static bool kv_check_key(struct http_request *request)
+{
+    if (request->rest.size == 0) {
+        http_reply_error(request, 400, "Missing key name");
+        return false;
+    }
+    return true;
+}
+
+static bool kv_check_conflict(struct http_request *request, const char *const *names)
+{
+    unsigned present = 0;
+
+    for (; *names != NULL; names++) {
+        present += http_has_param(request, *names);
+    }
+    if (present < 2) {
+        return true;
+    }
+    struct buffer text = {0};
+
+    buffer_append_text(&text, "Conflicting flags: ");
+    http_params_encode(&text, request);
+    http_reply_text(request, 400, buffer_slice(&text));
+    buffer_deinit(&text);
+    return false;
+}
+
+/* Parses a numeric parameter, which defaults to 0. If it is empty or malformed, sends an error
+ * response and returns false. */
+static bool kv_check_number(struct http_request *request, const char *name, uint64_t *out)
+{
+    struct errmsg err;
+
+    *out = 0;
+    if (!http_has_param(request, name) ||
+        http_parse_u64(http_param_value(request, name), out, &err)) {
+        return true;
+    }
+    http_reply_failure(request, 0, err.text);
+    return false;
+}
+
+static bool kv_check(struct http_request *request)
+{
+    static const char *const put_flags[] = {"cas", "acquire", "release", NULL};
+    static const char *const delete_flags[] = {"recurse", "cas", NULL};
+    uint64_t number;
+
+    if (!http_parse_common(request)) {
+        return false;
+    }
+    switch (request->method) {
+    case HTTP_METHOD_GET:
+        return http_has_param(request, "keys") || http_has_param(request, "recurse") ||
+               kv_check_key(request);
+    case HTTP_METHOD_PUT:
+        return kv_check_key(request) && kv_check_conflict(request, put_flags) &&
+               kv_check_number(request, "flags", &number) &&
+               kv_check_number(request, "cas", &number);
+    case HTTP_METHOD_DELETE:
+        return kv_check_conflict(request, delete_flags) &&
+               (http_has_param(request, "recurse") || kv_check_key(request)) &&
+               kv_check_number(request, "cas", &number);
+    case HTTP_METHOD_POST:
+    case HTTP_METHOD_HEAD:
+    case HTTP_METHOD_OPTIONS:
+    case HTTP_METHOD_OTHER:
+        break;
+    }
+    assert(false && "a method that the route does not let through");
+    return false;
+}
+
+/* --- Reading --- */
+
+static bool kv_may_read(const struct http_request *request, struct slice key)
+{
+    return caller_may(&request->caller, RESOURCE_KEY, key, ACCESS_READ);
+}
+
+static int kv_begin_list(struct kv_list *list, const struct http_request *request,
+                         struct store_txn *txn, struct http_chunk *chunk)
+{
+    if (request->caller.key_list &&
+        !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
+        return CALLER_EDENIED;
+    }
+    return kv_list_begin(list, txn, request->rest, &chunk->last);
+}
+
+static int kv_run_get(struct http_request *request, struct store_txn *txn,
+                      struct http_read_result *result)
+{
+    struct kv_entry entry;
+    const int rc =
+        kv_may_read(request, request->rest) ? kv_get(txn, request->rest, &entry) : CALLER_EDENIED;
+
+    if (rc == STORE_ENOTFOUND) {
+        result->status = 404;
+        return kv_index(txn, &result->index);
+    }
+    if (rc != 0) {
+        return rc;
+    }
+    result->index = entry.modify_index;
+    if (http_has_param(request, "raw")) {
+        /* These headers stop a browser from rendering the value as a web page (CVE-2020-25864). */
+        result->content_type = "text/plain";
+        http_add_header(request, "X-Content-Type-Options", "nosniff");
+        http_add_header(request, "Content-Security-Policy", "sandbox");
+        buffer_append_slice(&result->body, entry.value);
+        return 0;
+    }
+    buffer_append_char(&result->body, '[');
+    record_json_kv_entry(&result->body, &entry);
+    buffer_append_char(&result->body, ']');
+    return 0;
+}
+
+/* A long listing is read in chunks. Returns whether the current chunk has reached its limit on
+ * entries read or on JSON bytes written. */
+static bool kv_chunk_full(const struct http_chunk *chunk, const struct kv_list *list,
+                          size_t began_bytes)
+{
+    return kv_list_full(list) ||
+           (chunk->out != NULL && chunk->out->size - began_bytes >= HTTP_CHUNK_BYTES);
+}
+
+/* Runs after all entries of a listing have been written, and reads on to determine the listing's
+ * X-Consul-Index. Sets chunk->done once the index is known. */
+static int kv_chunk_index(struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk)
+{
+    if (chunk->indexed) {
+        chunk->done = true;
+        return 0;
+    }
+    return kv_list_index(txn, request->rest, &chunk->last, &chunk->index, &chunk->done);
+}
+
+/* Appends the next KV entries of a ?recurse listing, until the current chunk of the response is
+ * full or no entries remain. */
+static int kv_chunk_list_entries(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk)
+{
+    const size_t began_bytes = chunk->out == NULL ? 0 : chunk->out->size;
+    struct kv_list list;
+    struct kv_entry entry;
+    int rc = kv_begin_list(&list, request, txn, chunk);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
+        const bool seen = http_shows(request, kv_may_read(request, entry.key));
+
+        if (seen && chunk->out != NULL) {
+            buffer_append_char(chunk->out, chunk->begun ? ',' : '[');
+            record_json_kv_entry(chunk->out, &entry);
+        }
+        chunk->begun = chunk->begun || seen;
+        if (kv_chunk_full(chunk, &list, began_bytes)) {
+            break;
+        }
+    }
+    return kv_list_end(&list, rc, &chunk->last, &chunk->listed);
+}
+
+static int kv_chunk_list(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
+{
+    int rc = chunk->listed ? 0 : kv_chunk_list_entries(request, txn, chunk);
+
+    if (rc == 0 && chunk->listed) {
+        rc = kv_chunk_index(request, txn, chunk);
+    }
+    chunk->missing = chunk->done && !chunk->begun;
+    if (chunk->out != NULL && chunk->done && chunk->begun) {
+        buffer_append_char(chunk->out, ']');
+    }
+    return rc;
+}
+
+static struct slice kv_separator(const struct http_request *request)
+{
+    const struct http_param *separator = http_param(request, "separator");
+
+    if (separator == NULL) {
+        separator = http_param(request, "seperator");
+    }
+    return separator == NULL ? SLICE_EMPTY : separator->value;
+}
+
+static int kv_chunk_list_names(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
+{
+    const struct slice separator = kv_separator(request);
+    const size_t began_bytes = chunk->out == NULL ? 0 : chunk->out->size;
+    struct kv_list list;
+    struct kv_entry entry;
+
+    if (chunk->last.size == 0 && chunk->out != NULL) {
+        buffer_append_char(chunk->out, '[');
+    }
+    int rc = kv_begin_list(&list, request, txn, chunk);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
+        if (http_shows(request, kv_may_read(request, entry.key)) && chunk->out != NULL &&
+            kv_list_name(&chunk->name, entry.key, request->rest, separator)) {
+            if (chunk->begun) {
+                buffer_append_char(chunk->out, ',');
+            }
+            chunk->begun = true;
+            json_put_string(chunk->out, buffer_slice(&chunk->name));
+        }
+        if (kv_chunk_full(chunk, &list, began_bytes)) {
+            break;
+        }
+    }
+    rc = kv_list_end(&list, rc, &chunk->last, &chunk->listed);
+    return chunk->name.failed ? STORE_ENOMEM : rc;
+}
+
+static int kv_chunk_keys(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
+{
+    int rc = chunk->listed ? 0 : kv_chunk_list_names(request, txn, chunk);
+
+    if (rc == 0 && chunk->listed) {
+        rc = kv_chunk_index(request, txn, chunk);
+    }
+    chunk->missing = chunk->done && !chunk->begun && request->rest.size > 0;
+    if (chunk->out != NULL && chunk->done) {
+        buffer_append_char(chunk->out, ']');
+    }
+    return rc;
+}
+
+static uint64_t kv_hold_ms(struct http_request *request)
+{
+    /* The node of a Consul agent is unknown, and that of another datacenter means nothing here. */
+    if (http_is_call(request) || http_is_remote(request) || !kv_may_read(request, request->rest)) {
+        return 0;
+    }
+    return replica_read_hold_ms(v1_of(request)->replica, v1_node_of(request), request->rest,
+                                http_has_param(request, "recurse"));
+}
+
+static void kv_read(struct http_request *request)
+{
+    struct http_read_spec spec = {
+        .flags = HTTP_READ_INDEX_HEADERS,
+        .watch_count = 1,
+        .run = kv_run_get,
+    };
+
+    spec.watches[0].topic = STORE_TOPIC_KV;
+    spec.watches[0].key = request->rest;
+    if (http_has_param(request, "keys")) {
+        spec.watches[0].prefix = true;
+        spec.chunk = kv_chunk_keys;
+    } else if (http_has_param(request, "recurse")) {
+        spec.watches[0].prefix = true;
+        spec.chunk = kv_chunk_list;
+    }
+    if (replica_may_hold_reads(v1_of(request)->replica)) {
+        spec.hold_ms = kv_hold_ms;
+    }
+    http_read_start(request, &spec);
+}
+
+/* --- Writing --- */
+
+static void kv_propose(struct http_request *request, enum command_kv_verb verb, uint64_t flags,
+                       uint64_t cas, const struct uuid *session)
+{
+    struct buffer *command = http_command(request);
+
+    command_encode_kv(command, verb, request->rest, request->body, flags, cas, session);
+    if (command->failed) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+        return;
+    }
+    http_write_start(request, buffer_slice(command), NULL);
+}
+
+/* Parses the session ID in ?acquire or ?release. Returns false if a response has been sent
+ * instead. */
+static bool kv_lock_session(struct http_request *request, const char *name, bool acquire,
+                            struct uuid *session)
+{
+    const struct slice id = http_param_value(request, name);
+    struct errmsg err;
+
+    if (id.size == 0) {
+        http_reply_failure(request, 0, "missing session");
+        return false;
+    }
+    if (acquire && !session_check_id(id, &err)) {
+        http_reply_failure(request, 0, err.text);
+        return false;
+    }
+    if (uuid_parse(id, session)) {
+        return true;
+    }
+    /* The ID is not a UUID, so no such session exists. */
+    if (acquire) {
+        http_reply_error(request, 500, "invalid session \"%.*s\"", (int)id.size, id.data);
+    } else {
+        http_reply_json(request, SLICE_LITERAL("false"));
+    }
+    return false;
+}
+
+uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
+                       const struct uuid *session)
+{
+    struct store_txn txn;
+    uint64_t trust = PRIMARY_LOCK_UNTRUSTED;
+
+    if (request->caller.unrestricted || !primary_is_member_key(key)) {
+        return 0;
+    }
+    if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
+        trust = primary_lock_trust(&txn, &request->caller, key, session);
+        store_read_end(&txn);
+    }
+    return trust;
+}
+
+static void kv_put(struct http_request *request)
+{
+    const bool acquire = http_has_param(request, "acquire");
+    const bool release = http_has_param(request, "release");
+    struct uuid session = {0};
+    uint64_t flags;
+    uint64_t cas;
+
+    if (!kv_check_number(request, "flags", &flags) || !kv_check_number(request, "cas", &cas) ||
+        !http_check_datacenter(request, 0)) {
+        return;
+    }
+    if (acquire || release) {
+        if (http_may(request, RESOURCE_KEY, request->rest, ACCESS_WRITE) &&
+            kv_lock_session(request, acquire ? "acquire" : "release", acquire, &session)) {
+            kv_propose(request, acquire ? COMMAND_KV_LOCK : COMMAND_KV_UNLOCK, flags,
+                       acquire ? v1_lock_trust(request, request->rest, &session) : 0, &session);
+        }
+    } else if (http_has_param(request, "cas")) {
+        kv_propose(request, COMMAND_KV_CAS, flags, cas, &session);
+    } else {
+        kv_propose(request, COMMAND_KV_SET, flags, 0, &session);
+    }
+}
+
+static void kv_remove(struct http_request *request)
+{
+    const struct uuid none = {0};
+    uint64_t cas;
+
+    request->body = SLICE_EMPTY;
+    if (!kv_check_number(request, "cas", &cas) || !http_check_datacenter(request, 0)) {
+        return;
+    }
+    if (http_has_param(request, "recurse")) {
+        kv_propose(request, COMMAND_KV_DELETE_PREFIX, 0, 0, &none);
+    } else if (http_has_param(request, "cas")) {
+        kv_propose(request, COMMAND_KV_DELETE_CAS, 0, cas, &none);
+    } else {
+        kv_propose(request, COMMAND_KV_DELETE, 0, 0, &none);
+    }
+}
+
+static void kv_handle(struct http_request *request)
+{
+    if (request->method == HTTP_METHOD_GET) {
+        kv_read(request);
+    } else if (request->method == HTTP_METHOD_PUT) {
+        kv_put(request);
+    } else {
+        kv_remove(request);
+    }
+}
+
+static uint64_t kv_body_bytes_max(const struct http_request *request)
+{
+    return v1_of(request)->config->reloadable.kv_value_bytes_max;
+}
+
+const struct http_route v1_routes_kv[] = {
+    {"/v1/kv/", HTTP_METHOD_GET | HTTP_METHOD_PUT | HTTP_METHOD_DELETE, "OPTIONS,GET,PUT,DELETE",
+     RESOURCE_KEY, HTTP_AUTHZ_NAMES, .exists = v1_is_stored, .handler = kv_handle,
+     .check = kv_check, .body_bytes_max = kv_body_bytes_max, .body_option = "kv_max_value_size"},
+    {.path = NULL},
+};

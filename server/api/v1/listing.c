@@ -1,0 +1,660 @@
+/* Writes catalog and health listings in chunks, and applies their filters and sort order. */
+
+#include "server/api/v1/listing.h"
+
+#include <assert.h>
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+#include <uv.h>
+
+#include "kv/catalog/catalog_wan.h"
+#include "kv/catalog/primary.h"
+#include "kv/util/units.h"
+#include "server/api/v1/v1.h"
+#include "server/config/config.h"
+#include "server/state/json/catalog_json.h"
+
+/* number of records read between two checks of a chunk's time limit */
+enum { LISTING_CLOCK_COUNT = 8 };
+
+/* --- Sort order. A heap spreads the work of sorting, so that no single step takes long. --- */
+
+struct listing_entry {
+    double distance;
+    size_t text; /* offset of this entry's string in listing_order.texts */
+    size_t size;
+};
+
+struct listing_order {
+    bool complete;         /* set once all records have been added */
+    struct buffer entries; /* a min-heap of struct listing_entry */
+    struct buffer texts;
+};
+
+struct listing_order *listing_order_new(void)
+{
+    return calloc(1, sizeof(struct listing_order));
+}
+
+void listing_order_free(void *order)
+{
+    struct listing_order *freed = order;
+
+    if (freed != NULL) {
+        buffer_deinit(&freed->entries);
+        buffer_deinit(&freed->texts);
+        free(freed);
+    }
+}
+
+static struct listing_entry entry_get(const struct listing_order *order, size_t at)
+{
+    struct listing_entry entry;
+
+    memcpy(&entry, order->entries.data + at * sizeof(entry), sizeof(entry));
+    return entry;
+}
+
+static void entry_set(struct listing_order *order, size_t at, const struct listing_entry *entry)
+{
+    memcpy(order->entries.data + at * sizeof(*entry), entry, sizeof(*entry));
+}
+
+static struct slice entry_text(const struct listing_order *order, const struct listing_entry *entry)
+{
+    return slice_from(order->texts.data + entry->text, entry->size);
+}
+
+/* Returns whether `a` sorts before `b`. Entries are ordered by distance and then by their string.
+ * For ?near the string is the record's store key, so records at equal distance stay in the order of
+ * the store scan. */
+static bool entry_before(const struct listing_order *order, const struct listing_entry *a,
+                         const struct listing_entry *b)
+{
+    if (a->distance < b->distance || a->distance > b->distance) {
+        return a->distance < b->distance;
+    }
+    return slice_compare(entry_text(order, a), entry_text(order, b)) < 0;
+}
+
+int listing_order_add(struct listing_order *order, double distance, struct slice text)
+{
+    const struct listing_entry entry = {
+        .distance = distance, .text = order->texts.size, .size = text.size};
+    size_t at = order->entries.size / sizeof(entry);
+
+    buffer_append_slice(&order->texts, text);
+    buffer_append(&order->entries, &entry, sizeof(entry));
+    if (order->texts.failed || order->entries.failed ||
+        order->texts.size + order->entries.size > LISTING_ORDER_BYTES_MAX) {
+        return STORE_ENOMEM;
+    }
+    while (at > 0) {
+        const size_t above = (at - 1) / 2;
+        const struct listing_entry parent = entry_get(order, above);
+
+        if (!entry_before(order, &entry, &parent)) {
+            break;
+        }
+        entry_set(order, at, &parent);
+        at = above;
+    }
+    entry_set(order, at, &entry);
+    return STORE_OK;
+}
+
+bool listing_order_next(struct listing_order *order, struct slice *text)
+{
+    size_t count = order->entries.size / sizeof(struct listing_entry);
+    size_t at = 0;
+
+    if (count == 0) {
+        return false;
+    }
+    const struct listing_entry first = entry_get(order, 0);
+    const struct listing_entry moved = entry_get(order, --count);
+
+    order->entries.size -= sizeof(moved);
+    *text = entry_text(order, &first);
+    for (size_t below = 1; below < count; below = 2 * at + 1) {
+        struct listing_entry child = entry_get(order, below);
+
+        if (below + 1 < count) {
+            const struct listing_entry other = entry_get(order, below + 1);
+
+            if (entry_before(order, &other, &child)) {
+                child = other;
+                below++;
+            }
+        }
+        if (!entry_before(order, &child, &moved)) {
+            break;
+        }
+        entry_set(order, at, &child);
+        at = below;
+    }
+    if (count > 0) {
+        entry_set(order, at, &moved);
+    }
+    return true;
+}
+
+/* --- Elements --- */
+
+void listing_open(struct listing *listing)
+{
+    buffer_append_char(listing->out, listing->chunk->begun ? ',' : '[');
+    listing->chunk->begun = true;
+}
+
+void listing_close(struct listing *listing)
+{
+    buffer_append_text(listing->out, listing->chunk->begun ? "]" : "[]");
+    listing->chunk->done = true;
+}
+
+void listing_open_member(struct listing *listing, struct slice name)
+{
+    buffer_append_char(listing->out, listing->chunk->begun ? ',' : '{');
+    listing->chunk->begun = true;
+    json_member_named(listing->out, name);
+}
+
+/* Returns the network distance between `node` and the node named by ?near. Nodes without a
+ * coordinate sort last. The ?near node itself always sorts first, even if the coordinate formula
+ * would rank other nodes as closer. */
+static double listing_distance(const struct listing *listing, struct slice node)
+{
+    struct coordinate to;
+
+    if (slice_equal_nocase(node, listing->from.node)) {
+        return 0;
+    }
+    return coordinate_get(listing->txn, node, &to) == STORE_OK
+               ? coordinate_distance(&listing->from, &to)
+               : INFINITY;
+}
+
+bool listing_admit(struct listing *listing, struct slice node, struct slice service,
+                   const struct filter_record *record)
+{
+    if (listing->out->failed ||
+        !http_shows(listing->request, caller_sees(&listing->request->caller, node, service))) {
+        return false;
+    }
+    /* A listing sorted by ?near takes two passes: the first selects and sorts the records, and the
+     * second writes them. */
+    if (listing->order != NULL && !listing->ordering) {
+        return true;
+    }
+    if (record != NULL && !listing_filter_matches(listing->request, record)) {
+        return false;
+    }
+    if (listing->order != NULL) {
+        listing->out->failed = listing_order_add(listing->order, listing_distance(listing, node),
+                                                 listing->scan.key) != STORE_OK;
+    }
+    return listing->order == NULL;
+}
+
+struct catalog_node listing_node_shown(const struct http_request *request,
+                                       const struct catalog_node *node)
+{
+    return http_shows_wan_addresses(request) ? catalog_translate_node(node) : *node;
+}
+
+struct catalog_service listing_service_shown(const struct http_request *request,
+                                             const struct catalog_service *service)
+{
+    return http_shows_wan_addresses(request) ? catalog_translate_service(service) : *service;
+}
+
+void listing_put_service(struct listing *listing, const struct catalog_service *service)
+{
+    const struct catalog_service shown = listing_service_shown(listing->request, service);
+
+    if (http_is_call(listing->request)) {
+        catalog_json_service_exact(listing->out, &shown);
+    } else {
+        catalog_json_service(listing->out, &shown);
+    }
+}
+
+void listing_put_check(struct listing *listing, const struct catalog_check *check)
+{
+    if (http_is_call(listing->request)) {
+        catalog_json_check_stored(listing->out, check);
+    } else {
+        catalog_json_check(listing->out, check);
+    }
+}
+
+/* --- Chunks --- */
+
+bool listing_full(struct listing *listing)
+{
+    listing->count++;
+    if (listing->count >= LISTING_CHUNK_COUNT_MAX ||
+        listing->out->size - listing->began_bytes >= HTTP_CHUNK_BYTES) {
+        return true;
+    }
+    /* Normally the chunk's time limit is checked only every LISTING_CLOCK_COUNT records. With
+     * ?filter it is checked after every record, because a filter can be slow even on one record. */
+    if (listing->count % LISTING_CLOCK_COUNT != 1 && listing->request->filter == NULL) {
+        return false;
+    }
+    const uint64_t now_ns = uv_hrtime();
+
+    if (listing->until_ns == 0) {
+        listing->until_ns = now_ns + (uint64_t)LISTING_CHUNK_US_MAX * NS_PER_US;
+    }
+    return now_ns >= listing->until_ns;
+}
+
+int listing_pause(struct http_chunk *chunk, struct slice key)
+{
+    buffer_clear(&chunk->last);
+    buffer_append_slice(&chunk->last, key);
+    /* Appending a NUL gives the smallest key that sorts after `key`, where the next chunk
+     * starts. */
+    buffer_append_char(&chunk->last, '\0');
+    return chunk->last.failed ? STORE_ENOMEM : STORE_OK;
+}
+
+int listing_resume(struct http_chunk *chunk, struct catalog_scan *scan)
+{
+    return chunk->last.size == 0 ? STORE_OK : catalog_scan_seek(scan, buffer_slice(&chunk->last));
+}
+
+/* Sets up sorting for ?near. The listing stays in scan order if the parameter is missing or its
+ * node has no coordinate. */
+static int listing_find_near(struct listing *listing)
+{
+    struct http_chunk *chunk = listing->chunk;
+    struct slice near = http_param_value(listing->request, "near");
+
+    if (slice_equal(near, SLICE_LITERAL("_agent"))) {
+        near = v1_node_of(listing->request);
+    }
+    if (near.size == 0 || coordinate_get(listing->txn, near, &listing->from) != STORE_OK) {
+        return STORE_OK;
+    }
+    if (chunk->state == NULL) {
+        chunk->state = listing_order_new();
+        chunk->on_free = listing_order_free;
+    }
+    listing->order = chunk->state;
+    listing->ordering = listing->order != NULL && !listing->order->complete;
+    return listing->order == NULL ? STORE_ENOMEM : STORE_OK;
+}
+
+static int listing_begin(struct listing *listing, const struct listing_source *source)
+{
+    int rc = source->fixed ? STORE_OK : listing_find_near(listing);
+
+    if (rc == STORE_OK) {
+        rc = source->begin(listing->request, listing->txn, &listing->scan);
+    }
+    return rc;
+}
+
+static int listing_end(struct listing *listing, const struct listing_source *source)
+{
+    struct http_chunk *chunk = listing->chunk;
+
+    chunk->done = true;
+    if (source->bare) {
+        return STORE_OK;
+    }
+    if (chunk->begun) {
+        buffer_append_char(chunk->out, source->by_name ? '}' : ']');
+    } else if (source->null && http_param_value(listing->request, "filter").size == 0) {
+        /* Consul's empty result is a nil Go slice here, which becomes null in JSON. */
+        buffer_append_text(chunk->out, "null");
+    } else {
+        buffer_append_text(chunk->out, source->by_name ? "{}" : "[]");
+    }
+    return STORE_OK;
+}
+
+/* Reads one chunk of records in the store's key order, starting where the previous chunk ended.
+ * This is the only pass of an unsorted listing, and the first pass of one that is sorted by
+ * ?near. */
+static int listing_put_scanned(struct listing *listing, const struct listing_source *source)
+{
+    int rc = listing_resume(listing->chunk, &listing->scan);
+
+    while (rc == STORE_OK && (rc = source->put(listing)) == STORE_OK) {
+        if (listing_full(listing)) {
+            return listing_pause(listing->chunk, listing->scan.key);
+        }
+    }
+    if (rc == STORE_ENOTFOUND && listing->ordering) {
+        listing->order->complete = true;
+        return STORE_OK;
+    }
+    return rc == STORE_ENOTFOUND ? listing_end(listing, source) : rc;
+}
+
+/* Writes one chunk of the second pass of a listing that is sorted by ?near. It takes the keys that
+ * the first pass collected, nearest first, and looks up each record. */
+static int listing_put_ordered(struct listing *listing, const struct listing_source *source)
+{
+    struct slice key;
+
+    while (listing_order_next(listing->order, &key)) {
+        int rc = catalog_scan_seek(&listing->scan, key);
+
+        if (rc == STORE_OK) {
+            rc = source->put(listing);
+        }
+        if (rc != STORE_OK) {
+            /* The record must exist: the first pass found it, and all chunks read the same
+             * snapshot. */
+            return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        }
+        if (listing_full(listing)) {
+            return STORE_OK;
+        }
+    }
+    return listing_end(listing, source);
+}
+
+bool listing_is_waited_for(
+    struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
+    int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc)
+{
+    /* chunk->out is NULL only for listings that compute X-Consul-Index by scanning their records.
+     * Those listings do not call this function. */
+    assert(chunk->out != NULL);
+    *rc = STORE_OK;
+    if (chunk->indexed) {
+        return false;
+    }
+    chunk->indexed = true;
+    *rc = index(request, txn, &chunk->index);
+    chunk->done = *rc == STORE_OK && http_read_blocks(request, chunk->index);
+    return *rc != STORE_OK || chunk->done;
+}
+
+int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
+                  const struct listing_source *source)
+{
+    struct listing listing = listing_of(request, txn, chunk);
+    int rc;
+
+    if (listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
+        return rc;
+    }
+    rc = listing_begin(&listing, source);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (listing.order == NULL || listing.ordering) {
+        rc = listing_put_scanned(&listing, source);
+    }
+    if (rc == STORE_OK && listing.order != NULL && listing.order->complete) {
+        listing.ordering = false;
+        rc = listing_put_ordered(&listing, source);
+    }
+    catalog_scan_end(&listing.scan);
+    buffer_deinit(&listing.scratch);
+    catalog_health_deinit(&listing.health);
+    return rc;
+}
+
+/* --- Instances of one service --- */
+
+int listing_instances_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+{
+    return catalog_index_service(txn, request->rest, index);
+}
+
+int listing_instances_begin(struct http_request *request, struct store_txn *txn,
+                            struct catalog_scan *scan)
+{
+    return catalog_instances_begin(scan, txn, request->rest);
+}
+
+static bool listing_needs_leader(const struct http_request *request)
+{
+    for (size_t i = 0; i < request->param_count; i++) {
+        if (slice_equal(request->params[i].name, SLICE_LITERAL("tag")) &&
+            primary_is_leader_tag(request->params[i].value)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+int listing_instance_next(struct listing *listing, bool with_checks,
+                          struct catalog_service *service, struct catalog_node *node, bool *wanted)
+{
+    unsigned flags;
+    int rc = catalog_instances_next(&listing->scan, service, node);
+
+    *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags) &&
+              listing_meta_matches(listing->request, node->meta);
+    if (*wanted && listing_needs_leader(listing->request)) {
+        rc = primary_flags(listing->txn, service, &flags);
+        *wanted = (flags & PRIMARY_OMITTED) == 0 || (with_checks && primary_adds_check(flags));
+    }
+    return rc;
+}
+
+void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
+                           int (*chunk)(struct http_request *request, struct store_txn *txn,
+                                        struct http_chunk *chunk))
+{
+    struct http_read_spec spec = {.flags = flags | HTTP_READ_CACHEABLE, .chunk = chunk};
+
+    if (listing_watch_named(request, &spec, topic)) {
+        http_read_start(request, &spec);
+    }
+}
+
+static int listing_run_indexed(struct http_request *request, struct store_txn *txn,
+                               struct http_read_result *result)
+{
+    (void)request;
+    buffer_append_text(&result->body, "[]");
+    /* Report the same X-Consul-Index as for a service that has no instances. */
+    return catalog_index_service(txn, SLICE_EMPTY, &result->index);
+}
+
+int listing_run_none(struct http_request *request, struct store_txn *txn,
+                     struct http_read_result *result)
+{
+    (void)request;
+    (void)txn;
+    buffer_append_text(&result->body, "[]");
+    return STORE_OK;
+}
+
+void listing_start_none(struct http_request *request, unsigned flags, bool indexed)
+{
+    struct http_read_spec spec = {.flags = flags | HTTP_READ_CACHEABLE,
+                                  .run = indexed ? listing_run_indexed : listing_run_none};
+    struct buffer none = {0};
+
+    if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
+        /* If the caller may not read the service, Consul responds at once with an empty list,
+         * without reading the state. */
+        buffer_append_text(&none, "[]");
+        http_reply_buffer(request, 200, "application/json",
+                          &(struct http_meta){.index = true, .effective = "leader"}, &none);
+        buffer_deinit(&none);
+        return;
+    }
+    /* Watch the service with the empty name. It never changes, so a blocking query waits until its
+     * timeout. */
+    spec.watches[spec.watch_count++].topic = STORE_TOPIC_SERVICE;
+    http_read_start(request, &spec);
+}
+
+/* --- Watches for blocking queries --- */
+
+void listing_watch(struct http_read_spec *spec, enum store_topic topic)
+{
+    assert(spec->watch_count < HTTP_WATCHES_MAX);
+    spec->watches[spec->watch_count].topic = topic;
+    spec->watches[spec->watch_count].prefix = true; /* The empty prefix matches every key. */
+    spec->watch_count++;
+}
+
+/* Frees request->state, in which listing_watch_named keeps the lower-case copy of the name that a
+ * blocking query watches. */
+static void listing_free_key(struct http_request *request)
+{
+    struct buffer *key = request->state;
+
+    buffer_deinit(key);
+    free(key);
+}
+
+bool listing_watch_named(struct http_request *request, struct http_read_spec *spec,
+                         enum store_topic topic)
+{
+    struct buffer *key = request->state;
+
+    assert(spec->watch_count < HTTP_WATCHES_MAX);
+    if (key == NULL) {
+        key = calloc(1, sizeof(*key));
+        if (key == NULL) {
+            http_reply_error(request, 500, "out of memory");
+            return false;
+        }
+        request->state = key;
+        request->on_free = listing_free_key;
+        for (size_t i = 0; i < request->rest.size; i++) {
+            buffer_append_char(key, slice_lower(request->rest.data[i]));
+        }
+    }
+    if (key->failed) {
+        http_reply_error(request, 500, "out of memory");
+        return false;
+    }
+    spec->watches[spec->watch_count].topic = topic;
+    spec->watches[spec->watch_count].key = buffer_slice(key);
+    spec->watch_count++;
+    return true;
+}
+
+/* --- Parameters that select records --- */
+
+static bool listing_pair_in(struct strings pairs, struct slice key, struct slice value)
+{
+    struct reader it = strings_begin(pairs);
+    struct slice name, text;
+
+    while (strings_next(&it, &name) && strings_next(&it, &text)) {
+        if (slice_equal(name, key)) {
+            return slice_equal(text, value);
+        }
+    }
+    return false;
+}
+
+bool listing_meta_matches(const struct http_request *request, struct strings meta)
+{
+    for (size_t i = 0; i < request->param_count; i++) {
+        const struct http_param *param = &request->params[i];
+        if (!slice_equal(param->name, SLICE_LITERAL("node-meta"))) {
+            continue;
+        }
+        const char *colon =
+            param->value.size == 0 ? NULL : memchr(param->value.data, ':', param->value.size);
+        struct slice key = param->value;
+        struct slice value = SLICE_EMPTY;
+        if (colon != NULL) {
+            key.size = (size_t)(colon - param->value.data);
+            value = slice_from(colon + 1, param->value.size - key.size - 1);
+        }
+        if (!listing_pair_in(meta, key, value)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+bool listing_tags_match(const struct http_request *request, struct strings tags)
+{
+    for (size_t i = 0; i < request->param_count; i++) {
+        const struct http_param *param = &request->params[i];
+        if (slice_equal(param->name, SLICE_LITERAL("tag")) &&
+            !strings_contain_nocase(tags, param->value)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+bool listing_filter_begin(struct http_request *request, enum filter_kind kind, bool index_headers)
+{
+    const struct slice expression = http_param_value(request, "filter");
+    struct errmsg err = {""};
+
+    if (expression.size == 0) {
+        return true;
+    }
+    assert(request->filter == NULL);
+    request->filter = filter_new(kind, expression, &err);
+    request->filter_free = filter_free;
+    if (request->filter != NULL) {
+        request->held_bytes += (uint32_t)filter_bytes(request->filter);
+        return true;
+    }
+    if (index_headers) {
+        http_add_header(request, "X-Consul-Index", "1");
+        http_add_header(request, "X-Consul-Knownleader", "false");
+        http_add_header(request, "X-Consul-Lastcontact", "0");
+    }
+    http_reply_error(request, 500, "Failed to create boolean expression evaluator: %s", err.text);
+    return false;
+}
+
+bool listing_filter_matches(const struct http_request *request, const struct filter_record *record)
+{
+    struct filter_record shown = *record;
+    struct catalog_node node;
+
+    if (request->filter == NULL) {
+        return true;
+    }
+    if (record->node != NULL && record->node->datacenter.size == 0) {
+        node = *record->node;
+        node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
+        shown.node = &node;
+    }
+    return filter_matches(request->filter, &shown);
+}
+
+/* --- Name lookups --- */
+
+bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
+                  struct slice name)
+{
+    struct store_txn txn;
+    struct kv_entry entry;
+    struct catalog_node node;
+    struct catalog_service service;
+    struct catalog_scan scan;
+    bool found = false;
+
+    if (v1_of(request)->store == NULL ||
+        !caller_may(&request->caller, resource, name, ACCESS_READ) ||
+        store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
+        return false;
+    }
+    if (resource == RESOURCE_KEY) {
+        found = kv_get(&txn, name, &entry) == STORE_OK;
+    } else if (resource == RESOURCE_NODE) {
+        found = catalog_node_get(&txn, name, &node) == STORE_OK;
+    } else if (catalog_instances_begin(&scan, &txn, name) == STORE_OK) {
+        found = catalog_instances_next(&scan, &service, NULL) == STORE_OK;
+        catalog_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return found;
+}

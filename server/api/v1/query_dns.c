@@ -1,0 +1,183 @@
+/* Supplies DNS mirrors with the results of prepared queries (kv/catalog/query_result.h). Each entry
+ * of a mirror holds the instances of one datacenter, and a blocking query keeps it current. */
+
+#include <stdlib.h>
+
+#include "kv/util/macros.h"
+#include "server/api/v1/listing.h"
+#include "server/api/v1/query.h"
+#include "server/cluster/query/query_fetch.h"
+
+/* --- the local result --- */
+
+/* The position of the watch for the query's service, which is known only after the read. */
+enum { WATCH_SERVICE = 2 };
+
+/* Gets the index of the result for `service`, and makes a blocking query wait for that service. */
+static int result_index(struct http_request *request, struct store_txn *txn, struct slice service,
+                        uint64_t *index)
+{
+    char *key = request->state;
+    const size_t size = service.size <= CATALOG_NAME_BYTES_MAX ? service.size : 0;
+    uint64_t indexes[3] = {0};
+    int rc = store_index_get(txn, QUERY_INDEX, &indexes[0]);
+
+    rc = rc != STORE_OK ? rc : acl_index(txn, &indexes[1]);
+    if (rc == STORE_OK && size > 0) {
+        rc = catalog_index_service(txn, service, &indexes[2]);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(indexes); i++) {
+        *index = indexes[i] > *index ? indexes[i] : *index;
+    }
+    for (size_t i = 0; i < size; i++) {
+        key[i] = slice_lower(service.data[i]);
+    }
+    http_read_set_watch(request, WATCH_SERVICE, slice_from(key, size));
+    return rc;
+}
+
+/* Finds the query and its index. Completes the response unless there are instances to read. */
+static int name_begin(struct listing *listing, struct query_execution *execution,
+                      const struct query_client *client)
+{
+    struct http_request *request = listing->request;
+    struct http_chunk *chunk = listing->chunk;
+    struct query_run *run = &execution->run;
+    const bool found = query_run_find(run, request->rest) == STORE_OK;
+    int rc =
+        result_index(request, run->txn, found ? run->query.service : SLICE_EMPTY, &chunk->index);
+
+    chunk->done = true;
+    if (rc != STORE_OK || http_read_blocks(request, chunk->index)) {
+        return rc;
+    }
+    if (!found) {
+        return query_select(run->txn, run->site, client, request->rest, chunk->out);
+    }
+    rc = query_run_authorize(run, client->caller);
+    chunk->done = rc != STORE_OK;
+    return rc == QUERY_ETOKEN ? query_run_put_result(run, client, false, chunk->out) : rc;
+}
+
+/* Reads the next instances, and writes the result after the last one. */
+static int name_collect(struct listing *listing, struct query_run *run,
+                        const struct query_client *client)
+{
+    int rc = catalog_instances_begin(&listing->scan, run->txn, run->query.service);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = listing_resume(listing->chunk, &listing->scan);
+    while (rc == STORE_OK && (rc = query_run_collect(run, client, &listing->scan)) == STORE_OK) {
+        if (listing_full(listing)) {
+            rc = listing_pause(listing->chunk, listing->scan.key);
+            break;
+        }
+    }
+    catalog_scan_end(&listing->scan);
+    listing->chunk->done = rc == STORE_ENOTFOUND;
+    return listing->chunk->done ? query_run_put_result(run, client, true, listing->out) : rc;
+}
+
+static int name_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+{
+    struct listing listing = listing_of(request, txn, chunk);
+    struct buffer unknown = {0};
+    /* The agent is a parameter, because requests with equal parameters share their response. */
+    const struct query_client client = {.caller = &request->caller,
+                                        .agent = http_param_value(request, "agent"),
+                                        .unknown_token = &unknown};
+    int rc = STORE_OK;
+
+    if (chunk->state == NULL) {
+        rc = query_execution_start(&listing) ? name_begin(&listing, chunk->state, &client)
+                                             : STORE_ENOMEM;
+    }
+    if (rc == STORE_OK && !chunk->done) {
+        struct query_execution *execution = chunk->state;
+
+        rc = name_collect(&listing, &execution->run, &client);
+    }
+    acl_lookups_add(v1_of(request)->acl_lookups, buffer_slice(&unknown));
+    buffer_deinit(&unknown);
+    return rc;
+}
+
+static void free_state(struct http_request *request)
+{
+    free(request->state);
+}
+
+void query_mirror_name(struct http_request *request)
+{
+    request->state = malloc(CATALOG_NAME_BYTES_MAX);
+    request->on_free = free_state;
+    if (request->state == NULL) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+        return;
+    }
+    http_read_start(request, &(struct http_read_spec){.flags = QUERY_READ_FLAGS,
+                                                      .watches = {{.topic = STORE_TOPIC_QUERY},
+                                                                  {.topic = STORE_TOPIC_ACL},
+                                                                  {.topic = STORE_TOPIC_SERVICE}},
+                                                      .watch_count = WATCH_SERVICE + 1,
+                                                      .chunk = name_chunk});
+}
+
+/* --- the instances of another datacenter --- */
+
+static void failover_on_response(void *context, const struct upstream_response *response)
+{
+    struct http_request *request = context;
+    struct http_conn *conn = request->conn;
+    struct http_meta meta = {.index = true, .index_value = response->index};
+    int status = response->status == 200 || response->status == QUERY_FETCH_GONE
+                     ? (int)response->status
+                     : 500;
+    struct buffer body = {0};
+
+    request->state = NULL;
+    /* Another datacenter would take an error for an outage of this one, not of the third. */
+    if (status == 500 && http_is_remote(request)) {
+        query_result_put_head(&body, &(struct query_result){.failed = true});
+        status = 200;
+        meta.index_value = 1;
+    } else {
+        buffer_append_slice(&body, response->body);
+    }
+    http_conn_enter(conn);
+    http_reply_buffer(request, status, "application/octet-stream", &meta, &body);
+    http_conn_leave(conn);
+    buffer_deinit(&body);
+}
+
+static void failover_stop(struct http_request *request)
+{
+    query_fetch_cancel(request->state);
+    request->state = NULL;
+}
+
+void query_mirror_failover(struct http_request *request)
+{
+    if (!http_check_common(request, 0)) {
+        return;
+    }
+    const struct v1 *v1 = v1_of(request);
+    const struct query_fetch_options options = {
+        .config = v1->config, .store = v1->store, .replica = v1->replica, .router = v1->router};
+    const uint64_t wait_ms = http_wait_ms(request);
+    const struct query_fetch_request want = {.key = request->rest,
+                                             .token = http_token_abroad(request),
+                                             .index = http_wait_index(request),
+                                             .wait_ms =
+                                                 wait_ms * 7 / 8, /* The other side adds jitter. */
+                                             .stale = http_has_param(request, "stale")};
+
+    request->state = query_fetch_start(&options, &want, failover_on_response, request);
+    request->on_free = request->on_cancel = failover_stop;
+    request->sleeps = true;
+    if (request->state == NULL) {
+        http_reply_failure(request, 0, "this server cannot read the prepared query");
+    }
+}

@@ -1,0 +1,674 @@
+/* Implements /v1/snapshot, which saves the whole state as an archive or restores one. The archive
+ * is kept in an unlinked file and is never held in memory as a whole.
+ *
+ * To save, a worker thread writes the archive from one read transaction while the server keeps
+ * running.
+ *
+ * To restore, a worker thread first unpacks and verifies the whole archive. Its records then go
+ * through the Raft log in chunks, and every server stores them in a staging table, apart from the
+ * live state. A final command replaces the state with the staged records
+ * (server/state/commands/restore.h), so an earlier failure changes nothing. If the leader dies, the
+ * outcome of a command is unknown and the command is proposed again. That is safe because the
+ * commands are idempotent. */
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "kv/util/volume.h"
+#include "server/api/consul/snapshot/consul_state.h"
+#include "server/api/v1/v1.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/cluster/acl/acl_fetch.h"
+#include "server/cluster/backup/backup.h"
+#include "server/config/config.h"
+#include "server/state/snapshot/archive.h"
+
+#define SNAPSHOT_HTTP_LOG "agent.http.snapshot"
+
+enum {
+    /* A restore sends the snapshot's records in Raft commands of about this size. */
+    SNAPSHOT_CHUNK_BYTES = 256 * 1024,
+    /* The servers apply some chunks while they sync the next ones. */
+    SNAPSHOT_CHUNKS_IN_FLIGHT = 12,
+    SNAPSHOT_RETRY_MS = 500,
+    /* maximum number of times that a restore retries without any progress */
+    SNAPSHOT_RETRIES_MAX = 60,
+    /* The state in an uploaded snapshot may unpack to at most this many times the size of
+     * limits.state_max_size. */
+    SNAPSHOT_STATE_BYTES_MAX_FACTOR = 2,
+    /* The state in an uploaded snapshot may unpack to at most 1/4 of the free disk space. */
+    SNAPSHOT_DISK_DIVISOR = 4,
+};
+
+enum snapshot_step {
+    STEP_SAVE,
+    STEP_OPEN, /* unpack and verify the archive */
+    STEP_READ, /* read the next chunk of records */
+};
+
+/* A command of a restore, which is kept until its outcome is known. */
+struct restore_proposal {
+    struct snapshot_request *snapshot;
+    enum proposal_state { PROPOSAL_FREE, PROPOSAL_PENDING, PROPOSAL_FAILED } state;
+    struct buffer command;
+};
+
+/* The state of one save or restore. It holds the HTTP request until the response is sent. */
+struct snapshot_request {
+    struct http_request *request;
+    struct v1 *v1;
+    enum snapshot_step step;
+    uint64_t start_ns; /* start time from uv_hrtime, for the metrics */
+    uv_work_t work;
+    int rc;
+    struct errmsg err;
+    /* Fields for saving. */
+    struct replica_read read;
+    struct replica_freshness freshness;
+    struct raft_configuration configuration;
+    struct snapshot_meta meta;
+    struct buffer servers; /* the Raft servers as a JSON array */
+    uint8_t acl_restrictions;
+    archive_export exporter;
+    struct snapshot_request *next_save; /* the save that waits for this one, or NULL */
+    /* This is a save that http_save_admit has admitted, so http_save_release must be called. */
+    bool saves;
+    int fd; /* the archive file, or -1 */
+    uint64_t bytes;
+    /* Fields for restoring. */
+    struct http_spool *spool; /* the uploaded archive */
+    uint64_t state_bytes_max; /* size limit for the unpacked state */
+    struct consul_import import;
+    bool may_open;  /* set by ?without-acls: the restore may weaken the protection of the data */
+    bool unchecked; /* ACLs were disabled when the request was admitted */
+    /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
+    bool keeps_bootstrap;
+    char bootstrap[sizeof(uint64_t)];
+    /* set by ?takeover: the serial number that the migration record must have, or 0 */
+    uint64_t takeover_serial;
+    struct archive *archive;
+    /* Below feature level 6, the servers need the hash of the records that were sent. */
+    bool hashes;
+    struct restore_sum sent;
+    struct uuid id;
+    enum command_restore_step proposed; /* the step of the latest command */
+    struct buffer records;
+    bool reading; /* A worker owns `records`, `rc` and the archive. */
+    struct restore_proposal proposals[SNAPSHOT_CHUNKS_IN_FLIGHT];
+    uv_timer_t *timer;
+    unsigned retries;
+    char failure[ERRMSG_BYTES_MAX]; /* why the restore has failed, or empty */
+};
+
+static void snapshot_work_done(uv_work_t *work, int status);
+
+static void snapshot_on_timer_closed(uv_handle_t *handle)
+{
+    free(handle);
+}
+
+/* Frees everything except the HTTP request. */
+static void snapshot_free(struct snapshot_request *snapshot)
+{
+    if (snapshot->timer != NULL) {
+        uv_close((uv_handle_t *)snapshot->timer, snapshot_on_timer_closed);
+    }
+    archive_free(snapshot->archive);
+    file_close_later(snapshot->v1->loop, snapshot->fd);
+    buffer_deinit(&snapshot->servers);
+    buffer_deinit(&snapshot->records);
+    for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
+        buffer_deinit(&snapshot->proposals[i].command);
+    }
+    free(snapshot);
+}
+
+/* --- Responses. Each of them ends the operation. --- */
+
+/* Ends this save's or restore's use of the HTTP request: releases its admission as a save, frees
+ * the uploaded file, and drops the hold that keeps the request alive. Returns true if the client is
+ * still waiting for a response. */
+static bool snapshot_release(struct snapshot_request *snapshot)
+{
+    struct http_request *request = snapshot->request;
+
+    if (snapshot->saves) {
+        http_save_release(request);
+        snapshot->saves = false;
+    }
+    http_spool_free(snapshot->spool);
+    snapshot->spool = NULL;
+    return http_request_release(request);
+}
+
+static void snapshot_reply_error(struct snapshot_request *snapshot, const char *text)
+{
+    struct http_request *request = snapshot->request;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    if (snapshot_release(snapshot)) {
+        http_reply_text(request, 500, slice_from_text(text));
+    }
+    http_conn_leave(conn);
+    snapshot_free(snapshot);
+}
+
+static void snapshot_reply_saved(struct snapshot_request *snapshot)
+{
+    const struct http_meta meta = {.index = true,
+                                   .index_value = snapshot->meta.index,
+                                   .known_leader = snapshot->freshness.known_leader,
+                                   .last_contact_ms = snapshot->freshness.last_contact_ms};
+    struct http_request *request = snapshot->request;
+    struct http_conn *conn = request->conn;
+
+    http_conn_enter(conn);
+    if (snapshot_release(snapshot)) {
+        http_reply_file(request, "application/x-gzip", &meta, snapshot->fd, snapshot->bytes);
+        snapshot->fd = -1;
+    }
+    http_conn_leave(conn);
+    snapshot_free(snapshot);
+}
+
+/* --- Worker threads --- */
+
+static void snapshot_save(struct snapshot_request *snapshot)
+{
+    const struct archive_cluster cluster = {buffer_slice(&snapshot->servers),
+                                            snapshot->acl_restrictions};
+
+    snapshot->rc = archive_save(snapshot->v1->store, &snapshot->configuration, &cluster,
+                                snapshot->exporter, snapshot->v1->spool_dir, &snapshot->meta,
+                                &snapshot->fd, &snapshot->bytes, &snapshot->err);
+    if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > ARCHIVE_BYTES_MAX) {
+        snapshot->rc = errmsg_set(&snapshot->err, SNAPSHOT_EINVAL,
+                                  "the snapshot exceeds the maximum size of an HTTP response");
+    }
+}
+
+/* Returns the size limit for the unpacked state. A small archive can expand to a huge file, which
+ * must not use up the disk space that the Raft log needs. */
+static uint64_t restore_bytes_max(const struct snapshot_request *snapshot)
+{
+    const uint64_t limit =
+        SNAPSHOT_STATE_BYTES_MAX_FACTOR * replica_state_limit(snapshot->v1->replica);
+    const uint64_t disk_bytes =
+        volume_measure(snapshot->v1->spool_dir).free_bytes / SNAPSHOT_DISK_DIVISOR;
+
+    return disk_bytes < limit ? disk_bytes : limit;
+}
+
+static void snapshot_on_work(uv_work_t *work)
+{
+    struct snapshot_request *snapshot = work->data;
+
+    switch (snapshot->step) {
+    case STEP_SAVE:
+        snapshot_save(snapshot);
+        break;
+    case STEP_OPEN:
+        snapshot->rc = archive_open(http_spool_fd(snapshot->spool), snapshot->v1->spool_dir,
+                                    snapshot->state_bytes_max, &snapshot->import.archive,
+                                    &snapshot->archive, &snapshot->err);
+        http_spool_shut(snapshot->spool);
+        break;
+    case STEP_READ:
+        snapshot->rc = archive_next(snapshot->archive, &snapshot->records, SNAPSHOT_CHUNK_BYTES,
+                                    snapshot->hashes ? &snapshot->sent : NULL, &snapshot->err);
+        break;
+    }
+}
+
+static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step step)
+{
+    snapshot->step = step;
+    snapshot->work.data = snapshot;
+    replica_store_hold(snapshot->v1->replica);
+    /* This fails only for a missing callback. */
+    (void)uv_queue_work(snapshot->v1->loop, &snapshot->work, snapshot_on_work, snapshot_work_done);
+}
+
+/* --- Restoring --- */
+
+static void restore_advance(struct snapshot_request *snapshot);
+
+/* Returns whether this server is shutting down. A restore in progress is then abandoned. After a
+ * while, the other servers discard the records that they have received for it. */
+static bool snapshot_stopping(const struct snapshot_request *snapshot)
+{
+    return http_is_draining(snapshot->request);
+}
+
+/* Records the first reason why the restore cannot succeed. restore_advance then aborts it. */
+static void restore_fail(struct snapshot_request *snapshot, const char *text)
+{
+    const char *doubt = "";
+
+    if (snapshot->failure[0] != '\0') {
+        return;
+    }
+    if (snapshot->proposed == COMMAND_RESTORE_FINISH && snapshot->retries > 0) {
+        doubt = "; the restore may have been applied, so check the data";
+    }
+    (void)snprintf(snapshot->failure, sizeof(snapshot->failure), "%s%s", text, doubt);
+    log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "failed to restore the snapshot: %s",
+              snapshot->failure);
+}
+
+static void restore_done(struct snapshot_request *snapshot)
+{
+    struct buffer *report = &snapshot->records;
+    struct metrics *metrics = snapshot->v1->metrics;
+    struct http_request *request = snapshot->request;
+    struct http_conn *conn = request->conn;
+
+    metrics_count(metrics, METRIC_RAFT_RESTORE, 1);
+    metrics_time_ns(metrics, METRIC_RAFT_RESTORE_USER_SNAPSHOT, uv_hrtime() - snapshot->start_ns);
+    buffer_clear(report);
+    consul_import_report(&snapshot->import, report);
+    const bool has_summary = report->size > 0;
+
+    archive_report(snapshot->archive, report);
+    for (const char *line = report->data, *end;
+         report->size > 0 &&
+         (end = memchr(line, '\n', report->size - (size_t)(line - report->data))) != NULL;
+         line = end + 1) {
+        log_write(has_summary && line == report->data ? LOG_INFO : LOG_WARN, SNAPSHOT_HTTP_LOG,
+                  "%.*s", (int)(end - line), line);
+    }
+    http_conn_enter(conn);
+    if (snapshot_release(snapshot)) {
+        http_reply(request, 200, report->size > 0 ? "text/plain; charset=utf-8" : NULL,
+                   buffer_slice(report));
+    }
+    http_conn_leave(conn);
+    snapshot_free(snapshot);
+}
+
+/* Returns whether a copy for `proconsul migrate` has been overtaken by another run of that command.
+ * A change of the migration record aborts a restore, but not one that begins later. */
+static bool restore_is_overtaken(const struct snapshot_request *snapshot)
+{
+    struct takeover record = {0};
+    struct store_txn txn;
+
+    if (snapshot->takeover_serial != 0 && store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
+        (void)takeover_get(&txn, &record); /* An error leaves the serial number at 0. */
+        store_read_end(&txn);
+    }
+    return record.serial != snapshot->takeover_serial;
+}
+
+static struct restore_proposal *restore_find(struct snapshot_request *snapshot,
+                                             enum proposal_state state)
+{
+    for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
+        if (snapshot->proposals[i].state == state) {
+            return &snapshot->proposals[i];
+        }
+    }
+    return NULL;
+}
+
+static void restore_on_proposed(void *context, enum replica_error error,
+                                const struct command_result *result)
+{
+    struct restore_proposal *proposal = context;
+    struct snapshot_request *snapshot = proposal->snapshot;
+
+    proposal->state = PROPOSAL_FREE;
+    if (error != REPLICA_OK && snapshot->retries++ < SNAPSHOT_RETRIES_MAX) {
+        proposal->state = PROPOSAL_FAILED;
+    } else if (error != REPLICA_OK) {
+        restore_fail(snapshot, replica_strerror(error));
+    } else if (result->status == COMMAND_REFUSED) {
+        restore_fail(snapshot, result->error.text);
+    } else if (snapshot->proposed == COMMAND_RESTORE_FINISH) {
+        restore_done(snapshot);
+        return;
+    } else if (restore_is_overtaken(snapshot)) {
+        restore_fail(snapshot, "another `proconsul migrate` has started since this one");
+    } else {
+        snapshot->retries = 0;
+    }
+    restore_advance(snapshot);
+}
+
+/* Proposes a command for the first time, or again. */
+static void restore_send(struct restore_proposal *proposal)
+{
+    struct snapshot_request *snapshot = proposal->snapshot;
+    const struct slice command = buffer_slice(&proposal->command);
+    struct journal_entry evidence = {0};
+    const char *obstacle = NULL;
+
+    if (snapshot_stopping(snapshot)) {
+        obstacle = "the server is shutting down";
+    } else if (proposal->command.failed) {
+        obstacle = "out of memory";
+    } else if (snapshot->unchecked && snapshot->v1->config->acl.enabled &&
+               snapshot->proposed != COMMAND_RESTORE_ABORT) {
+        /* The retries may outlast the moment at which this server learns the ACL settings. */
+        obstacle = "ACLs were enabled during the restore, try again";
+    }
+    if (obstacle != NULL) {
+        restore_fail(snapshot, obstacle);
+        restore_advance(snapshot);
+        return;
+    }
+    proposal->state = PROPOSAL_PENDING;
+    if (snapshot->proposed != COMMAND_RESTORE_FINISH) {
+        replica_propose(snapshot->v1->replica, command, restore_on_proposed, proposal);
+        return;
+    }
+    if (!snapshot->request->cancelled) {
+        evidence = http_evidence(snapshot->request);
+    }
+    evidence.kind = JOURNAL_STATE_RESTORED;
+    replica_attest(snapshot->v1->replica, command, &evidence, restore_on_proposed, proposal);
+}
+
+/* Proposes the command for `step`, with snapshot->records as its data. */
+static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step)
+{
+    struct restore_proposal *proposal = restore_find(snapshot, PROPOSAL_FREE);
+    struct restore_sum sum = {archive_record_count(snapshot->archive), snapshot->sent.hash};
+
+    assert(proposal != NULL);
+    if (snapshot->keeps_bootstrap) {
+        restore_sum_add(&sum, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                        slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
+    }
+    snapshot->proposed = step;
+    proposal->snapshot = snapshot;
+    buffer_clear(&proposal->command);
+    command_encode_restore(&proposal->command, step, &snapshot->id,
+                           buffer_slice(&snapshot->records),
+                           step == COMMAND_RESTORE_FINISH ? &sum : NULL);
+    proposal->command.failed |= snapshot->records.failed;
+    restore_send(proposal);
+}
+
+static void restore_on_timer(uv_timer_t *timer)
+{
+    restore_send(timer->data);
+}
+
+static void restore_retry(struct snapshot_request *snapshot, struct restore_proposal *proposal)
+{
+    if (snapshot->timer == NULL) {
+        snapshot->timer = calloc(1, sizeof(*snapshot->timer));
+        if (snapshot->timer == NULL) {
+            snapshot_reply_error(snapshot, "out of memory");
+            return;
+        }
+        (void)uv_timer_init(snapshot->v1->loop, snapshot->timer);
+    }
+    /* Several chunks can fail together. Once one has succeeded, the others need not wait. */
+    const uint64_t delay_ms = snapshot->retries > 0 ? SNAPSHOT_RETRY_MS : 0;
+
+    snapshot->timer->data = proposal;
+    (void)uv_timer_start(snapshot->timer, restore_on_timer, delay_ms, 0);
+}
+
+/* Takes the next step after a chunk has been read or a command has ended. Any step but another read
+ * waits until no command is pending, because it may free the request. */
+static void restore_advance(struct snapshot_request *snapshot)
+{
+    struct restore_proposal *failed = restore_find(snapshot, PROPOSAL_FAILED);
+    const bool aborts = snapshot->failure[0] != '\0';
+
+    if (snapshot->reading) {
+        return;
+    }
+    buffer_clear(&snapshot->records);
+    if (snapshot->rc == SNAPSHOT_OK && !aborts && failed == NULL && !snapshot_stopping(snapshot) &&
+        restore_find(snapshot, PROPOSAL_FREE) != NULL) {
+        snapshot->reading = true;
+        snapshot_start(snapshot, STEP_READ);
+        return;
+    }
+    if (restore_find(snapshot, PROPOSAL_PENDING) != NULL) {
+        return;
+    }
+    if (snapshot->proposed == COMMAND_RESTORE_ABORT) {
+        snapshot_reply_error(snapshot, snapshot->failure);
+    } else if (snapshot_stopping(snapshot)) {
+        restore_fail(snapshot, "the server is shutting down");
+        snapshot_reply_error(snapshot, snapshot->failure);
+    } else if (aborts) {
+        /* The abort needs a slot, and no failed command will be sent again. */
+        snapshot->proposals[0].state = PROPOSAL_FREE;
+        restore_propose(snapshot, COMMAND_RESTORE_ABORT);
+    } else if (failed != NULL) {
+        restore_retry(snapshot, failed);
+    } else {
+        restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
+        restore_propose(snapshot, COMMAND_RESTORE_FINISH);
+    }
+}
+
+static void restore_on_read(struct snapshot_request *snapshot)
+{
+    if (snapshot->rc == SNAPSHOT_OK) {
+        restore_propose(snapshot, COMMAND_RESTORE_ADD);
+    } else if (snapshot->rc != SNAPSHOT_ENOTFOUND) {
+        restore_fail(snapshot, snapshot->err.text);
+    } else if (snapshot->keeps_bootstrap) {
+        restore_record_put(&snapshot->records, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                           slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
+        restore_propose(snapshot, COMMAND_RESTORE_ADD);
+    }
+    /* Until here, a failure in restore_send could not free the request. */
+    snapshot->reading = false;
+    restore_advance(snapshot);
+}
+
+/* Returns false if the disk has no space for the new state in the log and in a snapshot. The state
+ * machine enforces the size limit. */
+static bool restore_fits(const struct snapshot_request *snapshot)
+{
+    const uint64_t bytes = archive_meta(snapshot->archive)->bytes;
+
+    return 2 * bytes <= volume_measure(snapshot->v1->spool_dir).free_bytes;
+}
+
+/* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.
+ * Otherwise anybody could create a management token afterwards. Returns 0 or a store error. */
+static int restore_keep_bootstrap(struct snapshot_request *snapshot)
+{
+    struct store_txn txn;
+    struct slice value;
+    int rc = store_read_begin(snapshot->v1->store, &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = store_get(&txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
+    if (rc == STORE_OK && value.size == sizeof(snapshot->bootstrap)) {
+        memcpy(snapshot->bootstrap, value.data, value.size);
+        snapshot->keeps_bootstrap = !archive_acls(snapshot->archive)->records.bootstrapped;
+    }
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+/* Returns false and sets snapshot->err if the restore would weaken the protection of the snapshot's
+ * data or of this cluster, and the client has not agreed to that. */
+static bool restore_check_acls(struct snapshot_request *snapshot)
+{
+    const struct archive_acls *acls = archive_acls(snapshot->archive);
+    const struct acl_settings *here = &snapshot->v1->config->acl;
+    const unsigned lost = acls->restrictions & ~(unsigned)acl_restrictions(here);
+    const bool has_tokens = acls->records.has_tokens || snapshot->import.had_acls;
+    /* A secondary datacenter without token replication has no tokens of its own to lose. */
+    const bool refetches =
+        acl_is_secondary(snapshot->v1->config) && !acl_replicates(snapshot->v1->config, ACL_TOKENS);
+    const char *loss = NULL;
+
+    if (restore_keep_bootstrap(snapshot) != STORE_OK) {
+        (void)errmsg_set(&snapshot->err, -1, "the store cannot be read");
+        return false;
+    }
+    if (!here->enabled && (has_tokens || (lost & ACL_RESTRICTS_DEFAULT) != 0)) {
+        loss = "the snapshot comes from a cluster with ACLs, but ACLs are disabled here, so its "
+               "data would be unprotected: set acl.enabled, or";
+    } else if (here->enabled && (lost & (ACL_RESTRICTS_DEFAULT | ACL_RESTRICTS_LISTING)) != 0) {
+        loss = "the snapshot comes from a cluster with stricter ACL settings, so its data would be "
+               "less protected here: set acl.default_policy and acl.enable_key_list_policy as in "
+               "that cluster, or";
+    } else if (here->enabled && snapshot->keeps_bootstrap && !acls->records.has_tokens &&
+               !refetches) {
+        loss =
+            "the snapshot has no ACL tokens, so the restore would delete all tokens and policies "
+            "of this cluster: choose a later snapshot, or";
+    }
+    if (loss == NULL || snapshot->may_open) {
+        return true;
+    }
+    (void)errmsg_set(&snapshot->err, -1, "%s restore with -without-acls (?without-acls)", loss);
+    return false;
+}
+
+static void snapshot_work_done(uv_work_t *work, int status)
+{
+    struct snapshot_request *snapshot = work->data;
+    struct replica *replica = snapshot->v1->replica;
+
+    (void)status;
+    if (snapshot->next_save != NULL) {
+        snapshot_start(snapshot->next_save, STEP_SAVE);
+    } else if (snapshot->step == STEP_SAVE) {
+        snapshot->v1->last_save = NULL;
+    }
+    replica_store_release(replica);
+    if (snapshot->step == STEP_READ) {
+        restore_on_read(snapshot);
+    } else if (snapshot->rc != SNAPSHOT_OK) {
+        snapshot_reply_error(snapshot, snapshot->err.text);
+    } else if (snapshot_stopping(snapshot) && snapshot->step != STEP_SAVE) {
+        snapshot_reply_error(snapshot, "the server is shutting down");
+    } else if (snapshot->step == STEP_SAVE) {
+        snapshot_reply_saved(snapshot);
+    } else if (!restore_check_acls(snapshot)) {
+        snapshot_reply_error(snapshot, snapshot->err.text);
+    } else if (!restore_fits(snapshot)) {
+        snapshot_reply_error(snapshot,
+                             "not enough space to store the snapshot's state alongside the current "
+                             "state. Free disk space");
+    } else {
+        if (snapshot->v1->config->auto_encrypt.allow_tls) {
+            snapshot->import.archive.origin.agent_cas = archive_agent_cas(snapshot->archive);
+        }
+
+        log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
+                  (unsigned long long)archive_meta(snapshot->archive)->index,
+                  (unsigned long long)archive_record_count(snapshot->archive));
+        restore_propose(snapshot, COMMAND_RESTORE_BEGIN);
+    }
+}
+
+/* --- Requests --- */
+
+static struct snapshot_request *snapshot_new(struct http_request *request)
+{
+    struct snapshot_request *snapshot = calloc(1, sizeof(*snapshot));
+
+    if (snapshot == NULL) {
+        http_reply_error(request, 500, "out of memory");
+        return NULL;
+    }
+    snapshot->request = request;
+    snapshot->v1 = v1_of(request);
+    snapshot->start_ns = uv_hrtime();
+    snapshot->fd = -1;
+    http_request_hold(request);
+    return snapshot;
+}
+
+static void snapshot_on_fresh(void *context, enum replica_error error,
+                              const struct replica_freshness *freshness)
+{
+    struct snapshot_request *snapshot = context;
+
+    if (error != REPLICA_OK) {
+        snapshot_reply_error(snapshot, replica_strerror(error));
+        return;
+    }
+    if (!replica_configuration(snapshot->v1->replica, &snapshot->configuration)) {
+        snapshot_reply_error(snapshot, "a Raft configuration change is in progress, try again");
+        return;
+    }
+    snapshot->freshness = *freshness;
+    backup_put_servers(&snapshot->servers, snapshot->v1->replica);
+    /* A save briefly needs a copy of the state in memory, so only one runs at a time. */
+    if (snapshot->v1->last_save == NULL) {
+        snapshot_start(snapshot, STEP_SAVE);
+    } else {
+        snapshot->v1->last_save->next_save = snapshot;
+    }
+    snapshot->v1->last_save = snapshot;
+}
+
+static void snapshot_handle(struct http_request *request)
+{
+    const struct slice format = http_param_value(request, "format");
+    struct snapshot_request *snapshot;
+    uint64_t serial = 0;
+    struct errmsg err;
+
+    if (http_has_param(request, "takeover") &&
+        !http_parse_u64(http_param_value(request, "takeover"), &serial, &err)) {
+        http_reply_error(request, 400, "takeover must be a number");
+        return;
+    }
+    if (format.size > 0 && !slice_equal(format, SLICE_LITERAL("consul"))) {
+        http_reply_error(request, 400, "format must be \"consul\" or omitted");
+        return;
+    }
+    if (!http_check_datacenter(request, 0)) {
+        return;
+    }
+    if (request->method == HTTP_METHOD_GET && !http_save_admit(request)) {
+        return;
+    }
+    snapshot = snapshot_new(request);
+    if (snapshot == NULL) {
+        if (request->method == HTTP_METHOD_GET) {
+            http_save_release(request);
+        }
+        return;
+    }
+    if (request->method == HTTP_METHOD_GET) {
+        snapshot->saves = true;
+        snapshot->acl_restrictions = acl_restrictions(&snapshot->v1->config->acl);
+        snapshot->exporter = format.size > 0 ? consul_export : NULL;
+        replica_read(v1_of(request)->replica, &snapshot->read,
+                     http_has_param(request, "stale") ? REPLICA_STALE : REPLICA_DEFAULT,
+                     snapshot_on_fresh, snapshot);
+        return;
+    }
+    snapshot->spool = http_spool_take(request);
+    snapshot->state_bytes_max = restore_bytes_max(snapshot);
+    snapshot->import = consul_import_begin(snapshot->v1->config->datacenter);
+    snapshot->may_open =
+        http_has_param(request, "without-acls") &&
+        !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
+    snapshot->unchecked = request->caller.unrestricted;
+    snapshot->takeover_serial = serial;
+    snapshot->hashes = replica_feature_level(snapshot->v1->replica) < FEATURE_LEVEL_0_6;
+    snapshot->id = random_uuid();
+    snapshot_start(snapshot, STEP_OPEN);
+}
+
+const struct http_route v1_routes_snapshot[] = {
+    {"/v1/snapshot", HTTP_METHOD_GET | HTTP_METHOD_PUT, "OPTIONS,GET,PUT", RESOURCE_ACL,
+     .handler = snapshot_handle, .spooled = true},
+    {.path = NULL},
+};

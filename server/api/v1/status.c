@@ -1,0 +1,48 @@
+/* Implements /v1/status/leader and /v1/status/peers. */
+
+#include "server/api/v1/v1.h"
+
+/* The maximum number of servers that /v1/status/peers lists. */
+enum { STATUS_PEERS_MAX = 64 };
+
+static void status_leader(struct http_request *request)
+{
+    struct buffer json = {0};
+    char address[64] = "";
+
+    if (!http_check_common(request, 0)) {
+        return;
+    }
+    replica_leader_address(v1_of(request)->replica, address, sizeof(address));
+    json_put_string(&json, slice_from_text(address));
+    http_reply_json(request, buffer_slice(&json));
+    buffer_deinit(&json);
+}
+
+static void status_peers(struct http_request *request)
+{
+    struct replica_peer peers[STATUS_PEERS_MAX];
+    struct buffer json = {0};
+
+    if (!http_check_common(request, 0)) {
+        return;
+    }
+    size_t count = replica_peers(v1_of(request)->replica, peers, STATUS_PEERS_MAX);
+
+    count = count < STATUS_PEERS_MAX ? count : STATUS_PEERS_MAX;
+    buffer_append_char(&json, '[');
+    for (size_t i = 0; i < count; i++) {
+        json_next(&json);
+        json_put_string(&json, slice_from_text(peers[i].address));
+    }
+    buffer_append_char(&json, ']');
+    http_reply_json(request, buffer_slice(&json));
+    buffer_deinit(&json);
+}
+
+const struct http_route v1_routes_status[] = {
+    {"/v1/status/leader", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
+     .handler = status_leader},
+    {"/v1/status/peers", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC, .handler = status_peers},
+    {.path = NULL},
+};

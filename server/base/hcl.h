@@ -1,0 +1,47 @@
+#ifndef SERVER_BASE_HCL_H
+#define SERVER_BASE_HCL_H
+
+/* A parser for HCL version 1, which Consul accepts as an alternative to JSON in configuration
+ * files. */
+
+#include <jansson.h>
+
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+
+enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objects */
+
+/* Parses HCL into the equivalent JSON object, as Consul interprets it. A block becomes an object.
+ * Repeated blocks become a list. Some blocks, such as `services`, `checks` and `watches`, become a
+ * list even if they appear only once. The caller releases the result with json_decref. On a syntax
+ * error, returns NULL with a message in `err` that starts with "line:column: ". */
+json_t *hcl_parse(struct slice text, struct errmsg *err);
+/* Like hcl_parse, but also records where each member name occurs in `text`. The positions are added
+ * to the JSON object `positions`, from which hcl_position later gets the line and column for an
+ * error message. */
+json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err);
+
+/* The treatment of a name that is assigned twice in one object. */
+enum hcl_repeats {
+    HCL_REPEATS_REPLACE, /* The later value replaces the earlier one. */
+    /* Objects and lists are collected into a list, like repeated blocks. That list can contain
+     * lists. Any other value replaces the earlier one. */
+    HCL_REPEATS_COLLECT,
+    HCL_REPEATS_AGREE, /* Like HCL_REPEATS_COLLECT, but it is an error to replace a value. */
+};
+/* Parses HCL, or JSON if hcl_is_json says so. Ownership is as in hcl_parse. Returns NULL with a
+ * message in `err` if the text is malformed or violates `repeats`. */
+json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err);
+/* Records in `positions` where each member name of a JSON document occurs in `text`, as
+ * hcl_parse_with_positions does for HCL. `root` must be the result of parsing `text` with jansson.
+ */
+void hcl_locate_json(struct slice text, const json_t *root, json_t *positions);
+/* Appends ":line:column" for the member `name` of `object`. Appends nothing if its position is not
+ * in `positions`. */
+void hcl_position(struct buffer *out, struct slice text, const json_t *positions,
+                  const json_t *object, const char *name);
+/* Returns whether the first non-blank character is a brace. HCL treats such text as JSON. */
+bool hcl_is_json(struct slice text);
+
+#endif

@@ -1,0 +1,44 @@
+#ifndef SERVER_CLUSTER_BACKUP_BACKUP_H
+#define SERVER_CLUSTER_BACKUP_BACKUP_H
+
+/* A server's scheduled backups (the `backup` settings). Every server saves its own store, so a
+ * backup survives the loss of any server and needs no coordination.
+ *
+ * A worker thread writes and verifies the archive in data_dir. A helper process then copies it to
+ * the backup directory (backup_helper.h). The server itself never touches that directory. A thread
+ * that waited for it would hold a read transaction or a place in the pool, and would keep the
+ * process from exiting and from releasing its ports. */
+
+#include <uv.h>
+
+#include "server/base/metrics.h"
+#include "server/cluster/backup/backup_status.h"
+#include "server/config/config.h"
+#include "server/replica/replica.h"
+
+/* All pointers are borrowed until backup_free. */
+struct backup_options {
+    uv_loop_t *loop;
+    const struct config *config; /* A reload may change its backup settings at any time. */
+    struct replica *replica;
+    struct metrics *metrics;
+    const char *spool_dir; /* the directory for temporary files */
+};
+
+struct backup;
+
+/* Returns an owned schedule, or NULL if memory runs out. */
+struct backup *backup_new(const struct backup_options *options);
+/* Returns the status as of the last tick. The pointer is valid until backup_free. */
+const struct backup_status *backup_status(const struct backup *backup);
+/* Starts the work that is due, and updates the status and the metrics. Call it about once a
+ * second. */
+void backup_tick(struct backup *backup);
+/* Abandons a backup in progress and frees the schedule. Call it before replica_stop, which waits
+ * for the worker thread. Accepts NULL. */
+void backup_free(struct backup *backup);
+
+/* Appends the Raft servers in hashicorp/raft's JSON format, for archive_cluster.servers. */
+void backup_put_servers(struct buffer *out, const struct replica *replica);
+
+#endif

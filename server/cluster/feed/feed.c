@@ -1,0 +1,265 @@
+/* Keeps the topics that have followers, and records which of their nodes have changed. A topic is
+ * read only when a follower needs it. */
+
+#include <stdlib.h>
+
+#include "kv/util/hash.h"
+#include "kv/util/hash_table.h"
+#include "kv/util/macros.h"
+#include "server/cluster/feed/feed_internal.h"
+
+/* A topic with fewer records is always read as a whole. */
+enum { PARTIAL_RECORDS_MIN = 8 };
+
+struct feed {
+    struct watch_table *watches;
+    const char *datacenter;
+    struct hash_table topics;
+};
+
+struct topic_watch {
+    struct watch watch;
+    struct feed_topic *topic;
+};
+
+struct feed_topic {
+    struct hash_link link;
+    struct feed *feed;
+    const struct feed_format *format;
+    LIST_HEAD(, feed_follower) followers;
+    struct feed_view *view; /* NULL before the first read. */
+    /* While this is true, the watches are waiting, and `view` is current except for `nodes`. */
+    bool tracked;
+    struct topic_watch watches[2];
+    struct buffer nodes; /* The names of the changed nodes, as strings. They may repeat. */
+    size_t node_count;
+    size_t size;
+    char name[]; /* In lower case. */
+};
+
+static struct slice topic_name(const struct feed_topic *topic)
+{
+    return slice_from(topic->name, topic->size);
+}
+
+/* --- tracking changes --- */
+
+static void topic_unwatch(struct feed_topic *topic)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(topic->watches); i++) {
+        watch_remove(topic->feed->watches, &topic->watches[i].watch);
+    }
+}
+
+/* Makes the next read start from scratch. */
+static void topic_untrack(struct feed_topic *topic)
+{
+    topic_unwatch(topic);
+    topic->tracked = false;
+    topic->node_count = 0;
+    buffer_deinit(&topic->nodes);
+}
+
+static bool name_may_be_id_prefix(struct slice name)
+{
+    for (size_t i = 0; i < name.size; i++) {
+        const char c = name.data[i];
+
+        if (c != '-' && (c < '0' || c > '9') && (c < 'a' || c > 'f')) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static int topic_watch(struct feed_topic *topic)
+{
+    struct watch_table *table = topic->feed->watches;
+    struct watch *first = &topic->watches[0].watch;
+    const enum feed_kind kind = topic->format->kind;
+
+    topic_unwatch(topic);
+    if (kind == FEED_SERVICE) {
+        return watch_add_key(table, first, STORE_TOPIC_SERVICE, topic_name(topic));
+    }
+    if (kind == FEED_NODE && !name_may_be_id_prefix(topic_name(topic))) {
+        return watch_add_key(table, first, STORE_TOPIC_NODE, topic_name(topic));
+    }
+    const int rc = watch_add_prefix(table, first, STORE_TOPIC_NODE, SLICE_EMPTY);
+
+    return rc != STORE_OK || kind == FEED_NODE
+               ? rc
+               : watch_add_prefix(table, &topic->watches[1].watch, STORE_TOPIC_SERVICES,
+                                  SLICE_EMPTY);
+}
+
+/* Records the nodes that the current wake-up concerns. Every change to a service also names the
+ * node (catalog_change_finish). Returns false if the nodes are not known, or if reading the whole
+ * topic is about as cheap. */
+static bool topic_note_nodes(struct feed_topic *topic)
+{
+    const size_t records = topic->view->count;
+    const size_t before = topic->node_count;
+    struct slice key, last = SLICE_EMPTY;
+    enum store_topic changed;
+    struct reader it;
+
+    if (records < PARTIAL_RECORDS_MIN || !watch_table_changes(topic->feed->watches, &it)) {
+        return false;
+    }
+    for (size_t seen = 0; store_changes_next(&it, &changed, &key); seen++) {
+        if (seen > 8 * records || topic->node_count > records / 2) {
+            return false;
+        }
+        if ((changed == STORE_TOPIC_NODE || changed == STORE_TOPIC_SERVICES ||
+             changed == STORE_TOPIC_CHECK) &&
+            !slice_equal(key, last)) {
+            buffer_put_string(&topic->nodes, key);
+            topic->node_count++;
+            last = key;
+        }
+    }
+    return topic->node_count > before && !topic->nodes.failed;
+}
+
+static void topic_on_wake(struct watch *watch)
+{
+    struct feed_topic *topic = CONTAINER_OF(watch, struct topic_watch, watch)->topic;
+    const bool was_current = topic->node_count == 0;
+    struct feed_follower *follower;
+
+    if (!topic_note_nodes(topic) || topic_watch(topic) != STORE_OK) {
+        topic_untrack(topic);
+    }
+    if (was_current) {
+        LIST_FOREACH(follower, &topic->followers, entry)
+        {
+            follower->on_change(follower);
+        }
+    }
+}
+
+static int topic_update(struct feed_topic *topic, struct store_txn *txn)
+{
+    struct feed_reading reading = {
+        .txn = txn, .datacenter = topic->feed->datacenter, .previous = topic->view};
+    struct feed_view *view;
+    const int rc = feed_view_read(&reading, topic->format, topic_name(topic),
+                                  buffer_slice(&topic->nodes), &view);
+
+    topic_untrack(topic);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    feed_view_unref(topic->view);
+    topic->view = view;
+    return topic_watch(topic);
+}
+
+int feed_read(const struct feed_follower *follower, struct store_txn *txn, struct feed_view **out)
+{
+    struct feed_topic *topic = follower->topic;
+    const bool current = topic->tracked && topic->node_count == 0;
+    int rc = current ? STORE_OK : topic_update(topic, txn);
+
+    topic->tracked = rc == STORE_OK;
+    /* The index of a service without instances changes without waking the watch. */
+    if (rc == STORE_OK && topic->format->kind == FEED_SERVICE &&
+        (!current || topic->view->count == 0)) {
+        rc = catalog_index_service(txn, topic_name(topic), &topic->view->index);
+        topic->view->index += topic->view->index == 0; /* An agent takes 0 to mean no data. */
+    }
+    if (rc == STORE_OK) {
+        *out = topic->view;
+    } else if (!current) {
+        topic_untrack(topic);
+    }
+    return rc;
+}
+
+/* --- followers --- */
+
+/* Returns the topic, which is created if necessary, or NULL if memory runs out. */
+static struct feed_topic *topic_get(struct feed *feed, const struct feed_format *format,
+                                    struct slice name)
+{
+    /* The seed differs from run to run, so that a client cannot choose names that collide. */
+    const uint64_t wide = hash_slice_nocase(HASH_INITIAL ^ (uintptr_t)feed, name);
+    const uint32_t hash = (uint32_t)(wide ^ wide >> 32);
+    struct feed_topic *topic;
+
+    for (struct hash_link *link = hash_table_find(&feed->topics, hash); link != NULL;
+         link = hash_table_find_next(link)) {
+        topic = CONTAINER_OF(link, struct feed_topic, link);
+        if (topic->format == format && slice_equal_nocase(topic_name(topic), name)) {
+            return topic;
+        }
+    }
+    topic = hash_table_reserve(&feed->topics) ? calloc(1, sizeof(*topic) + name.size) : NULL;
+    if (topic == NULL) {
+        return NULL;
+    }
+    topic->feed = feed;
+    topic->format = format;
+    for (; topic->size < name.size; topic->size++) {
+        topic->name[topic->size] = slice_lower(name.data[topic->size]);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(topic->watches); i++) {
+        topic->watches[i] = (struct topic_watch){.watch.on_wake = topic_on_wake, .topic = topic};
+    }
+    hash_table_insert(&feed->topics, &topic->link, hash);
+    return topic;
+}
+
+bool feed_follow(struct feed *feed, struct feed_follower *follower,
+                 const struct feed_format *format, struct slice name)
+{
+    assert(follower->topic == NULL);
+    follower->topic = topic_get(feed, format, name);
+    if (follower->topic != NULL) {
+        LIST_INSERT_HEAD(&follower->topic->followers, follower, entry);
+    }
+    return follower->topic != NULL;
+}
+
+void feed_unfollow(struct feed_follower *follower)
+{
+    struct feed_topic *topic = follower->topic;
+
+    if (topic == NULL) {
+        return;
+    }
+    LIST_REMOVE(follower, entry);
+    follower->topic = NULL;
+    if (LIST_EMPTY(&topic->followers)) {
+        topic_untrack(topic);
+        hash_table_remove(&topic->feed->topics, &topic->link);
+        feed_view_unref(topic->view);
+        free(topic);
+    }
+}
+
+struct slice feed_name(const struct feed_follower *follower)
+{
+    return topic_name(follower->topic);
+}
+
+struct feed *feed_new(struct watch_table *watches, const char *datacenter)
+{
+    struct feed *feed = calloc(1, sizeof(*feed));
+
+    if (feed != NULL) {
+        feed->watches = watches;
+        feed->datacenter = datacenter;
+    }
+    return feed;
+}
+
+void feed_free(struct feed *feed)
+{
+    if (feed != NULL) {
+        assert(feed->topics.count == 0);
+        hash_table_deinit(&feed->topics);
+        free(feed);
+    }
+}

@@ -1,0 +1,182 @@
+/* Connects a client agent's DNS responder to the mirror, which is the agent's local copy of the
+ * catalog entries that DNS clients have looked up. */
+
+#include "server/daemon/client/client_dns.h"
+
+#include <stdlib.h>
+
+#include "server/agent/mirror/mirror.h"
+#include "server/agent/mirror/mirror_queue.h"
+#include "server/agent/mirror/remote_dns.h"
+
+/* The DNS responder is told the age of the mirrored data at least this often. client_dns_tick
+ * normally comes first. */
+enum { TICK_MS = 2000 };
+
+struct client_dns {
+    struct daemon_dns *dns;
+    struct upstream *upstream;
+    struct dns_feed *feed; /* the mirror of this agent's own datacenter */
+    struct mirror_queue *queue;
+    struct remote_dns *remotes;
+    struct dns_mirror source;
+};
+
+/* --- callbacks for the mirror --- */
+
+static uint32_t dns_queried_s(void *context, enum dns_mirror_kind kind, struct slice name)
+{
+    const struct client_dns *dns = context;
+    const struct dns_server *responder = daemon_dns_server(dns->dns);
+
+    return responder == NULL ? 0 : dns_server_queried_s(responder, kind, name);
+}
+
+static void dns_on_confirmed(void *context, bool good)
+{
+    const struct client_dns *dns = context;
+
+    daemon_dns_confirmed(dns->dns, good);
+}
+
+/* --- callbacks for the DNS responder --- */
+
+/* Queues a name whose catalog entry must be fetched from the servers. Runs on a DNS thread. */
+static void dns_queue_request(void *context, enum dns_mirror_kind kind, struct slice name)
+{
+    const struct client_dns *dns = context;
+
+    mirror_queue_add(dns->queue, &(struct mirror_request){
+                                     .datacenter = SLICE_EMPTY, .kind = kind, .name = name});
+}
+
+/* Runs on a DNS thread. */
+static void dns_on_use(void *context)
+{
+    const struct client_dns *dns = context;
+
+    mirror_queue_wake(dns->queue);
+}
+
+static void dns_on_requests(void *context, struct slice list)
+{
+    const struct client_dns *dns = context;
+    struct reader it = reader_from(list);
+    struct mirror_request request;
+
+    while (mirror_requests_next(&it, &request)) {
+        dns_feed_want(dns->feed, request.kind, request.name);
+    }
+    if (list.size > 0) {
+        dns_feed_tick(dns->feed);
+    }
+    /* The mirror is current only if its server is alive, so check that while DNS is in use. */
+    upstream_probe(dns->upstream);
+}
+
+static void dns_tick(void *context, struct dns_server *responder)
+{
+    const struct client_dns *dns = context;
+    const int64_t fresh_ms = dns_feed_fresh_ms(dns->feed);
+
+    if (fresh_ms > 0) {
+        dns_server_set_fresh(responder,
+                             fresh_ms == DNS_FRESH_NOW ? dns_feed_now_ms() : (uint64_t)fresh_ms);
+    }
+    remote_dns_metrics(dns->remotes);
+}
+
+static void dns_confirm(void *context)
+{
+    const struct client_dns *dns = context;
+
+    dns_feed_confirm(dns->feed);
+}
+
+/* --- life cycle --- */
+
+int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
+                     struct errmsg *err)
+{
+    if (membership_is_reconfigured(daemon->membership)) {
+        dns_feed_discard_saved(daemon->config); /* The data may be another cluster's. */
+    }
+    if (daemon->config->dns_port < 0) {
+        return 0;
+    }
+    struct client_dns *dns = calloc(1, sizeof(*dns));
+
+    if (dns == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    struct dns_feed_agent agent = daemon_dns_feed_agent(daemon, &dns->dns);
+
+    agent.upstream = dns->upstream = upstream;
+    const struct dns_feed_options options = {.agent = agent,
+                                             .context = dns,
+                                             .queried_s = dns_queried_s,
+                                             .on_confirmed = dns_on_confirmed};
+
+    *out = dns;
+    dns->queue = mirror_queue_new(daemon->loop, dns_on_requests, dns);
+    dns->remotes = remote_dns_new(&agent);
+    if (dns->queue == NULL || dns->remotes == NULL) {
+        return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
+    }
+    if ((dns->feed = dns_feed_new(&options, err)) == NULL) {
+        return -1;
+    }
+    dns->source = (struct dns_mirror){.context = dns,
+                                      .find = mirror_find,
+                                      .want = dns_queue_request,
+                                      .on_use = dns_on_use,
+                                      .wait_ms = daemon->config->rpc_hold_timeout_ms};
+    const struct daemon_dns_source source = {.store = dns_feed_store(dns->feed),
+                                             .mirror = &dns->source,
+                                             .remotes = remote_dns_source(dns->remotes),
+                                             .tick_ms = TICK_MS,
+                                             .context = dns,
+                                             .tick = dns_tick,
+                                             .confirm = dns_confirm};
+
+    if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
+        return -1;
+    }
+    dns_feed_tick(dns->feed);
+    return 0;
+}
+
+void client_dns_tick(struct client_dns *dns)
+{
+    if (dns != NULL) {
+        daemon_dns_tick(dns->dns);
+    }
+}
+
+void client_dns_reload(struct client_dns *dns, const struct config *config)
+{
+    if (dns != NULL) {
+        daemon_dns_reload(dns->dns, config);
+    }
+}
+
+void client_dns_refresh(struct client_dns *dns)
+{
+    if (dns != NULL) {
+        dns_feed_refresh(dns->feed);
+        remote_dns_refresh(dns->remotes);
+    }
+}
+
+void client_dns_stop(struct client_dns *dns)
+{
+    if (dns == NULL) {
+        return;
+    }
+    daemon_dns_stop(dns->dns); /* Stop the DNS threads first, because they read the stores. */
+    dns->dns = NULL;
+    remote_dns_free(dns->remotes);
+    dns_feed_free(dns->feed);
+    mirror_queue_free(dns->queue);
+    free(dns);
+}

@@ -1,0 +1,19 @@
+#ifndef SERVER_DAEMON_CLIENT_CONTACT_H
+#define SERVER_DAEMON_CLIENT_CONTACT_H
+
+/* What both roles need to stay in contact with the servers, whatever gossip says. */
+
+#include "server/cluster/forward/upstream.h"
+#include "server/daemon/daemon.h"
+#include "server/replica/replica.h"
+
+/* The sources of servers. Each includes those before it. */
+enum contact_sources { CONTACT_CONFIRMED, CONTACT_GOSSIP, CONTACT_SAVED };
+
+/* Passes the servers from `sources` to `upstream`, except this member. Cannot fail. */
+void contact_set_servers(struct upstream *upstream, const struct membership *membership,
+                         enum contact_sources sources);
+/* Returns what this agent says about itself in a heartbeat. */
+enum replica_agent_state contact_state(const struct daemon *daemon);
+
+#endif

@@ -1,0 +1,63 @@
+/* Uses a blocking query to the servers to follow which services of a client agent's node are tied
+ * to a Patroni cluster (the node's "ties"). */
+
+#include "server/daemon/primary/client_ties.h"
+
+#include "server/net/http/http_writer.h"
+
+enum {
+    TIES_WAIT_MS = 5 * 60 * 1000, /* The ?wait= time of the blocking query for this node's ties. */
+    TIES_NEXT_MS = 20,            /* Delay before the next query after a successful response. */
+};
+
+static struct slice ties_prepare(void *context, struct buffer *target)
+{
+    const struct client_ties *ties = context;
+
+    buffer_append_text(target, "/v1/internal/ties/");
+    http_path_escape(target, slice_from_text(ties->config->node_name));
+    return acl_secret_for(&ties->config->acl, ACL_USE_AGENT);
+}
+
+static void ties_on_response(void *context, const struct upstream_response *response)
+{
+    struct client_ties *ties = context;
+
+    if (response->status == 200 && !agent_set_ties(ties->agent, response->body)) {
+        blocking_query_restart(&ties->query, BLOCKING_QUERY_RETRY_MS);
+    } else if (response->status == 200) {
+        client_probes_follow(&ties->probes, response->body);
+    }
+}
+
+void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *agent,
+                       struct upstream *upstream, const struct config *config)
+{
+    const struct blocking_query_options options = {.loop = loop,
+                                                   .upstream = upstream,
+                                                   .wait_ms = TIES_WAIT_MS,
+                                                   .pause_ms = TIES_NEXT_MS,
+                                                   .context = ties,
+                                                   .prepare = ties_prepare,
+                                                   .on_response = ties_on_response};
+
+    *ties = (struct client_ties){.agent = agent, .config = config};
+    client_probes_start(&ties->probes, loop, agent, upstream, config);
+    blocking_query_start(&ties->query, &options);
+}
+
+void client_ties_refresh(struct client_ties *ties)
+{
+    blocking_query_restart(&ties->query, 0);
+}
+
+void client_ties_tick(struct client_ties *ties)
+{
+    blocking_query_tick(&ties->query);
+}
+
+void client_ties_stop(struct client_ties *ties)
+{
+    blocking_query_stop(&ties->query);
+    client_probes_stop(&ties->probes);
+}

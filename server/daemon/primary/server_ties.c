@@ -1,0 +1,78 @@
+/* Reads from a server's store which services of its own node are tied to a Patroni cluster (the
+ * node's "ties"), and passes the list to its agent. */
+
+#include "server/daemon/primary/server_ties.h"
+
+#include <assert.h>
+#include <stddef.h>
+
+#include "kv/catalog/primary.h"
+
+/* Appends the ties of `node` in the encoding of agent_set_ties. Returns 0 or a store error. */
+static int ties_read(struct store_txn *txn, struct slice node, struct buffer *out)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    int rc = primary_scan_node(&scan, txn, node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        buffer_put_string(out, tie.service_id);
+        buffer_put_u32(out, tie.flags);
+    }
+    primary_scan_end(&scan);
+    return rc != STORE_ENOTFOUND ? rc : out->failed ? STORE_ENOMEM : STORE_OK;
+}
+
+void server_ties_tick(struct server_ties *ties)
+{
+    struct buffer node = {0}, encoded = {0};
+    struct store_txn txn;
+
+    if (ties->agent == NULL || ties->current) {
+        return;
+    }
+    for (const char *at = ties->node; *at != '\0'; at++) {
+        buffer_append_char(&node, slice_lower(*at));
+    }
+    if (!node.failed && store_read_begin(ties->store, &txn) == STORE_OK) {
+        const int rc = ties_read(&txn, buffer_slice(&node), &encoded);
+
+        store_read_end(&txn);
+        ties->current = rc == STORE_OK && agent_set_ties(ties->agent, buffer_slice(&encoded)) &&
+                        watch_add_key(ties->watches, &ties->watch, STORE_TOPIC_PRIMARY,
+                                      buffer_slice(&node)) == 0;
+    }
+    buffer_deinit(&node);
+    buffer_deinit(&encoded);
+}
+
+static void ties_on_wake(struct watch *watch)
+{
+    struct server_ties *ties = (struct server_ties *)(void *)watch;
+
+    static_assert(offsetof(struct server_ties, watch) == 0, "the cast above");
+    ties->current = false;
+    server_ties_tick(ties);
+}
+
+void server_ties_start(struct server_ties *ties, struct agent *agent, struct store *store,
+                       struct watch_table *watches, const char *node)
+{
+    *ties = (struct server_ties){.watch.on_wake = ties_on_wake,
+                                 .agent = agent,
+                                 .store = store,
+                                 .watches = watches,
+                                 .node = node};
+    server_ties_tick(ties);
+}
+
+void server_ties_stop(struct server_ties *ties)
+{
+    if (ties->agent != NULL) {
+        watch_remove(ties->watches, &ties->watch);
+        ties->agent = NULL;
+    }
+}

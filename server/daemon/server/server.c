@@ -1,0 +1,623 @@
+/* The server role: it starts, connects and stops the components of a server. */
+
+#include "server/daemon/server/server.h"
+#include "server/daemon/role.h"
+
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "kv/util/macros.h"
+#include "server/api/v1/acl_secondary.h"
+#include "server/cluster/feed/subscription.h"
+#include "server/cluster/reconcile/coordinate_batch.h"
+#include "server/daemon/client/contact.h"
+#include "server/net/port.h"
+
+static void server_on_member(void *context, const struct member *member)
+{
+    struct server *server = context;
+
+    reconcile_soon(&server->reconcile);
+    replica_member_changed(server->replica, member);
+    replica_members_changed(server->replica);
+    server_delegate_members_changed(&server->delegate);
+    /* The rest scans all members. A client agent matters to it only if it may have taken the name
+     * of a Consul server. */
+    if (member->server_port == 0 && !member_is_consul_server(member) &&
+        !server->takeover.consul.any) {
+        return;
+    }
+    if (server->wan != NULL) {
+        wan_lan_changed(server->wan);
+    }
+    server_takeover_members_changed(&server->takeover);
+    /* The server port must know of a Consul server before that server's agents connect. */
+    if (member_is_consul_server(member)) {
+        server_takeover_tick(&server->takeover);
+    }
+}
+
+/* Triggers two comparisons that otherwise run only periodically: of the catalog with the gossip
+ * members, and of the catalog with this agent's local services and checks. The first one reads
+ * every node, so a burst of registrations triggers them only once per sweep. */
+static void server_compare_nodes(struct server *server)
+{
+    server->nodes_throttled = server->nodes_changed;
+    if (server->nodes_changed) {
+        server->nodes_changed = false;
+        reconcile_soon(&server->reconcile);
+        agent_catalog_changed(server->daemon.agent);
+    }
+}
+
+/* All periodic work of a server shares the replica's wake-ups. */
+static void server_on_sweep(void *context)
+{
+    struct server *server = context;
+
+    server_compare_nodes(server);
+    daemon_tick(&server->daemon);
+    server_dns_sweep(&server->dns);
+    server_delegate_tick(&server->delegate);
+    if (server->daemon.http != NULL) {
+        http_server_check_fitness(server->daemon.http);
+    }
+}
+
+static void server_on_leader_changed(void *context)
+{
+    struct server *server = context;
+    const bool leads = replica_is_leader(server->replica);
+
+    reconcile_soon(&server->reconcile);
+    /* Make the local agent compare its services and checks with the catalog. If this server has
+     * lost its leader because it is cut off, the comparison cannot finish. The agent then marks
+     * itself in gossip as unsynced, meaning that its catalog records may be out of date. */
+    if (server->daemon.agent != NULL) {
+        agent_catalog_changed(server->daemon.agent);
+    }
+    if (leads && !server->leads) {
+        daemon_announce_leader(&server->daemon);
+    }
+    server->leads = leads;
+    server_takeover_tick(&server->takeover);
+    server_acl_tick(&server->acl);
+}
+
+static void server_watch_nodes(struct server *server)
+{
+    /* Registering the watch fails only if memory is exhausted. The periodic comparisons with the
+     * catalog then still notice changes to nodes. */
+    (void)watch_add_prefix(server->watches, &server->nodes_watch, STORE_TOPIC_NODE, SLICE_EMPTY);
+}
+
+/* Called when a node in the catalog has changed or a snapshot restore has replaced the state. */
+static void server_on_nodes_changed(struct watch *watch)
+{
+    struct server *server = CONTAINER_OF(watch, struct server, nodes_watch);
+
+    server->nodes_changed = true;
+    if (!server->nodes_throttled) {
+        server_compare_nodes(server);
+    }
+    server_watch_nodes(server);
+}
+
+static struct replica_limits server_replica_limits(const struct config *config)
+{
+    enum { CHECK_MS_MIN = 5 * 1000, CHECK_MS_MAX = 60 * 1000 };
+    uint64_t check_ms = 2 * (uint64_t)config->reloadable.raft_snapshot_interval_ms;
+
+    if (check_ms < CHECK_MS_MIN) {
+        check_ms = CHECK_MS_MIN;
+    } else if (check_ms > CHECK_MS_MAX) {
+        check_ms = CHECK_MS_MAX;
+    }
+    return (struct replica_limits){.check_interval_ms = check_ms,
+                                   .snapshot_threshold = config->reloadable.raft_snapshot_threshold,
+                                   .snapshot_interval_ms =
+                                       config->reloadable.raft_snapshot_interval_ms,
+                                   .trailing_logs = config->reloadable.raft_trailing_logs};
+}
+
+static struct reconcile_limits server_reconcile_limits(const struct config *config)
+{
+    return (struct reconcile_limits){.session_check_grace_ms =
+                                         config->reloadable.session_check_grace_ms,
+                                     .leave_ends_sessions = config->reloadable.leave_ends_sessions};
+}
+
+static void server_on_acl_changed(void *context)
+{
+    struct server *server = context;
+
+    acl_restrict(&server->daemon.config->acl, replica_acl_restrictions(server->replica));
+    if (server->daemon.http != NULL) {
+        http_server_acl_changed(server->daemon.http);
+    }
+    subscribe_acl_changed(server->subscribe);
+    server_acl_refresh(&server->acl);
+    if (server->daemon.agent != NULL) {
+        agent_catalog_changed(server->daemon.agent); /* Retry the registrations that were denied. */
+    }
+}
+
+static struct tls_context *server_check_tls(void *context)
+{
+    const struct server *server = context;
+
+    return server->daemon.agent == NULL ? NULL : agent_check_tls(server->daemon.agent);
+}
+
+static int server_open_replica(struct server *server, struct errmsg *err)
+{
+    const struct config *config = server->daemon.config;
+    const struct replica_options options = {
+        .loop = server->daemon.loop,
+        .self = daemon_identity(&server->daemon),
+        .bind_addr = config->bind_addr,
+        .data_dir = config->data_dir,
+        .journal = !config->disable_journal,
+        .primary_follows_lock = config->primary_follows_lock,
+        .allow_early_failover = config->allow_early_failover,
+        .feature_level_max = config->feature_level_max,
+        .bootstrap_expect = config->bootstrap || config->dev ? 1 : config->bootstrap_expect,
+        .raft_multiplier = config->raft_multiplier,
+        .rpc_hold_timeout_ms = config->rpc_hold_timeout_ms,
+        .disk_stall_timeout_ms = config->disk_stall_timeout_ms,
+        .state_bytes_max = config->state_bytes_max,
+        .autopilot = config->autopilot,
+        .limits = server_replica_limits(config),
+        .acl_restrictions = acl_restrictions(&config->acl),
+        .trust = &server->daemon.trust,
+        .watches = server->watches,
+        .metrics = server->daemon.metrics,
+        .on_leader_changed = server_on_leader_changed,
+        .on_sweep = server_on_sweep,
+        .check_tls = server_check_tls,
+        .on_failure_report = server_on_leader_changed,
+        .on_acl_changed = server_on_acl_changed,
+        .context = server,
+    };
+    const int rc = replica_open(&options, &server->replica, err);
+
+    if (rc == 0) {
+        struct config *running = server->daemon.config;
+
+        server->store = replica_store(server->replica);
+        server->acl_lookups.options = (struct acl_fetch_options){.config = config,
+                                                                 .store = server->store,
+                                                                 .replica = server->replica,
+                                                                 .router = server->router};
+        server->daemon.v1.acl_lookups = &server->acl_lookups;
+        server->acl.adopts = !running->acl.enabled;
+        acl_restrict(&running->acl, replica_acl_restrictions(server->replica));
+        running->dns.restricted = running->acl.enabled;
+    }
+    return rc;
+}
+
+/* --- daemon_role callbacks --- */
+
+static bool server_gate(void *context, struct http_request *request)
+{
+    struct server *server = context;
+
+    return server_takeover_gate(&server->takeover, request) &&
+           server_delegate_gate(&server->delegate, request);
+}
+
+static int server_start_http(struct server *server, struct errmsg *err)
+{
+    struct http_options options = {.store = server->store,
+                                   .replica = server->replica,
+                                   .router = server->router,
+                                   .watches = server->watches,
+                                   .gate = server_gate,
+                                   .gate_context = server,
+                                   .find_token = acl_secondary_find_token};
+
+    server->daemon.v1.router = server->router;
+    server->daemon.v1.coordinates = coordinate_batch_new(server->daemon.loop, server->replica);
+    server->feed = feed_new(server->watches, server->daemon.config->datacenter);
+    server->daemon.v1.subscriptions = subscriptions_new(server->feed);
+    if (server->daemon.v1.coordinates == NULL || server->feed == NULL ||
+        server->daemon.v1.subscriptions == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    const int rc = daemon_start_http(&server->daemon, &options, err);
+
+    if (rc == 0) {
+        port_limit(replica_port(server->replica),
+                   server->daemon.config->reloadable.rpc_conns_per_client_max);
+        http_server_serve_agents(server->daemon.http, replica_port(server->replica));
+        rpc_port_start(&server->rpc,
+                       &(struct rpc_port_options){.config = server->daemon.config,
+                                                  .replica = server->replica,
+                                                  .http = server->daemon.http,
+                                                  .takeover = &server->takeover,
+                                                  .stopping = &server->daemon.stopping});
+    }
+    return rc;
+}
+
+static bool server_trust_agents(void *context, struct slice cas)
+{
+    return daemon_trust_agents(context, cas);
+}
+
+static void server_set_standby(void *context, bool standby)
+{
+    struct server *server = context;
+
+    server->daemon.v1.standby = server->dns.standby = server->daemon.trust.redirects = standby;
+}
+
+/* Retries the local registrations that ACLs have denied. */
+static void server_on_acl_records_changed(void *context)
+{
+    struct server *server = context;
+
+    agent_catalog_changed(server->daemon.agent);
+}
+
+static void server_start_takeover(struct server *server)
+{
+    struct daemon *daemon = &server->daemon;
+    const struct server_takeover_options options = {.loop = daemon->loop,
+                                                    .config = daemon->config,
+                                                    .trust = &daemon->trust,
+                                                    .store = server->store,
+                                                    .watches = server->watches,
+                                                    .replica = server->replica,
+                                                    .membership = daemon->membership,
+                                                    .admission = &daemon->admission,
+                                                    .wan = server->wan,
+                                                    .http = daemon->http,
+                                                    .stopping = &daemon->stopping,
+                                                    .context = server,
+                                                    .set_standby = server_set_standby};
+
+    server_takeover_start(&server->takeover, &options);
+}
+
+static void server_start_acl(struct server *server)
+{
+    const struct server_acl_options options = {.loop = server->daemon.loop,
+                                               .config = server->daemon.config,
+                                               .replica = server->replica,
+                                               .watches = server->watches,
+                                               .metrics = server->daemon.metrics,
+                                               .lookups = &server->acl_lookups,
+                                               .dns = daemon_dns_server(server->dns.dns),
+                                               .context = server,
+                                               .on_change = server_on_acl_records_changed};
+
+    server_acl_start(&server->acl, &options);
+}
+
+/* Connects the local agent to another server, or to this one again. */
+static void server_on_relay(void *context, bool relays)
+{
+    struct server *server = context;
+    struct daemon *daemon = &server->daemon;
+
+    if (relays) {
+        server_ties_stop(&server->ties);
+        client_ties_start(&server->relayed_ties, daemon->loop, daemon->agent, server->upstream,
+                          daemon->config);
+        server_catalog_relay(&server->catalog, server->upstream, daemon->agent);
+    } else {
+        client_ties_stop(&server->relayed_ties);
+        client_catalog_deinit(&server->catalog.relay);
+        server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
+                          daemon->config->node_name);
+    }
+    agent_resync(daemon->agent);
+}
+
+/* Starts DNS, and the delegation while this server is behind. */
+static int server_start_lookups(struct server *server, struct errmsg *err)
+{
+    struct daemon *daemon = &server->daemon;
+    const struct upstream_options options = {.loop = daemon->loop,
+                                             .datacenter = daemon->config->datacenter,
+                                             .node_name = daemon->config->node_name,
+                                             .trust = &daemon->trust,
+                                             .hold_ms = UPSTREAM_HOLD_MS_MIN,
+                                             .for_server = true};
+
+    if (upstream_new(&options, &server->upstream, err) != 0 ||
+        server_dns_start(daemon, server->replica, server->upstream, &server->dns, err) != 0) {
+        return -1;
+    }
+    server_delegate_start(&server->delegate, daemon, server->replica, server->upstream,
+                          server->dns.remotes, server_on_relay);
+    return 0;
+}
+
+static int server_start_backup(struct server *server, struct errmsg *err)
+{
+    struct daemon *daemon = &server->daemon;
+
+    server->backup = backup_new(&(struct backup_options){.loop = daemon->loop,
+                                                         .config = daemon->config,
+                                                         .replica = server->replica,
+                                                         .metrics = daemon->metrics,
+                                                         .spool_dir = daemon->v1.spool_dir});
+    if (server->backup == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    daemon->v1.backup = backup_status(server->backup);
+    return 0;
+}
+
+static int server_start(void *context, struct errmsg *err)
+{
+    struct server *server = context;
+    struct daemon *daemon = &server->daemon;
+
+    server->router = router_new(&(struct router_options){.loop = daemon->loop,
+                                                         .datacenter = daemon->config->datacenter,
+                                                         .node_name = daemon->config->node_name,
+                                                         .trust = &daemon->trust});
+    if (server->router == NULL || watch_table_new(&server->watches) != 0) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    if (daemon_start_events(daemon, err) != 0 || server_open_replica(server, err) != 0 ||
+        daemon_start_membership(daemon, replica_cluster_id(server->replica), err) != 0 ||
+        replica_start(server->replica, daemon->membership, err) != 0) {
+        return -1;
+    }
+    daemon->v1.patroni = patroni_index_new(server->store, server->watches, PATRONI_CLUSTERS_MAX);
+    if (daemon->v1.patroni == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    server->report = (struct server_report){.config = daemon->config,
+                                            .patroni = daemon->v1.patroni,
+                                            .store = server->store,
+                                            .replica = server->replica,
+                                            .membership = daemon->membership,
+                                            .metrics = daemon->metrics};
+    reconcile_start(&server->reconcile,
+                    &(struct reconcile_options){.loop = daemon->loop,
+                                                .replica = server->replica,
+                                                .membership = daemon->membership,
+                                                .store = server->store,
+                                                .metrics = daemon->metrics,
+                                                .datacenter = daemon->config->datacenter,
+                                                .acl = &daemon->config->acl,
+                                                .limits = server_reconcile_limits(daemon->config)});
+    server->catalog = (struct server_catalog){.loop = daemon->loop,
+                                              .config = daemon->config,
+                                              .replica = server->replica,
+                                              .lookups = &server->acl_lookups};
+    const struct agent_catalog catalog = server_catalog_of(&server->catalog);
+
+    if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0 ||
+        server_subscribe_start(server, err) != 0 || server_wan_start(server, err) != 0) {
+        return -1;
+    }
+    server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
+                      daemon->config->node_name);
+    server_ca_start(&server->ca, &(struct server_ca_options){.loop = daemon->loop,
+                                                             .config = daemon->config,
+                                                             .replica = server->replica,
+                                                             .watches = server->watches,
+                                                             .context = daemon,
+                                                             .trust = server_trust_agents});
+    server->nodes_watch.on_wake = server_on_nodes_changed;
+    server_watch_nodes(server);
+    server_start_takeover(server);
+    if (server_start_lookups(server, err) != 0) {
+        return -1;
+    }
+    server_start_acl(server);
+    return server_start_backup(server, err);
+}
+
+/* Stops each component before the components that it depends on. The agent stops before the
+ * replica. The replica stops before the HTTP server, because the HTTP server must still send the
+ * errors for requests that the replica aborts. */
+static void server_stop(void *context)
+{
+    struct server *server = context;
+    struct daemon *daemon = &server->daemon;
+
+    daemon_stop_monitor(daemon);
+    if (server->watches != NULL) {
+        watch_remove(server->watches, &server->nodes_watch);
+    }
+    daemon->v1.backup = NULL;
+    backup_free(server->backup);
+    server->backup = NULL;
+    server_delegate_stop(&server->delegate);
+    server_subscribe_stop(server);
+    server_takeover_stop(&server->takeover);
+    server_acl_stop(&server->acl);
+    acl_lookups_stop(&server->acl_lookups);
+    server_ca_stop(&server->ca);
+    server_ties_stop(&server->ties);
+    client_ties_stop(&server->relayed_ties);
+    daemon_stop_agent(daemon);
+    client_catalog_deinit(&server->catalog.relay);
+    server_report_deinit(&server->report);
+    reconcile_stop(&server->reconcile);
+    server_dns_stop(&server->dns);
+    if (server->replica != NULL) {
+        replica_stop(server->replica);
+    }
+    server_wan_stop(server);
+    daemon_stop_membership(daemon);
+    rpc_port_stop(&server->rpc);
+    daemon_stop_http(daemon);
+    subscriptions_free(daemon->v1.subscriptions);
+    daemon->v1.subscriptions = NULL;
+    feed_free(server->feed);
+    server->feed = NULL;
+    upstream_free(server->upstream);
+    server->upstream = NULL;
+    router_free(server->router);
+    server->router = daemon->v1.router = NULL;
+    coordinate_batch_free(daemon->v1.coordinates);
+    patroni_index_free(daemon->v1.patroni);
+    daemon->v1.patroni = NULL;
+    if (server->replica != NULL) {
+        replica_free(server->replica);
+        server->replica = NULL;
+        server->store = NULL;
+    }
+    if (server->watches != NULL) {
+        watch_table_free(server->watches);
+        server->watches = NULL;
+    }
+}
+
+/* Called when the leadership transfer has finished, failed or was unnecessary. */
+static void server_on_handed_over(void *context)
+{
+    struct server *server = context;
+
+    daemon_drain(&server->daemon);
+}
+
+/* Called when this server has left the cluster or the WAN pool. If its removal from the Raft
+ * configuration failed, it may still be the leader, so transfer leadership before stopping. */
+static void server_on_left(void *context)
+{
+    struct server *server = context;
+
+    if (--server->leaves_pending == 0) {
+        replica_hand_over(server->replica, server_on_handed_over, server);
+    }
+}
+
+/* Does for this server's own node what a client agent's heartbeat does. */
+static void server_heartbeat(struct server *server)
+{
+    const struct daemon *daemon = &server->daemon;
+    struct buffer servers = {0};
+
+    if (!daemon->config->acl.enabled) {
+        return;
+    }
+    replica_hear_agent(server->replica, slice_from_text(daemon->config->node_name),
+                       &daemon->node_id, contact_state(daemon));
+    replica_put_servers(server->replica, &servers);
+    if (servers.size > 0 && !servers.failed) {
+        membership_confirm_servers(daemon->membership, buffer_slice(&servers));
+    }
+    buffer_deinit(&servers);
+}
+
+static void server_end(void *context)
+{
+    struct server *server = context;
+
+    if (server->daemon.leaving) {
+        server_heartbeat(server);
+        agent_retire(server->daemon.agent); /* It would register again through another server. */
+        server->leaves_pending = 2;
+        wan_leave(server->wan, server_on_left, server);
+        replica_leave(server->replica, server_on_left, server);
+    } else {
+        replica_hand_over(server->replica, server_on_handed_over, server);
+    }
+}
+
+static void server_reload(void *context, const struct config *config)
+{
+    struct server *server = context;
+    const struct replica_limits limits = server_replica_limits(config);
+
+    daemon_dns_reload(server->dns.dns, config);
+    replica_set_limits(server->replica, &limits);
+    port_limit(replica_port(server->replica), config->reloadable.rpc_conns_per_client_max);
+    const struct reconcile_limits reconcile_limits = server_reconcile_limits(config);
+    reconcile_set_limits(&server->reconcile, &reconcile_limits);
+}
+
+static void server_on_credentials(void *context, bool redial)
+{
+    struct server *server = context;
+
+    /* A server ignores `redial` and keeps its connections after a change of TLS settings. The other
+     * servers close any connection that they no longer accept. */
+    (void)redial;
+    remote_dns_refresh(server->dns.remotes);
+    acl_replicator_restart(&server->acl.replication);
+    server_acl_refresh(&server->acl);
+}
+
+static void server_read_metrics(void *context)
+{
+    const struct server *server = context;
+
+    replica_metrics(server->replica);
+}
+
+static void server_tick(void *context, uint64_t elapsed_ms)
+{
+    struct server *server = context;
+    struct replica_freshness freshness;
+
+    server_acl_tick(&server->acl);
+    server_heartbeat(server);
+    server_ca_tick(&server->ca);
+    if (server->backup != NULL) {
+        backup_tick(server->backup);
+    }
+    server_ties_tick(&server->ties);
+    client_ties_tick(&server->relayed_ties);
+    client_catalog_tick(&server->catalog.relay);
+    subscriptions_expire(server->daemon.v1.subscriptions, uv_now(server->daemon.loop));
+    wan_routes_tick(&server->wan_routes, elapsed_ms);
+    server_takeover_tick(&server->takeover);
+    server_report_tick(&server->report, elapsed_ms);
+    replica_freshness(server->replica, &freshness);
+    server->rpc.was_led |= freshness.known_leader;
+}
+
+static bool server_on_loss(void *context, const char *ip, double ratio, uint64_t period_ms)
+{
+    struct server *server = context;
+
+    return server_report_loss(&server->report, ip, ratio, period_ms);
+}
+
+static void server_publish_coordinate(void *context)
+{
+    struct server *server = context;
+    const struct coordinate own = coordinate_of_self(server->daemon.membership);
+
+    /* Queuing fails only when out of memory. That is harmless, because this server reports its
+     * coordinate again later. */
+    (void)coordinate_batch_add(server->daemon.v1.coordinates, &own);
+}
+
+int server_run(struct config *config)
+{
+    static const struct daemon_role role = {.name = "server",
+                                            .start = server_start,
+                                            .stop = server_stop,
+                                            .end = server_end,
+                                            .on_member = server_on_member,
+                                            .reload = server_reload,
+                                            .on_credentials = server_on_credentials,
+                                            .read_metrics = server_read_metrics,
+                                            .tick = server_tick,
+                                            .on_loss = server_on_loss,
+                                            .publish_coordinate = server_publish_coordinate};
+    struct server *server = calloc(1, sizeof(*server));
+
+    if (server == NULL) {
+        (void)fprintf(stderr, "==> out of memory\n");
+        config_free(config);
+        return 1;
+    }
+    const int status = daemon_run(&server->daemon, &role, server, config);
+
+    free(server);
+    return status;
+}

@@ -1,0 +1,349 @@
+/* Initializes ACLs, removes expired tokens and maintains the DNS permissions on a server. */
+
+#include "server/daemon/server/server_acl.h"
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/base/wall.h"
+#include "server/replica/replica.h"
+#include "server/state/tables/site_token.h"
+
+enum {
+    /* how often a secondary datacenter looks for the DNS token while that is unknown */
+    ACL_LOOKUP_RETRY_MS = 5000,
+    ACL_REAP_MS = 60 * 1000, /* how often the leader begins a search for expired tokens */
+    /* A step of that search ends when it has found this many expired tokens, or has examined
+     * ACL_REAP_GROUPS groups of this size. */
+    ACL_REAP_COUNT = 256,
+    ACL_REAP_GROUPS = 32,
+};
+
+void server_acl_refresh(struct server_acl *acl)
+{
+    struct acl_record builtin;
+    struct store_txn txn;
+    struct caller caller;
+
+    /* Schedule an immediate retry by server_acl_tick (1 is a time in the past). If the refresh
+     * succeeds, the code below replaces this value. */
+    acl->dns_due_ms = 1;
+    if (!acl->running || store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    const struct config *config = acl->options.config;
+    struct permissions *permissions = acl_lookups_resolve(
+        acl->options.lookups, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
+
+    /* A server that was configured without ACLs has no token for DNS. Treat the token as unknown:
+     * SERVFAIL makes resolvers try another server, whereas they would trust NXDOMAIN. */
+    if (acl->adopts && !config->acl.allow &&
+        !caller_may(&caller, RESOURCE_SERVICE, SLICE_EMPTY, ACCESS_READ) &&
+        slice_equal(acl_secret_for(&config->acl, ACL_USE_DNS),
+                    SLICE_LITERAL(ACL_ANONYMOUS_SECRET))) {
+        free(permissions);
+        permissions = NULL;
+    }
+    /* If a built-in policy is missing, make the leader create the built-in ACL records again. This
+     * happens after restoring a snapshot from a cluster without ACLs, or from an older one. */
+    acl->initialized =
+        acl->initialized &&
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK &&
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &builtin) == STORE_OK;
+    /* A restore does not bring back a revoked management token, so a site needs its current one. */
+    const struct slice management = slice_from_text(config->acl.tokens[ACL_USE_MANAGEMENT]);
+
+    if (config->acl.tokens[ACL_USE_SITE_KEY][0] != '\0' && management.size > 0 &&
+        !acl_token_id_is_taken(&txn, management)) {
+        acl->initialized = false;
+    }
+    acl->site_unchecked = true;
+    store_read_end(&txn);
+    acl->watched = acl->watched || watch_add_prefix(acl->options.watches, &acl->watch,
+                                                    STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    if ((acl->options.dns == NULL ||
+         dns_server_set_permissions(acl->options.dns, config->acl.enabled,
+                                    permissions == NULL ? SLICE_EMPTY : permissions->bytes) == 0) &&
+        acl->watched) {
+        acl->dns_due_ms = permissions != NULL        ? permissions->expires_ms
+                          : acl_is_secondary(config) ? wall_now_ms() + ACL_LOOKUP_RETRY_MS
+                                                     : 0;
+    }
+    free(permissions);
+}
+
+static void acl_on_change(struct watch *watch)
+{
+    struct server_acl *acl = (struct server_acl *)(void *)watch;
+
+    static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
+    acl->watched = false;
+    server_acl_refresh(acl);
+    acl->options.on_change(acl->options.context);
+}
+
+/* --- the leader --- */
+
+/* Proposes an ACL command to Raft. If memory runs out, the encoded command is truncated, and the
+ * replica rejects it. */
+static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
+                        replica_propose_done done)
+{
+    struct buffer command = {0};
+
+    command_encode_acl(&command, verb, record);
+    replica_propose(acl->options.replica, buffer_slice(&command), done, acl);
+    buffer_deinit(&command);
+}
+
+static void acl_on_initialized(void *context, enum replica_error error,
+                               const struct command_result *result)
+{
+    struct server_acl *acl = context;
+
+    (void)result;
+    acl->initializing = false;
+    acl->initialized = error == REPLICA_OK;
+    /* Log only on success, because a failed attempt is retried repeatedly. */
+    if (acl->initialized) {
+        log_write(LOG_INFO, "agent.server", "initializing acls");
+    }
+    if (acl->initialized && acl->running &&
+        acl->options.config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
+        log_write(LOG_INFO, "agent.server", "Bootstrapped ACL master token from configuration");
+    }
+}
+
+/* Called when a write that needs no response has completed. Errors are ignored, because
+ * server_acl_refresh finds a missing policy. */
+static void acl_on_written(void *context, enum replica_error error,
+                           const struct command_result *result)
+{
+    (void)context;
+    (void)error;
+    (void)result;
+}
+
+/* Creates the built-in read-only policy if it is missing. ACL_INITIALIZE does not create it. */
+static void acl_add_read_only(struct server_acl *acl)
+{
+    struct buffer rules = {0}, compiled = {0};
+    struct acl_record policy;
+    struct store_txn txn;
+    int rc = store_read_begin(replica_store(acl->options.replica), &txn);
+
+    if (rc == STORE_OK) {
+        rc = acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &policy);
+        store_read_end(&txn);
+    }
+    policy = acl_builtin_policy(ACCESS_READ, &rules, &compiled);
+    if (rc == STORE_ENOTFOUND && !rules.failed && !compiled.failed) {
+        acl_propose(acl, ACL_CREATE, &policy, acl_on_written);
+    }
+    buffer_deinit(&rules);
+    buffer_deinit(&compiled);
+}
+
+static void acl_initialize(struct server_acl *acl)
+{
+    const struct uuid accessor = random_uuid();
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&accessor, id);
+    const struct acl_record token = {
+        .kind = ACL_TOKEN,
+        .id = slice_from_text(id),
+        .name = slice_from_text(acl->options.config->acl.tokens[ACL_USE_MANAGEMENT]),
+        .description = SLICE_LITERAL(ACL_INITIAL_DESCRIPTION),
+        .created_ms = wall_now_ms()};
+
+    acl->initializing = true;
+    acl_add_read_only(acl);
+    acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
+}
+
+static void site_on_written(void *context, enum replica_error error,
+                            const struct command_result *result)
+{
+    struct server_acl *acl = context;
+
+    /* A rejection is final until the ACLs change, and server_acl_refresh notices that. */
+    (void)result;
+    acl->site_writes--;
+    acl->site_unchecked |= error != REPLICA_OK;
+}
+
+/* Stores the configured site key, unless it is stored or revoked. */
+static void site_key_store(struct server_acl *acl, struct store_txn *txn)
+{
+    const struct slice key = slice_from_text(acl->options.config->acl.tokens[ACL_USE_SITE_KEY]);
+    char id[UUID_TEXT_BYTES + 1];
+
+    if (key.size == 0 || acl_token_id_is_taken(txn, key) || !site_token_key_id(key, id) ||
+        acl_token_id_is_taken(txn, slice_from_text(id))) {
+        return;
+    }
+    const struct acl_record token = {
+        .kind = ACL_TOKEN,
+        .id = slice_from_text(id),
+        .name = key,
+        .description = SLICE_LITERAL("Site key: signs the tokens of `proconsul site`"),
+        .local = true,
+        .created_ms = wall_now_ms()};
+
+    acl->site_writes++;
+    acl_propose(acl, ACL_CREATE, &token, site_on_written);
+}
+
+static void site_revoke(struct server_acl *acl, enum acl_verb verb, struct slice id)
+{
+    struct acl_record revocation = site_token_revocation(id, wall_now_ms());
+    const struct uuid drawn = random_uuid();
+    char secret[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&drawn, secret);
+    revocation.name = slice_from_text(secret);
+    acl->site_writes++;
+    acl_propose(acl, verb, &revocation, site_on_written);
+}
+
+/* Stores what a new cluster lacks. The revocations precede the key in the log, so that no revoked
+ * token works in between. */
+static void site_store(struct server_acl *acl)
+{
+    const struct config *config = acl->options.config;
+    const bool final = replica_feature_level(acl->options.replica) >= FEATURE_LEVEL_0_6;
+    struct store_txn txn;
+
+    if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    acl->site_unchecked = !final; /* The revocations become final when the level rises. */
+    for (size_t i = 0; i < config->revoked_token_count; i++) {
+        const struct slice id = slice_from_text(config->revoked_tokens[i]);
+
+        if (final && !acl_is_revoked(&txn, id)) {
+            site_revoke(acl, ACL_REVOKE, id);
+        } else if (!acl_token_id_is_taken(&txn, id)) {
+            site_revoke(acl, ACL_CREATE, id);
+        }
+    }
+    site_key_store(acl, &txn);
+    store_read_end(&txn);
+}
+
+/* --- expired tokens --- */
+
+static void reap_step(struct server_acl *acl);
+
+/* The next step follows as soon as the previous one has been applied, so tokens are removed as fast
+ * as they can be created. A failure ends the search, and the next one finds the token again. */
+static void reap_on_deleted(void *context, enum replica_error error,
+                            const struct command_result *result)
+{
+    struct server_acl *acl = context;
+
+    (void)result;
+    if (error != REPLICA_OK) {
+        buffer_deinit(&acl->reap_position);
+    }
+    if (--acl->reaping == 0 && acl->reap_position.size > 0 &&
+        replica_is_leader(acl->options.replica)) {
+        reap_step(acl);
+    }
+}
+
+static void reap_consider(void *context, const struct acl_record *token)
+{
+    struct server_acl *acl = context;
+
+    if (token->expires_ms != ACL_REVOKED_MS && acl_is_expired(token->expires_ms, wall_now_ms())) {
+        acl->reaping++;
+        acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
+                    reap_on_deleted);
+    }
+}
+
+static void reap_step(struct server_acl *acl)
+{
+    struct store_txn txn;
+    unsigned groups = 0;
+
+    if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    do {
+        if (acl_visit_from(&txn, ACL_TOKEN, &acl->reap_position, ACL_REAP_COUNT, reap_consider,
+                           acl) != STORE_OK) {
+            buffer_deinit(&acl->reap_position);
+        }
+    } while (acl->reap_position.size > 0 && acl->reaping < ACL_REAP_COUNT &&
+             ++groups < ACL_REAP_GROUPS);
+    store_read_end(&txn);
+}
+
+static void reap_tick(struct server_acl *acl)
+{
+    const uint64_t now_ms = uv_now(acl->options.loop);
+
+    if (acl->reaping > 0) {
+        return;
+    }
+    if (acl->reap_position.size > 0) {
+        reap_step(acl);
+    } else if (now_ms >= acl->reap_due_ms) {
+        acl->reap_due_ms = now_ms + ACL_REAP_MS;
+        reap_step(acl);
+    }
+}
+
+/* --- lifecycle --- */
+
+void server_acl_tick(struct server_acl *acl)
+{
+    if (!acl->running) {
+        return;
+    }
+    if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
+        server_acl_refresh(acl);
+    }
+    acl_replicator_tick(&acl->replication);
+    if (!replica_is_leader(acl->options.replica) || !acl->options.config->acl.enabled) {
+        acl->initialized = false;
+        return;
+    }
+    if (acl->site_unchecked && acl->site_writes == 0) {
+        site_store(acl);
+    }
+    if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
+        acl_initialize(acl);
+    } else if (replica_leads_with_state(acl->options.replica)) {
+        reap_tick(acl);
+    }
+}
+
+void server_acl_start(struct server_acl *acl, const struct server_acl_options *options)
+{
+    *acl = (struct server_acl){.watch.on_wake = acl_on_change,
+                               .options = *options,
+                               .running = true,
+                               .replication.options = {.fetch = options->lookups->options,
+                                                       .loop = options->loop,
+                                                       .metrics = options->metrics,
+                                                       .lookups = options->lookups},
+                               .adopts = acl->adopts};
+    server_acl_refresh(acl);
+    server_acl_tick(acl);
+}
+
+void server_acl_stop(struct server_acl *acl)
+{
+    if (acl->watched) {
+        watch_remove(acl->options.watches, &acl->watch);
+    }
+    acl_replicator_stop(&acl->replication);
+    buffer_deinit(&acl->reap_position);
+    acl->running = false;
+}

@@ -1,0 +1,131 @@
+/* Creates and trusts the CAs for agents' certificates on a server. */
+
+#include "server/daemon/server/server_ca.h"
+
+#include <assert.h>
+
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/net/pki/pki.h"
+#include "server/state/tables/agent_ca.h"
+
+enum {
+    /* How often a server checks whether the CA for agents' certificates expires soon. */
+    CA_CHECK_MS = 3600 * 1000,
+    /* The leader replaces the CA for agents' certificates this long before it becomes unable to
+     * sign one for its full lifetime. */
+    CA_RENEW_S = 30 * 24 * 3600,
+};
+
+/* Reads the CAs and passes them to the TLS listeners. After a failure, `due_ms` stays in the past,
+ * so the next tick retries. */
+static void ca_refresh(struct server_ca *ca)
+{
+    const struct server_ca_options *options = &ca->options;
+    struct buffer roots = {0};
+    struct agent_cas cas;
+    struct store_txn txn;
+
+    ca->due_ms = 0;
+    ca->watched = ca->watched || watch_add_prefix(ca->options.watches, &ca->watch,
+                                                  STORE_TOPIC_AGENT_CA, SLICE_EMPTY) == 0;
+    if (store_read_begin(replica_store(ca->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    const int rc = agent_cas_get(&txn, &cas);
+
+    ca->usable = false;
+    for (const struct agent_ca *item = cas.items; item < cas.items + cas.count; item++) {
+        buffer_append_slice(&roots, item->certificate);
+        buffer_append_char(&roots, '\n');
+        ca->usable =
+            ca->usable ||
+            pki_ca_can_sign(item->certificate, item->key,
+                            (uint64_t)options->config->auto_encrypt.lifetime_s + CA_RENEW_S);
+    }
+    store_read_end(&txn);
+    if (rc == STORE_OK && !roots.failed && options->trust(options->context, buffer_slice(&roots)) &&
+        ca->watched) {
+        ca->due_ms = uv_now(options->loop) + CA_CHECK_MS;
+    }
+    buffer_deinit(&roots);
+}
+
+static void ca_on_change(struct watch *watch)
+{
+    struct server_ca *ca = (struct server_ca *)(void *)watch;
+
+    static_assert(offsetof(struct server_ca, watch) == 0, "the cast above");
+    ca->watched = false;
+    ca_refresh(ca);
+}
+
+static void ca_on_proposed(void *context, enum replica_error error,
+                           const struct command_result *result)
+{
+    struct server_ca *ca = context;
+
+    (void)result;
+    ca->proposing = false;
+    ca->due_ms = 0;
+    if (error == REPLICA_OK) {
+        log_write(LOG_INFO, "agent.server", "created a CA for the certificates of client agents");
+    }
+}
+
+static void ca_create(struct server_ca *ca)
+{
+    const struct uuid id = random_uuid();
+    struct buffer certificate = {0}, key = {0}, command = {0};
+    char domain[UUID_TEXT_BYTES + 1];
+    struct errmsg err;
+
+    uuid_format(&id, domain);
+    if (pki_ca_create(domain, &certificate, &key, &err) != 0) {
+        log_write(LOG_ERROR, "agent.server", "%s", err.text);
+    } else {
+        command_encode_agent_cas(
+            &command,
+            &(struct agent_cas){.domain = slice_from_text(domain),
+                                .count = 1,
+                                .items = {{buffer_slice(&certificate), buffer_slice(&key)}}});
+    }
+    if (command.size > 0 && !command.failed) {
+        ca->proposing = true;
+        replica_propose(ca->options.replica, buffer_slice(&command), ca_on_proposed, ca);
+    }
+    buffer_deinit(&certificate);
+    buffer_deinit(&key);
+    buffer_deinit(&command);
+}
+
+void server_ca_tick(struct server_ca *ca)
+{
+    if (!ca->running) {
+        return;
+    }
+    if (uv_now(ca->options.loop) >= ca->due_ms) {
+        ca_refresh(ca);
+    }
+    if (ca->due_ms != 0 && !ca->usable && !ca->proposing &&
+        replica_leads_with_state(ca->options.replica)) {
+        ca_create(ca);
+    }
+}
+
+void server_ca_start(struct server_ca *ca, const struct server_ca_options *options)
+{
+    if (options->config->auto_encrypt.allow_tls) {
+        *ca =
+            (struct server_ca){.watch.on_wake = ca_on_change, .options = *options, .running = true};
+        ca_refresh(ca);
+    }
+}
+
+void server_ca_stop(struct server_ca *ca)
+{
+    if (ca->watched) {
+        watch_remove(ca->options.watches, &ca->watch);
+    }
+    ca->running = false;
+}

@@ -1,0 +1,301 @@
+/* Implements the catalog reads and writes of a server's own agent, including their ACL checks. */
+
+#include "server/daemon/server/server_catalog.h"
+
+#include <stdlib.h>
+
+#include "server/cluster/acl/acl_lookup.h"
+#include "server/replica/replica.h"
+#include "server/state/commands/authorize.h"
+#include "server/state/commands/validate.h"
+
+/* A read of one node's catalog records that waits for the store to be recent enough. */
+struct server_catalog_fetch {
+    LIST_ENTRY(server_catalog_fetch) entry;
+    struct server_catalog *catalog;
+    char token[ACL_SECRET_BYTES_MAX + 1];
+    struct caller caller;
+    struct replica_read read;
+    struct agent_catalog_reader reader;
+    struct buffer node;
+};
+
+static int server_catalog_report_services(const struct server_catalog_fetch *fetch,
+                                          struct store_txn *txn)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_scan scan;
+    struct catalog_service service;
+    int rc = catalog_services_begin(&scan, txn, buffer_slice(&fetch->node));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK &&
+           (rc = restore_history_mark(&fetch->catalog->restores, txn, &service)) == STORE_OK) {
+        if (caller_sees(&fetch->caller, service.node, service.name)) {
+            reader->on_service(reader->context, &service);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int server_catalog_report_checks(const struct server_catalog_fetch *fetch,
+                                        struct store_txn *txn)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_scan scan;
+    struct catalog_check check;
+    int rc = catalog_checks_begin(&scan, txn, buffer_slice(&fetch->node));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+        if (caller_sees_check(&fetch->caller, &check)) {
+            reader->on_check(reader->context, &check);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int server_catalog_report(struct server_catalog_fetch *fetch)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_node node;
+    struct store_txn txn;
+    int rc = store_read_begin(replica_store(fetch->catalog->replica), &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct permissions *permissions = acl_lookups_resolve(
+        fetch->catalog->lookups, &txn, slice_from_text(fetch->token), &fetch->caller);
+
+    rc = catalog_node_get(&txn, buffer_slice(&fetch->node), &node);
+    if (rc == STORE_OK && !caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
+        rc = STORE_ENOTFOUND;
+    }
+    if (rc == STORE_OK) {
+        reader->on_node(reader->context, &node);
+        rc = server_catalog_report_services(fetch, &txn);
+    }
+    if (rc == STORE_OK) {
+        rc = server_catalog_report_checks(fetch, &txn);
+    }
+    free(permissions);
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static void server_catalog_end(struct server_catalog_fetch *fetch, const char *failure)
+{
+    LIST_REMOVE(fetch, entry);
+    fetch->reader.on_done(fetch->reader.context, failure);
+    buffer_deinit(&fetch->node);
+    free(fetch);
+}
+
+static void server_catalog_on_read(void *context, enum replica_error error,
+                                   const struct replica_freshness *freshness)
+{
+    struct server_catalog_fetch *fetch = context;
+    const char *failure = error == REPLICA_OK ? NULL : replica_strerror(error);
+
+    (void)freshness;
+    if (failure == NULL && server_catalog_report(fetch) != STORE_OK) {
+        failure = "the local store cannot be read";
+    }
+    server_catalog_end(fetch, failure);
+}
+
+static void server_catalog_fetch(void *context, struct slice node, bool stale,
+                                 const struct agent_catalog_reader *reader)
+{
+    struct server_catalog *catalog = context;
+
+    if (catalog->relay.upstream != NULL) {
+        client_catalog_of(&catalog->relay).fetch(&catalog->relay, node, stale, reader);
+        return;
+    }
+    struct server_catalog_fetch *fetch = calloc(1, sizeof(*fetch));
+
+    if (fetch == NULL) {
+        reader->on_done(reader->context, "out of memory");
+        return;
+    }
+    LIST_INSERT_HEAD(&catalog->fetches, fetch, entry);
+    fetch->catalog = catalog;
+    /* The buffer is large enough for every valid secret. */
+    (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token));
+    fetch->reader = *reader;
+    buffer_append_slice(&fetch->node, node);
+    if (fetch->node.failed) {
+        server_catalog_end(fetch, "out of memory");
+        return;
+    }
+    replica_read(catalog->replica, &fetch->read, stale ? REPLICA_STALE : REPLICA_DEFAULT,
+                 server_catalog_on_read, fetch);
+}
+
+/* A catalog write whose result has not been reported yet. */
+struct server_catalog_write {
+    LIST_ENTRY(server_catalog_write) entry;
+    agent_catalog_done done; /* NULL if the agent has stopped waiting */
+    void *context;
+    struct command_result refusal; /* the result if the write was denied or is invalid */
+    /* `done` must not run before the function that started the write has returned. To report a
+     * refusal, this handle is closed, and its close callback calls `done`. */
+    uv_idle_t handle;
+};
+
+static void server_catalog_report_write(struct server_catalog_write *write,
+                                        enum replica_error error,
+                                        const struct command_result *result)
+{
+    const agent_catalog_done done = write->done;
+
+    if (done != NULL) {
+        write->done = NULL;
+        LIST_REMOVE(write, entry);
+        done(write->context, error, result);
+    }
+}
+
+static void server_catalog_on_written(void *context, enum replica_error error,
+                                      const struct command_result *result)
+{
+    server_catalog_report_write(context, error, result);
+    free(context);
+}
+
+static void server_catalog_on_refused(uv_handle_t *handle)
+{
+    struct server_catalog_write *write = handle->data;
+
+    server_catalog_on_written(write, REPLICA_OK, &write->refusal);
+}
+
+/* Takes a command to the replica, or to the other server. */
+static void server_catalog_send(struct server_catalog *catalog, struct slice token,
+                                const struct buffer *encoded, agent_catalog_done done,
+                                void *context)
+{
+    if (catalog->relay.upstream != NULL) {
+        client_catalog_send(&catalog->relay, token, encoded, done, context);
+        return;
+    }
+    struct server_catalog_write *write = malloc(sizeof(*write));
+
+    if (write == NULL) {
+        /* The replica rejects an empty command, and the agent retries the write later. */
+        replica_propose(catalog->replica, SLICE_EMPTY, done, context);
+        return;
+    }
+    struct slice command = buffer_slice(encoded);
+    struct command_result result = {.status = COMMAND_DENIED};
+    struct buffer guarded = {0};
+    struct store_txn txn;
+    struct caller caller;
+    int rc = store_read_begin(replica_store(catalog->replica), &txn);
+
+    if (rc == STORE_OK) {
+        struct permissions *permissions =
+            acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
+
+        rc = command_authorize(&txn, &caller, command, &guarded, &result.error);
+        free(permissions);
+        store_read_end(&txn);
+    }
+    if (rc == 0) {
+        rc = validate_command(command, &result.error);
+    }
+    if (rc == 0) {
+        rc =
+            validate_feature_level(command, replica_feature_level(catalog->replica), &result.error);
+    }
+    if (rc == VALIDATE_EINVAL) {
+        result.status = COMMAND_REFUSED;
+    }
+    *write = (struct server_catalog_write){.done = done, .context = context, .refusal = result};
+    LIST_INSERT_HEAD(&catalog->writes, write, entry);
+    /* The write was not denied, so propose it. If the permission check could not be completed,
+     * propose an empty command instead. The replica rejects that as malformed, which reports a
+     * failure to the agent, and the agent retries the write later. */
+    if (rc != CALLER_EDENIED && rc != CALLER_EMISSING && rc != VALIDATE_EINVAL) {
+        const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
+                                                   slice_from_text(catalog->config->node_name)};
+
+        command = guarded.size > 0 ? buffer_slice(&guarded) : command;
+        replica_attest(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &evidence,
+                       server_catalog_on_written, write);
+    } else {
+        (void)uv_idle_init(catalog->loop, &write->handle); /* Cannot fail. */
+        write->handle.data = write;
+        uv_close((uv_handle_t *)&write->handle, server_catalog_on_refused);
+    }
+    buffer_deinit(&guarded);
+}
+
+/* Encodes a registration and submits it. Running out of memory needs no check here: the encoded
+ * command is then truncated, and the replica rejects it as malformed. */
+static void server_catalog_register(void *owner, struct slice token,
+                                    const struct catalog_registration *registration,
+                                    agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_register(&command, registration);
+    server_catalog_send(owner, token, &command, done, context);
+    buffer_deinit(&command);
+}
+
+static void server_catalog_deregister(void *owner, struct slice token, struct slice node,
+                                      struct slice service_id, struct slice check_id,
+                                      agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_deregister(&command, node, service_id, check_id);
+    server_catalog_send(owner, token, &command, done, context);
+    buffer_deinit(&command);
+}
+
+static const char *server_catalog_strerror(void *context, int error)
+{
+    const struct server_catalog *catalog = context;
+
+    if (error == CLIENT_EFAILED) {
+        return catalog->relay.failure;
+    }
+    return replica_strerror((enum replica_error)error);
+}
+
+void server_catalog_relay(struct server_catalog *catalog, struct upstream *upstream,
+                          struct agent *agent)
+{
+    client_catalog_init(&catalog->relay, catalog->loop, upstream, &catalog->config->acl);
+    client_catalog_watch(&catalog->relay, agent, catalog->config->node_name);
+    for (struct server_catalog_fetch *fetch = LIST_FIRST(&catalog->fetches), *next; fetch != NULL;
+         fetch = next) {
+        next = LIST_NEXT(fetch, entry);
+        replica_read_cancel(catalog->replica, &fetch->read);
+        server_catalog_end(fetch, replica_strerror(REPLICA_ENOLEADER));
+    }
+    /* A queued write must not overwrite a newer one when this server has a leader again. */
+    replica_write_withdraw(catalog->replica, server_catalog_on_written);
+    while (!LIST_EMPTY(&catalog->writes)) {
+        server_catalog_report_write(LIST_FIRST(&catalog->writes), REPLICA_ELOST, NULL);
+    }
+}
+
+struct agent_catalog server_catalog_of(struct server_catalog *catalog)
+{
+    return (struct agent_catalog){.context = catalog,
+                                  .fetch = server_catalog_fetch,
+                                  .send_register = server_catalog_register,
+                                  .send_deregister = server_catalog_deregister,
+                                  .strerror = server_catalog_strerror};
+}

@@ -1,0 +1,104 @@
+/* Tells a server's DNS responder how current the replica's store is. */
+
+#include "server/daemon/server/server_dns.h"
+
+#include <uv.h>
+
+#include "kv/util/units.h"
+#include "server/daemon/daemon.h"
+
+/* The DNS responder is told at least this often how out of date the store may be. Each sweep of the
+ * replica tells it sooner. */
+enum { FRESH_MS = 500 };
+
+static void dns_tick(void *context, struct dns_server *responder)
+{
+    struct server_dns *dns = context;
+    const uint64_t now_ms = uv_hrtime() / NS_PER_MS; /* the DNS responder uses the same clock */
+    struct replica_freshness freshness;
+
+    query_dns_refresh(&dns->queries);
+    remote_dns_metrics(dns->remotes);
+    replica_freshness(dns->replica, &freshness);
+    /* Tell the DNS responder when the store was last known to be current, which is the time of the
+     * last contact with a leader. If this server has never had a leader, last_contact_ms is 0, and
+     * nothing is reported. */
+    if (freshness.known_leader || freshness.last_contact_ms > 0) {
+        dns_server_set_fresh(responder, now_ms - freshness.last_contact_ms);
+    }
+}
+
+static void dns_on_read(void *context, enum replica_error error,
+                        const struct replica_freshness *freshness)
+{
+    struct server_dns *dns = context;
+
+    /* A successful read in the default consistency mode means that the store is up to date. */
+    (void)freshness;
+    dns->reading = false;
+    daemon_dns_confirmed(dns->dns, error == REPLICA_OK);
+}
+
+static void dns_confirm(void *context)
+{
+    struct server_dns *dns = context;
+
+    dns->reading = true;
+    replica_read(dns->replica, &dns->read, REPLICA_DEFAULT, dns_on_read, dns);
+}
+
+int server_dns_start(struct daemon *daemon, struct replica *replica, struct upstream *upstream,
+                     struct server_dns *out, struct errmsg *err)
+{
+    if (daemon->config->dns_port < 0) {
+        return 0;
+    }
+    struct dns_feed_agent agent = daemon_dns_feed_agent(daemon, &out->dns);
+    const struct query_dns_options queries = {
+        .config = daemon->config, .router = daemon->v1.router, .lookups = daemon->v1.acl_lookups};
+
+    agent.router = daemon->v1.router;
+    agent.replica = replica;
+    agent.store = replica_store(replica);
+    out->remotes = remote_dns_new(&agent);
+    if (out->remotes == NULL) {
+        return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
+    }
+    if (!remote_dns_add_own(out->remotes, upstream)) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    const struct daemon_dns_source source = {.store = replica_store(replica),
+                                             .absent = out->standby || !replica_has_state(replica),
+                                             .queries = query_dns_start(&out->queries, &queries),
+                                             .remotes = remote_dns_source(out->remotes),
+                                             .tick_ms = FRESH_MS,
+                                             .context = out,
+                                             .tick = dns_tick,
+                                             .confirm = dns_confirm};
+
+    out->replica = replica;
+    return daemon_dns_start(daemon, &source, &out->dns, err);
+}
+
+void server_dns_sweep(struct server_dns *dns)
+{
+    struct dns_server *responder = daemon_dns_server(dns->dns);
+
+    if (responder != NULL) {
+        dns_server_set_absent(responder, dns->standby || !replica_has_state(dns->replica));
+    }
+    daemon_dns_tick(dns->dns);
+}
+
+void server_dns_stop(struct server_dns *dns)
+{
+    if (dns->reading) {
+        replica_read_cancel(dns->replica, &dns->read);
+        dns->reading = false;
+    }
+    daemon_dns_stop(dns->dns);
+    dns->dns = NULL;
+    remote_dns_free(dns->remotes);
+    dns->remotes = NULL;
+    query_dns_stop(&dns->queries);
+}

@@ -1,0 +1,174 @@
+/* Reports a missing leader, the health of the Patroni clusters and packet loss on a server. */
+
+#include "server/daemon/server/server_report.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "raft/raft.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "session/session.h"
+
+enum {
+    SERVER_PATRONI_SCAN_MS = 2000, /* minimum pause between two updates of the patroni.* metrics */
+    SERVER_PATRONI_STEPS = 4,      /* steps of such an update in one tick */
+};
+enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
+
+static void server_log_leaderless(const struct server_report *report)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = replica_peers(report->replica, peers, RAFT_SERVERS_MAX);
+    struct buffer missing = {0};
+    char since[WALL_TEXT_BYTES];
+    size_t voters = 0, here = 0;
+
+    for (const struct replica_peer *peer = peers; peer < peers + count; peer++) {
+        voters += peer->voter;
+        here += peer->voter && peer->connected;
+        if (peer->voter && !peer->connected) {
+            buffer_printf(&missing, "%s%s (%s)", missing.size > 0 ? ", " : "", peer->name,
+                          peer->address);
+        }
+    }
+    log_write(LOG_ERROR, "agent.server",
+              "No cluster leader, %s: since=%s voters=%zu missing=\"%.*s\" see=%s",
+              voters == 0         ? "this server has not joined a cluster yet"
+              : here > voters / 2 ? "no server has won an election"
+                                  : "a majority of the voters is unreachable",
+              wall_format(wall_now_ms() - report->leaderless_ms, since), voters, (int)missing.size,
+              buffer_slice(&missing).data,
+              voters == 0 ? "docs/how-to/deploy.md#how-hosts-join"
+                          : "docs/how-to/troubleshooting.md#the-cluster-has-no-leader");
+    buffer_deinit(&missing);
+}
+
+/* Sets the patroni.* gauges to `counts`, or ends them if the counts are not `known`. */
+static void server_publish_patroni(struct metrics *metrics, const struct patroni_counts *counts,
+                                   bool known)
+{
+    const struct {
+        int metric;
+        unsigned count;
+    } gauges[] = {{METRIC_PATRONI_CLUSTERS, counts->clusters},
+                  {METRIC_PATRONI_FORMER_PRIMARY, counts->former_primary},
+                  {METRIC_PATRONI_NO_PRIMARY, counts->no_primary},
+                  {METRIC_PATRONI_NAME_MISMATCH, counts->name_mismatch},
+                  {METRIC_PATRONI_UNPROTECTED, counts->unprotected},
+                  {METRIC_PATRONI_NO_REPLICA, counts->no_replica},
+                  {METRIC_PATRONI_PAUSED, counts->paused}};
+
+    for (size_t i = 0; i < ARRAY_COUNT(gauges); i++) {
+        if (known) {
+            metrics_gauge(metrics, gauges[i].metric, gauges[i].count);
+        } else {
+            metrics_gauge_end(metrics, gauges[i].metric);
+        }
+    }
+}
+
+/* Counts the Patroni clusters by their health after one of them has changed, and publishes the
+ * counts as the patroni.* gauges. Only the leader does this, because a server that is cut off would
+ * raise alerts from old data. */
+static void server_scan_patroni(struct server_report *report, uint64_t elapsed_ms)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    struct patroni_scan *scan = &report->scan;
+    uint64_t version = 0;
+    bool done = false;
+    int rc = replica_leads_with_state(report->replica) ? STORE_OK : STORE_ENOTFOUND;
+
+    report->scan_age_ms += elapsed_ms;
+    if (rc == STORE_OK && scan->index == NULL) {
+        if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
+            return;
+        }
+        patroni_index_configure(report->patroni, report->config->dns.only_passing);
+        rc = patroni_index_version(report->patroni, &version);
+        if (rc == STORE_OK && version == report->scan_version) {
+            return;
+        }
+        report->scan_version = version;
+        *scan = (struct patroni_scan){.index = report->patroni,
+                                      .view = {.caller = &anyone, .key_access = ACCESS_READ}};
+    }
+    for (int i = 0; i < SERVER_PATRONI_STEPS && rc == STORE_OK && !done; i++) {
+        rc = patroni_scan_step(scan, NULL, &done);
+    }
+    if (rc != STORE_OK || done) {
+        server_publish_patroni(report->metrics, &scan->counts, done);
+        patroni_scan_deinit(scan);
+    }
+    if (done) {
+        report->scan_age_ms = 0;
+    } else if (rc != STORE_OK) {
+        report->scan_version = 0;
+    }
+}
+
+void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
+{
+    struct replica_freshness freshness;
+
+    server_scan_patroni(report, elapsed_ms);
+    replica_freshness(report->replica, &freshness);
+    if (freshness.known_leader) {
+        report->leaderless_ms = report->leaderless_log_ms = 0;
+        return;
+    }
+    metrics_count(report->metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
+    report->leaderless_ms += elapsed_ms;
+    if (report->leaderless_ms >= report->leaderless_log_ms + SERVER_LEADERLESS_LOG_FIRST_MS) {
+        report->leaderless_log_ms = report->leaderless_ms + SERVER_LEADERLESS_LOG_MS;
+        server_log_leaderless(report);
+    }
+}
+
+static bool server_node_has_session(struct server_report *report, struct slice node)
+{
+    struct store_txn txn;
+    struct session_scan scan;
+    struct session session;
+    bool found = false;
+
+    if (store_read_begin(report->store, &txn) != STORE_OK) {
+        return false;
+    }
+    if (session_scan_begin_node(&scan, &txn, node) == STORE_OK) {
+        found = session_scan_next(&scan, &session) == STORE_OK;
+        session_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return found;
+}
+
+bool server_report_loss(struct server_report *report, const char *ip, double ratio,
+                        uint64_t period_ms)
+{
+    const struct membership *membership = report->membership;
+    char share[16];
+
+    (void)snprintf(share, sizeof(share), "%.0f%%", 100 * ratio);
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+        const struct slice name = slice_from_text(member->name);
+
+        if (strcmp(member->address, ip) == 0 && server_node_has_session(report, name)) {
+            replica_note(
+                report->replica,
+                &(struct journal_entry){
+                    .kind = JOURNAL_SERVER_UNREACHABLE,
+                    .since_ms = wall_now_ms() - period_ms,
+                    .text = {[JOURNAL_NODE] = name, [JOURNAL_STATUS] = slice_from_text(share)}});
+            return true;
+        }
+    }
+    return false;
+}
+
+void server_report_deinit(struct server_report *report)
+{
+    patroni_scan_deinit(&report->scan);
+}

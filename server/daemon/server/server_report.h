@@ -1,0 +1,40 @@
+#ifndef SERVER_DAEMON_SERVER_SERVER_REPORT_H
+#define SERVER_DAEMON_SERVER_SERVER_REPORT_H
+
+/* What a server reports to the log, the metrics and the journal without being asked. */
+
+#include "server/config/config.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/gossip/membership.h"
+#include "server/replica/replica.h"
+
+/* Set the first six members, which are borrowed, and zero the rest. */
+struct server_report {
+    const struct config *config;
+    struct patroni_index *patroni;
+    struct store *store;
+    struct replica *replica;
+    const struct membership *membership;
+    struct metrics *metrics;
+    uint64_t leaderless_ms; /* how long this server has been without a leader */
+    /* Controls how often the lack of a leader is logged. The next log line is due when
+     * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
+    uint64_t leaderless_log_ms;
+    /* counts the Patroni clusters for the patroni.* metrics; its index is NULL between scans */
+    struct patroni_scan scan;
+    uint64_t scan_version; /* patroni_index_version at the last scan's start, or 0 */
+    uint64_t scan_age_ms;  /* time since the last such scan ended */
+};
+
+/* Updates the patroni.* gauges, and reports the lack of a leader. Call it at least once a second.
+ */
+void server_report_tick(struct server_report *report, uint64_t elapsed_ms);
+/* Records packet loss in the journal, so that `explain` can cite it. Nodes without a session have
+ * no lock to lose, and are omitted because they could displace the journal's other entries. Returns
+ * true if it has recorded the loss. */
+bool server_report_loss(struct server_report *report, const char *ip, double ratio,
+                        uint64_t period_ms);
+/* Frees the memory. Accepts a zeroed struct. */
+void server_report_deinit(struct server_report *report);
+
+#endif

@@ -1,0 +1,121 @@
+/* Reports the critical health checks in the catalog. */
+
+#include <stdio.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/diagnostics/audit/audit_internal.h"
+#include "server/replica/replica.h"
+
+enum { STEP_CHECKS = 1024 };
+
+/* The paths of Patroni's REST API that respond with 503 unless the member has a certain role. */
+static const struct {
+    const char *path;
+    const char *failing_role; /* A healthy member with this role fails the check. */
+} role_paths[] = {
+    {"replica", "primary"},        {"sync", "primary"},           {"synchronous", "primary"},
+    {"async", "primary"},          {"asynchronous", "primary"},   {"primary", "replica"},
+    {"master", "replica"},         {"leader", "replica"},         {"read-write", "replica"},
+    {"standby-leader", "replica"}, {"standby_leader", "replica"},
+};
+
+/* Returns the last path segment of the first URL in a check's output, or an empty slice. */
+static struct slice path_in(struct slice output)
+{
+    const char *url = memmem(output.data, output.size, "://", strlen("://"));
+    const char *end = url;
+
+    if (url == NULL) {
+        return SLICE_EMPTY;
+    }
+    while (end < output.data + output.size && *end != ' ' && *end != '"' && *end != '?') {
+        end++;
+    }
+    const char *slash = memrchr(url, '/', (size_t)(end - url));
+    struct slice path = slice_from(slash + 1, (size_t)(end - slash - 1));
+
+    (void)slice_take_suffix(&path, SLICE_LITERAL(":")); /* as in "HTTP GET URL: 503" */
+    return path;
+}
+
+/* Returns true if the check must fail because the Patroni member on its node has another role. A
+ * service for replicas is defined on every database host, and fails on the primary by design.
+ *
+ * Such a check has never changed its status, and agents defer a change of only the output for
+ * minutes. The catalog can therefore still have a connection error from before Patroni started, or
+ * no output at all. */
+static bool check_reflects_role(const struct audit_round *round, const struct catalog_check *check)
+{
+    const bool pending = check->output.size == 0 && slice_equal(check->type, SLICE_LITERAL("http"));
+    const struct slice path = pending ? SLICE_LITERAL("replica") : path_in(check->output);
+    char role[AUDIT_DETAIL_BYTES_MAX];
+
+    for (size_t i = 0; i < ARRAY_COUNT(role_paths) && check->service_id.size > 0; i++) {
+        if (slice_equal(path, slice_from_text(role_paths[i].path))) {
+            (void)snprintf(role, sizeof(role), "%s %.*s", role_paths[i].failing_role,
+                           (int)check->node.size, check->node.data);
+            return json_object_get(round->roles, role) != NULL;
+        }
+    }
+    return false;
+}
+
+static void check_evaluate(struct audit_round *round, const struct catalog_check *check)
+{
+    char node[AUDIT_DETAIL_BYTES_MAX];
+
+    /* Failed members have their own findings, and maintenance mode is intended. */
+    if (!catalog_check_is_critical(check) || slice_equal(check->id, SLICE_LITERAL("serfHealth")) ||
+        slice_equal(check->id, SLICE_LITERAL("_node_maintenance")) ||
+        slice_starts_with(check->id, SLICE_LITERAL("_service_maintenance:")) ||
+        check_reflects_role(round, check) || !slice_copy_text(check->node, node, sizeof(node))) {
+        return;
+    }
+    json_t *needs = json_array();
+
+    if (check->service_name.size > 0) {
+        audit_need(needs, RESOURCE_SERVICE, check->service_name);
+    }
+    audit_add(&round->findings, AUDIT_CHECK_CRITICAL,
+              (struct audit_subject){.node = node, .needs = needs}, "%.*s", (int)check->id.size,
+              check->id.data);
+    json_decref(needs);
+}
+
+static int checks_scan(struct audit_round *round, struct catalog_scan *scan)
+{
+    struct catalog_check check;
+    int rc = round->next_check.size == 0
+                 ? STORE_OK
+                 : catalog_scan_seek(scan, buffer_slice(&round->next_check));
+
+    for (int i = 0; i < STEP_CHECKS && rc == STORE_OK; i++) {
+        if ((rc = catalog_checks_next(scan, &check)) == STORE_OK) {
+            check_evaluate(round, &check);
+        }
+    }
+    if (rc == STORE_OK) {
+        buffer_clear(&round->next_check);
+        buffer_append_slice(&round->next_check, scan->key);
+        buffer_append_char(&round->next_check, '\0');
+    }
+    return round->next_check.failed ? STORE_ENOMEM : rc;
+}
+
+bool audit_checks_step(struct audit_round *round)
+{
+    struct store_txn txn;
+    struct catalog_scan scan;
+    int rc = store_read_begin(replica_store(round->options->replica), &txn);
+
+    if (rc != STORE_OK) {
+        return audit_store_failed(round, rc);
+    }
+    if ((rc = catalog_checks_begin(&scan, &txn, SLICE_EMPTY)) == STORE_OK) {
+        rc = checks_scan(round, &scan);
+        catalog_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND || (rc != STORE_OK && audit_store_failed(round, rc));
+}

@@ -1,0 +1,578 @@
+/* Describes each kind of finding, and keeps, exchanges and formats sets of findings. */
+
+#include "server/diagnostics/audit/audit_findings.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/json.h"
+
+enum {
+    NODES_NAMED_MAX = 5, /* A summary names this many nodes, and counts the rest. */
+    NEEDS_REPORTED_MAX = 4,
+};
+
+enum severity { CRITICAL, WARNING, INFO, SEVERITIES };
+static const char *const severity_names[SEVERITIES] = {"critical", "warning", "info"};
+
+enum {
+    QUICK = 1 << 0,      /* audit_check_servers finds it, without asking any host. */
+    PUBLIC = 1 << 1,     /* It names only servers, so operator:read is enough to see it. */
+    REPORTED = 1 << 2,   /* A host finds it, and sends it in its report. */
+    ASKED = 1 << 3,      /* The server finds it while it serves a host's requests. */
+    BRIEF = 1 << 4,      /* It must last for AUDIT_BRIEF_MS. */
+    SWITCHOVER = 1 << 5, /* Like BRIEF, but during a switchover for AUDIT_SETTLE_MS. */
+    LEADERLESS = 1 << 6, /* Every host has it while there is no leader. */
+    VARYING = 1 << 7,    /* Its detail changes while the problem lasts. */
+};
+
+/* In the texts, %s stands for the detail, %n for the nodes and %c for the Patroni cluster. */
+static const struct kind {
+    const char *code;
+    enum severity severity;
+    unsigned flags;
+    const char *summary, *advice;
+} kinds[AUDIT_KINDS] = {
+    [AUDIT_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF,
+                          "No cluster has formed yet.",
+                          "Start the number of servers set in bootstrap_expect, and check their "
+                          "retry_join."},
+    [AUDIT_NO_LEADER] =
+        {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The cluster has no leader.",
+         "All writes fail, and Patroni will demote its primaries. Make sure that "
+         "more than half of the servers are running and can reach each other. If they are "
+         "permanently lost, follow docs/how-to/recovery.md#recover-from-a-lost-majority."},
+    [AUDIT_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
+    [AUDIT_ADDRESS_CHANGED] =
+        {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of %s.",
+         "The other members cannot reach that host. Correct its bind_addr and advertise_addr "
+         "unless they are templates, and restart its agent."},
+    [AUDIT_SERVER_DOWN] = {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
+                           "Start the server or fix its network. If it is permanently lost, remove "
+                           "it with proconsul force-leave."},
+    [AUDIT_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
+                           "%s is running, but has no link to the leader.",
+                           "It relays its requests through another server. Check the network and "
+                           "the firewall between it and the leader."},
+    [AUDIT_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
+                            "One more server failure would stop the cluster.",
+                            "Restart or replace the missing servers, or add a server. Do not stop "
+                            "any server until then."},
+    [AUDIT_SERVERS_MISSING] = {"servers-missing", WARNING, QUICK | PUBLIC | BRIEF,
+                               "The cluster has %s.",
+                               "Start or replace the servers that were removed. If the smaller "
+                               "cluster is intended, lower bootstrap_expect."},
+    [AUDIT_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
+                            "Disk writes on %n are stalled.",
+                            "Check the kernel log and the storage of data_dir."},
+    [AUDIT_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC, "%s is running out of space.",
+                          "Free disk space, delete keys, or increase limits.state_max_size."},
+    [AUDIT_DISK_DAMAGE] =
+        {"disk-damage", WARNING, QUICK | PUBLIC,
+         "A snapshot or the Raft log on %n was damaged within the last hour.",
+         "The server replaces the file by itself. Check its log and the storage of data_dir."},
+    [AUDIT_STATE_MISMATCH] =
+        {"state-mismatch", CRITICAL, QUICK | PUBLIC,
+         "The data on %n differed from that of other servers within the last hour.",
+         "A server that differs from a majority fetches a new copy. Check its log and its "
+         "machine's memory."},
+    [AUDIT_DISK_SLOW] = {"disk-slow", WARNING, QUICK | PUBLIC | BRIEF,
+                         "Disk writes on %n are slow.",
+                         "A sync takes more than 50 ms on average. Reduce other load on the disk, "
+                         "or move data_dir to a dedicated one."},
+    [AUDIT_SERVER_BEHIND] = {"server-behind", WARNING, QUICK | PUBLIC | BRIEF, "%s is catching up.",
+                             "Do not stop another server until it has caught up."},
+    [AUDIT_SERVER_UNFIT] = {"server-unfit", WARNING, REPORTED | PUBLIC | BRIEF | LEADERLESS,
+                            "The data on %n is out of date, or cannot be written.",
+                            "Agents and lookups use the other servers meanwhile. Check the "
+                            "server's log, its disk and its connection to the leader."},
+    [AUDIT_SERVER_VERSIONS] = {"server-versions", WARNING, QUICK | PUBLIC,
+                               "The servers run different versions.",
+                               "Finish the upgrade. The versions are %s."},
+    [AUDIT_AGENT_VERSIONS] = {"agent-versions", WARNING, 0,
+                              "The agent on %n runs another version than the servers.",
+                              "Finish the upgrade. The agent's version is %s."},
+    [AUDIT_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC, "The servers disagree on %s.",
+                               "The cluster's behavior depends on which server leads or responds. "
+                               "Correct the configuration of %n."},
+    [AUDIT_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
+                                      "Datacenter %s is unreachable.",
+                                      "Check its servers and the WAN link. If it is permanently "
+                                      "lost, remove its servers with proconsul force-leave -wan."},
+    [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
+                             "Start the agent or fix its network. If the host is permanently lost, "
+                             "remove it with proconsul force-leave."},
+    [AUDIT_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on %n did not report.",
+                           "Check that the agent is running and is not overloaded, and that UDP on "
+                           "the gossip port is open between it and %s."},
+    [AUDIT_HOST_CANNOT_CONNECT] =
+        {"host-cannot-connect", CRITICAL, REPORTED | BRIEF | VARYING,
+         "The agent on %n cannot open a connection to a server.",
+         "Check the firewall for the server port, the path's MTU, and the certificates "
+         "of both hosts. The error was: %s"},
+    [AUDIT_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
+                         "The agent on %n is not connected to any server.",
+                         "Patroni on that host will demote its primary. The agent's log gives the "
+                         "reason."},
+    [AUDIT_PACKET_LOSS] = {"packet-loss", WARNING, REPORTED,
+                           "Packets from %s to %n are being lost.",
+                           "Check the network between these hosts. The metric net.packet_loss "
+                           "shows the rate."},
+    [AUDIT_HOST_STARVED] =
+        {"host-starved", WARNING, REPORTED, "The agent on %n is paused again and again.",
+         "Check the host's CPU load, CPU limits and swapping, and its hypervisor."},
+    [AUDIT_HOST_FILE] = {"host-file", WARNING, REPORTED | VARYING,
+                         "The agent on %n cannot read or write a file in data_dir.",
+                         "Repair the disk or the file before you restart the agent. %s"},
+    [AUDIT_CLOCK_DIFFERS] = {"clock-differs", WARNING, 0,
+                             "The clock of %n differs from that of %s.",
+                             "Certificates, tokens that expire and the journal depend on the time. "
+                             "Check NTP on these hosts."},
+    [AUDIT_RELOAD_FAILED] = {"reload-failed", WARNING, REPORTED, "The last reload on %n failed.",
+                             "The agent uses its previous configuration, and may not start again. "
+                             "Run proconsul reload on that host to see the error, and correct it."},
+    [AUDIT_RESTART_PENDING] = {"restart-pending", WARNING, REPORTED,
+                               "The configuration of %n has changes that need a restart.",
+                               "Restart the agents one at a time, or undo the changes of%s."},
+    [AUDIT_CERTIFICATE_INVALID] = {"certificate-invalid", CRITICAL, REPORTED,
+                                   "A certificate on %n cannot be used.", "%s"},
+    [AUDIT_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,
+                                    "A certificate on %n is about to expire.", "%s"},
+    [AUDIT_KEYRING_DIFFERS] = {"keyring-differs", WARNING, 0,
+                               "The gossip keys on %n differ from those of most members.",
+                               "Run proconsul keyring -list. Repeat -install and -use for the "
+                               "current key before you remove another one."},
+    [AUDIT_KEYRING_ROTATION] = {"keyring-rotation", WARNING, REPORTED,
+                                "The gossip keyring on %n has %s keys.",
+                                "Each of them admits a host to the site. Finish the rotation with "
+                                "proconsul keyring -use and -remove."},
+    [AUDIT_GOSSIP_UNVERIFIED] = {"gossip-unverified", WARNING, REPORTED,
+                                 "Gossip on %n has a key, but does not require encryption.",
+                                 "Finish turning on encryption: set %s to true, and restart the "
+                                 "agents one at a time."},
+    [AUDIT_BACKUP_OVERDUE] = {"backup-overdue", CRITICAL, REPORTED, "The backup on %n is overdue.",
+                              "Check backup.directory and its free space. %s"},
+    [AUDIT_BACKUP_FAILED] = {"backup-failed", WARNING, REPORTED, "The last backup on %n failed.",
+                             "Check backup.directory and its free space. %s"},
+    [AUDIT_TOKEN_UNKNOWN] = {"token-unknown", CRITICAL, ASKED | BRIEF,
+                             "The %s token of %n does not exist or has expired.",
+                             "Set a valid one in acl.tokens.%s and reload, or use proconsul acl "
+                             "set-agent-token."},
+    [AUDIT_TOKEN_DENIED] = {"token-denied", WARNING, ASKED | BRIEF,
+                            "The agent token of %n may not write its own node.",
+                            "Set acl.tokens.agent to a token with node:write on the node's name, "
+                            "and reload."},
+    [AUDIT_TOKEN_EXPIRING] = {"token-expiring", WARNING, ASKED,
+                              "The %s token of %n expires within 30 days.",
+                              "Replace it with a token that does not expire."},
+    [AUDIT_REGISTRATION_REJECTED] = {"registration-rejected", CRITICAL, REPORTED | BRIEF,
+                                     "The catalog rejects the service or check %s of %n.",
+                                     "DNS does not reflect its state. Give it a token with write "
+                                     "access, for example in "
+                                     "acl.tokens.config_file_service_registration. The agent's log "
+                                     "gives the reason."},
+    [AUDIT_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
+                          "DNS on %n does not resolve %s.",
+                          "The DNS token may not read the service or its node. Set acl.tokens.dns "
+                          "to a token with service:read and node:read, and reload."},
+    [AUDIT_DNS_WRONG] = {"dns-wrong", CRITICAL, REPORTED | BRIEF, "DNS on %n answers %s.",
+                         "Applications on that host do not reach the primary. Compare the agent's "
+                         "domain and dns_config with those of the servers, and check its log."},
+    [AUDIT_DNS_STALE] = {"dns-stale", CRITICAL, REPORTED | BRIEF | LEADERLESS,
+                         "DNS on %n answers from data that is more than 10 seconds old.",
+                         "It may name a former primary. Check that host's connection to the "
+                         "servers."},
+    [AUDIT_DNS_DROPPED] = {"dns-dropped", WARNING, REPORTED,
+                           "DNS on %n could not store an update within the last hour.",
+                           "Lookups of that name fail until it has been fetched again. The host's "
+                           "log has the name and the reason."},
+    [AUDIT_DNS_TTL] = {"dns-ttl", WARNING, REPORTED, "DNS on %n lets resolvers cache %s.",
+                       "They name the former primary for that long after a failover. Lower "
+                       "dns_config.service_ttl for this service, and reload."},
+    [AUDIT_PATRONI_SERF_HEALTH] = {"patroni-serf-health", WARNING, 0,
+                                   "Patroni cluster %c has sessions that depend on serfHealth.",
+                                   "A brief network outage or agent failure then causes a "
+                                   "failover. Set consul.checks to [] in Patroni on %s. It applies "
+                                   "to the next session of each member."},
+    [AUDIT_PATRONI_TIMING] = {"patroni-timing", WARNING, 0,
+                              "Patroni cluster %c has a ttl below loop_wait + 2 * retry_timeout.",
+                              "The lock can expire while the primary is still running. Raise ttl "
+                              "to at least %s with patronictl edit-config."},
+    [AUDIT_PATRONI_DENIED] =
+        {"patroni-denied", WARNING, REPORTED,
+         "Requests that Patroni sends to the agent on %s are denied.",
+         "That member cannot hold the lock or register its service. Correct consul.token in "
+         "Patroni, or the token's policy. The log of %n names the missing permission."},
+    [AUDIT_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
+                              "Patroni does not fail over until you run patronictl resume."},
+    [AUDIT_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
+                               "Early failover is not armed for Patroni cluster %c: %s.",
+                               "A failover waits for the TTL. The web UI and "
+                               "docs/reference/early-failover.md#status explain this state."},
+    [AUDIT_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
+                           "Early failover is armed for Patroni cluster %c.",
+                           "The lock ends early if the primary is out of service."},
+    [AUDIT_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
+                              "The check %s is critical on %n.",
+                              "Instances with a critical check are excluded from DNS. Run "
+                              "proconsul explain node NAME, or see the output in the web UI."},
+    [AUDIT_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF, "The audit is incomplete: %s.",
+                          "Correct the other problems, and run it again."},
+    [AUDIT_NOT_AUDITED] = {"not-audited", INFO, 0,
+                           "The agent on %n runs Consul and cannot be audited.",
+                           "Its certificates, tokens and DNS answers were not checked. Upgrade it "
+                           "to include it."},
+    [AUDIT_HIDDEN] = {"hidden", WARNING, PUBLIC, "This token may not see %s of the findings.",
+                      "Use a token that may also read all nodes, services and Patroni keys."},
+};
+
+static const struct kind *kind_of(const json_t *finding)
+{
+    return &kinds[json_integer_value(json_object_get(finding, "Kind"))];
+}
+
+static struct slice problem_text(const json_t *finding, const char *name)
+{
+    return json_get_slice(json_object_get(finding, "Problem"), name);
+}
+
+static enum severity severity_of(const json_t *finding)
+{
+    for (int i = 0; i < SEVERITIES; i++) {
+        if (slice_equal(problem_text(finding, "Severity"), slice_from_text(severity_names[i]))) {
+            return (enum severity)i;
+        }
+    }
+    return kind_of(finding)->severity;
+}
+
+/* --- sets of findings --- */
+
+void audit_keep(struct audit_findings *findings, const char *id, json_t *finding)
+{
+    if (findings->map == NULL) {
+        findings->map = json_object();
+    }
+    if (json_object_size(findings->map) >= AUDIT_FINDINGS_MAX ||
+        json_object_set_nocheck(findings->map, id, finding) != 0) {
+        findings->overflowed = true;
+    }
+}
+
+/* A finding's texts come from names in the catalog, which need not be valid UTF-8. */
+static void finding_set(json_t *finding, const char *name, const char *text)
+{
+    if (text != NULL) {
+        (void)json_object_set_new(finding, name, json_string_nocheck(text));
+    }
+}
+
+void audit_add(struct audit_findings *findings, enum audit_kind kind, struct audit_subject subject,
+               const char *format, ...)
+{
+    char detail[AUDIT_DETAIL_BYTES_MAX];
+    struct buffer id = {0};
+    va_list arguments;
+    json_t *finding = json_pack("{s:i,s:O*,s:O*}", "Kind", kind, "Needs", subject.needs, "Problem",
+                                subject.problem);
+
+    va_start(arguments, format);
+    (void)vsnprintf(detail, sizeof(detail), format, arguments);
+    va_end(arguments);
+    finding_set(finding, "Node", subject.node);
+    finding_set(finding, "LeaderKey", subject.leader_key);
+    finding_set(finding, "Detail", detail);
+    buffer_printf(&id, "%d\n%s\n%s\n%s%c", kind, json_get_text(finding, "Node"),
+                  json_get_text(finding, "LeaderKey"), kinds[kind].flags & VARYING ? "" : detail,
+                  0);
+    if (finding == NULL || id.failed) {
+        findings->overflowed = true;
+    } else if (json_object_get(findings->map, id.data) == NULL) {
+        audit_keep(findings, id.data, finding);
+    }
+    json_decref(finding);
+    buffer_deinit(&id);
+}
+
+void audit_need(json_t *needs, enum caller_resource resource, struct slice name)
+{
+    (void)json_array_append_new(
+        needs, json_pack("[i,o]", resource, json_stringn_nocheck(name.data, name.size)));
+}
+
+void audit_findings_deinit(struct audit_findings *findings)
+{
+    json_decref(findings->map);
+    *findings = (struct audit_findings){0};
+}
+
+uint64_t audit_settle_ms(const json_t *finding, const json_t *switching)
+{
+    const unsigned flags = kind_of(finding)->flags;
+
+    if ((flags & SWITCHOVER) &&
+        (json_object_get(switching, json_get_text(finding, "LeaderKey")) != NULL ||
+         json_object_get(switching, json_get_text(finding, "Node")) != NULL)) {
+        return AUDIT_SETTLE_MS;
+    }
+    return flags & (BRIEF | SWITCHOVER) ? AUDIT_BRIEF_MS : 0;
+}
+
+const char *audit_reporter(const json_t *finding)
+{
+    return kind_of(finding)->flags & (REPORTED | ASKED) ? json_get_text(finding, "Node") : NULL;
+}
+
+/* --- the reports of hosts --- */
+
+void audit_put_reported(const struct audit_findings *findings, struct buffer *out, size_t bytes_max)
+{
+    const char *id;
+    json_t *finding;
+
+    json_object_foreach(findings->map, id, finding)
+    {
+        const json_t *needs = json_object_get(finding, "Needs");
+        const size_t before = out->size;
+
+        json_open(out, '{');
+        json_member_text(out, "Code", kind_of(finding)->code);
+        json_member_string(out, "Detail", json_get_slice(finding, "Detail"));
+        json_member_open(out, "Needs", '[');
+        for (size_t i = 0; i < json_array_size(needs); i++) {
+            const json_t *need = json_array_get(needs, i);
+
+            json_open(out, '[');
+            json_put_i64(out, json_integer_value(json_array_get(need, 0)));
+            json_next(out);
+            json_put_string(out, json_slice(json_array_get(need, 1)));
+            buffer_append_char(out, ']');
+        }
+        buffer_append_text(out, "]}");
+        if (out->size > bytes_max) {
+            out->size = before;
+            return;
+        }
+    }
+}
+
+void audit_add_reported(struct audit_findings *findings, const char *node, const json_t *reported,
+                        bool current)
+{
+    const json_t *sent = json_object_get(reported, "Needs");
+    int kind = 0;
+
+    while (kind < AUDIT_KINDS && strcmp(kinds[kind].code, json_get_text(reported, "Code")) != 0) {
+        kind++;
+    }
+    if (kind == AUDIT_KINDS || !(kinds[kind].flags & REPORTED) ||
+        (!current && (kinds[kind].flags & LEADERLESS))) {
+        return;
+    }
+    json_t *needs = json_array();
+
+    for (size_t i = 0; i < json_array_size(sent) && i < NEEDS_REPORTED_MAX; i++) {
+        const json_t *need = json_array_get(sent, i);
+        const json_int_t resource = json_integer_value(json_array_get(need, 0));
+        const struct slice name = json_slice(json_array_get(need, 1));
+
+        if ((resource == RESOURCE_NODE || resource == RESOURCE_SERVICE) &&
+            name.size < AUDIT_DETAIL_BYTES_MAX) {
+            audit_need(needs, (enum caller_resource)resource, name);
+        }
+    }
+    audit_add(findings, (enum audit_kind)kind, (struct audit_subject){.node = node, .needs = needs},
+              "%s", json_get_text(reported, "Detail"));
+    json_decref(needs);
+}
+
+/* --- the result --- */
+
+/* The members of a finding by which the result is sorted. */
+struct row {
+    const json_t *finding;
+    const struct kind *kind;
+    enum severity severity;
+    struct slice leader_key, detail, node;
+};
+
+static bool is_visible(const json_t *finding, const struct caller *caller)
+{
+    const json_t *needs = json_object_get(finding, "Needs");
+    const struct slice node = json_get_slice(finding, "Node");
+
+    if (caller->unrestricted || (kind_of(finding)->flags & PUBLIC)) {
+        return true;
+    }
+    for (size_t i = 0; i < json_array_size(needs); i++) {
+        const json_t *need = json_array_get(needs, i);
+        const enum caller_resource resource =
+            (enum caller_resource)json_integer_value(json_array_get(need, 0));
+
+        if (!caller_may(caller, resource, json_slice(json_array_get(need, 1)),
+                        resource == RESOURCE_KEY && caller->key_list ? ACCESS_LIST : ACCESS_READ)) {
+            return false;
+        }
+    }
+    return node.size == 0 || caller_may(caller, RESOURCE_NODE, node, ACCESS_READ);
+}
+
+/* Returns 0 if the two rows differ at most in their node. */
+static int row_compare_problem(const struct row *a, const struct row *b)
+{
+    if (a->severity != b->severity) {
+        return (int)a->severity - (int)b->severity;
+    }
+    if (a->kind != b->kind) {
+        return (int)(a->kind - b->kind);
+    }
+    const int order = slice_compare(a->leader_key, b->leader_key);
+
+    return order != 0 ? order : slice_compare(a->detail, b->detail);
+}
+
+static int row_compare(const void *a, const void *b)
+{
+    const struct row *left = a, *right = b;
+    const int order = row_compare_problem(left, right);
+
+    return order != 0 ? order : slice_compare(left->node, right->node);
+}
+
+/* Appends "a, b and c", or "a, b, c, d, e and 7 more". */
+static void put_nodes(struct buffer *text, const struct row *rows, size_t count)
+{
+    for (size_t i = 0; i < count && i < NODES_NAMED_MAX; i++) {
+        if (i > 0) {
+            buffer_append_text(text, i + 1 == count ? " and " : ", ");
+        }
+        buffer_append_slice(text, rows[i].node);
+    }
+    if (count > NODES_NAMED_MAX) {
+        buffer_printf(text, " and %zu more", count - NODES_NAMED_MAX);
+    }
+}
+
+static void put_text(struct buffer *out, const char *name, const char *template,
+                     const struct row *rows, size_t count)
+{
+    struct buffer text = {0};
+    struct slice cluster = rows->leader_key;
+
+    if (template == NULL) {
+        json_member_string(out, name, problem_text(rows->finding, name));
+        return;
+    }
+    (void)slice_take_suffix(&cluster, SLICE_LITERAL("/leader"));
+    (void)slice_take_prefix(&cluster, SLICE_LITERAL("service/"));
+    for (const char *at = template; *at != '\0'; at++) {
+        if (*at != '%') {
+            buffer_append_char(&text, *at);
+        } else if (*++at == 'n') {
+            put_nodes(&text, rows, count);
+        } else {
+            buffer_append_slice(&text, *at == 'c' ? cluster : rows->detail);
+        }
+    }
+    json_member_string(out, name, buffer_slice(&text));
+    out->failed |= text.failed;
+    buffer_deinit(&text);
+}
+
+static const char *source_of(const struct kind *kind)
+{
+    if (kind == &kinds[AUDIT_PATRONI_STATUS]) {
+        return "patroni";
+    }
+    return kind->flags & QUICK ? "quick" : "audit";
+}
+
+/* Appends one finding for `count` rows that differ only in their node. */
+static void put_finding(struct buffer *out, const struct row *rows, size_t count)
+{
+    char code[64];
+
+    (void)snprintf(code, sizeof(code), "%s%s", rows->kind->code,
+                   problem_text(rows->finding, "Status").data);
+    json_open(out, '{');
+    json_member_text(out, "Code", code);
+    json_member_text(out, "Severity", severity_names[rows->severity]);
+    json_member_text(out, "Source", source_of(rows->kind));
+    put_text(out, "Summary", rows->kind->summary, rows, count);
+    put_text(out, "Advice", rows->kind->advice, rows, count);
+    json_member_open(out, "Nodes", '[');
+    for (size_t i = 0; i < count && rows[i].node.size > 0; i++) {
+        json_next(out);
+        json_put_string(out, rows[i].node);
+    }
+    buffer_append_char(out, ']');
+    if (rows->leader_key.size > 0) {
+        json_member_string(out, "LeaderKey", rows->leader_key);
+    }
+    buffer_append_char(out, '}');
+}
+
+static struct row row_of_note(enum audit_kind kind, enum severity severity, const char *detail)
+{
+    return (struct row){NULL,       &kinds[kind], severity, SLICE_EMPTY, slice_from_text(detail),
+                        SLICE_EMPTY};
+}
+
+static void put_rows(struct buffer *out, struct row *rows, size_t count)
+{
+    qsort(rows, count, sizeof(*rows), row_compare);
+    json_member_text(out, "Status",
+                     count > 0 && rows->severity != INFO ? severity_names[rows->severity] : "ok");
+    json_member_open(out, "Findings", '[');
+    for (size_t first = 0, end = 0; first < count; first = end) {
+        while (end < count && row_compare_problem(&rows[first], &rows[end]) == 0) {
+            end++;
+        }
+        put_finding(out, &rows[first], end - first);
+    }
+    buffer_append_char(out, ']');
+}
+
+void audit_put_findings(const struct audit_findings *findings, const struct caller *caller,
+                        struct buffer *out)
+{
+    struct row *rows = calloc(json_object_size(findings->map) + 2, sizeof(*rows));
+    enum severity hidden_severity = INFO;
+    size_t count = 0, hidden = 0;
+    char hidden_text[24];
+    const char *id;
+    json_t *finding;
+
+    if (rows == NULL) {
+        out->failed = true;
+        return;
+    }
+    json_object_foreach(findings->map, id, finding)
+    {
+        const enum severity severity = severity_of(finding);
+
+        if (is_visible(finding, caller)) {
+            rows[count++] = (struct row){finding,
+                                         kind_of(finding),
+                                         severity,
+                                         json_get_slice(finding, "LeaderKey"),
+                                         json_get_slice(finding, "Detail"),
+                                         json_get_slice(finding, "Node")};
+        } else {
+            hidden++;
+            hidden_severity = severity < hidden_severity ? severity : hidden_severity;
+        }
+    }
+    /* A monitor with too weak a token must not conclude that the site is healthy. */
+    if (hidden > 0) {
+        (void)snprintf(hidden_text, sizeof(hidden_text), "%zu", hidden);
+        rows[count++] = row_of_note(AUDIT_HIDDEN, hidden_severity, hidden_text);
+    }
+    if (findings->overflowed) {
+        rows[count++] = row_of_note(AUDIT_INCOMPLETE, WARNING, "there are too many findings");
+    }
+    put_rows(out, rows, count);
+    free(rows);
+}

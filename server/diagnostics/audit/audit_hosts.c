@@ -1,0 +1,370 @@
+/* Asks the members for their reports, checks their tokens, and compares what they report. */
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/json.h"
+#include "server/base/random.h"
+#include "server/base/version.h"
+#include "server/base/wall.h"
+#include "server/config/config.h"
+#include "server/diagnostics/audit/audit_internal.h"
+#include "server/gossip/membership.h"
+#include "server/gossip/pool.h"
+#include "server/replica/replica.h"
+
+enum {
+    HOSTS_MAX = 4096, /* Further members are not asked. */
+    /* Each host makes a TLS handshake with this server. After the first ones, a step therefore asks
+     * only a few, which makes 100 per second. */
+    CALLS_AT_FIRST = 16,
+    CALLS_PER_STEP = 2,
+    CALL_REPEAT_MS = 500,
+    SILENCE_MS = 3 * 1000, /* A host has this long for its first request. */
+    REPORT_MS = 15 * 1000, /* It then has this long to send its report. */
+    CLOCK_TOLERANCE_MS = 2000,
+    HOST_FINDINGS_MAX = 32, /* Further findings in a report are ignored. */
+    SETTINGS_MAX = 128,     /* A report with more settings is refused. */
+};
+
+#define TOKEN_WARNING_MS (UINT64_C(30) * 24 * 3600 * 1000)
+
+/* --- asking --- */
+
+/* Returns true if the member is in the Raft configuration, and is not responding. */
+static bool server_is_silent(const struct replica_vitals *servers, size_t count,
+                             const struct member *member)
+{
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(servers[i].peer.name, member->name) == 0) {
+            return !servers[i].heard;
+        }
+    }
+    return false;
+}
+
+/* Returns true if the member would send a report. Consul's agents do not, and lack the tag. */
+static bool member_can_report(const struct member *member)
+{
+    return member->server_port != 0 || member_tag(member, GOSSIP_TAG_MEMBER_OF).size > 0;
+}
+
+static void hosts_add(struct audit_round *round, const struct member *member)
+{
+    struct audit_host *host = &round->hosts[round->host_count];
+    const uint16_t position = (uint16_t)round->host_count++;
+
+    memcpy(host->name, member->name, sizeof(host->name));
+    host->server = member->server_port != 0;
+    random_bytes(&host->ticket, sizeof(host->ticket));
+    memcpy(&host->ticket, &position, sizeof(position));
+}
+
+void audit_hosts_begin(struct audit_round *round, const json_t *only)
+{
+    const struct membership *membership = round->options->membership;
+    const size_t count = membership_count(membership);
+    struct replica_vitals servers[REPLICA_HEALTH_MAX];
+    const size_t server_count =
+        replica_vitals(round->options->replica, servers, REPLICA_HEALTH_MAX);
+
+    round->hosts = calloc(count < HOSTS_MAX ? count : HOSTS_MAX, sizeof(*round->hosts));
+    for (size_t i = 0; i < count; i++) {
+        const struct member *member = membership_at(membership, i);
+
+        /* A failed member and a server that does not respond already have a finding. */
+        if (member->status != MEMBER_ALIVE || server_is_silent(servers, server_count, member) ||
+            (only != NULL && json_object_get(only, member->name) == NULL)) {
+            continue;
+        }
+        if (!member_can_report(member)) {
+            audit_add(&round->findings, AUDIT_NOT_AUDITED,
+                      (struct audit_subject){.node = member->name}, "%s", "");
+        } else if (round->hosts == NULL || round->host_count == HOSTS_MAX) {
+            audit_add(&round->findings, AUDIT_INCOMPLETE, (struct audit_subject){0},
+                      "only %zu hosts were asked", round->host_count);
+        } else {
+            hosts_add(round, member);
+        }
+    }
+}
+
+static void host_call(const struct audit_round *round, struct audit_host *host, uint64_t now_ms)
+{
+    struct pool *pool = membership_pool(round->options->membership);
+    char message[1 + sizeof(host->ticket)] = {AUDIT_MESSAGE_CALL};
+
+    memcpy(message + 1, &host->ticket, sizeof(host->ticket));
+    host->call_ms = now_ms + CALL_REPEAT_MS;
+    gossip_send_direct(pool_gossip(pool), slice_from_text(host->name),
+                       slice_from(message, sizeof(message)));
+}
+
+static void host_give_up(struct audit_round *round, struct audit_host *host)
+{
+    const struct member *member =
+        membership_find_name(round->options->membership, slice_from_text(host->name));
+
+    host->state = AUDIT_HOST_DONE;
+    if (member != NULL && member->status != MEMBER_LEAVING && member->status != MEMBER_LEFT) {
+        audit_add(&round->findings, AUDIT_HOST_SILENT, (struct audit_subject){.node = host->name},
+                  "%s", round->options->config->node_name);
+    }
+}
+
+bool audit_hosts_step(struct audit_round *round)
+{
+    const uint64_t now_ms = uv_now(round->options->loop);
+    size_t calls = round->called_count == 0 ? CALLS_AT_FIRST : CALLS_PER_STEP;
+    bool done = true;
+
+    for (; calls > 0 && round->called_count < round->host_count; calls--) {
+        round->hosts[round->called_count].asked_wall_ms = wall_now_ms();
+        round->hosts[round->called_count++].deadline_ms = now_ms + SILENCE_MS;
+    }
+    for (size_t i = 0; i < round->called_count; i++) {
+        struct audit_host *host = &round->hosts[i];
+
+        if (host->state != AUDIT_HOST_DONE && now_ms >= host->deadline_ms) {
+            host_give_up(round, host);
+        } else if (host->state == AUDIT_HOST_CALLED && now_ms >= host->call_ms) {
+            host_call(round, host, now_ms);
+        }
+        done = done && host->state == AUDIT_HOST_DONE;
+    }
+    return done && round->called_count == round->host_count;
+}
+
+/* Returns the host that holds the ticket, unless it has already reported. */
+static struct audit_host *host_of(const struct audit_round *round, const struct uuid *ticket)
+{
+    uint16_t position;
+
+    memcpy(&position, ticket, sizeof(position));
+    if (position >= round->called_count || round->hosts[position].state == AUDIT_HOST_DONE ||
+        !uuid_equal(&round->hosts[position].ticket, ticket)) {
+        return NULL;
+    }
+    return &round->hosts[position];
+}
+
+/* --- tokens --- */
+
+/* Lists the names that the host's DNS token may resolve, and reports the others. */
+static void host_put_names(struct audit_round *round, const struct audit_host *host,
+                           const struct caller *caller, struct buffer *out)
+{
+    json_t *needs = json_array();
+    const char *name, *denied = NULL;
+    size_t denied_count = 0;
+    json_t *primary;
+
+    json_object_foreach(round->names, name, primary)
+    {
+        const struct slice texts[] = {slice_from_text(name), json_get_slice(primary, "Answer"),
+                                      json_get_slice(primary, "Node"),
+                                      json_get_slice(primary, "Service")};
+
+        if (texts[1].size > 0 && caller_sees(caller, texts[2], texts[3])) {
+            json_open(out, '[');
+            for (size_t i = 0; i < 4; i++) {
+                json_next(out);
+                json_put_string(out, texts[i]);
+            }
+            buffer_append_char(out, ']');
+        } else if (texts[1].size > 0 && denied_count++ == 0) {
+            denied = name;
+            audit_need(needs, RESOURCE_SERVICE, texts[3]);
+        }
+    }
+    const struct audit_subject subject = {.node = host->name, .needs = needs};
+
+    if (denied_count == 1) {
+        audit_add(&round->findings, AUDIT_DNS_DENIED, subject, "%s", denied);
+    } else if (denied_count > 1) {
+        audit_add(&round->findings, AUDIT_DNS_DENIED, subject, "%s and %zu more", denied,
+                  denied_count - 1);
+    }
+    json_decref(needs);
+}
+
+static void host_check_token(struct audit_round *round, const struct audit_host *host,
+                             enum acl_use use, const struct caller *caller, struct buffer *out)
+{
+    const struct audit_subject subject = {.node = host->name};
+    const uint64_t expires_ms = caller->permissions != NULL ? caller->permissions->expires_ms : 0;
+
+    if (!caller->unrestricted && caller->permissions == NULL) {
+        audit_add(&round->findings, AUDIT_TOKEN_UNKNOWN, subject, "%s", acl_use_name(use));
+        return;
+    }
+    if (acl_is_expired(expires_ms, wall_now_ms() + TOKEN_WARNING_MS)) {
+        audit_add(&round->findings, AUDIT_TOKEN_EXPIRING, subject, "%s", acl_use_name(use));
+    }
+    if (use == ACL_USE_AGENT &&
+        !caller_may(caller, RESOURCE_NODE, slice_from_text(host->name), ACCESS_WRITE)) {
+        audit_add(&round->findings, AUDIT_TOKEN_DENIED, subject, "%s", "");
+    }
+    if (use == ACL_USE_DNS) {
+        host_put_names(round, host, caller, out);
+    }
+}
+
+bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticket, enum acl_use use,
+                             const struct caller *caller, struct buffer *out)
+{
+    struct audit_host *host = host_of(round, ticket);
+
+    if (host == NULL) {
+        return false;
+    }
+    if (host->state == AUDIT_HOST_CALLED) {
+        host->state = AUDIT_HOST_CONNECTED;
+        host->deadline_ms = uv_now(round->options->loop) + REPORT_MS;
+    }
+    buffer_append_char(out, '[');
+    /* An outdated store may lack a valid token. A host cannot make this server repeat the work. */
+    if (round->current && (host->checked_uses & 1U << use) == 0) {
+        host_check_token(round, host, use, caller, out);
+    }
+    host->checked_uses |= 1U << use;
+    buffer_append_char(out, ']');
+    return true;
+}
+
+/* --- reports --- */
+
+/* The host has read its clock between the call and now, so a delay cannot cause this finding. An
+ * agent of 0.5.0 reports no time. */
+static void host_check_clock(struct audit_round *round, const struct audit_host *host,
+                             json_int_t time_ms)
+{
+    if (time_ms > 0 && ((uint64_t)time_ms + CLOCK_TOLERANCE_MS < host->asked_wall_ms ||
+                        (uint64_t)time_ms > wall_now_ms() + CLOCK_TOLERANCE_MS)) {
+        audit_add(&round->findings, AUDIT_CLOCK_DIFFERS, (struct audit_subject){.node = host->name},
+                  "%s", round->options->config->node_name);
+    }
+}
+
+bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticket,
+                             struct slice report)
+{
+    struct audit_host *host = host_of(round, ticket);
+    json_t *root = host == NULL || report.size > AUDIT_REPORT_BYTES_MAX
+                       ? NULL
+                       : json_loadb(report.data, report.size, 0, NULL);
+    const json_t *findings = json_object_get(root, "Findings");
+    json_t *settings = json_object_get(root, "Settings");
+
+    if (host == NULL || !json_is_array(findings) || json_object_size(settings) > SETTINGS_MAX) {
+        json_decref(root);
+        return false;
+    }
+    for (size_t i = 0; i < json_array_size(findings) && i < HOST_FINDINGS_MAX; i++) {
+        audit_add_reported(&round->findings, host->name, json_array_get(findings, i),
+                           round->current);
+    }
+    host_check_clock(round, host, json_integer_value(json_object_get(root, "Time")));
+    /* A text that is too long counts as missing. */
+    (void)slice_copy_text(json_get_slice(root, "Version"), host->version, sizeof(host->version));
+    (void)slice_copy_text(json_get_slice(root, "Keyring"), host->keyring, sizeof(host->keyring));
+    /* Another version may have other defaults, which are no mistake of the operator. */
+    if (host->server && strcmp(host->version, PROCONSUL_VERSION) == 0) {
+        host->settings = json_incref(settings);
+    }
+    host->state = AUDIT_HOST_DONE;
+    round->report_count++;
+    json_decref(root);
+    return true;
+}
+
+/* Returns the host whose keyring most hosts share, if there is one (Boyer and Moore's vote). */
+static const struct audit_host *hosts_usual_keyring(const struct audit_round *round)
+{
+    const struct audit_host *usual = NULL;
+    size_t lead = 0;
+
+    for (size_t i = 0; i < round->host_count; i++) {
+        const struct audit_host *host = &round->hosts[i];
+
+        if (host->keyring[0] != '\0') {
+            usual = lead == 0 ? host : usual;
+            lead = strcmp(host->keyring, usual->keyring) == 0 ? lead + 1 : lead - 1;
+        }
+    }
+    return usual;
+}
+
+/* Returns the value of a setting that the most servers have, or NULL. The servers come first among
+ * the hosts. */
+static const json_t *servers_usual_value(const struct audit_round *round, const char *name)
+{
+    const json_t *usual = NULL;
+    size_t usual_count = 0;
+
+    for (size_t i = 0; i < round->host_count && i < REPLICA_HEALTH_MAX; i++) {
+        const json_t *value = json_object_get(round->hosts[i].settings, name);
+        size_t count = 0;
+
+        for (size_t k = 0; k < round->host_count && k < REPLICA_HEALTH_MAX; k++) {
+            count += json_equal(value, json_object_get(round->hosts[k].settings, name)) != 0;
+        }
+        if (count > usual_count) {
+            usual = value;
+            usual_count = count;
+        }
+    }
+    return usual;
+}
+
+static void server_compare_settings(struct audit_round *round, const struct audit_host *host)
+{
+    const char *name;
+    json_t *value;
+
+    json_object_foreach(host->settings, name, value)
+    {
+        const json_t *usual = servers_usual_value(round, name);
+
+        if (usual != NULL && !json_equal(value, usual)) {
+            char *own = json_dumps(value, JSON_ENCODE_ANY | JSON_REAL_PRECISION(12));
+            char *other = json_dumps(usual, JSON_ENCODE_ANY | JSON_REAL_PRECISION(12));
+
+            audit_add(&round->findings, AUDIT_SETTING_DIFFERS,
+                      (struct audit_subject){.node = host->name}, "%s (%s instead of %s)", name,
+                      own != NULL ? own : "?", other != NULL ? other : "?");
+            free(own);
+            free(other);
+        }
+    }
+}
+
+void audit_hosts_compare(struct audit_round *round)
+{
+    const struct audit_host *usual = hosts_usual_keyring(round);
+
+    for (size_t i = 0; i < round->host_count; i++) {
+        const struct audit_host *host = &round->hosts[i];
+        const struct audit_subject subject = {.node = host->name};
+
+        if (usual != NULL && host->keyring[0] != '\0' &&
+            strcmp(host->keyring, usual->keyring) != 0) {
+            audit_add(&round->findings, AUDIT_KEYRING_DIFFERS, subject, "%s", "");
+        }
+        if (!host->server && host->version[0] != '\0' &&
+            strcmp(host->version, PROCONSUL_VERSION) != 0) {
+            audit_add(&round->findings, AUDIT_AGENT_VERSIONS, subject, "%s", host->version);
+        }
+        server_compare_settings(round, host);
+    }
+}
+
+void audit_hosts_deinit(struct audit_round *round)
+{
+    for (size_t i = 0; i < round->host_count; i++) {
+        json_decref(round->hosts[i].settings);
+    }
+    free(round->hosts);
+    round->hosts = NULL;
+    round->host_count = round->called_count = 0;
+}

@@ -1,0 +1,366 @@
+/* Checks the status and the settings of the Patroni clusters, and works out what DNS should answer
+ * for their primaries. */
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "dns/dns.h"
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/config/config.h"
+#include "server/diagnostics/audit/audit_internal.h"
+#include "server/replica/replica.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
+#include "session/session.h"
+
+enum {
+    STEP_CLUSTERS = 16,
+    STEP_NAMES = 128,
+    JOURNAL_ENTRIES_MAX = 4096,
+    VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
+    MEMBERS_MAX = 64,            /* The settings of further members are not checked. */
+    /* Patroni's defaults (patroni/config.py), in seconds. */
+    DEFAULT_TTL = 30,
+    DEFAULT_LOOP_WAIT = 10,
+    DEFAULT_RETRY_TIMEOUT = 10,
+};
+
+struct cluster {
+    struct audit_round *round;
+    struct store_txn *txn;
+    const json_t *status; /* the result of patroni_evaluate */
+    struct slice prefix;  /* empty if the leader key is not one of Patroni's */
+    struct audit_subject subject;
+};
+
+/* Returns the value of an entry, or an empty slice if it is too large. */
+static struct slice entry_json(const struct kv_entry *entry)
+{
+    return entry->value.size <= VALUE_BYTES_MAX ? entry->value : SLICE_EMPTY;
+}
+
+static void cluster_need_key(const struct cluster *cluster, struct slice suffix, struct slice name)
+{
+    struct patroni_key key;
+
+    audit_need(cluster->subject.needs, RESOURCE_KEY,
+               patroni_key(&key, cluster->prefix, suffix, name));
+}
+
+/* --- settings --- */
+
+/* Returns a setting in seconds. Patroni also accepts a number in quotes. */
+static int64_t config_seconds(struct slice config, const char *name, int64_t otherwise)
+{
+    const uint64_t number = patroni_json_number(patroni_json_get(config, name));
+
+    return number >= 1 && number <= INT32_MAX ? (int64_t)number : otherwise;
+}
+
+/* Checks the cluster's dynamic configuration. `config` may be empty. */
+static void cluster_check_settings(const struct cluster *cluster, struct slice config)
+{
+    struct audit_findings *findings = &cluster->round->findings;
+    /* This rule is in Patroni's documentation of the three settings. */
+    const int64_t needed_s = config_seconds(config, "loop_wait", DEFAULT_LOOP_WAIT) +
+                             2 * config_seconds(config, "retry_timeout", DEFAULT_RETRY_TIMEOUT);
+
+    if (config_seconds(config, "ttl", DEFAULT_TTL) < needed_s) {
+        audit_add(findings, AUDIT_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
+    }
+    if (json_is_true(json_object_get(cluster->status, "Paused"))) {
+        audit_add(findings, AUDIT_PATRONI_PAUSED, cluster->subject, "%s", "");
+    }
+}
+
+static void cluster_check_early_failover(const struct cluster *cluster)
+{
+    const json_t *early = json_object_get(cluster->status, "EarlyFailover");
+    const char *state = early == NULL ? "off" : json_get_text(early, "State");
+
+    if (strcmp(state, "off") != 0) {
+        const bool armed = strcmp(state, "armed") == 0;
+
+        cluster_need_key(cluster, PATRONI_SYNC, SLICE_EMPTY);
+        cluster_need_key(cluster, PATRONI_FAILOVER, SLICE_EMPTY);
+        audit_add(&cluster->round->findings, armed ? AUDIT_EARLY_ARMED : AUDIT_EARLY_NOT_ARMED,
+                  cluster->subject, "%s", armed ? "" : state);
+    }
+}
+
+static void cluster_note_role(const struct cluster *cluster, bool leads, const json_t *member)
+{
+    char role[AUDIT_DETAIL_BYTES_MAX];
+
+    (void)snprintf(role, sizeof(role), "%s %s", leads ? "primary" : "replica",
+                   json_get_text(member, "Node"));
+    (void)json_object_set_nocheck(cluster->round->roles, role, json_null());
+}
+
+/* Adds the clusters whose lock a switchover has recently released to round->switching. */
+static void round_find_switchovers(struct audit_round *round, struct store_txn *txn)
+{
+    struct journal_scan scan;
+    struct journal_entry entry;
+    char key[JOURNAL_TEXT_BYTES_MAX + 1];
+
+    round->switching = json_object();
+    if (journal_scan_begin(&scan, txn, 0, wall_now_ms() - AUDIT_SETTLE_MS) != STORE_OK) {
+        return;
+    }
+    for (int i = 0; i < JOURNAL_ENTRIES_MAX && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
+        if (entry.cause == JOURNAL_SWITCHOVER &&
+            slice_copy_text(entry.text[JOURNAL_KEY], key, sizeof(key))) {
+            (void)json_object_set_nocheck(round->switching, key, json_null());
+        }
+    }
+    store_scan_end(&scan.scan);
+}
+
+/* Returns true if a switchover is in progress, and then adds the cluster to round->switching. */
+static bool cluster_is_switching(const struct cluster *cluster)
+{
+    json_t *switching = cluster->round->switching;
+    struct kv_entry entry;
+
+    if (patroni_get(cluster->txn, cluster->prefix, PATRONI_FAILOVER, SLICE_EMPTY, &entry) ==
+            STORE_OK &&
+        patroni_json_get(entry_json(&entry), "leader").size > 0 &&
+        patroni_json_get(entry_json(&entry), "scheduled_at").size == 0) {
+        (void)json_object_set_nocheck(switching, cluster->subject.leader_key, json_null());
+    }
+    return json_object_get(switching, cluster->subject.leader_key) != NULL;
+}
+
+static void cluster_check_members(const struct cluster *cluster)
+{
+    struct audit_findings *findings = &cluster->round->findings;
+    const json_t *members = json_object_get(cluster->status, "Members");
+    struct buffer fragile = {0}; /* the members whose session depends on serfHealth */
+    const bool switching = cluster_is_switching(cluster);
+
+    for (size_t i = 0; i < json_array_size(members) && i < MEMBERS_MAX; i++) {
+        const json_t *member = json_array_get(members, i);
+        const struct slice name = json_get_slice(member, "Name");
+        const bool leads = slice_equal(name, json_get_slice(cluster->status, "Holder"));
+        struct kv_entry entry;
+        struct session session;
+
+        if (switching) {
+            (void)json_object_set_nocheck(cluster->round->switching, json_get_text(member, "Node"),
+                                          json_null());
+        }
+        cluster_note_role(cluster, leads, member);
+        cluster_need_key(cluster, PATRONI_MEMBERS, name);
+        if (patroni_get(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) != STORE_OK ||
+            session_get(cluster->txn, &entry.session, &session) != STORE_OK) {
+            continue;
+        }
+        if (session_names_check(&session, SLICE_LITERAL("serfHealth"))) {
+            buffer_append_text(&fragile, fragile.size > 0 ? ", " : "");
+            buffer_append_slice(&fragile, name);
+        }
+    }
+    if (fragile.size > 0) {
+        audit_add(findings, AUDIT_PATRONI_SERF_HEALTH, cluster->subject, "%.*s", (int)fragile.size,
+                  fragile.data);
+    }
+    buffer_deinit(&fragile);
+}
+
+/* --- the status --- */
+
+/* Reports the cluster's problems, and returns true if one of them is critical. */
+static bool cluster_check_status(const struct cluster *cluster)
+{
+    const json_t *problems = json_object_get(cluster->status, "Problems");
+    struct audit_subject subject = cluster->subject;
+    bool critical = false;
+
+    for (size_t i = 0; i < json_array_size(problems); i++) {
+        subject.problem = json_array_get(problems, i);
+        const char *status = json_get_text(subject.problem, "Status");
+        const bool severe = strcmp(json_get_text(subject.problem, "Severity"), "critical") == 0;
+
+        if (strcmp(status, "shared-name") == 0) {
+            /* The usual advice names the other cluster, whose keys the caller may not see. */
+            (void)json_object_set_new(
+                subject.problem, "Advice",
+                json_string("Writes may reach the wrong database. Give one of the clusters another "
+                            "scope or service name. Run proconsul operator patroni status to find "
+                            "the other cluster."));
+        }
+        /* A failing cluster passes through several critical statuses. They count as one finding, so
+         * that a change from one to the next is not mistaken for a recovery. */
+        audit_add(&cluster->round->findings, AUDIT_PATRONI_STATUS, subject, "%s",
+                  severe ? "" : status);
+        critical = critical || severe;
+    }
+    return critical;
+}
+
+/* Adds the name under which DNS returns a primary's instance to round->names. */
+static void cluster_add_name(const struct cluster *cluster, json_t *instance)
+{
+    const json_t *tags = json_object_get(instance, "Tags");
+    const char *tag = "";
+    char name[AUDIT_DETAIL_BYTES_MAX];
+
+    for (size_t i = 0; i < json_array_size(tags) && tag[0] == '\0'; i++) {
+        const char *text = json_slice(json_array_get(tags, i)).data;
+
+        if (strcasecmp(text, "primary") == 0 || strcasecmp(text, "master") == 0 ||
+            strcasecmp(text, "standby-leader") == 0) {
+            tag = text;
+        }
+    }
+    (void)snprintf(name, sizeof(name), "%s%s%s.service.%s", tag, tag[0] != '\0' ? "." : "",
+                   json_get_text(instance, "Service"), cluster->round->options->config->dns.domain);
+    (void)json_object_set_new(cluster->round->names, name,
+                              json_pack("{s:O,s:O}", "Node", json_object_get(instance, "Node"),
+                                        "Service", json_object_get(instance, "Service")));
+}
+
+static void cluster_check(struct audit_round *round, struct store_txn *txn, const json_t *status)
+{
+    const struct slice leader_key = json_get_slice(status, "LeaderKey");
+    const json_t *instances = json_object_get(status, "Instances");
+    struct cluster cluster = {.round = round,
+                              .txn = txn,
+                              .status = status,
+                              .subject = {.leader_key = leader_key.data, .needs = json_array()}};
+    struct kv_entry entry;
+
+    round->cluster_count++;
+    audit_need(cluster.subject.needs, RESOURCE_KEY, leader_key);
+    const bool critical = cluster_check_status(&cluster);
+
+    for (size_t i = 0; i < json_array_size(instances); i++) {
+        json_t *instance = json_array_get(instances, i);
+
+        audit_need(cluster.subject.needs, RESOURCE_NODE, json_get_slice(instance, "Node"));
+        audit_need(cluster.subject.needs, RESOURCE_SERVICE, json_get_slice(instance, "Service"));
+        if (!critical && json_is_true(json_object_get(instance, "Primary"))) {
+            cluster_add_name(&cluster, instance);
+        }
+    }
+    if (patroni_leader_key(leader_key, &cluster.prefix)) {
+        const struct slice config =
+            patroni_get(txn, cluster.prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) == STORE_OK
+                ? entry_json(&entry)
+                : SLICE_EMPTY;
+
+        cluster_need_key(&cluster, PATRONI_CONFIG, SLICE_EMPTY);
+        cluster_check_settings(&cluster, config);
+        cluster_check_early_failover(&cluster);
+        cluster_check_members(&cluster);
+    }
+    json_decref(cluster.subject.needs);
+}
+
+/* Queues a cluster for audit_patroni_step, because parsing takes longer than the scan allows for.
+ */
+static bool cluster_queue(void *context, struct slice leader_key, struct slice status,
+                          struct slice json)
+{
+    struct audit_round *round = context;
+
+    (void)leader_key;
+    (void)status;
+    buffer_put_string(&round->clusters, json);
+    return false;
+}
+
+/* Refills the queue from the scan. Returns 0 or a store error. */
+static int clusters_refill(struct audit_round *round)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    struct buffer unused = {0};
+
+    patroni_index_configure(round->options->patroni, round->options->config->dns.only_passing);
+    round->scan.index = round->options->patroni;
+    round->scan.view.caller = &anyone;
+    round->scan.view.key_access = ACCESS_READ;
+    round->scan.matches = cluster_queue;
+    round->scan.context = round;
+    round->clusters_at = 0;
+    buffer_clear(&round->clusters);
+    const int rc = patroni_scan_step(&round->scan, &unused, &round->scanned);
+
+    buffer_deinit(&unused);
+    return round->clusters.failed ? STORE_ENOMEM : rc;
+}
+
+/* Checks the next clusters in the queue. Returns 0 or a store error. */
+static int clusters_check(struct audit_round *round)
+{
+    const struct slice queue = buffer_slice(&round->clusters);
+    struct reader reader =
+        reader_from(slice_from(queue.data + round->clusters_at, queue.size - round->clusters_at));
+    struct store_txn txn;
+    const int rc = store_read_begin(replica_store(round->options->replica), &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (round->switching == NULL) {
+        round_find_switchovers(round, &txn);
+    }
+    for (int i = 0; i < STEP_CLUSTERS && reader.at < reader.end; i++) {
+        const struct slice json = reader_string(&reader);
+        json_t *status = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+
+        round->findings.overflowed |= status == NULL;
+        if (status != NULL) {
+            cluster_check(round, &txn, status);
+        }
+        json_decref(status);
+    }
+    round->clusters_at = (size_t)(reader.at - queue.data);
+    store_read_end(&txn);
+    return STORE_OK;
+}
+
+bool audit_patroni_step(struct audit_round *round)
+{
+    const bool queued = round->clusters_at < round->clusters.size;
+
+    if (!queued && round->scanned) {
+        round->next_name = json_object_iter(round->names);
+        return true;
+    }
+    const int rc = queued ? clusters_check(round) : clusters_refill(round);
+
+    return rc != STORE_OK && audit_store_failed(round, rc);
+}
+
+bool audit_names_step(struct audit_round *round)
+{
+    struct dns_config config = round->options->config->dns;
+
+    if (round->next_name == NULL) {
+        return true;
+    }
+    config.restricted = false;
+    config.a_record_limit = 0;
+    struct dns_peek *peek = dns_peek_new(&config, replica_store(round->options->replica), NULL);
+
+    if (peek == NULL) {
+        return audit_store_failed(round, STORE_ENOMEM);
+    }
+    for (int i = 0; i < STEP_NAMES && round->next_name != NULL; i++) {
+        struct dns_peeked peeked;
+
+        /* A name without an answer is not checked. Its cluster has changed since it was evaluated,
+         * or its service has a name that DNS cannot express. */
+        if (dns_peek(peek, json_object_iter_key(round->next_name), &peeked) && peeked.found) {
+            (void)json_object_set_new(json_object_iter_value(round->next_name), "Answer",
+                                      json_string(peeked.text));
+        }
+        round->next_name = json_object_iter_next(round->names, round->next_name);
+    }
+    dns_peek_free(peek);
+    return round->next_name == NULL;
+}

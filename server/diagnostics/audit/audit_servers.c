@@ -1,0 +1,146 @@
+/* Checks the quorum, the disks and the versions of the servers, from the status that each server
+ * sends to the others once a second. These checks are cheap, and work without a leader. */
+
+#include <string.h>
+
+#include "server/cluster/forward/router.h"
+#include "server/config/config.h"
+#include "server/diagnostics/audit/audit_internal.h"
+#include "server/gossip/membership.h"
+#include "server/replica/replica.h"
+
+enum {
+    SLOW_SYNC_US = 50 * 1000, /* the threshold of the alert ProconsulSlowDisk */
+    /* A smaller lag may only mean that a server's status is slightly old. */
+    BEHIND_ENTRIES = 100 * 1000,
+};
+
+static const struct audit_subject site = {0};
+
+static void check_server(struct audit_findings *findings, const struct replica_vitals *server,
+                         uint64_t newest_index)
+{
+    const struct replica_condition *condition = &server->condition;
+    const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
+    const struct audit_subject subject = {.node = name};
+
+    if (server->cut_off) {
+        audit_add(findings, AUDIT_SERVER_LINK, subject, "%s", name);
+        return;
+    }
+    if (!server->heard) {
+        audit_add(findings, AUDIT_SERVER_DOWN, subject, "%s", name);
+        return;
+    }
+    if (condition->disk_stalled) {
+        audit_add(findings, AUDIT_DISK_STALLED, subject, "%s", "");
+    } else if (condition->sync_us > SLOW_SYNC_US) {
+        audit_add(findings, AUDIT_DISK_SLOW, subject, "%s", "");
+    }
+    if (server->damage) {
+        audit_add(findings, AUDIT_DISK_DAMAGE, subject, "%s", "");
+    }
+    if (server->mismatch) {
+        audit_add(findings, AUDIT_STATE_MISMATCH, subject, "%s", "");
+    }
+    if (condition->short_of_space) {
+        audit_add(findings, AUDIT_DISK_SPACE, subject, "%s", name);
+    }
+    if (server->catching_up || (condition->version[0] != '\0' &&
+                                newest_index - condition->applied_index > BEHIND_ENTRIES)) {
+        audit_add(findings, AUDIT_SERVER_BEHIND, subject, "%s", name);
+    }
+}
+
+static void check_versions(struct audit_findings *findings, const struct replica_vitals *servers,
+                           size_t count)
+{
+    struct buffer list = {0};
+    const char *first = NULL;
+    bool mixed = false;
+
+    for (const struct replica_vitals *server = servers; server < servers + count; server++) {
+        const char *version = server->condition.version;
+
+        if (server->heard && version[0] != '\0') {
+            buffer_printf(&list, "%s%s on %s", first == NULL ? "" : ", ", version,
+                          server->peer.name);
+            first = first == NULL ? version : first;
+            mixed = mixed || strcmp(version, first) != 0;
+        }
+    }
+    if (mixed) {
+        audit_add(findings, AUDIT_SERVER_VERSIONS, site, "%.*s", (int)list.size,
+                  buffer_slice(&list).data);
+    }
+    buffer_deinit(&list);
+}
+
+static void check_quorum(const struct audit_options *options, struct audit_findings *findings,
+                         const struct replica_vitals *servers, size_t count)
+{
+    size_t voters = 0, working = 0;
+    bool led = false;
+
+    for (const struct replica_vitals *server = servers; server < servers + count; server++) {
+        voters += server->peer.voter;
+        working += server->peer.voter && server->heard && !server->cut_off &&
+                   !server->catching_up && !server->condition.disk_stalled;
+        led = led || server->peer.leader;
+    }
+    if (!led) {
+        audit_add(findings, count == 0 ? AUDIT_NO_CLUSTER : AUDIT_NO_LEADER, site, "%s", "");
+    } else if (voters > 1 && working <= voters / 2 + 1) {
+        /* A cluster with a single server has no tolerance by design. */
+        audit_add(findings, AUDIT_NO_TOLERANCE, site, "%s", "");
+    }
+    /* Autopilot removes a dead server, after which the rest look healthy. */
+    if (count > 0 && count < options->config->bootstrap_expect) {
+        audit_add(findings, AUDIT_SERVERS_MISSING, site, "only %zu of its %u servers", count,
+                  options->config->bootstrap_expect);
+    }
+}
+
+static void check_members(const struct membership *membership, struct audit_findings *findings)
+{
+    for (size_t i = membership_server_count(membership); i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->status == MEMBER_FAILED) {
+            audit_add(findings, AUDIT_MEMBER_FAILED, (struct audit_subject){.node = member->name},
+                      "%s", "");
+        }
+    }
+}
+
+static void check_datacenters(const struct router *router, struct audit_findings *findings)
+{
+    const char *names[ROUTER_DATACENTERS_MAX + 1];
+    const size_t count = router_datacenters(router, names);
+
+    for (size_t i = 1; i < count; i++) {
+        if (router_state(router, slice_from_text(names[i])) != ROUTER_REACHABLE) {
+            audit_add(findings, AUDIT_DATACENTER_UNREACHABLE, site, "%s", names[i]);
+        }
+    }
+}
+
+void audit_check_servers(const struct audit_options *options, struct audit_findings *findings)
+{
+    struct replica_vitals servers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_vitals(options->replica, servers, REPLICA_HEALTH_MAX);
+    uint64_t newest_index = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        if (servers[i].heard && servers[i].condition.applied_index > newest_index) {
+            newest_index = servers[i].condition.applied_index;
+        }
+    }
+    for (size_t i = 0; i < count; i++) {
+        check_server(findings, &servers[i], newest_index);
+    }
+    check_quorum(options, findings, servers, count);
+    check_versions(findings, servers, count);
+    check_members(options->membership, findings);
+    check_datacenters(options->router, findings);
+}

@@ -1,0 +1,454 @@
+/* Builds the explanation of what happened to a key, node or service. The input is the journal, the
+ * servers' record of cluster events.
+ *
+ * A single scan of the journal collects two lists. "Events" are the entries about the requested
+ * key, node or service. "Clues" are all entries that involve no session, such as changes of
+ * members, checks and leaders. To find the cause of an event, the event is then matched with the
+ * clues recorded shortly before and after it. */
+
+#include <stdlib.h>
+
+#include "kv/kv.h"
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/diagnostics/explain/explain_internal.h"
+#include "session/session.h"
+
+enum {
+    STEP_ENTRIES = 4096,
+    STEP_EVENTS = 16,
+    /* To find the cause of an event, at most this many related journal entries ("clues") are
+     * examined before it, and as many after it. */
+    CLUES_REACH = 4096,
+    RECENT_MS = 2 * 60 * 1000,
+};
+
+struct event {
+    uint64_t id, time_ms;
+    /* The number of clues that the scan had collected when it reached this event. A clue is a
+     * journal entry that may explain an event. The search for this event's cause is centered on
+     * that position. */
+    size_t clues;
+};
+
+struct inquiry {
+    struct store_txn *txn;
+    struct explain_question question;
+    uint64_t after, index;  /* ID of the last entry scanned; highest Raft index seen */
+    struct buffer response; /* the JSON result; empty until the scan is complete */
+    size_t reported;        /* number of events processed for `response` so far */
+    struct buffer clues; /* array of struct clue: the journal entries that may explain an event */
+    /* The journal entries to explain. During the scan this is a ring buffer that keeps the newest
+     * ones. Afterwards it is sorted. */
+    struct event events[EXPLAIN_EVENTS_MAX];
+    size_t count;       /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
+    uint64_t begins_ms; /* time of the oldest journal entry */
+    /* scratch space for the clues about the node of the event that is being explained */
+    const struct clue *of_node[2 * CLUES_REACH];
+};
+
+static void put_time(struct buffer *out, const char *name, uint64_t ms)
+{
+    char text[WALL_TEXT_BYTES];
+
+    if (ms != 0) {
+        json_member_text(out, name, wall_format(ms, text));
+    }
+}
+
+void explain_put_entry(struct buffer *out, const struct journal_entry *entry)
+{
+    json_open(out, '{');
+    json_member_u64(out, "ID", entry->id);
+    json_member_u64(out, "Index", entry->index);
+    put_time(out, "Time", entry->time_ms);
+    json_member_text(out, "Kind", journal_kind_names[entry->kind]);
+    if (entry->cause != JOURNAL_NO_CAUSE) {
+        json_member_text(out, "Cause", journal_cause_names[entry->cause]);
+    }
+    put_time(out, "Since", entry->since_ms);
+    for (int field = 0; field < JOURNAL_FIELDS; field++) {
+        if (entry->text[field].size > 0) {
+            json_member_string(out, journal_field_names[field], entry->text[field]);
+        }
+    }
+    buffer_append_char(out, '}');
+}
+
+bool explain_is_about(const struct journal_entry *entry, enum journal_field field,
+                      struct slice name)
+{
+    if (field == JOURNAL_KEY) {
+        return slice_equal(entry->text[field], journal_cut(name));
+    }
+    return slice_equal_nocase(entry->text[field], journal_cut(name));
+}
+
+/* --- collecting events and clues --- */
+
+static bool is_of_member(enum journal_kind kind)
+{
+    return kind >= JOURNAL_MEMBER_ALIVE && kind <= JOURNAL_MEMBER_LEFT;
+}
+
+static bool node_runs(struct store_txn *txn, struct slice node, struct slice name)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    bool runs = false;
+
+    if (node.size > 0 && catalog_services_begin(&scan, txn, node) == STORE_OK) {
+        while (!runs && catalog_services_next(&scan, &service) == STORE_OK) {
+            runs = slice_equal_nocase(service.name, name);
+        }
+        catalog_scan_end(&scan);
+    }
+    return runs;
+}
+
+/* Returns true if the journal entry belongs in this explanation. These entries do:
+ * - entries about the requested key, node or service;
+ * - snapshot restores and leader elections;
+ * - for a service, membership changes of the nodes that run it;
+ * - for a key or node, notices that the journal omitted a client's requests (JOURNAL_SENDER_MUTED).
+ *
+ * Until a first entry has been selected, membership changes are skipped, and so are elections that
+ * do not record when the cluster lost its leader. */
+static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
+{
+    const struct explain_question *question = &inquiry->question;
+
+    if (explain_is_about(entry, question->target, question->name)) {
+        return question->target == JOURNAL_KEY || entry->text[JOURNAL_KEY].size == 0 ||
+               caller_may(question->caller, RESOURCE_KEY, entry->text[JOURNAL_KEY],
+                          question->key_access);
+    }
+    if (entry->kind == JOURNAL_STATE_RESTORED ||
+        (entry->kind == JOURNAL_LEADER_ELECTED && (inquiry->count > 0 || entry->since_ms != 0))) {
+        return true;
+    }
+    return question->target == JOURNAL_SERVICE
+               ? inquiry->count > 0 && is_of_member(entry->kind) &&
+                     node_runs(inquiry->txn, entry->text[JOURNAL_NODE], question->name)
+               : entry->kind == JOURNAL_SENDER_MUTED;
+}
+
+/* Scans up to STEP_ENTRIES more journal entries. Returns STORE_ENOTFOUND when the scan is
+ * complete. */
+static int inquiry_collect(struct inquiry *inquiry)
+{
+    struct journal_scan scan;
+    struct journal_entry entry;
+    int rc = journal_scan_begin(&scan, inquiry->txn, inquiry->after,
+                                journal_horizon_ms(inquiry->question.now_ms));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    for (int i = 0; i < STEP_ENTRIES && (rc = journal_scan_next(&scan, &entry)) == STORE_OK; i++) {
+        const bool is_clue = entry.text[JOURNAL_SESSION].size == 0;
+        const bool wanted = inquiry_wants(inquiry, &entry);
+
+        inquiry->after = entry.id;
+        inquiry->begins_ms = inquiry->begins_ms != 0 ? inquiry->begins_ms : entry.time_ms;
+        if (!(is_clue || wanted) || !journal_redact(inquiry->question.caller, &entry)) {
+            continue;
+        }
+        inquiry->index = entry.index > inquiry->index ? entry.index : inquiry->index;
+        if (is_clue) {
+            const struct slice *text = entry.text;
+            const struct clue clue = {
+                .id = entry.id,
+                .index = entry.index,
+                .time_ms = entry.time_ms,
+                .since_ms = entry.since_ms,
+                .node = text[JOURNAL_NODE],
+                .check = text[JOURNAL_CHECK],
+                .kind = entry.kind,
+                .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
+                .from_agent = text[JOURNAL_AGENT].size > 0 &&
+                              slice_equal_nocase(text[JOURNAL_AGENT], text[JOURNAL_NODE]),
+                .loss = journal_is_loss(&entry),
+                .of_server = slice_equal(text[JOURNAL_DETAIL], SLICE_LITERAL("server"))};
+
+            buffer_append(&inquiry->clues, &clue, sizeof(clue));
+        }
+        if (wanted) {
+            inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
+                (struct event){entry.id, entry.time_ms, inquiry->clues.size / sizeof(struct clue)};
+        }
+    }
+    store_scan_end(&scan.scan);
+    return inquiry->clues.failed ? STORE_ENOMEM : rc;
+}
+
+/* Returns the entry with this ID, or a zeroed entry if the ID is 0, the entry does not exist, or
+ * the caller may not read it. */
+static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t id)
+{
+    struct journal_entry entry;
+
+    return id != 0 && journal_get(inquiry->txn, id, &entry) == STORE_OK &&
+                   journal_redact(inquiry->question.caller, &entry)
+               ? entry
+               : (struct journal_entry){0};
+}
+
+/* --- finding the journal entries that explain an event --- */
+
+static int compare_clues(const void *left, const void *right)
+{
+    const struct clue *a = *(const struct clue *const *)left;
+    const struct clue *b = *(const struct clue *const *)right;
+
+    return a->time_ms != b->time_ms ? (a->time_ms > b->time_ms ? 1 : -1)
+                                    : (a->id > b->id) - (a->id < b->id);
+}
+
+/* Returns true if the client of the entry's session is known to run on another host than the
+ * session's node. The end of a session may lack the address, so earlier events are searched too. */
+static bool inquiry_is_remote(const struct inquiry *inquiry, const struct event *event,
+                              const struct journal_entry *entry)
+{
+    struct slice address =
+        entry->cause == JOURNAL_TTL_EXPIRED ? entry->text[JOURNAL_ADDRESS] : SLICE_EMPTY;
+    struct catalog_node node;
+
+    while (address.size == 0 && entry->text[JOURNAL_SESSION].size > 0 && event > inquiry->events) {
+        const struct journal_entry earlier = inquiry_get(inquiry, (--event)->id);
+
+        if (slice_equal(earlier.text[JOURNAL_SESSION], entry->text[JOURNAL_SESSION])) {
+            address = earlier.text[JOURNAL_ADDRESS];
+        }
+    }
+    if (address.size == 0 || slice_equal(address, SLICE_LITERAL("127.0.0.1")) ||
+        slice_equal(address, SLICE_LITERAL("::1"))) {
+        return false;
+    }
+    return catalog_node_get(inquiry->txn, entry->text[JOURNAL_NODE], &node) != STORE_OK ||
+           !slice_equal(node.address, address);
+}
+
+/* Finds the journal entries that may explain found->entry, such as an outage of its node or a
+ * leader election, and stores them and the conclusion in `found`. */
+static void inquiry_match(struct inquiry *inquiry, const struct event *event,
+                          struct explain_case *found)
+{
+    const struct clue *clues = (const void *)inquiry->clues.data;
+    const size_t count = inquiry->clues.size / sizeof(*clues);
+    const struct journal_entry *entry = &found->entry;
+    uint64_t election = 0, missed = 0;
+    size_t own = 0;
+    bool sorted = true;
+
+    for (size_t i = event->clues > CLUES_REACH ? event->clues - CLUES_REACH : 0;
+         i < count && i < event->clues + CLUES_REACH; i++) {
+        const struct clue *clue = &clues[i];
+        const bool recent = clue->time_ms + RECENT_MS > entry->time_ms;
+
+        if (clue->kind == JOURNAL_LEADER_ELECTED && recent && clue->time_ms <= entry->time_ms) {
+            election = clue->id;
+        } else if (clue->kind == JOURNAL_LEADER_MISSED && clue->since_ms < entry->time_ms &&
+                   clue->time_ms + SLACK_MS > entry->time_ms &&
+                   clue->time_ms < entry->time_ms + SLACK_MS) {
+            missed = clue->id;
+        } else if (slice_equal_nocase(clue->node, entry->text[JOURNAL_NODE])) {
+            sorted &= own == 0 || inquiry->of_node[own - 1]->time_ms <= clue->time_ms;
+            inquiry->of_node[own++] = clue;
+        }
+    }
+    /* The clues are not in time order if an entry was written to the journal late, for example
+     * because there was no leader. */
+    if (!sorted) {
+        qsort((void *)inquiry->of_node, own, sizeof(const struct clue *), compare_clues);
+    }
+    explain_weigh(entry, inquiry->of_node, own, &found->findings);
+    for (size_t i = 0; i < found->findings.evidence_count; i++) {
+        found->evidence[i] = inquiry_get(inquiry, found->findings.evidence[i]);
+    }
+    found->election = inquiry_get(inquiry, election);
+    found->missed = inquiry_get(inquiry, missed);
+    found->remote =
+        found->findings.blame == BLAME_SERVER && inquiry_is_remote(inquiry, event, entry);
+    /* The winner had not seen a leader since its start, although the cluster is not new. */
+    found->restarted =
+        found->election.since_ms == 0 && found->election.time_ms > inquiry->begins_ms + SLACK_MS;
+    found->sees_node =
+        caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY);
+}
+
+static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
+                              struct buffer *out)
+{
+    struct explain_case found = {.entry = inquiry_get(inquiry, event->id)};
+
+    inquiry_match(inquiry, event, &found);
+    json_open(out, '{');
+    put_time(out, "Time", found.entry.time_ms);
+    explain_put_words(out, &found);
+    json_member(out, "Entry");
+    explain_put_entry(out, &found.entry);
+    buffer_append_char(out, '}');
+}
+
+/* --- lock holders over time --- */
+
+/* Appends one span, which is a period in which the lock's holder did not change. `holder` is NULL
+ * if the lock was free. A time of 0 means unknown. `open` is true if the span has not ended yet. */
+static void inquiry_put_span(const struct inquiry *inquiry, const struct journal_entry *holder,
+                             uint64_t from_ms, uint64_t to_ms, bool open, struct buffer *out)
+{
+    if ((to_ms != 0 ? to_ms : from_ms) < inquiry->question.since_ms ||
+        (holder == NULL && (from_ms == 0 || to_ms == 0))) {
+        return;
+    }
+    json_open(out, '{');
+    if (holder != NULL) {
+        json_member_string(out, "Holder", explain_holder(holder));
+        json_member_string(out, "Node", holder->text[JOURNAL_NODE]);
+        json_member_string(out, "Session", holder->text[JOURNAL_SESSION]);
+    }
+    put_time(out, "From", from_ms);
+    put_time(out, "To", open ? 0 : to_ms);
+    json_member_bool(out, "Current", open);
+    if (from_ms != 0 && to_ms != 0) {
+        json_member_double(out, "Seconds", explain_seconds(from_ms, to_ms));
+    }
+    buffer_append_char(out, '}');
+}
+
+/* Appends the period between two consecutive journal entries about the lock, `last` and `next`. The
+ * two may be inconsistent, for example two acquisitions in a row. The journal has then missed a
+ * change, and the time of that change is reported as unknown. */
+static void inquiry_put_between(const struct inquiry *inquiry, const struct journal_entry *last,
+                                const struct journal_entry *next, bool open, struct buffer *out)
+{
+    const bool held = last->kind == JOURNAL_LOCK_ACQUIRED;
+    const bool ends = next->kind != JOURNAL_LOCK_ACQUIRED;
+    const bool fits =
+        held ? ends && slice_equal(last->text[JOURNAL_SESSION], next->text[JOURNAL_SESSION])
+             : !ends;
+
+    if (held && !fits) {
+        inquiry_put_span(inquiry, last, last->time_ms, 0, false, out);
+    }
+    inquiry_put_span(inquiry, ends ? next : NULL, fits ? last->time_ms : 0, next->time_ms, open,
+                     out);
+}
+
+static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
+{
+    const struct explain_question *question = &inquiry->question;
+    /* `now` is a made-up journal entry for the current state of the lock. It ends the last period
+     * in the lock's history. */
+    struct journal_entry last = {0},
+                         now = {.kind = JOURNAL_LOCK_ACQUIRED, .time_ms = question->now_ms};
+    char id[UUID_TEXT_BYTES + 1];
+    struct kv_entry key;
+    struct session session;
+
+    for (size_t i = 0; i < inquiry->count; i++) {
+        const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (next.kind >= JOURNAL_LOCK_ACQUIRED && next.kind <= JOURNAL_LOCK_LOST) {
+            inquiry_put_between(inquiry, &last, &next, false, out);
+            last = next;
+        }
+    }
+    if (kv_get(inquiry->txn, question->name, &key) == STORE_OK &&
+        session_get(inquiry->txn, &key.session, &session) == STORE_OK) {
+        const bool sees = caller_may(question->caller, RESOURCE_SESSION, session.node, ACCESS_READ);
+
+        uuid_format(&session.id, id);
+        now.kind = JOURNAL_LOCK_RELEASED;
+        now.text[JOURNAL_SESSION] = slice_from_text(id);
+        now.text[JOURNAL_SESSION_NAME] = sees ? session.name : SLICE_EMPTY;
+        now.text[JOURNAL_NODE] = sees ? session.node : SLICE_EMPTY;
+    }
+    inquiry_put_between(inquiry, &last, &now, true, out);
+}
+
+/* --- building the response --- */
+
+static int compare_ids(const void *left, const void *right)
+{
+    const struct event *a = left, *b = right;
+
+    return (a->id > b->id) - (a->id < b->id);
+}
+
+/* Orders events by time. This can differ from the order of their IDs. If a server observes an event
+ * while there is no leader, the event is written to the journal only after the next election. */
+static int compare_times(const void *left, const void *right)
+{
+    const struct event *a = left, *b = right;
+
+    return a->time_ms == b->time_ms ? compare_ids(a, b) : a->time_ms > b->time_ms ? 1 : -1;
+}
+
+/* Appends the part of the response that precedes the events, and sorts the events by time. */
+static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
+{
+    const struct explain_question *question = &inquiry->question;
+    const bool more = inquiry->count > EXPLAIN_EVENTS_MAX;
+
+    inquiry->count = more ? EXPLAIN_EVENTS_MAX : inquiry->count;
+    qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_ids);
+    json_open(out, '{');
+    put_time(out, "Now", question->now_ms);
+    json_member_bool(out, "KnownLeader", question->known_leader);
+    put_time(out, "JournalBegins", inquiry->begins_ms);
+    json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
+    json_member_open(out, "Spans", '[');
+    if (question->target == JOURNAL_KEY) {
+        inquiry_put_spans(inquiry, out);
+    }
+    buffer_append_char(out, ']');
+    qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_times);
+    json_member_open(out, "Events", '[');
+}
+
+struct inquiry *explain_begin(const struct explain_question *question)
+{
+    struct inquiry *inquiry = calloc(1, sizeof(*inquiry));
+
+    if (inquiry != NULL) {
+        inquiry->question = *question;
+    }
+    return inquiry;
+}
+
+int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+                 uint64_t *index, bool *done)
+{
+    inquiry->txn = txn;
+    if (inquiry->response.size == 0) {
+        const int rc = inquiry_collect(inquiry);
+
+        if (rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        inquiry_put_head(inquiry, &inquiry->response);
+    }
+    for (int i = 0; i < STEP_EVENTS && inquiry->reported < inquiry->count; i++) {
+        const struct event *event = &inquiry->events[inquiry->reported++];
+
+        if (event->time_ms >= inquiry->question.since_ms) {
+            inquiry_put_event(inquiry, event, &inquiry->response);
+        }
+    }
+    if (inquiry->reported == inquiry->count) {
+        buffer_append_slice(out, buffer_slice(&inquiry->response));
+        buffer_append_text(out, "]}");
+        *index = inquiry->index;
+        *done = true;
+    }
+    return inquiry->response.failed ? STORE_ENOMEM : STORE_OK;
+}
+
+void explain_free(void *inquiry)
+{
+    buffer_deinit(&((struct inquiry *)inquiry)->clues);
+    buffer_deinit(&((struct inquiry *)inquiry)->response);
+    free(inquiry);
+}

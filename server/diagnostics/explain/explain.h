@@ -1,0 +1,46 @@
+#ifndef SERVER_DIAGNOSTICS_EXPLAIN_EXPLAIN_H
+#define SERVER_DIAGNOSTICS_EXPLAIN_EXPLAIN_H
+
+/* Turns the journal (the servers' record of cluster events) into the history of one key, node or
+ * service. Each change comes with its cause, the observations that point to that cause, and a
+ * recommended action (docs/how-to/explain-failover.md). Both `proconsul explain` and the web UI
+ * display the result. This module only reads the store and performs no other I/O. */
+
+#include "server/state/tables/journal.h"
+
+/* maximum number of events in one explanation; older events are omitted */
+enum { EXPLAIN_EVENTS_MAX = 200 };
+
+struct explain_question {
+    enum journal_field target; /* type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
+    struct slice name;
+    /* Journal entries that this caller may not read are neither shown nor used to infer causes. */
+    const struct caller *caller;
+    uint64_t since_ms, now_ms; /* start of the time range and current time, in Unix milliseconds */
+    enum caller_access key_access; /* access that the caller needs to see keys other than `name` */
+    /* Whether this server knows a Raft leader, reported as KnownLeader. Without a leader, the
+     * journal may be out of date. */
+    bool known_leader;
+};
+
+/* Starts an explanation. Copies `question`, but borrows its name and caller, which must outlive the
+ * result. Returns an object to free with explain_free(), or NULL if out of memory. */
+struct inquiry *explain_begin(const struct explain_question *question);
+/* Does about a millisecond of work on the explanation. Call it repeatedly with the same transaction
+ * until it sets `*done`. The last call appends the JSON result to `out` and sets `*index` to the
+ * highest Raft index among the entries used. Returns 0 or a store error. */
+int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+                 uint64_t *index, bool *done);
+/* Frees the result of explain_begin(). `inquiry` must not be NULL. */
+void explain_free(void *inquiry);
+
+/* Appends the entry to `out` as a JSON object, omitting empty fields. Sets `out->failed` if out of
+ * memory. */
+void explain_put_entry(struct buffer *out, const struct journal_entry *entry);
+/* Returns true if the given field of the entry equals `name`. The journal truncates long names, so
+ * `name` is truncated in the same way before the comparison. Keys are compared exactly, and other
+ * names case-insensitively. */
+bool explain_is_about(const struct journal_entry *entry, enum journal_field field,
+                      struct slice name);
+
+#endif

@@ -1,0 +1,91 @@
+#ifndef SERVER_DIAGNOSTICS_EXPLAIN_EXPLAIN_INTERNAL_H
+#define SERVER_DIAGNOSTICS_EXPLAIN_EXPLAIN_INTERNAL_H
+
+/* Interface between explain.c, which finds related journal entries, explain_timing.c, which decides
+ * which of them can be a cause, and explain_text.c, which writes the sentences. */
+
+#include "server/diagnostics/explain/explain.h"
+
+enum {
+    /* maximum number of journal entries about a node that are shown as evidence for one event */
+    EXPLAIN_EVIDENCE_MAX = 10,
+    SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
+};
+
+/* A summary of a journal entry that may explain an event, such as a node's failure or a change of a
+ * check. It holds only the fields that are needed to decide whether the two are related. */
+struct clue {
+    uint64_t id, index, time_ms, since_ms;
+    struct slice node, check;
+    enum journal_kind kind;
+    bool critical; /* The entry's status is critical. */
+    /* The write behind the entry came from the node's own agent, which proves that the agent could
+     * reach a server at that time. */
+    bool from_agent;
+    bool of_server; /* The member that the entry is about is a server, not a client agent. */
+    bool loss;      /* The entry reports packet loss from the node. */
+};
+
+/* The inferred reason why a node stopped responding, or why a client stopped renewing its
+ * session. */
+enum explain_blame {
+    BLAME_UNKNOWN,
+    BLAME_CLIENT,
+    BLAME_STOP,
+    BLAME_PAUSE,
+    BLAME_HOST,
+    BLAME_SERVER,
+    BLAME_LOSS,
+};
+
+struct explain_findings {
+    enum explain_blame blame;
+    /* how often the check named in the explained entry changed its status in the ten minutes
+     * before */
+    unsigned flaps;
+    /* The explained entry's node failed or left the cluster at about that time. */
+    bool node_failed;
+    /* The command that wrote the explained entry also recorded that its node left the cluster. */
+    bool node_left;
+    /* IDs of the journal entries that are shown as evidence, ordered by time */
+    uint64_t evidence[EXPLAIN_EVIDENCE_MAX];
+    size_t evidence_count;
+};
+
+/* Infers what caused the journal entry `entry`, and stores the conclusion and its evidence in
+ * `out`. `clues` summarizes the other journal entries about the same node, and must be ordered by
+ * time. Cannot fail. */
+void explain_weigh(const struct journal_entry *entry, const struct clue *const *clues, size_t count,
+                   struct explain_findings *out);
+
+/* A journal entry to explain, with the related entries around it. A related entry that was not
+ * found is zeroed. */
+struct explain_case {
+    struct journal_entry entry;
+    struct explain_findings findings;
+    /* the journal entries whose IDs are in findings.evidence */
+    struct journal_entry evidence[EXPLAIN_EVIDENCE_MAX];
+    struct journal_entry election; /* the entry of a leader election shortly before `entry` */
+    /* A server's report about a period without a leader that ended at about the time of `entry`. */
+    struct journal_entry missed;
+    bool remote;    /* The session's client is known to run on another host than its node. */
+    bool restarted; /* `election` ended a period in which the servers were not running. */
+    bool sees_node; /* The caller may read the node, so no related entry was hidden by ACLs. */
+};
+
+/* Appends the JSON members Cause, Summary, Evidence and Advice to an open object. */
+void explain_put_words(struct buffer *out, const struct explain_case *found);
+
+static inline double explain_seconds(uint64_t from_ms, uint64_t to_ms)
+{
+    return to_ms > from_ms ? (double)(to_ms - from_ms) / 1000 : 0;
+}
+
+/* Returns the name of the entry's session, or the session ID if it has no name. */
+static inline struct slice explain_holder(const struct journal_entry *entry)
+{
+    return entry
+        ->text[entry->text[JOURNAL_SESSION_NAME].size > 0 ? JOURNAL_SESSION_NAME : JOURNAL_SESSION];
+}
+
+#endif

@@ -1,0 +1,452 @@
+/* Determines the cause of a journal entry and describes it in English.
+ *
+ * The sentences are templates with these placeholders:
+ * - {Node}, {Key} and other field names insert that field of the entry.
+ * - {Holder} inserts the session's name or ID.
+ * - {Span} inserts the duration from the entry's Since to its Time.
+ * - {When} inserts how long before or after the explained entry this entry occurred.
+ *
+ * Text in [brackets] is omitted if any placeholder in it is empty. */
+
+#include <assert.h>
+
+#include "server/base/json.h"
+#include "server/diagnostics/explain/explain_internal.h"
+
+enum { FLAPS_MIN = 4, OUTAGE_S = 3 };
+
+struct diagnosis {
+    const char *name; /* value of the Cause field; NULL to use the name of the journal's cause */
+    const char *reason;
+    const char *advice;
+};
+
+static const char *const summaries[JOURNAL_KINDS] = {
+    [JOURNAL_EVIDENCE] = "",
+    [JOURNAL_SESSION_CREATED] = "Session {Holder} was created on {Node}[ with a TTL of {TTL}]",
+    [JOURNAL_SESSION_ENDED] = "Session {Holder} ended",
+    [JOURNAL_LOCK_ACQUIRED] = "{Holder} on {Node} acquired {Key}",
+    [JOURNAL_LOCK_RELEASED] = "{Holder} released {Key}",
+    [JOURNAL_LOCK_LOST] = "{Holder} LOST {Key}",
+    [JOURNAL_LOCK_REFUSED] = "{Holder} failed to acquire {Key}",
+    [JOURNAL_CHECK_CHANGED] = "Check {Check} on {Node} changed to {Status}",
+    [JOURNAL_SERVICE_REGISTERED] =
+        "Service {Service} was registered on {Node}[ with tags {Detail}]",
+    [JOURNAL_SERVICE_REMOVED] = "Service {Service} was deregistered from {Node}",
+    [JOURNAL_MEMBER_ALIVE] = "{Node} joined the cluster or became reachable again",
+    [JOURNAL_MEMBER_FAILED] = "{Node} was marked as failed, and its services were removed from DNS",
+    [JOURNAL_MEMBER_LEFT] = "{Node} left the cluster",
+    [JOURNAL_NODE_PAUSED] = "{Node} resumed after a pause of {Span}",
+    [JOURNAL_AGENT_STOPPED] = "The agent on {Node} received a shutdown request",
+    [JOURNAL_LEADER_ELECTED] = "{Node} became the Raft leader[ after {Span} without a leader]",
+    [JOURNAL_LEADER_MISSED] = ("{Node} had no leader for {Span}, could reach {Status} servers, and "
+                               "rejected {Detail} requests"),
+    [JOURNAL_SERVER_UNREACHABLE] = "{Server} lost its connection to {Node}",
+    [JOURNAL_SERVERS_CHANGED] = "The set of servers changed to {Detail}",
+    [JOURNAL_STATE_RESTORED] = "A snapshot was restored",
+    [JOURNAL_SENDER_MUTED] =
+        ("The client at {Address}[ (agent {Agent})] sent too many lock and session requests. The "
+         "journal omitted these requests until the rate dropped, but still recorded lost locks"),
+    [JOURNAL_PRIMARY_OMITTED] = ("Instance {Check} on {Node} was omitted from the primary's name, "
+                                 "because another member holds the lock[ ({Detail} holds {Key})]"),
+    [JOURNAL_PRIMARY_ADMITTED] = "Instance {Check} on {Node} is no longer omitted",
+    [JOURNAL_PRIMARY_KEPT] = ("Instance {Check} stays in DNS although {Node} was marked as failed, "
+                              "because its member still renews its session"),
+    [JOURNAL_PRIMARY_REMOVED] = ("Instance {Check} on {Node} was deregistered while it was omitted "
+                                 "from the primary's name"),
+    [JOURNAL_FORMER_SILENT] = ("The former primary {Status} on {Node} has NOT reported its "
+                               "demotion[, and {Detail} now holds {Key}]"),
+    [JOURNAL_FORMER_DEMOTED] = "The former primary {Status} on {Node} reported its demotion",
+    [JOURNAL_FORMER_RETURNED] =
+        "The former primary {Status} on {Node} returned, and may be accepting writes",
+    [JOURNAL_FORMER_DISMISSED] = "The warning about the former primary {Status} was dismissed",
+};
+
+static const char fence_advice[] =
+    "PostgreSQL on {Status} may still accept writes. Check that it is stopped or read-only. The "
+    "warning ends when {Status} reports again, or with `proconsul operator patroni dismiss`.";
+
+static const struct diagnosis causes[JOURNAL_CAUSES] = {
+    [JOURNAL_DESTROYED] = {NULL, "a client destroyed the session", NULL},
+    [JOURNAL_CHECK_CRITICAL] =
+        {NULL, "the session depends on a health check that became critical",
+         "Fix the problem that the check reports. If this check should not release the lock, "
+         "remove it from the session's checks (consul.checks in Patroni)."},
+    [JOURNAL_CHECK_REMOVED] = {NULL, "the session depends on a health check that was deregistered",
+                               "Find out who deregistered the check[ {Check}] or its service."},
+    [JOURNAL_NODE_FAILED] = {NULL, "the session's node was marked as failed",
+                             "Check that {Node} is running and reachable."},
+    [JOURNAL_NODE_REMOVED] = {NULL, "the session's node was removed from the catalog",
+                              "Find out who deregistered, renamed or replaced {Node}."},
+    [JOURNAL_DELETED] = {NULL, "a client deleted the key",
+                         "Find out who sent the request[ from {Address}]. Use `patronictl "
+                         "switchover` to move a primary safely, and use ACLs to protect the key."},
+    [JOURNAL_STEPPED_DOWN] = {NULL, "it stepped down voluntarily",
+                              "Check the Patroni log on {Node}. Patroni steps down when it is "
+                              "stopped or cannot run PostgreSQL."},
+    [JOURNAL_SWITCHOVER] = {NULL, "a switchover was requested",
+                            "No action is needed if the switchover was planned. The Patroni log on "
+                            "{Node} shows the request."},
+    [JOURNAL_HELD] = {NULL, "another session held the lock", NULL},
+    [JOURNAL_LOCK_DELAY] = {NULL, "the previous holder's lock-delay had not expired",
+                            "To shorten this wait, create the sessions with a shorter LockDelay."},
+    [JOURNAL_HANDED_OVER] = {NULL, "{Detail} transferred leadership", NULL},
+    [JOURNAL_CONNECTION_LOST] =
+        {"raft-leader-gone", "the previous leader, {Detail}, exited or crashed",
+         "Check the log of {Detail} and restart it. A Raft election does not release any locks."},
+    [JOURNAL_SILENCE] = {"raft-leader-gone", "the previous leader, {Detail}, stopped responding",
+                         "Check that {Detail} is running and reachable. A Raft election does not "
+                         "release any locks."},
+    [JOURNAL_NOT_DEMOTED] = {NULL, "{Status} had not reported its demotion", fence_advice},
+    [JOURNAL_PORT_OPEN] =
+        {NULL, "its member holds the lock, and its port accepts connections",
+         "Check the agent on {Node}. Patroni cannot renew its session without it."},
+    [JOURNAL_EARLY_FAILOVER] =
+        {NULL, "the primary was out of service, and its cluster has turned on early failover",
+         "Check {Node} and its network. If the host kept running, PostgreSQL may have served stale "
+         "reads until Patroni demoted it, and commits that did not wait for a standby are lost."},
+};
+
+/* The following causes are not recorded in the journal. They are inferred from related entries. */
+static const struct diagnosis paused = {
+    "machine-paused", "the machine {Node} was paused",
+    "Find out what paused the machine. Common causes are a migration or snapshot of the virtual "
+    "machine, swapping, and CPU throttling."};
+static const struct diagnosis stopped = {
+    "agent-stopped", "the agent on {Node} was stopped or left the cluster",
+    "Start the agent. Next time, run `patronictl switchover` or "
+    "`patronictl pause` before you stop it."};
+static const struct diagnosis server_gone = {
+    "server-gone", "the client connects directly to a server, {Node}, which became unavailable",
+    "Restart {Node}. To avoid this, connect the client to a client agent on its own host. A client "
+    "agent switches to another server automatically."};
+static const struct diagnosis unreachable = {
+    "host-unreachable", "{Node} became unreachable (host down, network partition or agent crash)",
+    "Check {Node} and its network. If the host and its agent were running the whole time, the "
+    "cause was the network."};
+static const struct diagnosis silent = {
+    "holder-stopped",
+    "the client stopped renewing the session, although the agent on {Node} was still running",
+    "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
+    "the kernel log for out-of-memory kills."};
+static const struct diagnosis stopped_in_pause = {
+    "patroni-paused", "Patroni stopped renewing the session while its cluster was paused",
+    "This is expected if Patroni was stopped on purpose: during a pause, it leaves PostgreSQL "
+    "running and lets its keys expire. Start Patroni on {Node} before you resume the cluster. If "
+    "nobody stopped it, check its log."};
+static const struct diagnosis not_demoted = {"not-demoted", NULL, fence_advice};
+static const struct diagnosis lossy = {
+    "packet-loss", "the network between {Node} and the servers was losing packets",
+    "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
+static const struct diagnosis unknown = {
+    "unknown", "the session was not renewed in time, for an unknown reason",
+    "Check the log of the session's client on {Node}, starting at the last renewal."};
+static const struct diagnosis omitted = {
+    "not-lock-holder", NULL,
+    "This is normal after a change of primary. If the instance stays omitted, check that "
+    "PostgreSQL on {Node} is stopped or read-only."};
+static const struct diagnosis flapping = {
+    "check-flapping", "check {Check} is flapping",
+    "Increase the check's timeout or failures_before_critical, "
+    "and do not make sessions depend on this check."};
+static const struct diagnosis outage = {
+    "no-majority", "the servers had lost quorum",
+    "Find out why several servers were unavailable at the same time. Locks do not expire while "
+    "quorum is lost, but Patroni demotes the primary after retry_timeout unless failsafe_mode is "
+    "on."};
+static const struct diagnosis site_down = {
+    "site-down", "the servers had been down, and have restarted",
+    "Look for a cause that affected the whole site, such as a power failure. The journal has no "
+    "entries for that time, so check the hosts' own logs."};
+
+/* --- expanding templates --- */
+
+/* Appends the value of the placeholder `name`. Returns false if the value is empty. */
+static bool say_field(struct buffer *out, struct slice name, const struct journal_entry *entry,
+                      uint64_t at_ms)
+{
+    const size_t before = out->size;
+
+    if (slice_equal(name, SLICE_LITERAL("Holder"))) {
+        buffer_append_slice(out, explain_holder(entry));
+    } else if (slice_equal(name, SLICE_LITERAL("Span")) && entry->since_ms != 0) {
+        buffer_printf(out, "%.1f s", explain_seconds(entry->since_ms, entry->time_ms));
+    } else if (slice_equal(name, SLICE_LITERAL("When")) && entry->time_ms != at_ms) {
+        buffer_printf(out, entry->time_ms < at_ms ? "%.1f s earlier" : "%.1f s later",
+                      explain_seconds(entry->time_ms, at_ms) +
+                          explain_seconds(at_ms, entry->time_ms));
+    }
+    for (int field = 0; field < JOURNAL_FIELDS; field++) {
+        if (slice_equal(name, slice_from_text(journal_field_names[field]))) {
+            buffer_append_slice(out, entry->text[field]);
+        }
+    }
+    return out->size > before;
+}
+
+static void say(struct buffer *out, const char *sentence, const struct journal_entry *entry,
+                uint64_t at_ms)
+{
+    size_t part = 0;
+    bool whole = true;
+
+    for (const char *at = sentence; *at != '\0'; at++) {
+        if (*at == '[') {
+            part = out->size;
+            whole = true;
+        } else if (*at == ']') {
+            out->size = whole ? out->size : part;
+        } else if (*at == '{') {
+            const struct slice name = slice_from(at + 1, strcspn(at + 1, "}"));
+
+            whole &= say_field(out, name, entry, at_ms);
+            at += name.size + 1;
+            assert(*at == '}');
+        } else {
+            buffer_append_char(out, *at);
+        }
+    }
+}
+
+/* Expands the template `sentence` for `entry` and appends the result to the open JSON array.
+ * Appends nothing if `entry` is zeroed (no such journal entry was found) or the result is empty. */
+static void put_line(struct buffer *out, const struct explain_case *found,
+                     const struct journal_entry *entry, const char *sentence)
+{
+    struct buffer line = {0};
+
+    if (entry->kind != JOURNAL_EVIDENCE) {
+        say(&line, sentence, entry, found->entry.time_ms);
+    }
+    if (line.size > 0) {
+        json_next(out);
+        json_put_string(out, buffer_slice(&line));
+    }
+    buffer_deinit(&line);
+}
+
+/* --- determining the cause --- */
+
+static bool is_outage(const struct journal_entry *entry)
+{
+    return entry->since_ms != 0 && explain_seconds(entry->since_ms, entry->time_ms) >= OUTAGE_S;
+}
+
+/* Returns true if the entry records that a node or client stopped responding, but not why. */
+static bool is_of_silence(const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+
+    return entry->cause == JOURNAL_TTL_EXPIRED || entry->cause == JOURNAL_NODE_FAILED ||
+           entry->kind == JOURNAL_MEMBER_FAILED ||
+           (entry->cause == JOURNAL_NODE_REMOVED && found->findings.node_left);
+}
+
+static const struct diagnosis *diagnose(const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+
+    if (entry->kind == JOURNAL_LEADER_ELECTED && found->missed.id != 0 &&
+        (entry->since_ms == 0 || is_outage(entry))) {
+        return &outage;
+    }
+    /* A session that was renewed after the restart has expired for another reason. */
+    if (found->restarted && entry->since_ms == 0 &&
+        (entry->kind == JOURNAL_LEADER_ELECTED || entry->cause == JOURNAL_TTL_EXPIRED)) {
+        return &site_down;
+    }
+    if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
+        return &omitted;
+    }
+    if (entry->kind == JOURNAL_FORMER_SILENT) {
+        return &not_demoted;
+    }
+    if (found->findings.flaps >= FLAPS_MIN &&
+        slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("critical"))) {
+        return &flapping;
+    }
+    if (!is_of_silence(found)) {
+        return &causes[entry->cause];
+    }
+    if (slice_equal(entry->text[JOURNAL_STATUS], JOURNAL_PAUSED) &&
+        (found->findings.blame == BLAME_CLIENT || found->findings.blame == BLAME_UNKNOWN)) {
+        return &stopped_in_pause;
+    }
+    switch (found->findings.blame) {
+    case BLAME_CLIENT:
+        return &silent;
+    case BLAME_STOP:
+        return &stopped;
+    case BLAME_PAUSE:
+        return &paused;
+    case BLAME_HOST:
+        return &unreachable;
+    case BLAME_SERVER:
+        return found->remote ? &server_gone : &unreachable;
+    case BLAME_LOSS:
+        return &lossy;
+    case BLAME_UNKNOWN:
+        break;
+    }
+    return entry->cause == JOURNAL_TTL_EXPIRED ? &unknown : &causes[entry->cause];
+}
+
+static bool is_restart(const struct journal_entry *entry)
+{
+    return entry->kind == JOURNAL_MEMBER_ALIVE &&
+           slice_equal(entry->text[JOURNAL_DETAIL], SLICE_LITERAL("restarted"));
+}
+
+static const char *summary_sentence(const struct journal_entry *entry)
+{
+    if (journal_is_loss(entry)) {
+        return "{Server} did not receive {Status} of the packets from {Node}";
+    }
+    if (entry->kind == JOURNAL_PRIMARY_ADMITTED && entry->cause == JOURNAL_NOT_DEMOTED) {
+        return "DNS may name instance {Check} on {Node} as the primary again";
+    }
+    if (entry->cause == JOURNAL_PORT_OPEN) {
+        return "Instance {Check} stays in DNS although {Node} was marked as failed";
+    }
+    return is_restart(entry) ? "The agent on {Node} restarted" : summaries[entry->kind];
+}
+
+/* Returns the sentence template with which `entry` is shown as evidence for the entry that is being
+ * explained. */
+static const char *evidence_sentence(const struct journal_entry *entry)
+{
+    switch (entry->kind) {
+    case JOURNAL_CHECK_CHANGED:
+        return "Check {Check} became critical[ {When}][: {Detail}]";
+    case JOURNAL_AGENT_STOPPED:
+        return "The agent on {Node} reported a shutdown request[ {When}].";
+    case JOURNAL_MEMBER_ALIVE:
+        return is_restart(entry) ? "The agent on {Node} was running again[ {When}]."
+                                 : "{Node} became reachable[ {When}].";
+    case JOURNAL_MEMBER_LEFT:
+        return "{Node} left the cluster[ {When}].";
+    case JOURNAL_MEMBER_FAILED:
+        return "The Raft leader {Server} marked {Node} as failed[ {When}][: {Witnesses} could not "
+               "reach it].";
+    case JOURNAL_NODE_PAUSED:
+        return "{Node} resumed[ {When}] and reported that it had been paused for {Span}.";
+    case JOURNAL_SERVER_UNREACHABLE:
+        return "{Server} reported[ {When}] that {Status} of the packets from {Node} were lost.";
+    case JOURNAL_LEADER_ELECTED:
+        return "[{Node} became the Raft leader {When}, after {Span} without a leader. The election "
+               "restarted all session TTLs.]";
+    default:
+        return "";
+    }
+}
+
+/* Appends the evidence for an entry that records that a node or client stopped responding. The
+ * sentences are in chronological order. */
+static void put_silence(struct buffer *out, const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+    const struct journal_entry *election = &found->election;
+    /* A leader election restarts all session TTLs. Mention it only if it came after the session's
+     * last renewal, because an earlier one had no effect on the expiry. */
+    bool elected = entry->cause == JOURNAL_TTL_EXPIRED && election->time_ms > entry->since_ms;
+
+    if (entry->cause == JOURNAL_TTL_EXPIRED) {
+        put_line(out, found, entry,
+                 "The session's TTL was {TTL}. A session expires after twice its TTL.");
+        put_line(out, found, entry,
+                 entry->since_ms != 0 ? "The session was last renewed {Span} earlier[, from "
+                                        "{Address}][, through agent {Agent}][, on server {Server}]."
+                                      : "The Raft leader[ {Server}] had received no renewal since "
+                                        "it was elected or the session was created.");
+    } else if (entry->cause == JOURNAL_NODE_FAILED) {
+        put_line(out, found, entry,
+                 "The session depended on the serfHealth check, so it ended immediately, "
+                 "regardless of its TTL.");
+    }
+    for (size_t i = 0; i < found->findings.evidence_count; i++) {
+        if (elected && election->time_ms <= found->evidence[i].time_ms) {
+            put_line(out, found, election, evidence_sentence(election));
+            elected = false;
+        }
+        put_line(out, found, &found->evidence[i], evidence_sentence(&found->evidence[i]));
+    }
+    if (elected) {
+        put_line(out, found, election, evidence_sentence(election));
+    }
+    if (!found->findings.node_failed && found->sees_node) {
+        put_line(out, found, entry, "The servers did not mark {Node} as failed.");
+    }
+}
+
+static void put_early_end(struct buffer *out, const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+
+    put_line(out, found, entry, "[The probes from {Witnesses} found that {Detail}.]");
+    put_line(out, found, entry,
+             entry->since_ms != 0 ? "The session was last renewed {Span} earlier."
+                                  : "The Raft leader had received no renewal of the session.");
+    put_line(out, found, entry,
+             "Patroni's sync key named a synchronous standby that was running. The key was given a "
+             "new index, so that the old primary could not stop waiting for that standby.");
+}
+
+static void put_evidence(struct buffer *out, const struct explain_case *found,
+                         const struct diagnosis *diagnosis)
+{
+    const struct journal_entry *entry = &found->entry;
+
+    if (is_of_silence(found)) {
+        put_silence(out, found);
+    } else if (entry->cause == JOURNAL_EARLY_FAILOVER) {
+        put_early_end(out, found);
+    } else if (diagnosis == &outage) {
+        put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
+    } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_FORMER_RETURNED) {
+        /* Show no evidence. In these entries, the Check and Status fields hold a service ID and a
+         * Patroni member's name, so they must not be presented as a health check. */
+        return;
+    } else if (entry->text[JOURNAL_STATUS].size > 0 && entry->text[JOURNAL_CHECK].size > 0) {
+        put_line(out, found, entry,
+                 "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");
+    } else if (entry->text[JOURNAL_ADDRESS].size > 0 && entry->kind != JOURNAL_LOCK_REFUSED &&
+               (entry->cause != JOURNAL_NO_CAUSE || entry->kind == JOURNAL_STATE_RESTORED ||
+                entry->kind == JOURNAL_FORMER_DISMISSED)) {
+        put_line(out, found, entry,
+                 "The request came from {Address}[, through agent {Agent}][, with token "
+                 "{Accessor}][ ({Token})].");
+    }
+    if (found->restarted &&
+        (entry->kind == JOURNAL_LOCK_LOST || entry->kind == JOURNAL_LOCK_RELEASED)) {
+        put_line(out, found, &found->election, "The servers came back from an outage[ {When}].");
+    }
+    if (diagnosis == &flapping) {
+        json_next(out);
+        buffer_printf(out, "\"The check changed status %u times in ten minutes.\"",
+                      found->findings.flaps);
+    }
+}
+
+void explain_put_words(struct buffer *out, const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+    const struct diagnosis *diagnosis = diagnose(found);
+    struct buffer text = {0};
+
+    json_member_text(out, "Cause",
+                     diagnosis->name != NULL ? diagnosis->name : journal_cause_names[entry->cause]);
+    say(&text, summary_sentence(entry), entry, 0);
+    if (diagnosis->reason != NULL) {
+        buffer_append_text(&text, ": ");
+        say(&text, diagnosis->reason, entry, 0);
+    }
+    buffer_append_char(&text, '.');
+    json_member_string(out, "Summary", buffer_slice(&text));
+    json_member_open(out, "Evidence", '[');
+    put_evidence(out, found, diagnosis);
+    buffer_append_char(out, ']');
+    buffer_clear(&text);
+    say(&text, diagnosis->advice != NULL ? diagnosis->advice : "", entry, 0);
+    json_member_string(out, "Advice", buffer_slice(&text));
+    buffer_deinit(&text);
+}

@@ -1,0 +1,384 @@
+/* Keeps the status of each Patroni cluster until one of its records changes.
+ *
+ * A change only discards the affected entries, so it costs no reads. The next scan evaluates them
+ * again. A server whose index nobody reads therefore does almost no work. */
+
+#include "server/diagnostics/patroni/patroni_index.h"
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "server/state/patroni/patroni_read.h"
+
+/* A cluster with more JSON and permissions is evaluated for each request that lists it. */
+enum { ENTRY_BYTES_MAX = 16384 };
+
+/* --- entries --- */
+
+size_t patroni_index_after(const struct patroni_index *index, struct slice key)
+{
+    size_t low = 0, high = index->count;
+
+    while (low < high) {
+        const size_t middle = low + (high - low) / 2;
+
+        if (slice_compare(patroni_entry_key(index->entries[middle]), key) <= 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
+}
+
+struct patroni_entry *patroni_index_find(const struct patroni_index *index, struct slice key)
+{
+    const size_t after = patroni_index_after(index, key);
+    struct patroni_entry *entry = after > 0 ? index->entries[after - 1] : NULL;
+
+    return entry != NULL && slice_equal(patroni_entry_key(entry), key) ? entry : NULL;
+}
+
+int patroni_index_add(struct patroni_index *index, struct slice leader_key)
+{
+    if (leader_key.size == 0 || leader_key.size > PRIMARY_KEY_BYTES_MAX ||
+        memchr(leader_key.data, '\0', leader_key.size) != NULL ||
+        patroni_index_find(index, leader_key) != NULL) {
+        return STORE_OK;
+    }
+    if (index->count == index->capacity) {
+        const size_t capacity = 2 * index->capacity + 16;
+        void *entries = realloc((void *)index->entries, capacity * sizeof(struct patroni_entry *));
+
+        if (entries == NULL) {
+            return STORE_ENOMEM;
+        }
+        index->entries = (struct patroni_entry **)entries;
+        index->capacity = capacity;
+    }
+    struct patroni_entry *entry = calloc(1, sizeof(*entry) + leader_key.size);
+    const size_t at = patroni_index_after(index, leader_key);
+
+    if (entry == NULL) {
+        return STORE_ENOMEM;
+    }
+    entry->key_size = leader_key.size;
+    memcpy(entry->key, leader_key.data, leader_key.size);
+    memmove((void *)&index->entries[at + 1], (void *)&index->entries[at],
+            (index->count++ - at) * sizeof(struct patroni_entry *));
+    index->entries[at] = entry;
+    return STORE_OK;
+}
+
+/* Discards the results of an entry. */
+static void entry_forget(struct patroni_index *index, struct patroni_entry *entry)
+{
+    index->current_count -= entry->current;
+    free(entry->bytes);
+    entry->bytes = NULL;
+    entry->permissions = entry->json = (struct slice){0};
+    entry->current = false;
+}
+
+static void entry_unlink(struct patroni_index *index, struct patroni_entry *entry)
+{
+    while (entry->service_count > 0) {
+        hash_table_remove(&index->services, &entry->services[--entry->service_count].link);
+    }
+}
+
+static void index_remove(struct patroni_index *index, size_t position)
+{
+    struct patroni_entry *entry = index->entries[position];
+
+    entry_forget(index, entry);
+    entry_unlink(index, entry);
+    index->listed_count -= entry->listed;
+    free(entry);
+    memmove((void *)&index->entries[position], (void *)&index->entries[position + 1],
+            (--index->count - position) * sizeof(struct patroni_entry *));
+}
+
+static void index_restart_search(struct patroni_index *index, enum patroni_search_phase phase)
+{
+    index->search.phase = phase;
+    index->search.scopes = 0;
+    buffer_deinit(&index->search.from);
+    index->overflowed = false;
+    index->changed = true;
+}
+
+void patroni_index_reset(struct patroni_index *index)
+{
+    while (index->count > 0) {
+        index_remove(index, index->count - 1);
+    }
+    assert(index->listed_count == 0);
+    index_restart_search(index, SEARCH_UNUSED);
+}
+
+/* --- evaluating --- */
+
+/* Two names with the same hash merely cause needless evaluations. The seed differs between runs. */
+static uint32_t index_hash(const struct patroni_index *index, struct slice service)
+{
+    const uint64_t hash = hash_slice_nocase(HASH_INITIAL ^ (uintptr_t)index, service);
+
+    return (uint32_t)(hash ^ hash >> 32);
+}
+
+static int entry_link(struct patroni_index *index, struct patroni_entry *entry, struct slice names)
+{
+    entry_unlink(index, entry);
+    for (struct reader it = reader_from(names); !reader_done(&it);) {
+        assert(entry->service_count < ARRAY_COUNT(entry->services));
+        struct patroni_dependency *dependency = &entry->services[entry->service_count];
+
+        if (!hash_table_reserve(&index->services)) {
+            return STORE_ENOMEM;
+        }
+        dependency->entry = entry;
+        hash_table_insert(&index->services, &dependency->link,
+                          index_hash(index, reader_string(&it)));
+        entry->service_count++;
+    }
+    return STORE_OK;
+}
+
+/* Copies the results into one allocation of the exact size. */
+static int entry_keep(struct patroni_entry *entry, struct slice permissions, struct slice json)
+{
+    if (permissions.size + json.size > ENTRY_BYTES_MAX) {
+        json = SLICE_EMPTY;
+    }
+    if (permissions.size > ENTRY_BYTES_MAX) {
+        return STORE_OK;
+    }
+    char *bytes = malloc(permissions.size + json.size + 1);
+
+    if (bytes == NULL) {
+        return STORE_ENOMEM;
+    }
+    memcpy(bytes, permissions.data, permissions.size);
+    memcpy(bytes + permissions.size, json.data, json.size);
+    entry->bytes = bytes;
+    entry->permissions = slice_from(bytes, permissions.size);
+    entry->json = slice_from(bytes + permissions.size, json.size);
+    return STORE_OK;
+}
+
+static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
+                          struct patroni_entry *entry, bool render)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    struct patroni_inputs inputs = {0};
+    struct buffer json = {0};
+    const struct patroni_view view = {&anyone, ACCESS_READ, index->only_passing, &inputs};
+
+    entry_forget(index, entry);
+    int rc = patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL,
+                              &entry->health);
+
+    if (json.failed || inputs.permissions.failed || inputs.services.failed) {
+        rc = STORE_ENOMEM;
+    }
+    rc = rc != STORE_OK ? rc : entry_link(index, entry, buffer_slice(&inputs.services));
+    if (rc == STORE_OK) {
+        rc = entry_keep(entry, buffer_slice(&inputs.permissions), buffer_slice(&json));
+    }
+    entry->current = rc == STORE_OK;
+    entry->rendered = render;
+    index->current_count += entry->current;
+    buffer_deinit(&json);
+    buffer_deinit(&inputs.permissions);
+    buffer_deinit(&inputs.services);
+    return rc;
+}
+
+int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, size_t position,
+                          bool render, size_t *records)
+{
+    struct patroni_entry *entry = index->entries[position];
+
+    if (entry->current && (entry->rendered || !render)) {
+        return STORE_OK;
+    }
+    int rc = patroni_search_confirm(txn, patroni_entry_key(entry), records);
+
+    if (rc == STORE_OK) {
+        rc = entry_evaluate(index, txn, entry, render);
+        *records += entry->health.records;
+    }
+    if (rc == STORE_OK && !entry->listed) {
+        entry->listed =
+            index->listed_count < index->listed_max || entry->health.has[PATRONI_FORMER_PRIMARY];
+        index->listed_count += entry->listed;
+        index->overflowed |= !entry->listed;
+        rc = entry->listed ? STORE_OK : STORE_ENOTFOUND;
+    }
+    if (rc == STORE_ENOTFOUND) {
+        if (entry->listed && index->overflowed) {
+            index_restart_search(index, SEARCH_FORMER_PRIMARIES);
+        }
+        index_remove(index, position);
+    }
+    return rc;
+}
+
+/* --- following changes --- */
+
+/* Discards the results of the cluster with this leader key. With `creates`, the change may have
+ * created the cluster. Only a scan confirms that, so an index that is not read is emptied when it
+ * has grown too much. Returns true if a cluster may have changed. */
+static bool index_touch(struct patroni_index *index, struct slice leader_key, bool creates)
+{
+    struct patroni_entry *entry = patroni_index_find(index, leader_key);
+
+    if (entry != NULL) {
+        entry_forget(index, entry);
+    } else if (creates && index->search.phase != SEARCH_UNUSED &&
+               (index->count >= 2 * patroni_search_max(index) ||
+                patroni_index_add(index, leader_key) != STORE_OK)) {
+        patroni_index_reset(index);
+    }
+    return entry != NULL || creates;
+}
+
+static bool index_touch_prefix(struct patroni_index *index, struct slice prefix, bool creates)
+{
+    struct patroni_key key;
+
+    return index_touch(index, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY), creates);
+}
+
+static bool index_touch_key(struct patroni_index *index, struct slice key)
+{
+    struct slice prefix = key, member;
+
+    if (key.size > PRIMARY_KEY_BYTES_MAX) {
+        return false;
+    }
+    /* Service metadata can name any key as the leader key. */
+    bool touched = index_touch(index, key, false);
+
+    if (slice_take_suffix(&prefix, PATRONI_INITIALIZE)) {
+        touched |= index_touch_prefix(index, prefix, true);
+    } else if (slice_take_suffix(&prefix, PATRONI_CONFIG)) {
+        touched |= index_touch_prefix(index, prefix, patroni_search_covers(prefix));
+    } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
+               slice_take_suffix(&prefix, PATRONI_SYNC) ||
+               slice_take_suffix(&prefix, PATRONI_FAILOVER)) {
+        touched |= index_touch_prefix(index, prefix, false);
+    }
+    for (prefix = SLICE_EMPTY; patroni_member_key_next(key, &prefix, &member);) {
+        touched |= index_touch_prefix(index, prefix, true);
+    }
+    return touched;
+}
+
+static bool index_touch_service(struct patroni_index *index, struct slice service)
+{
+    struct hash_link *link = hash_table_find(&index->services, index_hash(index, service));
+    /* An entry that awaits its evaluation may turn out to depend on any service. */
+    const bool touched = link != NULL || index->current_count < index->count;
+
+    for (; link != NULL; link = hash_table_find_next(link)) {
+        entry_forget(index, CONTAINER_OF(link, struct patroni_dependency, link)->entry);
+    }
+    return touched;
+}
+
+static bool index_touch_topic(struct patroni_index *index, enum store_topic topic, struct slice key)
+{
+    if (topic == STORE_TOPIC_PATRONI) {
+        return index_touch(index, key, true);
+    }
+    return topic == STORE_TOPIC_KV ? index_touch_key(index, key) : index_touch_service(index, key);
+}
+
+static void index_on_change(struct watch_observer *observer, enum store_topic topic,
+                            struct slice key)
+{
+    struct patroni_index *index = CONTAINER_OF(observer, struct patroni_index, observer);
+    /* An incomplete index cannot tell whether a change matters. */
+    bool touched = index->search.phase != SEARCH_DONE;
+
+    if (topic != STORE_TOPIC_KV && topic != STORE_TOPIC_SERVICE &&
+        topic != STORE_TOPIC_SERVICE_TIE && topic != STORE_TOPIC_PATRONI) {
+        return;
+    }
+    if (topic == STORE_TOPIC_PATRONI && key.size == 0) {
+        patroni_index_reset(index);
+        touched = true;
+    } else if (index->search.phase != SEARCH_UNUSED) {
+        touched |= index_touch_topic(index, topic, key);
+    }
+    if (touched) {
+        index->changed = true;
+        watch_table_signal(index->watches, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+    }
+}
+
+static void index_on_replaced(struct watch_observer *observer)
+{
+    patroni_index_reset(CONTAINER_OF(observer, struct patroni_index, observer));
+}
+
+/* --- the whole index --- */
+
+struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
+                                        size_t clusters_max)
+{
+    struct patroni_index *index = malloc(sizeof(*index));
+
+    if (index != NULL) {
+        *index = (struct patroni_index){
+            .observer = {.on_change = index_on_change, .on_replaced = index_on_replaced},
+            .store = store,
+            .watches = watches,
+            .listed_max = clusters_max,
+            .changed = true};
+        watch_table_observe(watches, &index->observer);
+    }
+    return index;
+}
+
+void patroni_index_free(struct patroni_index *index)
+{
+    if (index != NULL) {
+        watch_table_ignore(index->watches, &index->observer);
+        patroni_index_reset(index);
+        hash_table_deinit(&index->services);
+        free((void *)index->entries);
+        free(index);
+    }
+}
+
+void patroni_index_configure(struct patroni_index *index, bool only_passing)
+{
+    if (index->only_passing != only_passing) {
+        index->only_passing = only_passing;
+        patroni_index_reset(index);
+    }
+}
+
+int patroni_index_version(struct patroni_index *index, uint64_t *version)
+{
+    struct store_txn txn;
+    uint64_t term, applied;
+    int rc = STORE_OK;
+
+    if (index->changed && (rc = store_read_begin(index->store, &txn)) == STORE_OK) {
+        if ((rc = store_applied_get(&txn, &term, &applied)) == STORE_OK) {
+            /* The applied index alone may not have grown: a worker commits its command before the
+             * event loop reports the command's changes. */
+            index->version = applied > index->version ? applied : index->version + 1;
+            index->changed = false;
+        }
+        store_read_end(&txn);
+    }
+    *version = index->version;
+    return rc;
+}

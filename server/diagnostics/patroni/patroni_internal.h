@@ -1,0 +1,87 @@
+#ifndef SERVER_DIAGNOSTICS_PATRONI_PATRONI_INTERNAL_H
+#define SERVER_DIAGNOSTICS_PATRONI_PATRONI_INTERNAL_H
+
+/* The evaluation of one Patroni cluster. patroni_cluster.c reads what Patroni reports,
+ * patroni_name.c finds out what DNS returns, and patroni_text.c describes the problems. */
+
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/state/patroni/patroni_read.h"
+
+/* At most this many members of a cluster, and instances of a service, are examined. */
+enum { PATRONI_RECORDS_MAX = 2048 };
+
+/* Why the rule for the primary's name does not protect a cluster. */
+enum patroni_reason {
+    REASON_NONE,
+    REASON_RULE_OFF,
+    REASON_NO_SERVICE,
+    REASON_NOT_DECLARED,
+    REASON_UNTRUSTED,
+    REASON_ADDRESS,
+    REASON_NOT_TIED,
+    REASON_HOLDER,
+    PATRONI_REASONS
+};
+
+/* The slices borrow from the transaction or from the leader key. */
+struct patroni_cluster {
+    const struct patroni_view *view;
+    struct store_txn *txn;
+    struct buffer *out; /* NULL if only `health` is wanted. */
+    struct patroni_health *health;
+    struct slice leader_key;
+    struct slice prefix; /* Empty if the leader key does not end with "/leader". */
+    struct slice scope;  /* Patroni's name for the cluster. */
+    bool held;
+    struct slice holder;         /* The value of the leader key, if it is held. */
+    struct slice holder_node;    /* The node of the lock's session. */
+    struct slice holder_value;   /* The JSON in the holder's member key, or empty. */
+    struct slice holder_failure; /* The output of a check that the holder's instance fails. */
+    size_t members;              /* The number of members that hold their member key. */
+    enum patroni_reason reason;
+    /* For each problem, the member, instance or cluster that its description names. */
+    struct slice subject[PATRONI_PROBLEMS];
+    struct patroni_key former; /* The storage of subject[PATRONI_FORMER_PRIMARY]. */
+};
+
+/* Records a problem, unless the cluster already has it. */
+static inline void patroni_flag(struct patroni_cluster *cluster, enum patroni_problem problem,
+                                struct slice subject)
+{
+    if (!cluster->health->has[problem]) {
+        cluster->health->has[problem] = true;
+        cluster->subject[problem] = subject;
+    }
+}
+
+/* Returns true if the caller may read a resource. An evaluation must check every permission with
+ * this function, because its result is reused for the callers who pass the same checks. */
+static inline bool patroni_may(const struct patroni_view *view, enum caller_resource resource,
+                               struct slice name)
+{
+    if (view->inputs != NULL) {
+        buffer_put_u8(&view->inputs->permissions, (uint8_t)resource);
+        buffer_put_string(&view->inputs->permissions, name);
+    }
+    return caller_may(view->caller, resource, name,
+                      resource == RESOURCE_KEY ? view->key_access : ACCESS_READ);
+}
+
+/* Returns true if the caller may see `key`. */
+static inline bool patroni_sees(const struct patroni_cluster *cluster, struct slice key)
+{
+    return patroni_may(cluster->view, RESOURCE_KEY, key);
+}
+
+/* Records the problems of the primary's name, and appends the instances to the open JSON array.
+ * Returns 0 or a store error. */
+int patroni_check_name(struct patroni_cluster *cluster);
+/* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
+ * caller must be allowed to see the key "config". Returns 0 or a store error. */
+int patroni_put_early(const struct patroni_cluster *cluster);
+/* Returns the static name of the cluster's first problem, or "ok". */
+const char *patroni_status(const struct patroni_health *health);
+/* Appends the JSON members Status and Problems to the cluster's open object. */
+void patroni_put_problems(const struct patroni_cluster *cluster);
+
+#endif

@@ -1,0 +1,452 @@
+/* Finds out which instances DNS returns under the name of a Patroni cluster's primary, and whether
+ * the rule for that name covers all of them. Unlike the rule, this file may guess: a cluster
+ * without ties is assumed to use the service name that Patroni would register. */
+
+#include "server/base/json.h"
+#include "server/diagnostics/patroni/patroni_internal.h"
+#include "server/state/primary/claim.h"
+
+/* The DNS names that an instance's tags put it under. */
+enum { NAME_PRIMARY = 1, NAME_MASTER = 2, NAME_STANDBY_LEADER = 4 };
+
+struct naming {
+    struct patroni_cluster *cluster;
+    struct slice services[PATRONI_SERVICES_MAX];
+    size_t service_count;
+    /* The tags under which the cluster's primary is looked up. If it is declared without a leader
+     * tag, `names` is 0, and `tags` holds whatever tags it has. */
+    unsigned names;
+    struct strings tags;
+    bool names_known;  /* `names` comes from an instance, not from the holder's role. */
+    bool holder_tied;  /* An instance is tied to the holder. */
+    bool holder_known; /* The rule has recognized the holder. */
+    bool holder_named;
+    bool registered; /* The cluster has an instance, tied or not. */
+};
+
+/* An instance of one of the cluster's services. */
+struct instance {
+    struct catalog_service service;
+    struct slice address;
+    struct primary_tie tie; /* Its flags are 0 and its names empty if the instance has no tie. */
+    bool foreign;           /* It is tied to another cluster. */
+    bool of_holder;
+    bool claims; /* It is under the primary's name, unless it is omitted or unhealthy. */
+};
+
+static unsigned names_of(struct strings tags)
+{
+    struct reader it = strings_begin(tags);
+    struct slice tag;
+    unsigned names = 0;
+
+    while (strings_next(&it, &tag)) {
+        names |= slice_equal_nocase(tag, SLICE_LITERAL("primary")) ? NAME_PRIMARY : 0;
+        names |= slice_equal_nocase(tag, SLICE_LITERAL("master")) ? NAME_MASTER : 0;
+        names |= slice_equal_nocase(tag, SLICE_LITERAL("standby-leader")) ? NAME_STANDBY_LEADER : 0;
+    }
+    return names;
+}
+
+/* Returns true if a lookup of the cluster's primary matches an instance with these tags. */
+static bool naming_matches(const struct naming *naming, struct strings tags)
+{
+    return naming->names != 0 ? (names_of(tags) & naming->names) != 0
+                              : slice_equal(tags.packed, naming->tags.packed);
+}
+
+static void naming_unprotected(struct naming *naming, enum patroni_reason reason,
+                               struct slice subject)
+{
+    struct patroni_cluster *cluster = naming->cluster;
+
+    if (cluster->held && cluster->reason == REASON_NONE) {
+        cluster->reason = reason;
+        patroni_flag(cluster, PATRONI_UNPROTECTED, subject);
+    }
+}
+
+static bool node_has_claim(const struct patroni_cluster *cluster, struct slice node,
+                           enum claim_state state)
+{
+    struct primary_scan scan;
+    struct claim claim;
+    bool has = false;
+
+    if (cluster->prefix.size == 0 ||
+        claim_scan_begin(&scan, cluster->txn, state, cluster->prefix) != STORE_OK) {
+        return false;
+    }
+    while (!has && claim_scan_next(&scan, &claim) == STORE_OK) {
+        has = slice_equal_nocase(claim.node, node);
+    }
+    primary_scan_end(&scan);
+    return has;
+}
+
+/* Any service can declare any leader key. Returns true if the cluster confirms the tie, by having a
+ * member or a former primary on its node. */
+static bool tie_is_confirmed(const struct patroni_cluster *cluster, const struct primary_tie *tie)
+{
+    return (tie->flags & (PRIMARY_DECLARED | PRIMARY_LIVE)) != PRIMARY_DECLARED ||
+           slice_equal_nocase(tie->node, cluster->holder_node) ||
+           node_has_claim(cluster, tie->node, CLAIM_SILENT) ||
+           node_has_claim(cluster, tie->node, CLAIM_FORMER);
+}
+
+/* --- Citus --- */
+
+/* Returns the part of `leader_key` before the number of its Citus group, or an empty slice if there
+ * is no such number. */
+static struct slice before_group(struct slice leader_key)
+{
+    struct slice prefix;
+
+    if (!patroni_leader_key(leader_key, &prefix)) {
+        return SLICE_EMPTY;
+    }
+    const size_t size = prefix.size;
+
+    while (prefix.size > 0 && prefix.data[prefix.size - 1] >= '0' &&
+           prefix.data[prefix.size - 1] <= '9') {
+        prefix.size--;
+    }
+    return prefix.size < size && slice_take_suffix(&prefix, SLICE_LITERAL("/")) ? prefix
+                                                                                : SLICE_EMPTY;
+}
+
+/* Returns true if the cluster is a Citus group. All groups register under one name, by design. */
+static bool is_group(const struct patroni_cluster *cluster)
+{
+    struct slice parent = before_group(cluster->leader_key);
+
+    return slice_take_suffix(&parent, cluster->scope);
+}
+
+/* --- one instance --- */
+
+/* Sets `*healthy` unless a check keeps the instance out of DNS, and appends all such checks. */
+static int instance_check_health(struct patroni_cluster *cluster, const struct instance *instance,
+                                 struct buffer *out, bool *healthy)
+{
+    struct catalog_scan cursor;
+    struct catalog_check check;
+    int rc = catalog_checks_begin(&cursor, cluster->txn, instance->service.node);
+
+    *healthy = true;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&cursor, &check)) == STORE_OK) {
+        cluster->health->records++;
+        if (!catalog_check_concerns(&check, &instance->service) ||
+            primary_ignores_check(instance->tie.flags, &check) ||
+            (cluster->view->only_passing ? catalog_check_is_passing(&check)
+                                         : !catalog_check_is_critical(&check))) {
+            continue;
+        }
+        *healthy = false;
+        if (instance->of_holder && instance->claims) {
+            cluster->holder_failure = journal_cut(check.output.size > 0 ? check.output : check.id);
+        }
+        if (out != NULL) {
+            json_open(out, '{');
+            json_member_string(out, "CheckID", check.id);
+            json_member_string(out, "Status", check.status);
+            json_member_string(out, "Notes", check.notes);
+            json_member_string(out, "Output", check.output);
+            buffer_append_char(out, '}');
+        }
+    }
+    catalog_scan_end(&cursor);
+    return store_ignore_missing(rc);
+}
+
+static void instance_put(struct buffer *out, const struct instance *instance)
+{
+    const struct catalog_service *service = &instance->service;
+    const unsigned flags = instance->tie.flags;
+
+    json_open(out, '{');
+    json_member_string(out, "Member", instance->foreign ? SLICE_EMPTY : instance->tie.member);
+    json_member_string(out, "Node", service->node);
+    json_member_string(out, "Service", service->name);
+    json_member_string(out, "ID", service->id);
+    json_member_string(out, "Address", instance->address);
+    json_member_u64(out, "Port", service->port);
+    json_member_strings(out, "Tags", service->tags);
+    json_member_bool(out, "Tied", instance->tie.leader_key.size > 0 && !instance->foreign);
+    json_member_bool(out, "Foreign", instance->foreign);
+    json_member_bool(out, "Declared", (flags & PRIMARY_DECLARED) != 0);
+    json_member_bool(out, "Omitted", (flags & PRIMARY_OMITTED) != 0);
+    json_member_bool(out, "StaleClaim", primary_is_stale_claim(flags));
+    json_member_bool(out, "Kept", (flags & PRIMARY_KEPT) != 0);
+    json_member_open(out, "Checks", '[');
+}
+
+/* Appends the instance to the report, and records what it means for the primary's name. */
+static int instance_evaluate(struct naming *naming, const struct instance *instance)
+{
+    struct patroni_cluster *cluster = naming->cluster;
+    struct buffer *out = cluster->out;
+    const struct primary_tie *tie = &instance->tie;
+    const struct slice who = tie->member.size > 0 ? tie->member : instance->service.id;
+    bool healthy;
+
+    if (out != NULL) {
+        instance_put(out, instance);
+    }
+    const int rc = instance_check_health(cluster, instance, out, &healthy);
+    const bool named = instance->claims && healthy && (tie->flags & PRIMARY_OMITTED) == 0;
+
+    if (out != NULL) {
+        buffer_append_char(out, ']');
+        json_member_bool(out, "Primary", named);
+        buffer_append_char(out, '}');
+    }
+    if (named && !cluster->held) {
+        cluster->subject[PATRONI_NO_PRIMARY] = instance->foreign ? instance->service.id : who;
+    } else if (named && instance->foreign) {
+        patroni_flag(cluster, PATRONI_SHARED_NAME,
+                     patroni_sees(cluster, tie->leader_key) ? tie->leader_key : SLICE_EMPTY);
+    } else if (named && !instance->of_holder) {
+        patroni_flag(cluster, PATRONI_WRONG_NAME, who);
+    } else if (healthy && primary_is_stale_claim(tie->flags)) {
+        patroni_flag(cluster, PATRONI_STALE_CLAIM, who);
+    }
+    naming->holder_named |= named && instance->of_holder;
+    return rc;
+}
+
+/* Returns true if the instance is on `node` or at the address in the member key's `value`. */
+static bool instance_is_near(const struct instance *instance, struct slice node, struct slice value)
+{
+    return slice_equal_nocase(instance->service.node, node) ||
+           patroni_member_is_at(value, instance->address, instance->service.port);
+}
+
+/* Determines why an instance has no tie, although it belongs to the running member `name`. */
+static int instance_find_reason(const struct patroni_cluster *cluster,
+                                const struct instance *instance, struct slice name,
+                                struct slice value, enum patroni_reason *reason)
+{
+    struct patroni_key key;
+    struct primary_key mark;
+    struct slice ignored;
+    const int rc = store_get(
+        cluster->txn, STORE_PRIMARY,
+        primary_key_untrusted(&mark, patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, name)),
+        &ignored);
+
+    if (rc == STORE_OK) {
+        *reason = REASON_UNTRUSTED;
+    } else if (!patroni_member_is_at(value, instance->address, instance->service.port)) {
+        *reason = REASON_ADDRESS;
+    }
+    return store_ignore_missing(rc);
+}
+
+/* Guesses whose instance an untied one is. Returns STORE_ENOTFOUND if it does not concern the
+ * cluster, and otherwise sets `*reason` to why it has no tie. */
+static int instance_attribute(const struct naming *naming, struct instance *instance,
+                              enum patroni_reason *reason)
+{
+    const struct patroni_cluster *cluster = naming->cluster;
+    struct slice name = instance->service.id;
+    struct patroni_member member;
+    const bool by_patroni =
+        slice_take_prefix(&name, cluster->scope) && slice_take_prefix(&name, SLICE_LITERAL("/"));
+    const int rc = by_patroni ? patroni_member_get(cluster->txn, cluster->prefix, name, &member)
+                              : STORE_ENOTFOUND;
+
+    *reason = by_patroni ? REASON_NOT_TIED : REASON_NOT_DECLARED;
+    if (rc == STORE_OK && instance_is_near(instance, member.node, member.value)) {
+        instance->tie.member = name;
+        instance->of_holder = slice_equal(name, cluster->holder);
+        return instance_find_reason(cluster, instance, name, member.value, reason);
+    }
+    if (store_ignore_missing(rc) != STORE_OK) {
+        return rc;
+    }
+    instance->of_holder = !naming->holder_tied &&
+                          (!by_patroni || slice_equal(name, cluster->holder)) &&
+                          instance_is_near(instance, cluster->holder_node, cluster->holder_value);
+    return instance->claims && (instance->of_holder || !is_group(cluster)) ? STORE_OK
+                                                                           : STORE_ENOTFOUND;
+}
+
+static int instance_locate(const struct patroni_cluster *cluster, struct instance *instance)
+{
+    struct catalog_node node = {.address = instance->service.address};
+    const int rc = node.address.size > 0
+                       ? STORE_OK
+                       : catalog_node_get(cluster->txn, instance->service.node, &node);
+
+    instance->address = node.address;
+    return rc;
+}
+
+/* Examines one instance. Returns STORE_ENOTFOUND if it does not concern the cluster. */
+static int instance_check(struct naming *naming, struct instance *instance)
+{
+    struct patroni_cluster *cluster = naming->cluster;
+    const struct catalog_service *service = &instance->service;
+    struct primary_tie *tie = &instance->tie;
+    enum patroni_reason reason = REASON_NONE;
+    int rc = instance_locate(cluster, instance);
+
+    rc = rc != STORE_OK ? rc : primary_tie_get(cluster->txn, service->node, service->id, tie);
+    instance->claims = naming_matches(naming, service->tags);
+    if (rc == STORE_ENOTFOUND) {
+        *tie = (struct primary_tie){.member = SLICE_EMPTY};
+        rc = instance_attribute(naming, instance, &reason);
+    } else if (rc == STORE_OK && slice_equal(tie->leader_key, cluster->leader_key)) {
+        /* Operators declare only the definition of their primary, which may have no tag. */
+        instance->claims = (tie->flags & PRIMARY_DECLARED) != 0 || names_of(service->tags) != 0;
+        instance->of_holder =
+            slice_equal(tie->member, cluster->holder) && tie_is_confirmed(cluster, tie);
+    } else if (rc == STORE_OK) {
+        instance->foreign = true;
+        if (!instance->claims || (tie->flags & PRIMARY_OMITTED) != 0 ||
+            (is_group(cluster) &&
+             slice_equal(before_group(tie->leader_key), before_group(cluster->leader_key)))) {
+            rc = STORE_ENOTFOUND;
+        }
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    naming->registered |= !instance->foreign;
+    if (!patroni_may(cluster->view, RESOURCE_NODE, service->node) ||
+        !patroni_may(cluster->view, RESOURCE_SERVICE, service->name)) {
+        patroni_flag(cluster, PATRONI_HIDDEN, SLICE_EMPTY);
+        return STORE_OK;
+    }
+    if (reason != REASON_NONE) {
+        naming_unprotected(naming, reason, service->id);
+    }
+    return instance->claims || cluster->out != NULL ? instance_evaluate(naming, instance)
+                                                    : STORE_OK;
+}
+
+/* --- the cluster's services --- */
+
+/* Records that the result depends on the service called `name`. */
+static void naming_depend(const struct naming *naming, struct slice name)
+{
+    struct patroni_inputs *inputs = naming->cluster->view->inputs;
+
+    if (inputs != NULL) {
+        buffer_put_string(&inputs->services, name);
+    }
+}
+
+static int naming_check_service(struct naming *naming, struct slice name)
+{
+    struct catalog_scan cursor;
+    struct catalog_service service;
+    int rc = catalog_instances_begin(&cursor, naming->cluster->txn, name);
+
+    naming_depend(naming, name);
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
+                    (rc = catalog_instances_next(&cursor, &service, NULL)) == STORE_OK;
+         i++) {
+        naming->cluster->health->records += 3;
+        rc = store_ignore_missing(instance_check(naming, &(struct instance){.service = service}));
+    }
+    catalog_scan_end(&cursor);
+    return store_ignore_missing(rc);
+}
+
+/* Notes the service of a tie. A declared instance also shows how the primary is looked up. */
+static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
+{
+    struct catalog_service service;
+    size_t at = 0;
+
+    while (at < naming->service_count && !slice_equal_nocase(naming->services[at], tie->service)) {
+        at++;
+    }
+    if (at == naming->service_count && at < PATRONI_SERVICES_MAX) {
+        naming->services[naming->service_count++] = tie->service;
+    }
+    naming->holder_tied |= slice_equal(tie->member, naming->cluster->holder);
+    naming->holder_known |= tie->holder.size > 0;
+    if ((tie->flags & PRIMARY_DECLARED) == 0 || naming->names_known) {
+        return STORE_OK;
+    }
+    const int rc = catalog_service_get(naming->cluster->txn, tie->node, tie->service_id, &service);
+
+    if (rc == STORE_OK) {
+        naming_depend(naming, tie->service);
+        naming->names_known = true;
+        naming->names = names_of(service.tags);
+        naming->tags = service.tags;
+    }
+    return store_ignore_missing(rc);
+}
+
+static int naming_read_ties(struct naming *naming)
+{
+    struct primary_scan cursor;
+    struct primary_tie tie;
+    int rc = primary_scan_cluster(&cursor, naming->cluster->txn, naming->cluster->leader_key);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && (rc = primary_scan_next(&cursor, &tie)) == STORE_OK) {
+        naming->cluster->health->records += 2;
+        if (tie_is_confirmed(naming->cluster, &tie)) {
+            rc = naming_add_tie(naming, &tie);
+        }
+    }
+    primary_scan_end(&cursor);
+    return store_ignore_missing(rc);
+}
+
+static int naming_check_guessed_service(struct naming *naming)
+{
+    struct buffer name = {0};
+
+    patroni_service_name(&name, naming->cluster->scope);
+    const int rc = name.failed ? STORE_ENOMEM : naming_check_service(naming, buffer_slice(&name));
+
+    buffer_deinit(&name);
+    return rc;
+}
+
+int patroni_check_name(struct patroni_cluster *cluster)
+{
+    struct naming naming = {
+        .cluster = cluster,
+        .names = patroni_member_is_standby_leader(FEATURE_LEVEL_MAX, cluster->holder_value)
+                     ? NAME_STANDBY_LEADER
+                     : NAME_PRIMARY | NAME_MASTER};
+    bool on = true;
+    int rc = naming_read_ties(&naming);
+
+    if (rc == STORE_OK && naming.service_count == 0) {
+        if ((rc = primary_is_on(cluster->txn, &on)) == STORE_OK && !on) {
+            naming_unprotected(&naming, REASON_RULE_OFF, SLICE_EMPTY);
+        }
+        rc = rc != STORE_OK ? rc : naming_check_guessed_service(&naming);
+    }
+    for (size_t i = 0; rc == STORE_OK && i < naming.service_count; i++) {
+        rc = naming_check_service(&naming, naming.services[i]);
+    }
+    if (naming.service_count == 0 && !naming.registered) {
+        naming_unprotected(&naming, REASON_NO_SERVICE, SLICE_EMPTY);
+        return rc;
+    }
+    if (naming.service_count > 0 && !naming.holder_known) {
+        naming_unprotected(&naming, REASON_HOLDER, SLICE_EMPTY);
+    }
+    if (cluster->held && !naming.holder_named && !cluster->health->has[PATRONI_HIDDEN]) {
+        patroni_flag(cluster, PATRONI_NOT_IN_DNS, cluster->holder_failure);
+    }
+    return rc;
+}

@@ -1,0 +1,223 @@
+/* Lists and counts the Patroni clusters of the index for one caller. */
+
+#include "server/diagnostics/patroni/patroni_index.h"
+#include "server/diagnostics/patroni/patroni_internal.h"
+
+enum {
+    /* The cost of a cluster's JSON, in bytes for each record of PATRONI_STEP_RECORDS. */
+    COPIED_BYTES_PER_RECORD = 1024,
+    FILTERED_BYTES_PER_RECORD = 128, /* A filter may have to parse it. */
+};
+
+/* A cluster as the caller sees it. `json` is valid until the next cluster is read. */
+struct row {
+    struct patroni_health health;
+    struct slice json;
+};
+
+/* Returns true if the entry's results are also those of this caller. */
+static bool scan_may_reuse(const struct patroni_scan *scan, const struct patroni_entry *entry)
+{
+    struct reader it = reader_from(entry->permissions);
+
+    if (scan->view.caller->unrestricted || entry->bytes == NULL) {
+        return scan->view.caller->unrestricted;
+    }
+    while (!reader_done(&it)) {
+        const enum caller_resource resource = (enum caller_resource)reader_u8(&it);
+
+        if (!patroni_may(&scan->view, resource, reader_string(&it))) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Reads the cluster at `position`. Returns STORE_ENOTFOUND if its entry has been removed. */
+static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t position, bool render,
+                     struct row *row)
+{
+    int rc = patroni_index_refresh(scan->index, txn, position, render, &scan->records);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    const struct patroni_entry *entry = scan->index->entries[position];
+
+    if ((entry->json.size > 0 || !render) && scan_may_reuse(scan, entry)) {
+        *row = (struct row){entry->health, entry->json};
+        return STORE_OK;
+    }
+    buffer_clear(&scan->json);
+    rc = patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
+                          &row->health);
+    scan->records += row->health.records;
+    row->json = buffer_slice(&scan->json);
+    return scan->json.failed ? STORE_ENOMEM : rc;
+}
+
+static void scan_count(struct patroni_counts *counts, const struct patroni_health *health)
+{
+    const bool *has = health->has;
+
+    counts->clusters++;
+    counts->former_primary += has[PATRONI_FORMER_PRIMARY];
+    counts->no_primary += has[PATRONI_NO_PRIMARY];
+    counts->name_mismatch += has[PATRONI_WRONG_NAME] || has[PATRONI_SHARED_NAME] ||
+                             has[PATRONI_NOT_IN_DNS] || has[PATRONI_STALE_CLAIM];
+    counts->unprotected += has[PATRONI_UNPROTECTED];
+    counts->no_replica += has[PATRONI_NO_REPLICA];
+    counts->paused += health->paused;
+}
+
+static size_t rank_of(const struct patroni_health *health)
+{
+    for (size_t problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (health->has[problem]) {
+            return problem;
+        }
+    }
+    return health->paused ? PATRONI_RANK_PAUSED : PATRONI_RANK_OK;
+}
+
+/* Returns true if the clusters found so far leave no room for another one of this rank. */
+static bool scan_is_full(const struct patroni_scan *scan, size_t rank)
+{
+    size_t count = scan->listed;
+
+    for (size_t i = 0; i <= rank; i++) {
+        count += scan->ranks[i].count;
+    }
+    return scan->limit > 0 && count >= scan->limit;
+}
+
+static void scan_put(struct patroni_scan *scan, struct buffer *out, struct slice json)
+{
+    buffer_append_text(out, scan->listed++ > 0 ? "," : "");
+    buffer_append_slice(out, json);
+}
+
+/* Counts and lists the cluster at `position`. Returns STORE_ENOTFOUND if it has been removed. */
+static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t position,
+                      struct buffer *out)
+{
+    const struct slice key = patroni_entry_key(scan->index->entries[position]);
+    /* Once the page is full, the JSON is needed only for a cluster that displaces another. */
+    const bool render = out != NULL && !scan_is_full(scan, PATRONI_RANK_OK);
+    struct row row;
+
+    if (!patroni_may(&scan->view, RESOURCE_KEY, key)) {
+        /* While any entry is outdated, the change of any service wakes blocking queries. */
+        return patroni_index_refresh(scan->index, txn, position, false, &scan->records);
+    }
+    int rc = scan_read(scan, txn, position, render, &row);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    const size_t rank = rank_of(&row.health);
+
+    scan_count(&scan->counts, &row.health);
+    if (out == NULL || scan_is_full(scan, rank) ||
+        (!render && (rc = scan_read(scan, txn, position, true, &row)) != STORE_OK)) {
+        return rc;
+    }
+    scan->records += row.json.size /
+                     (scan->matches != NULL ? FILTERED_BYTES_PER_RECORD : COPIED_BYTES_PER_RECORD);
+    if (scan->matches != NULL &&
+        !scan->matches(scan->context, key, slice_from_text(patroni_status(&row.health)),
+                       row.json)) {
+        return STORE_OK;
+    }
+    if (scan->by_status) {
+        buffer_put_string(&scan->ranks[rank].objects, row.json);
+        scan->ranks[rank].count++;
+    } else {
+        scan_put(scan, out, row.json);
+    }
+    return STORE_OK;
+}
+
+/* Visits the next clusters, until scan->records has reached `until`. */
+static int scan_advance(struct patroni_scan *scan, struct store_txn *txn, size_t until,
+                        struct buffer *out, bool *done)
+{
+    const struct patroni_index *index = scan->index;
+    size_t position =
+        patroni_index_after(index, scan->last.size > 0 ? buffer_slice(&scan->last) : scan->after);
+
+    while (position < index->count && !scan_is_full(scan, 0)) {
+        if (scan->records++ >= until) {
+            return STORE_OK;
+        }
+        buffer_clear(&scan->last);
+        buffer_append_slice(&scan->last, patroni_entry_key(index->entries[position]));
+        const int rc = scan->last.failed ? STORE_ENOMEM : scan_visit(scan, txn, position, out);
+
+        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        position += rc == STORE_OK;
+    }
+    *done = true;
+    return STORE_OK;
+}
+
+/* Appends the clusters that were held back for sorting, and closes the array. */
+static void scan_finish(struct patroni_scan *scan, struct buffer *out)
+{
+    for (size_t rank = 0; rank < PATRONI_RANKS && !out->failed; rank++) {
+        struct reader it = reader_from(buffer_slice(&scan->ranks[rank].objects));
+
+        out->failed = scan->ranks[rank].objects.failed;
+        while (!out->failed && !reader_done(&it) &&
+               (scan->limit == 0 || scan->listed < scan->limit)) {
+            scan_put(scan, out, reader_string(&it));
+        }
+    }
+    buffer_append_char(out, ']');
+}
+
+int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
+{
+    struct patroni_index *index = scan->index;
+    struct store_txn txn;
+    size_t searched = 0;
+    /* An older snapshot would leave outdated results in the index. */
+    int rc = store_read_begin(index->store, &txn);
+
+    *done = false;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (out != NULL && !scan->begun) {
+        buffer_append_char(out, '[');
+    }
+    scan->begun = true;
+    scan->view.only_passing = index->only_passing;
+    while (rc == STORE_OK && index->search.phase != SEARCH_DONE &&
+           searched < PATRONI_STEP_RECORDS) {
+        rc = patroni_search_step(index, &txn, &searched);
+    }
+    const size_t until = scan->records + PATRONI_STEP_RECORDS;
+
+    scan->records += searched;
+    if (rc == STORE_OK && index->search.phase == SEARCH_DONE) {
+        rc = scan_advance(scan, &txn, until, out, done);
+    }
+    store_read_end(&txn);
+    if (*done && out != NULL) {
+        scan_finish(scan, out);
+    }
+    return rc;
+}
+
+void patroni_scan_deinit(struct patroni_scan *scan)
+{
+    buffer_deinit(&scan->last);
+    buffer_deinit(&scan->json);
+    for (size_t rank = 0; rank < PATRONI_RANKS; rank++) {
+        buffer_deinit(&scan->ranks[rank].objects);
+    }
+    *scan = (struct patroni_scan){0};
+}

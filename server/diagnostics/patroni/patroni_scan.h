@@ -1,0 +1,131 @@
+#ifndef SERVER_DIAGNOSTICS_PATRONI_PATRONI_SCAN_H
+#define SERVER_DIAGNOSTICS_PATRONI_PATRONI_SCAN_H
+
+/* Compares the holder of each Patroni cluster's leader lock with the instances that DNS names as
+ * primary. The web UI and the patroni.* metrics show the result (docs/reference/patroni-status.md).
+ * It has no influence on any lookup.
+ *
+ * Each server keeps the results in an index, and evaluates a cluster again only after the cluster's
+ * records have changed. A scan lists or counts the clusters of the index. Use both only from the
+ * event loop. */
+
+#include "kv/acl/caller.h"
+#include "kv/watch.h"
+
+enum {
+    /* Maximum number of Patroni clusters that the web UI and the metrics report on. A further
+     * cluster is ignored unless it has a former primary. */
+    PATRONI_CLUSTERS_MAX = 4096,
+    /* At most this many services of a cluster are examined. */
+    PATRONI_SERVICES_MAX = 4,
+};
+
+/* The problems that a cluster can have, the most severe first. */
+enum patroni_problem {
+    /* A member without the leader lock has not reported its demotion. */
+    PATRONI_FORMER_PRIMARY,
+    PATRONI_NO_PRIMARY, /* Nobody holds the leader lock. */
+    /* DNS returns a member as the primary that does not hold the leader lock. */
+    PATRONI_WRONG_NAME,
+    PATRONI_SHARED_NAME, /* DNS returns another cluster's primary under the same name. */
+    PATRONI_NOT_IN_DNS,  /* DNS does not return the holder of the leader lock as the primary. */
+    /* A healthy member without the leader lock still claims to be the primary, and DNS omits it. */
+    PATRONI_STALE_CLAIM,
+    PATRONI_HIDDEN,      /* The caller may not read all of the cluster's instances. */
+    PATRONI_UNPROTECTED, /* DNS would not omit a former primary. */
+    PATRONI_NO_REPLICA,  /* The cluster has had a replica, but none is running. */
+    PATRONI_PROBLEMS
+};
+
+/* --- one cluster --- */
+
+/* What an evaluation has depended on, apart from the cluster's own keys, ties and claims. */
+struct patroni_inputs {
+    struct buffer permissions; /* each permission that was checked: resource (u8), name (string) */
+    struct buffer services;    /* the name of each service that was read (string) */
+};
+
+/* Whose view of the clusters is computed. */
+struct patroni_view {
+    const struct caller *caller;   /* Borrowed. What this caller may not read is omitted. */
+    enum caller_access key_access; /* the access that the caller needs to see a key */
+    bool only_passing;             /* dns_config.only_passing: DNS also omits warnings. */
+    struct patroni_inputs *inputs; /* If not NULL, an evaluation appends to it. */
+};
+
+struct patroni_health {
+    bool has[PATRONI_PROBLEMS];
+    bool paused;
+    size_t records; /* the number of records read, as a measure of the work done */
+};
+
+/* Evaluates the cluster of `leader_key`, which the caller must be allowed to read. Appends its JSON
+ * object to the open array in `out`, unless that is NULL. The result depends only on the cluster's
+ * keys, sessions, ties and claims, on the instances of its services, and on whether
+ * primary_follows_lock is on. The index relies on this, so the result must not depend on the time.
+ * Sets `*health` in any case. Returns 0 or a store error. */
+int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
+                     struct slice leader_key, struct buffer *out, struct patroni_health *health);
+
+/* --- the index --- */
+
+struct patroni_index;
+
+/* Creates an index that follows the changes in `watches`. It wakes the waiters for the empty key of
+ * STORE_TOPIC_PATRONI whenever a cluster may have changed. It reads nothing before the first scan.
+ * `store` and `watches` are borrowed until patroni_index_free. `clusters_max` is
+ * PATRONI_CLUSTERS_MAX except in tests. Returns NULL if memory runs out. */
+struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
+                                        size_t clusters_max);
+/* Accepts NULL. */
+void patroni_index_free(struct patroni_index *index);
+/* Sets patroni_view.only_passing for all scans. Call it before patroni_index_version. */
+void patroni_index_configure(struct patroni_index *index, bool only_passing);
+/* Gets a Raft index that grows whenever a cluster may have changed. A scan that starts afterwards
+ * shows all changes up to it. Returns 0 or a store error. */
+int patroni_index_version(struct patroni_index *index, uint64_t *version);
+
+/* --- scans --- */
+
+/* Numbers of clusters, for the patroni.* gauges of the same names. */
+struct patroni_counts {
+    unsigned clusters, former_primary, no_primary, name_mismatch, unprotected, no_replica, paused;
+};
+
+/* With patroni_scan.by_status, clusters are ordered by their first problem. Paused clusters follow,
+ * and then the healthy ones. */
+enum { PATRONI_RANK_PAUSED = PATRONI_PROBLEMS, PATRONI_RANK_OK, PATRONI_RANKS };
+
+/* A scan in progress. Set the options, and zero the rest. */
+struct patroni_scan {
+    struct patroni_index *index;
+    struct patroni_view view; /* Its only_passing is taken from the index. */
+    struct slice after;       /* Borrowed. Only greater leader keys are included. */
+    size_t limit;             /* the maximum number of clusters to list, or 0 for all */
+    bool by_status;           /* The most severe status comes first. Equal ones are in key order. */
+    /* If set, decides whether a cluster is listed. The arguments are valid during the call. */
+    bool (*matches)(void *context, struct slice leader_key, struct slice status, struct slice json);
+    void *context;
+
+    struct patroni_counts counts; /* the result */
+    size_t records;               /* the work done so far, as in struct patroni_health */
+    /* The remaining fields are private. */
+    bool begun;
+    size_t listed;      /* the clusters that have been appended to the output */
+    struct buffer last; /* the last leader key that was visited */
+    struct buffer json; /* a cluster that was evaluated for this caller alone */
+    struct {
+        struct buffer objects; /* strings */
+        size_t count;
+    } ranks[PATRONI_RANKS];
+};
+
+/* Does a few milliseconds of work at most. Call it until it sets `*done`. Each call reads the
+ * current state, in a transaction of its own. Together, the calls append a JSON array of the
+ * clusters to `out`, which the caller may empty in between. If only the counts are needed, pass
+ * NULL for `out` in every call. Returns 0 or a store error. */
+int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done);
+/* Frees the scan's memory and zeroes it. */
+void patroni_scan_deinit(struct patroni_scan *scan);
+
+#endif

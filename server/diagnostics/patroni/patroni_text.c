@@ -1,0 +1,172 @@
+/* Describes the problems of a Patroni cluster in English, for the web UI and the command line. In a
+ * template, %c stands for the cluster, %h for the holder of its lock, and %s for the subject of the
+ * problem. */
+
+#include "server/base/json.h"
+#include "server/diagnostics/patroni/patroni_internal.h"
+
+struct words {
+    const char *name; /* the value of Status or Reason */
+    const char *severity;
+    const char *summary;
+    const char *advice;
+};
+
+static const struct words problems[PATRONI_PROBLEMS] = {
+    [PATRONI_FORMER_PRIMARY] =
+        {"former-primary", "critical",
+         "Patroni cluster %c may have two primaries: %s has not reported its demotion.",
+         "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
+         "warning ends when that member reports its demotion. If the member is gone, dismiss it."},
+    [PATRONI_NO_PRIMARY] = {"no-primary", "critical", "Patroni cluster %c has no primary.",
+                            "Nobody holds the leader lock. Run patronictl list, and check the "
+                            "Patroni log of each member."},
+    [PATRONI_WRONG_NAME] = {"wrong-name", "critical",
+                            "Patroni cluster %c: DNS and the lock disagree.",
+                            "%h holds the lock, but DNS names %s. Writes may reach the wrong "
+                            "member."},
+    [PATRONI_SHARED_NAME] =
+        {"shared-name", "critical", "Patroni cluster %c shares its DNS name with another cluster.",
+         "DNS also returns the primary of %s, so writes may reach the wrong database. Give one of "
+         "the clusters another scope or service name. Patroni's service names ignore the namespace "
+         "and the case, and treat '_', '.' and '-' alike."},
+    [PATRONI_NOT_IN_DNS] = {"not-in-dns", "critical", "Patroni cluster %c has no primary in DNS.",
+                            "%h holds the lock, but its instance is missing, fails a check, or "
+                            "lacks the primary's tag."},
+    [PATRONI_STALE_CLAIM] = {"stale-claim", "warning",
+                             "Patroni cluster %c: the catalog still lists %s as primary.",
+                             "DNS omits that member, because %h holds the lock. Check that it is "
+                             "read-only and that its agent can reach the servers."},
+    [PATRONI_HIDDEN] = {"unknown", "info", "Patroni cluster %c was not fully checked.",
+                        "This token may not read all of its instances."},
+    [PATRONI_UNPROTECTED] = {"unprotected", "warning", NULL, NULL},
+    [PATRONI_NO_REPLICA] = {"no-replica", "warning", "Patroni cluster %c has no replica left.",
+                            "No member can take over if %h fails. Start or rebuild a replica. If "
+                            "one member is intended, dismiss this warning."},
+};
+
+#define UNPROTECTED "Patroni cluster %c is unprotected: "
+#define EFFECT "DNS can name a former primary. "
+#define DECLARE "add patroni-leader-key and patroni-member to the meta of the primary's service"
+
+static const struct words reasons[PATRONI_REASONS] = {
+    [REASON_RULE_OFF] = {"rule-off", NULL, UNPROTECTED "primary_follows_lock is off.",
+                         EFFECT "Set primary_follows_lock to true on all servers. The rule starts "
+                                "when all of them are running."},
+    [REASON_NO_SERVICE] = {"no-service", NULL, UNPROTECTED "no service is tied to its lock.",
+                           "If applications find the primary through DNS, they can reach a former "
+                           "primary. Set consul.register_service to true in Patroni, or " DECLARE
+                           "."},
+    [REASON_NOT_DECLARED] = {"not-declared", NULL,
+                             UNPROTECTED "instance %s does not declare its lock.",
+                             EFFECT "On every database host, " DECLARE "."},
+    [REASON_UNTRUSTED] = {"untrusted-token", NULL,
+                          UNPROTECTED "the Patroni of instance %s may not write its service.",
+                          EFFECT "Give Patroni's token write access to the service."},
+    [REASON_ADDRESS] = {"address-mismatch", NULL,
+                        UNPROTECTED "instance %s is not at the address that its Patroni reports.",
+                        EFFECT "Register the instance with the host and port in "
+                               "postgresql.connect_address, or " DECLARE "."},
+    [REASON_NOT_TIED] = {"not-tied", NULL, UNPROTECTED "instance %s is not tied to its lock.",
+                         EFFECT "Start that member's Patroni, or deregister the instance if the "
+                                "member is gone. If the servers are being upgraded, finish the "
+                                "upgrade. See docs/reference/primary-name.md#ties."},
+    [REASON_HOLDER] = {"unknown-holder", NULL,
+                       UNPROTECTED "the lock's holder, %h, is not recognized.",
+                       EFFECT "Check patroni-member and patroni-leader-key in the service "
+                              "definition on the holder's host, and that Patroni itself has taken "
+                              "the lock."},
+};
+
+static const char *no_primary_advice(const struct patroni_cluster *cluster)
+{
+    if (cluster->health->paused) {
+        return "The cluster is paused, so no replica will take over, and PostgreSQL may still be "
+               "running. Start Patroni on the primary before you resume the cluster. After a "
+               "rebuild, follow docs/how-to/recovery.md#bring-back-a-patroni-cluster.";
+    }
+    if (cluster->subject[PATRONI_NO_PRIMARY].size > 0) {
+        return "Nobody holds the leader lock, but DNS still names %s. Check whether that member "
+               "accepts writes.";
+    }
+    return cluster->members > 0 ? problems[PATRONI_NO_PRIMARY].advice
+                                : "No member is running. Start Patroni. If the cluster no longer "
+                                  "exists, delete it with patronictl remove.";
+}
+
+/* Returns the short name of the cluster with this leader key. */
+static struct slice name_of(struct slice leader_key)
+{
+    (void)slice_take_suffix(&leader_key, PATRONI_LEADER);
+    (void)slice_take_prefix(&leader_key, SLICE_LITERAL("service/"));
+    return leader_key;
+}
+
+static void put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
+                     struct slice subject)
+{
+    struct buffer text = {0};
+
+    for (const char *at = template; *at != '\0'; at++) {
+        if (*at != '%') {
+            buffer_append_char(&text, *at);
+        } else if (*++at == 'c') {
+            buffer_append_slice(&text, name_of(cluster->leader_key));
+        } else {
+            buffer_append_slice(&text, *at == 'h' ? cluster->holder : subject);
+        }
+    }
+    json_member_string(cluster->out, name, buffer_slice(&text));
+    cluster->out->failed |= text.failed;
+    buffer_deinit(&text);
+}
+
+static void put_problem(const struct patroni_cluster *cluster, enum patroni_problem problem)
+{
+    struct buffer *out = cluster->out;
+    struct words words = problems[problem];
+    struct slice subject = cluster->subject[problem];
+
+    json_open(out, '{');
+    json_member_text(out, "Status", words.name);
+    json_member_text(out, "Severity", words.severity);
+    if (problem == PATRONI_UNPROTECTED) {
+        words = reasons[cluster->reason];
+        json_member_text(out, "Reason", words.name);
+    } else if (problem == PATRONI_NO_PRIMARY) {
+        words.advice = no_primary_advice(cluster);
+    } else if (problem == PATRONI_NO_REPLICA && subject.size > 0) {
+        words.summary = "Patroni cluster %c cannot fail over.";
+        words.advice = "No member can take over if %h fails. A replica is running, but it %s. Run "
+                       "patronictl list, and check the PostgreSQL log of each replica.";
+    } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
+        words.advice = "%h holds the lock, but its instance fails a check: %s";
+    } else if (problem == PATRONI_SHARED_NAME) {
+        subject = subject.size > 0 ? name_of(subject) : SLICE_LITERAL("that cluster");
+    }
+    put_text(cluster, "Summary", words.summary, subject);
+    put_text(cluster, "Advice", words.advice, subject);
+    buffer_append_char(out, '}');
+}
+
+const char *patroni_status(const struct patroni_health *health)
+{
+    for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (health->has[problem]) {
+            return problems[problem].name;
+        }
+    }
+    return "ok";
+}
+
+void patroni_put_problems(const struct patroni_cluster *cluster)
+{
+    json_member_open(cluster->out, "Problems", '[');
+    for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (cluster->health->has[problem]) {
+            put_problem(cluster, (enum patroni_problem)problem);
+        }
+    }
+    buffer_append_char(cluster->out, ']');
+    json_member_text(cluster->out, "Status", patroni_status(cluster->health));
+}

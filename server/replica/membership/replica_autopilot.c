@@ -1,0 +1,339 @@
+/* Autopilot tracks the health of the servers on the leader. It decides which non-voter has been
+ * healthy for long enough to be promoted, and which dead server can be removed.
+ *
+ * The rules are those of Consul 1.8. A server is removed as dead only after both gossip and Raft
+ * have had no contact with it for server_stabilization_time. */
+
+#include "server/replica/membership/replica_autopilot.h"
+
+#include <assert.h>
+#include <string.h>
+#include <time.h>
+
+#include "kv/util/units.h"
+#include "server/replica/membership/replica_bootstrap.h"
+#include "server/replica/membership/replica_membership.h"
+#include "server/replica/membership/replica_peer_status.h"
+#include "server/replica/replica_internal.h"
+
+/* --- settings --- */
+
+/* Loads the cluster's autopilot settings. If the cluster has none yet, uses this server's own
+ * settings and returns false. */
+static bool autopilot_load(struct replica *replica)
+{
+    struct store_txn txn;
+    int rc = store_read_begin(replica->store, &txn);
+
+    if (rc != STORE_OK) {
+        return true; /* Keep the settings that were loaded before. */
+    }
+    rc = autopilot_get(&txn, &replica->autopilot.config);
+    store_read_end(&txn);
+    if (rc != STORE_OK) {
+        replica->autopilot.config = replica->options.autopilot;
+    }
+    return rc != STORE_ENOTFOUND;
+}
+
+void replica_autopilot_start(struct replica *replica, struct buffer *out)
+{
+    if (!autopilot_load(replica)) {
+        command_encode_autopilot(out, AUTOPILOT_SET_INITIAL, 0, &replica->autopilot.config);
+    }
+}
+
+/* --- tracking health --- */
+
+static struct replica_watched *autopilot_find(struct replica *replica, raft_id id)
+{
+    for (size_t i = 0; i < replica->autopilot.count; i++) {
+        if (replica->autopilot.servers[i].id == id) {
+            return &replica->autopilot.servers[i];
+        }
+    }
+    return NULL;
+}
+
+static void autopilot_progress(const struct replica *replica, raft_id id, uint64_t now_ms,
+                               struct raft_progress *out)
+{
+    const bool known = raft_progress(replica->raft, id, now_ms, out);
+
+    assert(known); /* Callers pass only servers that are in the configuration. */
+    (void)known;
+}
+
+static bool autopilot_is_healthy(const struct replica *replica, const struct member *member,
+                                 const struct raft_progress *progress)
+{
+    const struct autopilot_config *config = &replica->autopilot.config;
+    const raft_index last = raft_last_index(replica->raft);
+    const int64_t contact_ms_max =
+        config->last_contact_threshold_ns / NS_PER_MS * replica->options.raft_multiplier;
+
+    return member != NULL && member->status == MEMBER_ALIVE &&
+           progress->last_contact_ms != UINT64_MAX &&
+           (int64_t)progress->last_contact_ms <= contact_ms_max &&
+           raft_term_at(replica->raft, progress->match_index) == raft_last_term(replica->raft) &&
+           (last <= config->max_trailing_logs ||
+            progress->match_index >= last - config->max_trailing_logs);
+}
+
+static void autopilot_watch(struct replica *replica, struct replica_watched *watched, bool first,
+                            uint64_t now_ms)
+{
+    const struct member *member = replica_member(replica, watched->id);
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, watched->id);
+    struct raft_progress progress;
+    bool healthy;
+    bool alive;
+
+    autopilot_progress(replica, watched->id, now_ms, &progress);
+    healthy = autopilot_is_healthy(replica, member, &progress) &&
+              (peer_status == NULL || !peer_status->status.catching_up);
+    if (first || healthy != watched->healthy) {
+        watched->healthy = healthy;
+        watched->stable_ms = now_ms;
+        watched->stable_s = (int64_t)time(NULL);
+    }
+    alive = watched->id == replica->id || (member != NULL && member->status == MEMBER_ALIVE) ||
+            progress.last_contact_ms <= replica_extended_ms(replica, REPLICA_DEAD_MS);
+    if (alive) {
+        watched->dead_ms = 0;
+    } else if (watched->dead_ms == 0) {
+        watched->dead_ms = now_ms;
+    }
+}
+
+static void autopilot_watch_all(struct replica *replica, uint64_t now_ms)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct replica_watched servers[RAFT_SERVERS_MAX];
+
+    assert(replica->role == RAFT_LEADER);
+    assert(replica->autopilot.term == replica->term);
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+        const struct replica_watched *known = autopilot_find(replica, server->id);
+
+        servers[i] = known != NULL ? *known : (struct replica_watched){.id = server->id};
+        autopilot_watch(replica, &servers[i], known == NULL, now_ms);
+    }
+    replica->autopilot.count = configuration->count;
+    memcpy(replica->autopilot.servers, servers, configuration->count * sizeof(servers[0]));
+}
+
+void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms)
+{
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
+        replica->autopilot.term = 0;
+        return;
+    }
+    if (replica->autopilot.term != replica->term) {
+        /* This server has become leader in a new term. Discard the health data that it collected in
+         * earlier terms. */
+        memset(&replica->autopilot, 0, sizeof(replica->autopilot));
+        replica->autopilot.term = replica->term;
+        replica->autopilot.since_ms = now_ms;
+    }
+    if (now_ms < replica->autopilot.next_ms) {
+        return;
+    }
+    replica->autopilot.next_ms = now_ms + REPLICA_AUTOPILOT_MS;
+    (void)autopilot_load(replica);
+    autopilot_watch_all(replica, now_ms);
+}
+
+/* --- promotion and removal --- */
+
+static const struct raft_server *autopilot_server(const struct replica *replica, raft_id id)
+{
+    /* The server may have been removed since the last health check. */
+    return raft_configuration_find(raft_configuration(replica->raft), id);
+}
+
+static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, uint64_t now_ms)
+{
+    return (int64_t)(now_ms - since_ms) >=
+           replica->autopilot.config.server_stabilization_time_ns / NS_PER_MS;
+}
+
+bool replica_autopilot_is_dead(struct replica *replica, raft_id id)
+{
+    const struct replica_watched *watched = autopilot_find(replica, id);
+
+    return replica->autopilot.term == replica->term && watched != NULL && watched->dead_ms != 0 &&
+           autopilot_stable(replica, watched->dead_ms, replica_now_ms(replica));
+}
+
+raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms)
+{
+    assert(replica->role == RAFT_LEADER);
+    if (replica->autopilot.term != replica->term) {
+        return 0;
+    }
+    for (size_t i = 0; i < replica->autopilot.count; i++) {
+        const struct replica_watched *watched = &replica->autopilot.servers[i];
+        const struct raft_server *server = autopilot_server(replica, watched->id);
+
+        if (server != NULL && !server->voter && watched->healthy &&
+            autopilot_stable(replica, watched->stable_ms, now_ms)) {
+            return watched->id;
+        }
+    }
+    return 0;
+}
+
+/* Returns whether the dead voters may be removed. They must be a minority, and at least min_quorum
+ * voters must remain (Consul's canRemoveServers). */
+static bool autopilot_may_give_up(const struct replica *replica)
+{
+    size_t voters = 0;
+    size_t dead = 0;
+
+    for (size_t i = 0; i < replica->autopilot.count; i++) {
+        const struct replica_watched *watched = &replica->autopilot.servers[i];
+        const struct raft_server *server = autopilot_server(replica, watched->id);
+
+        if (server != NULL && server->voter) {
+            voters++;
+            dead += watched->dead_ms != 0 ? 1 : 0;
+        }
+    }
+    return voters > 0 && dead <= (voters - 1) / 2 &&
+           voters - dead >= replica->autopilot.config.min_quorum;
+}
+
+raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms)
+{
+    assert(replica->role == RAFT_LEADER);
+    if (replica->autopilot.term != replica->term) {
+        return 0;
+    }
+    for (size_t i = 0; i < replica->autopilot.count; i++) {
+        const struct replica_watched *watched = &replica->autopilot.servers[i];
+        const struct raft_server *server = autopilot_server(replica, watched->id);
+
+        assert(watched->id != replica->id || watched->dead_ms == 0);
+        if (server == NULL) {
+            continue;
+        }
+        if (watched->dead_ms != 0 && replica->autopilot.config.cleanup_dead_servers &&
+            autopilot_stable(replica, watched->dead_ms, now_ms) &&
+            (!server->voter || autopilot_may_give_up(replica))) {
+            return watched->id;
+        }
+    }
+    return 0;
+}
+
+/* --- the health report --- */
+
+static void health_put_server(struct replica *replica, const struct raft_server *server,
+                              struct buffer *out, uint64_t now_ms)
+{
+    const struct member *member = replica_member(replica, server->id);
+    const struct replica_watched *watched = autopilot_find(replica, server->id);
+    struct replica_server_info info;
+    struct raft_progress progress;
+    const bool self = server->id == replica->id;
+
+    if (!replica_server_info(server, &info)) {
+        memset(&info, 0, sizeof(info));
+    }
+    autopilot_progress(replica, server->id, now_ms, &progress);
+    buffer_append(out, info.node_id.bytes, UUID_BYTES);
+    buffer_put_string(out, slice_from_text(member != NULL ? member->name : info.name));
+    buffer_put_string(out, slice_from_text(info.address));
+    buffer_put_u8(out, member == NULL ? 0 : (uint8_t)member->status);
+    buffer_put_u8(out, self);
+    buffer_put_u8(out, server->voter);
+    buffer_put_u8(out, watched != NULL && watched->healthy);
+    buffer_put_u64(out, progress.last_contact_ms);
+    buffer_put_u64(out, raft_term_at(replica->raft, progress.match_index));
+    buffer_put_u64(out, progress.match_index);
+    buffer_put_u64(out, watched == NULL ? 0 : (uint64_t)watched->stable_s);
+}
+
+void replica_health_encode(struct replica *replica, struct buffer *out)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    const uint64_t now_ms = replica_now_ms(replica);
+    size_t voters = 0;
+    size_t healthy_voters = 0;
+    size_t healthy = 0;
+
+    assert(replica->role == RAFT_LEADER); /* Only the leader knows the progress of the others. */
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct replica_watched *watched =
+            autopilot_find(replica, configuration->servers[i].id);
+        const bool voter = configuration->servers[i].voter;
+
+        if (watched != NULL && watched->healthy) {
+            healthy++;
+            healthy_voters += voter ? 1 : 0;
+        }
+        voters += voter ? 1 : 0;
+    }
+    const size_t quorum = voters / 2 + 1;
+
+    buffer_put_u8(out, healthy == configuration->count);
+    buffer_put_u32(out, healthy_voters > quorum ? (uint32_t)(healthy_voters - quorum) : 0);
+    buffer_put_u32(out, (uint32_t)configuration->count);
+    for (size_t i = 0; i < configuration->count; i++) {
+        health_put_server(replica, &configuration->servers[i], out, now_ms);
+    }
+}
+
+static void health_read_text(struct reader *reader, char *out, size_t out_bytes)
+{
+    const struct slice text = reader_string(reader);
+
+    if (text.size >= out_bytes) {
+        reader->failed = true;
+        return;
+    }
+    if (text.size > 0) {
+        memcpy(out, text.data, text.size);
+    }
+    out[text.size] = 0;
+}
+
+static_assert((int)REPLICA_HEALTH_MAX >= (int)RAFT_SERVERS_MAX, "every server finds room");
+
+bool replica_health_decode(struct slice bytes, struct replica_health *out)
+{
+    struct reader reader = reader_from(bytes);
+    uint32_t count;
+
+    memset(out, 0, sizeof(*out));
+    out->healthy = reader_u8(&reader) != 0;
+    out->failure_tolerance = reader_u32(&reader);
+    count = reader_u32(&reader);
+    if (count > REPLICA_HEALTH_MAX) {
+        return false;
+    }
+    for (uint32_t i = 0; i < count && !reader.failed; i++) {
+        struct replica_server_health *server = &out->servers[i];
+        const struct slice id = reader_bytes(&reader, UUID_BYTES);
+        struct uuid uuid = {{0}};
+
+        if (id.size == UUID_BYTES) {
+            memcpy(uuid.bytes, id.data, UUID_BYTES);
+        }
+        uuid_format(&uuid, server->id);
+        health_read_text(&reader, server->name, sizeof(server->name));
+        health_read_text(&reader, server->address, sizeof(server->address));
+        server->status = reader_u8(&reader);
+        server->leader = reader_u8(&reader) != 0;
+        server->voter = reader_u8(&reader) != 0;
+        server->healthy = reader_u8(&reader) != 0;
+        server->last_contact_ms = reader_u64(&reader);
+        server->last_term = reader_u64(&reader);
+        server->last_index = reader_u64(&reader);
+        server->stable_s = (int64_t)reader_u64(&reader);
+    }
+    out->count = count;
+    return reader_done(&reader);
+}

@@ -1,0 +1,49 @@
+#ifndef SERVER_REPLICA_MEMBERSHIP_REPLICA_AUTOPILOT_H
+#define SERVER_REPLICA_MEMBERSHIP_REPLICA_AUTOPILOT_H
+
+/* Tracks the health of the servers on the leader. */
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+
+enum {
+    REPLICA_AUTOPILOT_MS = 500, /* interval between autopilot's health checks */
+    /* Autopilot considers a server dead if it has not responded to the leader for this long and
+     * gossip does not report it as alive. replica_extended_ms applies to this time. */
+    REPLICA_DEAD_MS = 5 * 1000,
+};
+
+/* The health history that the leader keeps for one server in the configuration. */
+struct replica_watched {
+    raft_id id;
+    bool healthy;
+    uint64_t stable_ms; /* when `healthy` last changed; stable_s is the same in Unix time */
+    int64_t stable_s;
+    uint64_t dead_ms; /* when the server was first found dead; 0 if it is alive */
+};
+
+/* The leader's view of the servers' health. */
+struct replica_autopilot {
+    /* the leader's term in which the data below was collected; 0 if there is no data */
+    uint64_t term;
+    uint64_t since_ms;
+    uint64_t next_ms;
+    struct autopilot_config config;
+    size_t count;
+    struct replica_watched servers[RAFT_SERVERS_MAX];
+};
+
+/* Appends to `out` the command that stores the first autopilot settings, if the cluster has none.
+ */
+void replica_autopilot_start(struct replica *replica, struct buffer *out);
+void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms);
+/* The first function returns the next server to promote to voter, and the second returns the next
+ * server to remove. Both return 0 if there is none. */
+raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms);
+raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms);
+/* Returns whether a server has been dead for server_stabilization_time. */
+bool replica_autopilot_is_dead(struct replica *replica, raft_id id);
+/* Appends the autopilot health report in the format that replica_health_decode reads. */
+void replica_health_encode(struct replica *replica, struct buffer *out);
+
+#endif

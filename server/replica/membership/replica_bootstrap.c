@@ -1,0 +1,301 @@
+/* Bootstraps a new cluster and decides which servers to dial.
+ *
+ * With bootstrap_expect set to N, servers without Raft state wait until gossip shows N such
+ * servers. Each of them then chooses the server with the lowest node ID and announces that choice.
+ * A server that N servers have chosen writes the first configuration and starts an election. The
+ * other servers receive the configuration as followers.
+ *
+ * This guarantees a single first configuration, even if more than N servers start or some discover
+ * each other late. A server that has Raft state never bootstraps again. */
+
+#include "server/replica/membership/replica_bootstrap.h"
+
+#include <assert.h>
+#include <string.h>
+
+#include "server/base/log.h"
+#include "server/replica/membership/replica_catch_up.h"
+#include "server/replica/membership/replica_membership.h"
+#include "server/replica/membership/replica_peer_status.h"
+#include "server/replica/replica_internal.h"
+
+/* Decodes a server's info field, and returns false if it is malformed. The field consists of the
+ * node ID (16 bytes), the length of the name (1 byte), the name and the address. */
+bool replica_server_info(const struct raft_server *server, struct replica_server_info *out)
+{
+    const char *info = server->info;
+    size_t name_size;
+    size_t address_size;
+
+    memset(out, 0, sizeof(*out));
+    if (server->info_size < UUID_BYTES + 1) {
+        return false;
+    }
+    name_size = (uint8_t)info[UUID_BYTES];
+    if (server->info_size < UUID_BYTES + 1 + name_size || name_size >= sizeof(out->name)) {
+        return false;
+    }
+    address_size = (size_t)server->info_size - UUID_BYTES - 1 - name_size;
+    if (address_size >= sizeof(out->address)) {
+        return false;
+    }
+    memcpy(out->node_id.bytes, info, UUID_BYTES);
+    memcpy(out->name, info + UUID_BYTES + 1, name_size);
+    memcpy(out->address, info + UUID_BYTES + 1 + name_size, address_size);
+    return true;
+}
+
+void replica_server_set_info(struct raft_server *server, const struct uuid *node_id,
+                             const char *name, const char *endpoint)
+{
+    const size_t endpoint_size = strlen(endpoint);
+    size_t name_size = strlen(name);
+
+    assert(endpoint_size < sizeof(((struct replica_server_info *)NULL)->address));
+    if (name_size > RAFT_SERVER_INFO_BYTES_MAX - UUID_BYTES - 1 - endpoint_size) {
+        /* The name is only displayed, so it can be truncated. */
+        name_size = RAFT_SERVER_INFO_BYTES_MAX - UUID_BYTES - 1 - endpoint_size;
+    }
+    memcpy(server->info, node_id->bytes, UUID_BYTES);
+    server->info[UUID_BYTES] = (char)name_size;
+    memcpy(server->info + UUID_BYTES + 1, name, name_size);
+    memcpy(server->info + UUID_BYTES + 1 + name_size, endpoint, endpoint_size);
+    server->info_size = (uint8_t)(UUID_BYTES + 1 + name_size + endpoint_size);
+}
+
+struct raft_server *replica_configuration_add(struct raft_configuration *configuration,
+                                              const struct uuid *node_id, const char *name,
+                                              const char *endpoint)
+{
+    const raft_id id = peers_id(node_id);
+    size_t at = configuration->count;
+
+    assert(configuration->count < RAFT_SERVERS_MAX);
+    while (at > 0 && configuration->servers[at - 1].id > id) {
+        configuration->servers[at] = configuration->servers[at - 1];
+        at--;
+    }
+    memset(&configuration->servers[at], 0, sizeof(configuration->servers[at]));
+    configuration->servers[at].id = id;
+    configuration->servers[at].voter = true;
+    replica_server_set_info(&configuration->servers[at], node_id, name, endpoint);
+    configuration->count++;
+    return &configuration->servers[at];
+}
+
+static void bootstrap_write(struct replica *replica, const struct raft_configuration *configuration)
+{
+    struct raft_update update;
+    int rc;
+
+    /* A server that has Raft state never bootstraps again. */
+    assert(raft_last_index(replica->raft) == 0);
+    assert(raft_term_now(replica->raft) == 0);
+    memset(&update, 0, sizeof(update));
+    rc = raft_bootstrap(replica->raft, configuration, replica_now_ms(replica), &update);
+    if (rc != RAFT_OK) {
+        log_write(LOG_ERROR, REPLICA_LOG, "cannot bootstrap: %s", raft_strerror(rc));
+        return;
+    }
+    log_write(LOG_INFO, REPLICA_LOG, "bootstrapping the cluster: servers=%zu",
+              configuration->count);
+    /* A server that started with an empty log normally may not vote, in case it has forgotten
+     * earlier votes. In a new cluster there are no earlier votes, so lift that restriction. */
+    replica_catch_up_end(replica);
+    replica_take(replica, &update);
+    assert(raft_last_index(replica->raft) == 1);
+    membership_bootstrapped(replica->membership);
+}
+
+static void bootstrap_alone(struct replica *replica)
+{
+    const struct link_identity *self = &replica->options.self;
+    struct raft_configuration configuration;
+    char endpoint[96];
+
+    memset(&configuration, 0, sizeof(configuration));
+    link_endpoint(endpoint, sizeof(endpoint), self->address, self->server_port);
+    (void)replica_configuration_add(&configuration, &self->id, self->name, endpoint);
+    bootstrap_write(replica, &configuration);
+}
+
+/* Collects the servers that may form the cluster: the live servers with the lowest node IDs, at
+ * most RAFT_SERVERS_MAX. Returns false if a server has a different bootstrap_expect. Also returns
+ * false if a server already has Raft state. In that case a cluster exists, and its leader must add
+ * this server. */
+static bool bootstrap_candidates(struct replica *replica, uint32_t expect,
+                                 const struct member *out[RAFT_SERVERS_MAX], size_t *count)
+{
+    const struct membership *membership = replica->membership;
+
+    *count = 0;
+    for (size_t i = 0; i < membership_server_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->status != MEMBER_ALIVE || member->server_port == 0) {
+            continue;
+        }
+        if (member->bootstrap || member->bootstrap_expect == 0) {
+            return false;
+        }
+        if (member->bootstrap_expect != expect) {
+            if (!replica->expect_logged) {
+                log_write(LOG_ERROR, "agent.server",
+                          "not bootstrapping: a member has a different bootstrap_expect; set the "
+                          "same value on all servers: name=%s expects=%u here=%u",
+                          member->name, member->bootstrap_expect, expect);
+            }
+            replica->expect_logged = true;
+            return false;
+        }
+        size_t at = *count;
+        while (at > 0 && memcmp(out[at - 1]->id.bytes, member->id.bytes, UUID_BYTES) > 0) {
+            at--;
+        }
+        if (at < RAFT_SERVERS_MAX) {
+            *count += *count < RAFT_SERVERS_MAX;
+            assert(at < *count);
+            memmove(&out[at + 1], &out[at], (*count - at - 1) * sizeof(struct member *));
+            out[at] = member;
+        }
+    }
+    return true;
+}
+
+static bool bootstrap_is_chosen_by(const struct replica *replica, const struct member *member)
+{
+    const struct replica_peer_status *peer_status =
+        replica_peer_status_of(replica, peers_id(&member->id));
+
+    return member->self ? replica->peer_statuses.choice == replica->id
+                        : replica_peer_status_is_recent(replica, peer_status) &&
+                              peer_status->status.choice == replica->id;
+}
+
+static void bootstrap_expected(struct replica *replica, uint32_t expect)
+{
+    const struct member *candidates[RAFT_SERVERS_MAX];
+    struct raft_configuration configuration;
+    size_t count;
+
+    /* Refresh the cached time, which is used to check whether the other servers' announcements are
+     * recent. */
+    (void)replica_clock_ms(replica);
+    if (!bootstrap_candidates(replica, expect, candidates, &count) || count < expect) {
+        return;
+    }
+    const raft_id first = peers_id(&candidates[0]->id);
+
+    /* Choose the server with the lowest node ID to bootstrap the cluster. Save the choice to disk
+     * before announcing it, because that server will count on our vote even if we restart. */
+    replica_catch_up_chose(replica, first);
+    replica_choose(replica, first);
+    if (!candidates[0]->self || expect > RAFT_SERVERS_MAX) {
+        return;
+    }
+    memset(&configuration, 0, sizeof(configuration));
+    for (uint32_t i = 0; i < expect; i++) {
+        const struct member *member = candidates[i];
+        char endpoint[96];
+
+        if (!bootstrap_is_chosen_by(replica, member)) {
+            /* This member has not chosen us to bootstrap the cluster. It has not seen all servers
+             * yet, or has chosen another server. */
+            return;
+        }
+        link_endpoint(endpoint, sizeof(endpoint), member->address, member->server_port);
+        (void)replica_configuration_add(&configuration, &member->id, member->name, endpoint);
+    }
+    assert(configuration.count == expect);
+    assert(replica->peer_statuses.choice == replica->id);
+    bootstrap_write(replica, &configuration);
+}
+
+void replica_bootstrap_consider(struct replica *replica)
+{
+    const uint32_t expect = replica->options.bootstrap_expect;
+
+    if (raft_last_index(replica->raft) > 0 || raft_term_now(replica->raft) > 0) {
+        if (raft_last_index(replica->raft) > 0) {
+            membership_bootstrapped(replica->membership);
+        }
+        return;
+    }
+    if (expect == 1) {
+        bootstrap_alone(replica);
+    } else if (expect > 1) {
+        bootstrap_expected(replica, expect);
+    }
+}
+
+static bool bootstrap_is_configured(const struct replica *replica, raft_id id)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+
+    return raft_configuration_find(configuration, id) != NULL;
+}
+
+/* Closes the links to servers that are neither in the configuration nor live members. */
+void replica_bootstrap_forget(struct replica *replica)
+{
+    raft_id dialled[PEERS_MAX];
+    const size_t count = peers_list(replica->peers, dialled);
+
+    for (size_t i = 0; i < count; i++) {
+        const struct member *member = replica_member(replica, dialled[i]);
+
+        if (dialled[i] != replica->leader && !bootstrap_is_configured(replica, dialled[i]) &&
+            (member == NULL || member->status != MEMBER_ALIVE)) {
+            peers_forget(replica->peers, dialled[i]);
+        }
+    }
+}
+
+/* Dials the servers in the configuration and the live server members that may be added to it. */
+void replica_bootstrap_dial(struct replica *replica)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    const struct membership *membership = replica->membership;
+    struct errmsg err;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+        const struct member *member = replica_member(replica, server->id);
+        struct replica_server_info info;
+        char hint[sizeof(info.address)];
+
+        if (server->id == replica->id || !replica_server_info(server, &info)) {
+            continue;
+        }
+        memcpy(hint, info.address, sizeof(hint));
+        if (member != NULL) {
+            link_endpoint(hint, sizeof(hint), member->address, member->server_port);
+        }
+        if (peers_set(replica->peers, server->id, info.address, hint, &err) != 0) {
+            log_write(LOG_ERROR, REPLICA_LOG, "cannot dial server: name=%s error=\"%s\"", info.name,
+                      err.text);
+        }
+    }
+    for (size_t i = 0; i < membership_server_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+        char address[96];
+
+        if (member->self || member->server_port == 0 || member->status != MEMBER_ALIVE ||
+            bootstrap_is_configured(replica, peers_id(&member->id))) {
+            continue;
+        }
+        link_endpoint(address, sizeof(address), member->address, member->server_port);
+        if (peers_set(replica->peers, peers_id(&member->id), address, address, &err) != 0) {
+            log_write(LOG_ERROR, REPLICA_LOG, "cannot dial server: name=%s error=\"%s\"",
+                      member->name, err.text);
+        }
+    }
+}
+
+void replica_members_changed(struct replica *replica)
+{
+    if (!replica->stopping) {
+        replica_bootstrap_dial(replica);
+        replica_bootstrap_consider(replica);
+    }
+}

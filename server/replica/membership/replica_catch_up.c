@@ -1,0 +1,323 @@
+/* Prevents a server that may have lost log entries from voting until it has caught up.
+ *
+ * This applies to a server that starts with an empty log, and to one that lacks an entry that it
+ * has acknowledged to the leader, as after a revert to a snapshot of its machine. Such a server has
+ * forgotten its votes and the entries that it acknowledged, although other servers may have relied
+ * on both. The server therefore receives, acknowledges and applies entries, but neither grants nor
+ * requests votes.
+ *
+ * The server has caught up when it holds two things: a committed entry of the current leader's
+ * term, and all entries that were committed when it first heard from that leader. These include
+ * every committed entry that the server could have acknowledged before. The file
+ * data_dir/catching-up preserves the catching-up state across restarts.
+ *
+ * The one exception is the first election of a new cluster. A server may vote for a candidate that
+ * it chose to bootstrap the cluster (replica_bootstrap.c). A server makes such a choice only while
+ * no member has Raft state, so a server that lost its log never makes one. The file also records
+ * the choice, because the server may restart between the choice and the vote, or between the vote
+ * and the first entry. */
+
+#include "server/replica/membership/replica_catch_up.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "server/base/file.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/replica/replica_internal.h"
+
+#define CATCH_UP_FILE "catching-up"
+
+/* Longest path of the file data_dir/catching-up, which marks a server that may not vote yet. */
+enum { CATCH_UP_PATH_BYTES_MAX = 4096 };
+
+static const char catch_up_text[] =
+    "This server has not caught up with its cluster yet, and does not vote. Do not remove.\n";
+
+/* The line that a server adds to data_dir/catching-up when it votes in the first election of a new
+ * cluster. If the file has this line, the server counts as caught up as soon as it has a log
+ * entry. */
+static const char catch_up_voted_text[] = "voted\n";
+
+enum {
+    /* Largest size of the file data_dir/catching-up: its explanatory text, one line per chosen
+     * bootstrap server, and the "voted" line. */
+    CATCH_UP_FILE_BYTES_MAX =
+        sizeof(catch_up_text) + CATCH_UP_CHOSEN_MAX * 17 + sizeof(catch_up_voted_text)
+};
+
+static void catch_up_path(const struct replica *replica, char *out)
+{
+    (void)snprintf(out, CATCH_UP_PATH_BYTES_MAX, "%s/" CATCH_UP_FILE, replica->options.data_dir);
+}
+
+/* Blocks until the file is on disk. Only a server with an empty log writes the file, and such a
+ * server has nothing to serve. */
+static int catch_up_write(const struct replica *replica, const char *path, struct errmsg *err)
+{
+    char text[CATCH_UP_FILE_BYTES_MAX];
+    int size = snprintf(text, sizeof(text), "%s", catch_up_text);
+
+    assert(replica->catch_up.chosen_count <= CATCH_UP_CHOSEN_MAX);
+    assert(replica->catch_up.active != replica->catch_up.voted);
+    for (size_t i = 0; i < replica->catch_up.chosen_count; i++) {
+        size += snprintf(text + size, sizeof(text) - (size_t)size, "%016" PRIx64 "\n",
+                         replica->catch_up.chosen[i]);
+    }
+    if (replica->catch_up.voted) {
+        size += snprintf(text + size, sizeof(text) - (size_t)size, "%s", catch_up_voted_text);
+    }
+    assert((size_t)size < sizeof(text));
+    if ((errno = file_write_synced(path, slice_from(text, (size_t)size))) != 0 ||
+        (errno = file_sync_directory(replica->options.data_dir)) != 0) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot write %.300s", path);
+    }
+    return 0;
+}
+
+/* Reads from the catching-up file which servers this one chose to bootstrap the cluster, and
+ * whether it has voted. Lines that cannot be parsed are ignored. */
+static void catch_up_read(struct replica *replica, const char *path)
+{
+    FILE *file = fopen(path, "re");
+    char line[sizeof(catch_up_text)];
+
+    while (file != NULL && fgets(line, sizeof(line), file) != NULL) {
+        const size_t digits = strspn(line, "0123456789abcdef");
+
+        if (digits == 16 && line[digits] == '\n' &&
+            replica->catch_up.chosen_count < CATCH_UP_CHOSEN_MAX) {
+            replica->catch_up.chosen[replica->catch_up.chosen_count++] = strtoull(line, NULL, 16);
+        }
+        replica->catch_up.voted = replica->catch_up.voted || strcmp(line, catch_up_voted_text) == 0;
+    }
+    if (file != NULL) {
+        (void)fclose(file); /* The file was only read. */
+    }
+}
+
+/* A server that restarts with a leftover file does not vote until a leader has brought it up to
+ * date. A new cluster has no such leader yet. The removal therefore blocks while the server has
+ * nothing to serve, and is queued only afterwards. */
+static void catch_up_remove(const struct replica *replica)
+{
+    char path[CATCH_UP_PATH_BYTES_MAX];
+
+    assert(!replica->catch_up.active); /* Without the file, a restart would let this server vote. */
+    if (replica->options.data_dir == NULL) {
+        return;
+    }
+    if (replica->raft != NULL && (replica->apply.index > 0 || file_queue_busy(replica->files))) {
+        file_queue_remove(replica->files, replica->options.data_dir, CATCH_UP_FILE);
+        return;
+    }
+    catch_up_path(replica, path);
+    if (unlink(path) != 0 && errno != ENOENT) {
+        log_write(LOG_WARN, REPLICA_LOG, "cannot remove %s: %s", path, strerror(errno));
+    }
+}
+
+int replica_catch_up_open(struct replica *replica, const struct raft_state *state,
+                          struct errmsg *err)
+{
+    char path[CATCH_UP_PATH_BYTES_MAX];
+
+    if (replica->options.data_dir == NULL) {
+        /* A server without a data_dir always forms its own cluster, so it has nothing to catch up
+         * with. */
+        return 0;
+    }
+    catch_up_path(replica, path);
+    if (access(path, F_OK) == 0) {
+        catch_up_read(replica, path);
+        if (replica->catch_up.voted && state->last_index > 0) {
+            replica->catch_up.voted = false;
+            catch_up_remove(replica);
+            return 0;
+        }
+        replica->catch_up.active = true;
+        if (!replica->catch_up.voted) {
+            return 0;
+        }
+        /* This server voted in a new cluster's first election, but restarted before it received a
+         * log entry. Go back to the state before the vote. The server that bootstraps the cluster
+         * will request the vote again. */
+        replica->catch_up.voted = false;
+        return catch_up_write(replica, path, err);
+    }
+    if (errno != ENOENT) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot access %.300s", path);
+    }
+    if (state->last_index > 0) {
+        return 0;
+    }
+    replica->catch_up.active = true;
+    return catch_up_write(replica, path, err);
+}
+
+void replica_catch_up_end(struct replica *replica)
+{
+    if (replica->catch_up.active) {
+        replica->catch_up.active = false;
+        catch_up_remove(replica);
+    }
+}
+
+int replica_catch_up_forget(const struct replica *replica, struct errmsg *err)
+{
+    char path[CATCH_UP_PATH_BYTES_MAX];
+
+    assert(replica->raft == NULL);
+    catch_up_path(replica, path);
+    if ((unlink(path) != 0 && errno != ENOENT) ||
+        (errno = file_sync_directory(replica->options.data_dir)) != 0) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s", path);
+    }
+    return 0;
+}
+
+static bool catch_up_has_chosen(const struct replica *replica, raft_id id)
+{
+    for (size_t i = 0; i < replica->catch_up.chosen_count; i++) {
+        if (replica->catch_up.chosen[i] == id) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void replica_catch_up_chose(struct replica *replica, raft_id id)
+{
+    char path[CATCH_UP_PATH_BYTES_MAX];
+    struct errmsg err;
+
+    if (!replica->catch_up.active || catch_up_has_chosen(replica, id)) {
+        return;
+    }
+    if (replica->catch_up.chosen_count == CATCH_UP_CHOSEN_MAX) {
+        /* The list of servers chosen to bootstrap the cluster is full, so overwrite its last
+         * element. That server evidently did not form a cluster, or we would not be choosing
+         * again. */
+        replica->catch_up.chosen_count--;
+    }
+    replica->catch_up.chosen[replica->catch_up.chosen_count++] = id;
+    catch_up_path(replica, path);
+    if (catch_up_write(replica, path, &err) != 0) {
+        log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
+    }
+}
+
+/* Returns whether `message` requests a vote in a cluster's first election, and comes from a server
+ * that we chose to bootstrap the cluster. */
+static bool catch_up_is_first_election(const struct replica *replica,
+                                       const struct raft_message *message)
+{
+    return raft_last_index(replica->raft) == 0 && message->last_index == 1 &&
+           catch_up_has_chosen(replica, message->from);
+}
+
+/* Lets this server vote in a new cluster's first election, and records that in
+ * data_dir/catching-up. The file is kept until the log has an entry, because it lists the servers
+ * that this one chose to bootstrap the cluster. A server with an empty log may vote only for those.
+ * If a majority restarted without that list before the first entry arrived, no leader could ever be
+ * elected. */
+static void catch_up_vote(struct replica *replica)
+{
+    char path[CATCH_UP_PATH_BYTES_MAX];
+    struct errmsg err;
+
+    assert(replica->catch_up.active);
+    assert(raft_last_index(replica->raft) == 0);
+    replica->catch_up.active = false;
+    replica->catch_up.voted = true;
+    catch_up_path(replica, path);
+    if (catch_up_write(replica, path, &err) != 0) {
+        log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
+    }
+}
+
+bool replica_catch_up_accepts(struct replica *replica, const struct raft_message *message)
+{
+    if (!replica->catch_up.active) {
+        return true;
+    }
+    switch (message->type) {
+    case RAFT_PRE_VOTE_REQUEST:
+    case RAFT_VOTE_REQUEST:
+        if (catch_up_is_first_election(replica, message)) {
+            catch_up_vote(replica);
+            return true;
+        }
+        return false;
+    case RAFT_TIMEOUT_NOW:
+        return false;
+    case RAFT_PRE_VOTE_RESPONSE:
+    case RAFT_VOTE_RESPONSE:
+    case RAFT_APPEND_REQUEST:
+    case RAFT_APPEND_RESPONSE:
+    case RAFT_SNAPSHOT_REQUEST:
+        break;
+    }
+    return true;
+}
+
+bool replica_catch_up_sends(const struct replica *replica, const struct raft_message *message)
+{
+    return !replica->catch_up.active ||
+           (message->type != RAFT_PRE_VOTE_REQUEST && message->type != RAFT_VOTE_REQUEST);
+}
+
+static void catch_up_begin_again(struct replica *replica, raft_index acknowledged)
+{
+    log_write(
+        LOG_WARN, REPLICA_LOG,
+        "this server has lost entries of its Raft log, probably because its disk was restored "
+        "from a snapshot; it does not vote until it has caught up: last_index=%" PRIu64
+        " acknowledged=%" PRIu64,
+        raft_last_index(replica->raft), acknowledged);
+    replica->catch_up = (struct replica_catch_up){.active = true};
+    if (replica->options.data_dir != NULL) {
+        file_queue_replace(replica->files, replica->options.data_dir, CATCH_UP_FILE,
+                           slice_from_text(catch_up_text));
+    }
+}
+
+void replica_catch_up_heard(struct replica *replica, const struct raft_message *message)
+{
+    /* Only committed entries that are on this server's disk count. */
+    const raft_index durable_index = raft_durable_index(replica->raft);
+    const raft_index index =
+        replica->apply_index < durable_index ? replica->apply_index : durable_index;
+
+    assert(replica->catch_up.term <= replica->term);
+    if (replica->catch_up.voted && index > 0) {
+        replica->catch_up.voted = false;
+        catch_up_remove(replica);
+    }
+    if (message->type != RAFT_APPEND_REQUEST || message->term != raft_term_now(replica->raft)) {
+        return;
+    }
+    if (!replica->catch_up.active && message->match_index > raft_last_index(replica->raft)) {
+        catch_up_begin_again(replica, message->match_index);
+    }
+    if (!replica->catch_up.active) {
+        return;
+    }
+    if (replica->catch_up.term != message->term) {
+        replica->catch_up.term = message->term;
+        replica->catch_up.index = message->commit_index;
+    }
+    if (index >= replica->catch_up.index && durable_index >= message->match_index &&
+        raft_term_at(replica->raft, index) == replica->catch_up.term) {
+        log_write(LOG_INFO, REPLICA_LOG, "caught up with the cluster: index=%llu term=%llu",
+                  (unsigned long long)index, (unsigned long long)replica->catch_up.term);
+        replica_catch_up_end(replica);
+    }
+}

@@ -1,0 +1,128 @@
+/* Assigns and persists the cluster ID.
+ *
+ * If the cluster has no ID, a new leader appends a command that sets one.
+ *
+ * Each server that has applied the command also saves the ID in a file. The file is needed because
+ * a machine crash can wipe the store, and without a leader the server cannot tell which log entries
+ * are committed. The ID never changes once it is applied, so the file is never out of date. */
+
+#include "server/replica/membership/replica_cluster.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/replica/replica_internal.h"
+#include "server/state/tables/cluster_id.h"
+
+#define CLUSTER_FILE "cluster-id"
+
+/* Longest path of the cluster-id file. */
+enum { CLUSTER_PATH_BYTES_MAX = 4096 };
+
+/* --- the cluster-id file --- */
+
+static void cluster_path(const struct replica *replica, char *out)
+{
+    (void)snprintf(out, CLUSTER_PATH_BYTES_MAX, "%s/raft/" CLUSTER_FILE, replica->options.data_dir);
+}
+
+/* Reads the ID from the file. Sets `*out` to zero if the file is missing or was truncated by a
+ * crash. The ID is then read from the store later. */
+static int cluster_read(const struct replica *replica, struct uuid *out, struct errmsg *err)
+{
+    char path[CLUSTER_PATH_BYTES_MAX];
+    char text[UUID_TEXT_BYTES];
+    ssize_t size;
+    int fd;
+
+    memset(out, 0, sizeof(*out));
+    cluster_path(replica, path);
+    fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) {
+        return errno == ENOENT ? 0 : errmsg_set_errno(err, STORE_EIO, "cannot open %.300s", path);
+    }
+    size = read(fd, text, sizeof(text));
+    (void)close(fd); /* The file was only read. */
+    if (size < 0) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
+    }
+    if (!uuid_parse(slice_from(text, (size_t)size), out)) {
+        memset(out, 0, sizeof(*out));
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "%s does not contain a valid cluster ID and will be rewritten", path);
+    }
+    return 0;
+}
+
+/* If the write fails, the next start repeats it, because the ID is also in the store. */
+static void cluster_write(const struct replica *replica, const char *id)
+{
+    char dir[CLUSTER_PATH_BYTES_MAX];
+
+    if (replica->options.data_dir == NULL) {
+        return;
+    }
+    (void)snprintf(dir, sizeof(dir), "%s/raft", replica->options.data_dir);
+    file_queue_replace(replica->files, dir, CLUSTER_FILE, slice_from(id, UUID_TEXT_BYTES));
+}
+
+/* --- learning the ID --- */
+
+/* Reads the ID from the store and saves it in the file. Returns false if the store has no ID. */
+static bool cluster_learn(struct replica *replica)
+{
+    char text[UUID_TEXT_BYTES + 1];
+    struct store_txn txn;
+    int rc = store_read_begin(replica->store, &txn);
+
+    if (rc != STORE_OK) {
+        return false; /* The next periodic check tries again. */
+    }
+    rc = cluster_id_get(&txn, &replica->cluster.id);
+    store_read_end(&txn);
+    if (rc != STORE_OK) {
+        return false;
+    }
+    uuid_format(&replica->cluster.id, text);
+    log_write(LOG_INFO, REPLICA_LOG, "the cluster's id is %s", text);
+    cluster_write(replica, text);
+    return true;
+}
+
+int replica_cluster_open(struct replica *replica, struct errmsg *err)
+{
+    int rc = 0;
+
+    if (replica->options.data_dir != NULL) {
+        rc = cluster_read(replica, &replica->cluster.id, err);
+    }
+    if (rc == 0 && uuid_is_zero(&replica->cluster.id)) {
+        (void)cluster_learn(replica);
+    }
+    return rc;
+}
+
+/* --- assigning an ID --- */
+
+void replica_cluster_start(struct replica *replica, struct buffer *out)
+{
+    if (uuid_is_zero(&replica->cluster.id)) {
+        const struct uuid id = random_uuid();
+
+        command_encode_cluster_id(out, &id);
+    }
+}
+
+void replica_cluster_sweep(struct replica *replica)
+{
+    if (uuid_is_zero(&replica->cluster.id) && cluster_learn(replica)) {
+        peers_cluster_id(replica->peers, &replica->cluster.id);
+        membership_cluster_id(replica->membership, &replica->cluster.id);
+    }
+}

@@ -1,0 +1,545 @@
+/* Raises the cluster's feature level (docs/internals/feature-level.md). The design follows etcd's
+ * cluster version.
+ *
+ * Each server announces the highest level that it accepts. The leader appends the lowest of those
+ * levels to the log. A server that is not connected may have been downgraded, so it counts as
+ * accepting no higher level. The same applies to a server that was removed recently
+ * (removed_servers.h), because a higher level would prevent it from returning.
+ *
+ * Once the cluster has reached FEATURE_LEVEL_MAX, this file only keeps the size limit of the state
+ * current, which travels in the same command. */
+
+#include "server/replica/membership/replica_feature_level.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "server/base/data_format.h"
+#include "server/base/file.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "server/replica/membership/replica_bootstrap.h"
+#include "server/replica/membership/replica_peer_status.h"
+#include "server/replica/replica_internal.h"
+#include "server/replica/storage/replica_space.h"
+#include "server/state/tables/feature_level.h"
+
+#define LEVEL_LOG "agent.server.upgrade"
+#define REMOVED_FILE "removed-servers"
+#define OLD_ENTRY_MESSAGE                                                                          \
+    "entry %llu of the Raft log was written at feature level 4, and this version cannot apply "    \
+    "it: let version 0.5.0 replace it with a snapshot first; see "                                 \
+    "docs/how-to/upgrade.md#entries-from-level-4"
+
+static bool level_is_final(const struct replica *replica)
+{
+    return replica->feature_level.cluster >= FEATURE_LEVEL_MAX;
+}
+
+/* Returns the highest level that this server accepts. */
+static enum feature_level level_own(const struct replica *replica)
+{
+    const uint32_t limit = replica->options.feature_level_max;
+
+    return limit != 0 && limit < FEATURE_LEVEL_MAX ? (enum feature_level)limit : FEATURE_LEVEL_MAX;
+}
+
+/* --- removed servers --- */
+
+static void removed_path(const struct replica *replica, char out[PATH_MAX])
+{
+    (void)snprintf(out, PATH_MAX, "%s/" REMOVED_FILE, replica->options.data_dir);
+}
+
+static void removed_load(struct replica *replica)
+{
+    struct buffer content = {0};
+    char path[PATH_MAX];
+    bool changed;
+
+    if (replica->options.data_dir == NULL) {
+        return;
+    }
+    removed_path(replica, path);
+    int error = file_read(path, REMOVED_SERVERS_BYTES_MAX, &content);
+
+    if (error == 0 && !removed_servers_merge(&replica->feature_level.removed,
+                                             buffer_slice(&content), wall_now_ms(), &changed)) {
+        error = EBADMSG;
+    }
+    if (error != 0 && error != ENOENT) {
+        log_write(LOG_WARN, LEVEL_LOG, "cannot read %s, so the other servers' lists are used: %s",
+                  path, strerror(error));
+    }
+    buffer_deinit(&content);
+}
+
+static void removed_save(const struct replica *replica)
+{
+    const char *data_dir = replica->options.data_dir;
+    struct buffer content = {0};
+
+    if (data_dir == NULL) {
+        return;
+    }
+    removed_servers_encode(&content, &replica->feature_level.removed);
+    /* If the file is not written, the other servers send the list again after a restart. */
+    if (!content.failed) {
+        file_queue_replace(replica->files, data_dir, REMOVED_FILE, buffer_slice(&content));
+    }
+    buffer_deinit(&content);
+}
+
+/* Fills in the ID, name and address of `*out`. Returns false if `server` does not have them. */
+static bool removed_describe(const struct raft_server *server, struct removed_server *out)
+{
+    struct replica_server_info info;
+
+    if (!replica_server_info(server, &info)) {
+        return false;
+    }
+    out->node_id = info.node_id;
+    memcpy(out->name, info.name, sizeof(out->name));
+    memcpy(out->address, info.address, sizeof(out->address));
+    return true;
+}
+
+/* Returns whether the configuration has the server, or a replacement with its name or address. */
+static bool removed_is_back(const struct raft_configuration *configuration,
+                            const struct removed_server *removed)
+{
+    for (size_t i = 0; i < configuration->count; i++) {
+        struct removed_server present;
+
+        if (removed_describe(&configuration->servers[i], &present) &&
+            (uuid_equal(&present.node_id, &removed->node_id) ||
+             strcmp(present.name, removed->name) == 0 ||
+             strcmp(present.address, removed->address) == 0)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Records the servers of `earlier` that the current configuration lacks. */
+static void removed_record(struct replica *replica, const struct raft_configuration *earlier)
+{
+    struct replica_feature_levels *levels = &replica->feature_level;
+    struct removed_server server = {.index = earlier->index,
+                                    .until_ms = wall_now_ms() + REMOVED_SERVER_COUNTS_MS};
+    bool changed = false;
+
+    assert(earlier != &levels->configuration);
+    for (size_t i = 0; i < earlier->count; i++) {
+        if (removed_describe(&earlier->servers[i], &server) &&
+            !removed_is_back(&levels->configuration, &server)) {
+            changed |= removed_servers_add(&levels->removed, &server);
+        }
+    }
+    if (changed) {
+        removed_save(replica);
+    }
+}
+
+void replica_feature_level_servers_changed(struct replica *replica)
+{
+    if (level_is_final(replica)) {
+        return;
+    }
+    const struct raft_configuration earlier = replica->feature_level.configuration;
+
+    replica->feature_level.configuration = *raft_configuration(replica->raft);
+    removed_record(replica, &earlier);
+}
+
+/* Records that an operator has removed `server`, if `text` is its node ID, name or address. */
+static bool removed_forget_if(struct replica *replica, struct removed_server server,
+                              struct slice text)
+{
+    struct replica_feature_levels *levels = &replica->feature_level;
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&server.node_id, id);
+    if (!slice_equal(text, slice_from_text(id)) &&
+        !slice_equal(text, slice_from_text(server.name)) &&
+        !slice_equal(text, slice_from_text(server.address))) {
+        return false;
+    }
+    if (server.index < levels->configuration.index) {
+        server.index = levels->configuration.index;
+    }
+    server.until_ms = 0;
+    if (removed_servers_add(&levels->removed, &server)) {
+        removed_save(replica);
+        replica_feature_level_announce(replica, 0);
+    }
+    return true;
+}
+
+bool replica_forget_removed_server(struct replica *replica, struct slice server)
+{
+    const struct replica_feature_levels *levels = &replica->feature_level;
+    bool found = false;
+
+    if (level_is_final(replica) || replica->stopping) {
+        return false;
+    }
+    for (size_t i = 0; i < levels->removed.count; i++) {
+        const struct removed_server *removed = &levels->removed.servers[i];
+
+        if (removed->until_ms > wall_now_ms() &&
+            !removed_is_back(&levels->configuration, removed)) {
+            found |= removed_forget_if(replica, *removed, server);
+        }
+    }
+    return found;
+}
+
+void replica_forget_server(struct replica *replica, struct slice server)
+{
+    const struct raft_configuration *configuration = &replica->feature_level.configuration;
+
+    if (level_is_final(replica) || replica->stopping) {
+        return;
+    }
+    /* The removal may not have reached this server's configuration yet. */
+    for (size_t i = 0; i < configuration->count; i++) {
+        struct removed_server present = {.index = 0};
+
+        if (removed_describe(&configuration->servers[i], &present)) {
+            (void)removed_forget_if(replica, present, server);
+        }
+    }
+    (void)replica_forget_removed_server(replica, server);
+}
+
+/* --- announcements --- */
+
+void replica_feature_level_announce(struct replica *replica, raft_id to)
+{
+    struct buffer *message = &replica->scratch;
+    raft_id ids[PEERS_MAX];
+
+    if (level_is_final(replica)) {
+        return;
+    }
+    const size_t count = peers_list(replica->peers, ids);
+
+    buffer_clear(message);
+    buffer_put_u8(message, (uint8_t)level_own(replica));
+    removed_servers_encode(message, &replica->feature_level.removed);
+    for (size_t i = 0; i < count && !message->failed; i++) {
+        if (to == 0 || to == ids[i]) {
+            /* A lost frame is sent again with the next peer status. */
+            (void)peers_send(replica->peers, ids[i], MESSAGE_FEATURE_LEVEL, buffer_slice(message));
+        }
+    }
+}
+
+uint8_t replica_feature_level_receive(struct replica *replica, struct slice payload)
+{
+    bool changed;
+
+    if (level_is_final(replica) || payload.size == 0 ||
+        !removed_servers_merge(&replica->feature_level.removed,
+                               slice_from(payload.data + 1, payload.size - 1), wall_now_ms(),
+                               &changed)) {
+        return 0;
+    }
+    if (changed) {
+        removed_save(replica);
+    }
+    return (uint8_t)payload.data[0];
+}
+
+/* --- reading the level --- */
+
+/* Makes sure that older versions refuse the data directory. */
+static void level_save(const struct replica *replica)
+{
+    if (replica->options.data_dir == NULL) {
+        return;
+    }
+    /* If the write fails, the next start tries again. Until then, an older version stops at the
+     * log entry instead. */
+    data_format_save(replica->files, replica->options.data_dir, replica->feature_level.cluster);
+    if (level_is_final(replica)) {
+        file_queue_remove(replica->files, replica->options.data_dir, REMOVED_FILE);
+    }
+}
+
+enum feature_level replica_feature_level(struct replica *replica)
+{
+    struct replica_feature_levels *levels = &replica->feature_level;
+    enum feature_level stored;
+    struct store_txn txn;
+
+    assert(levels->cluster >= FEATURE_LEVEL_MIN);
+    if (level_is_final(replica) || store_read_begin(replica->store, &txn) != STORE_OK) {
+        return levels->cluster;
+    }
+    const int rc = feature_level_get(&txn, &stored);
+
+    store_read_end(&txn);
+    levels->stored |= rc == STORE_OK && stored >= FEATURE_LEVEL_MIN;
+    if (rc != STORE_OK || stored <= levels->cluster) {
+        return levels->cluster;
+    }
+    levels->cluster = stored;
+    level_save(replica);
+    log_write(LOG_INFO, LEVEL_LOG, "the cluster's feature level is %d", (int)stored);
+    if (stored > level_own(replica)) {
+        log_write(LOG_WARN, LEVEL_LOG,
+                  "feature_level_max is below the cluster's feature level, which never falls; "
+                  "remove the setting");
+    }
+    if (replica->peers != NULL) {
+        peers_require_level(replica->peers, stored);
+    }
+    return stored;
+}
+
+void replica_feature_level_open(struct replica *replica, const struct raft_state *state)
+{
+    replica->feature_level.cluster = FEATURE_LEVEL_MIN;
+    if (replica_feature_level(replica) >= FEATURE_LEVEL_MAX || state->configuration == NULL) {
+        return;
+    }
+    replica->feature_level.configuration = *state->configuration;
+    removed_load(replica);
+}
+
+/* --- entries from before the first level --- */
+
+/* Searches the log from `index` to the command that stores the first level. Unless `plain_state`
+ * is set, no other command can be applied. */
+static int level_check_entries(struct replica *replica, raft_index index, bool plain_state,
+                               struct errmsg *err)
+{
+    for (; index <= wal_last_index(replica->wal); index++) {
+        struct raft_entry entry;
+
+        if (wal_entry(replica->wal, index, &entry) != WAL_OK) {
+            return errmsg_set(err, STORE_EIO, "cannot read entry %llu of the Raft log",
+                              (unsigned long long)index);
+        }
+        if (entry.type != RAFT_ENTRY_COMMAND) {
+            continue;
+        }
+        const struct slice command = slice_from(entry.data, entry.size);
+
+        if (command_type_of(command) == COMMAND_FEATURE_LEVEL) {
+            break;
+        }
+        if (command_differs_at_level_4(command, plain_state)) {
+            return errmsg_set(err, STORE_EIO, OLD_ENTRY_MESSAGE, (unsigned long long)index);
+        }
+    }
+    return 0;
+}
+
+int replica_feature_level_check_log(struct replica *replica, struct errmsg *err)
+{
+    enum feature_level level;
+    struct store_txn txn;
+    bool plain;
+
+    if (replica->snapshots.newest.index == 0) {
+        return level_check_entries(replica, 1, true, err);
+    }
+    int rc = store_read_begin(replica->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = feature_level_inspect(&txn, &level, &plain);
+        store_read_end(&txn);
+    }
+    if (rc != STORE_OK) {
+        return errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
+    }
+    /* If the newest snapshot could not be loaded, replica_feature_level_guard decides later. */
+    if (level >= FEATURE_LEVEL_MIN || replica->apply.index < replica->snapshots.newest.index) {
+        return 0;
+    }
+    return level_check_entries(replica, replica->apply.index + 1, plain, err);
+}
+
+int replica_feature_level_guard(const struct replica *replica, struct store_txn *txn,
+                                const struct raft_entry *entry)
+{
+    enum feature_level level;
+    bool plain;
+
+    if (replica->feature_level.stored) {
+        return STORE_OK;
+    }
+    const int rc = feature_level_inspect(txn, &level, &plain);
+
+    if (rc == STORE_OK && level < FEATURE_LEVEL_MIN &&
+        command_differs_at_level_4(slice_from(entry->data, entry->size), plain)) {
+        replica_fatal(OLD_ENTRY_MESSAGE, (unsigned long long)entry->index);
+    }
+    return rc;
+}
+
+/* --- raising the level --- */
+
+/* The highest level that all servers accept, and why it is not higher. */
+struct level_limit {
+    enum feature_level level;
+    char obstacle[REPLICA_OBSTACLE_BYTES]; /* empty for FEATURE_LEVEL_MAX */
+};
+
+static void limit_lower(struct level_limit *limit, enum feature_level level, const char *server,
+                        const char *reason)
+{
+    if (level < limit->level) {
+        limit->level = level;
+        (void)snprintf(limit->obstacle, sizeof(limit->obstacle), "server %.128s %s", server,
+                       reason);
+    }
+}
+
+static void limit_by_peer(const struct replica *replica, raft_id id, struct level_limit *limit)
+{
+    const struct replica_peer_status *status = replica_peer_status_of(replica, id);
+    const enum feature_level supported = peers_supported_level(replica->peers, id);
+    char buffer[GOSSIP_NAME_BYTES_MAX + 1];
+    const char *name = replica_server_name(replica, id, buffer, sizeof(buffer));
+
+    if (supported != 0) {
+        limit_lower(limit, supported, name, "runs an older version; upgrade it");
+    }
+    if (supported == 0 || !replica_peer_status_is_recent(replica, status) ||
+        status->accepted_level == 0) {
+        limit_lower(limit, replica->feature_level.cluster, name,
+                    "has not reported its version; start it, or remove it");
+    } else {
+        limit_lower(limit, (enum feature_level)status->accepted_level, name,
+                    "has feature_level_max set");
+    }
+}
+
+static void limit_by_removed(const struct replica *replica, struct level_limit *limit)
+{
+    const struct replica_feature_levels *levels = &replica->feature_level;
+
+    for (size_t i = 0; i < levels->removed.count; i++) {
+        const struct removed_server *server = &levels->removed.servers[i];
+        char id[UUID_TEXT_BYTES + 1], until[WALL_TEXT_BYTES], reason[256];
+
+        if (server->until_ms <= wall_now_ms() || removed_is_back(&levels->configuration, server)) {
+            continue;
+        }
+        uuid_format(&server->node_id, id);
+        (void)snprintf(reason, sizeof(reason),
+                       "was removed recently, and counts until %s; if it will not return, run "
+                       "`proconsul operator raft remove-peer -id=%s`",
+                       wall_format(server->until_ms, until), id);
+        limit_lower(limit, levels->cluster, server->name, reason);
+    }
+}
+
+static struct level_limit level_limit(const struct replica *replica)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct level_limit limit = {.level = FEATURE_LEVEL_MAX};
+    raft_id dialled[PEERS_MAX];
+    const size_t count = peers_list(replica->peers, dialled);
+
+    assert(replica->role == RAFT_LEADER);
+    limit_lower(&limit, level_own(replica), replica->options.self.name,
+                "has feature_level_max set");
+    for (size_t i = 0; i < configuration->count; i++) {
+        if (configuration->servers[i].id != replica->id) {
+            limit_by_peer(replica, configuration->servers[i].id, &limit);
+        }
+    }
+    /* A connected server that is not in the configuration is waiting to be added. */
+    for (size_t i = 0; i < count; i++) {
+        if (peers_is_up(replica->peers, dialled[i])) {
+            limit_by_peer(replica, dialled[i], &limit);
+        }
+    }
+    limit_by_removed(replica, &limit);
+    return limit;
+}
+
+bool replica_feature_level_permits(struct replica *replica, struct slice command)
+{
+    const enum feature_level level = command_feature_level(command);
+
+    if (level <= replica->feature_level.cluster || level <= replica_feature_level(replica)) {
+        return true;
+    }
+    /* The command may have been proposed by an earlier leader, which knew other servers. */
+    return command_type_of(command) == COMMAND_FEATURE_LEVEL && level <= level_limit(replica).level;
+}
+
+void replica_feature_level_start(struct replica *replica, struct buffer *out)
+{
+    if (replica_feature_level(replica) >= FEATURE_LEVEL_MAX) {
+        return;
+    }
+    const enum feature_level level =
+        feature_level_higher(level_limit(replica).level, FEATURE_LEVEL_MIN);
+
+    /* A server of version 0.5.0 applies the rules of level 4 until a level is stored, so this
+     * command must precede all writes of clients. */
+    if (level > replica->feature_level.cluster || !replica->feature_level.stored) {
+        command_encode_state_limit(out, level, replica_space_new_limit(replica));
+    }
+}
+
+static void level_on_proposed(void *context, enum replica_error error,
+                              const struct command_result *result)
+{
+    struct replica *replica = context;
+
+    /* After an error, the next sweep proposes the command again. */
+    (void)error;
+    (void)result;
+    assert(replica->feature_level.proposing);
+    replica->feature_level.proposing = false;
+    replica_space_read_state(replica);
+}
+
+/* Proposes `level` together with any new size limit for the state. */
+static void level_propose(struct replica *replica, enum feature_level level)
+{
+    buffer_clear(&replica->command);
+    command_encode_state_limit(&replica->command, level, replica_space_new_limit(replica));
+    if (!replica->command.failed) {
+        replica->feature_level.proposing = true;
+        replica_propose(replica, buffer_slice(&replica->command), level_on_proposed, replica);
+    }
+}
+
+void replica_feature_level_sweep(struct replica *replica)
+{
+    struct replica_feature_levels *levels = &replica->feature_level;
+    const enum feature_level level = replica_feature_level(replica);
+
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term ||
+        levels->proposing) {
+        return;
+    }
+    if (replica_space_new_limit(replica) != 0) {
+        level_propose(replica, level);
+    }
+    if (level >= FEATURE_LEVEL_MAX || levels->proposing) {
+        return;
+    }
+    const struct level_limit limit = level_limit(replica);
+
+    if (limit.level > levels->cluster) {
+        level_propose(replica, limit.level);
+    } else if (strcmp(limit.obstacle, levels->logged) != 0) {
+        memcpy(levels->logged, limit.obstacle, sizeof(levels->logged));
+        log_write(LOG_INFO, LEVEL_LOG, "the cluster stays at feature level %d: %s",
+                  (int)levels->cluster, limit.obstacle);
+    }
+}

@@ -1,0 +1,48 @@
+#ifndef SERVER_REPLICA_MEMBERSHIP_REPLICA_FEATURE_LEVEL_H
+#define SERVER_REPLICA_MEMBERSHIP_REPLICA_FEATURE_LEVEL_H
+
+/* Raises the cluster's feature level once all servers support the next one. */
+
+#include "kv/util/feature_level.h"
+#include "raft/raft.h"
+#include "server/replica/membership/removed_servers.h"
+#include "server/replica/replica.h"
+
+enum { REPLICA_OBSTACLE_BYTES = 512 };
+
+struct replica_feature_levels {
+    /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
+    enum feature_level cluster;
+    bool stored; /* The store has a level. That is not so for the first entries of a log. */
+    bool proposing;
+    /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
+    struct raft_configuration configuration; /* the last one that was searched for removals */
+    struct removed_servers removed;
+    char logged[REPLICA_OBSTACLE_BYTES]; /* the last logged reason why the level does not rise */
+};
+
+/* Checks at startup that this version can replay the entries that precede the log's first feature
+ * level. Call it once the snapshot is loaded. Returns 0, or a store error with `err` set. */
+int replica_feature_level_check_log(struct replica *replica, struct errmsg *err);
+/* Ends the process if the command in `entry` needs the rules of level 4 in the state of `txn`. A
+ * leader can send such an entry to a new server. Returns 0 or a store error. */
+int replica_feature_level_guard(const struct replica *replica, struct store_txn *txn,
+                                const struct raft_entry *entry);
+/* Reads the level from the store, and the removed servers from data_dir. Call it before connecting
+ * to other servers. Errors are logged. */
+void replica_feature_level_open(struct replica *replica, const struct raft_state *state);
+/* Returns whether the leader may append `command`, which must be valid. */
+bool replica_feature_level_permits(struct replica *replica, struct slice command);
+/* Appends to `out` the command that raises the level, if it may rise now or none is stored. */
+void replica_feature_level_start(struct replica *replica, struct buffer *out);
+/* Runs periodically. Reads the level and, on the leader, raises it or logs why it cannot rise. */
+void replica_feature_level_sweep(struct replica *replica);
+/* Records the servers that the latest change of the Raft configuration has removed. */
+void replica_feature_level_servers_changed(struct replica *replica);
+/* Sends a MESSAGE_FEATURE_LEVEL to server `to`, or to all servers if `to` is 0. */
+void replica_feature_level_announce(struct replica *replica, raft_id to);
+/* Takes in the payload of a MESSAGE_FEATURE_LEVEL. Returns the level that its sender accepts, or 0
+ * if the message is malformed. */
+uint8_t replica_feature_level_receive(struct replica *replica, struct slice payload);
+
+#endif

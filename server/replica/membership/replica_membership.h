@@ -1,0 +1,45 @@
+#ifndef SERVER_REPLICA_MEMBERSHIP_REPLICA_MEMBERSHIP_H
+#define SERVER_REPLICA_MEMBERSHIP_REPLICA_MEMBERSHIP_H
+
+/* Changes the Raft configuration on the leader. */
+
+#include "raft/raft.h"
+#include "server/gossip/membership.h"
+#include "server/replica/replica.h"
+
+enum {
+    /* A server that an operator removed is not added again for this long. */
+    REPLICA_BAN_MS = 60 * 1000,
+};
+
+/* The leader's bookkeeping for adding servers to the Raft configuration. */
+struct replica_admission {
+    /* Servers that an operator removed are not added again before until_ms. */
+    struct {
+        raft_id id;
+        uint64_t until_ms;
+    } removed[RAFT_SERVERS_MAX];
+    /* Servers that left and that gossip has already forgotten, as after `force-leave -prune`. All
+     * servers keep this list, because the leader may change. Unused elements are 0. */
+    raft_id pruned[RAFT_SERVERS_MAX];
+    bool too_many_logged; /* the warning about too many servers was logged */
+    /* when the refusal to add a server of another cluster was last logged */
+    uint64_t foreign_logged_ms;
+};
+
+/* Closes links that are no longer needed. On the leader, also proposes at most one configuration
+ * change that adds, promotes, updates or removes a server. */
+void replica_membership_sweep(struct replica *replica, uint64_t now_ms);
+/* Proposes a configuration without server `id`. Returns RAFT_OK and sets `*index` to the new
+ * entry's index. Returns RAFT_EINVAL if the server is unknown or is the last voter, or another
+ * error of RAFT_EVENT_PROPOSE. */
+int replica_membership_remove(struct replica *replica, raft_id id, raft_index *index);
+/* Prevents a server that an operator removed from being added again for REPLICA_BAN_MS. */
+void replica_membership_ban(struct replica *replica, raft_id id, uint64_t now_ms);
+/* Lets a removed server be added again, once its connection closes. The server has presumably
+ * stopped, and an operator who restarts it wants it to rejoin. */
+void replica_membership_unban(struct replica *replica, raft_id id);
+/* Returns the gossip member with this Raft ID, or NULL if there is none. */
+const struct member *replica_member(const struct replica *replica, raft_id id);
+
+#endif

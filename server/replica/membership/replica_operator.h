@@ -1,0 +1,59 @@
+#ifndef SERVER_REPLICA_MEMBERSHIP_REPLICA_OPERATOR_H
+#define SERVER_REPLICA_MEMBERSHIP_REPLICA_OPERATOR_H
+
+/* Forwards operator requests to the leader and executes them there. */
+
+#include <sys/queue.h>
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+
+enum {
+    REPLICA_OPERATE_BYTES_MAX = 1024, /* longest argument of an operator request */
+    /* The leader refuses forwarded operator requests while this many are in progress. */
+    REPLICA_REQUESTS_MAX = 256,
+};
+
+enum replica_request_state {
+    REQUEST_QUEUED,
+    REQUEST_SENT,         /* forwarded to the leader */
+    REQUEST_CHANGING,     /* waiting for the configuration entry at `index` and `term` to commit */
+    REQUEST_TRANSFERRING, /* a leadership transfer began in `term`; waiting for the new leader */
+};
+
+/* An operator request, received from a local client or forwarded by another server. */
+struct replica_request {
+    TAILQ_ENTRY(replica_request) entry;
+    enum replica_request_state state;
+    enum replica_operation operation;
+    /* The server that forwarded the request, or 0 for a local request. Only local requests call
+     * `done`. */
+    raft_id from;
+    uint64_t request;
+    replica_operate_done done;
+    void *context;
+    uint64_t start_ms;
+    raft_id sent_to;
+    uint64_t term;
+    uint64_t index;
+    size_t argument_size;
+    char argument[];
+};
+
+/* Requests from operators that are in progress. */
+struct replica_operators {
+    TAILQ_HEAD(, replica_request) requests;
+    void (*left_done)(void *context); /* called when this server has left the cluster */
+    void *left_context;
+};
+
+void replica_operator_init(struct replica *replica);
+void replica_operator_tick(struct replica *replica, uint64_t now_ms);
+void replica_operator_peer_lost(struct replica *replica, raft_id id);
+/* Fails the requests that have not been sent to a leader with REPLICA_ENOLEADER. */
+void replica_operator_drop_queued(struct replica *replica);
+void replica_operator_stop(struct replica *replica);
+void replica_on_operate(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_operated(struct replica *replica, raft_id from, struct slice payload);
+
+#endif

@@ -1,0 +1,93 @@
+#ifndef SERVER_REPLICA_MEMBERSHIP_REPLICA_PEER_STATUS_H
+#define SERVER_REPLICA_MEMBERSHIP_REPLICA_PEER_STATUS_H
+
+/* Exchanges status reports with the other servers. */
+
+#include "raft/raft.h"
+#include "server/replica/message.h"
+#include "server/replica/peers.h"
+#include "server/replica/replica.h"
+
+enum {
+    /* How often a server repeats its status to the other servers. A server that has a leader and
+     * has caught up waits twice as long. */
+    REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000,
+    /* how long a status received from another server stays valid */
+    REPLICA_PEER_STATUS_MS = 5 * 1000,
+    /* In a new cluster, each server chooses one server to write the first Raft configuration. A
+     * server that changes its mind withdraws its choice and waits this long before it announces
+     * another, so that the old choice has expired everywhere. */
+    REPLICA_CHOICE_MS = 10 * 1000,
+};
+
+/* What another server last reported about itself: whether it is catching up, whether it has a
+ * leader, and its health data. replica_peer_status.c exchanges these reports. */
+struct replica_peer_status {
+    raft_id id;
+    uint64_t heard_ms; /* when its last report arrived */
+    struct message_peer_status status;
+    uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
+    bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
+    struct replica_condition condition;
+    struct message_state_report state; /* all zeros unless it was sent since the server connected */
+    struct message_unreached unreached;
+    /* The highest feature level that it accepts, or 0 if it has not said since it last connected.
+     */
+    uint8_t accepted_level;
+    /* `wants_primary`, the server's primary_follows_lock setting, is current: the server has sent
+     * it since it last connected. */
+    bool knows_primary;
+    bool wants_primary;
+    /* The restrictions in the server's configuration, if it has ever reported them. They are not
+     * forgotten when the server disconnects. */
+    bool knows_acl;
+    uint8_t acl_restrictions;
+};
+
+/* The status that each peer has reported, and the status that this server reports. */
+struct replica_peer_statuses {
+    struct replica_peer_status list[PEERS_MAX];
+    size_t count;
+    struct message_peer_status announced; /* the status that this server last sent to its peers */
+    uint64_t announced_ms;
+    size_t unreached_count; /* the number of voters in this server's last MESSAGE_UNREACHED */
+    raft_id choice;         /* the server that this one chose to bootstrap the cluster, or 0 */
+    /* earliest time at which `choice` may be set again after it was withdrawn */
+    uint64_t choose_from_ms;
+};
+
+/* Returns the last status that server `id` reported, or NULL if it has reported none. The pointer
+ * is valid until the next message is received. */
+const struct replica_peer_status *replica_peer_status_of(const struct replica *replica, raft_id id);
+/* Returns whether the status arrived within the last REPLICA_PEER_STATUS_MS. Returns false for
+ * NULL. */
+bool replica_peer_status_is_recent(const struct replica *replica,
+                                   const struct replica_peer_status *peer_status);
+/* Announces to the other servers that this server chooses server `id` to bootstrap a new cluster.
+ * If a different server is currently chosen, the call only withdraws that choice. A later call can
+ * make the new choice once REPLICA_CHOICE_MS has passed. */
+void replica_choose(struct replica *replica, raft_id id);
+void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_STATE_REPORT from server `from`. */
+void replica_on_state_report(struct replica *replica, raft_id from, struct slice payload);
+/* Returns the report that this server sends. */
+struct message_state_report replica_state_report(const struct replica *replica);
+/* Handles a MESSAGE_UNREACHED from server `from`. */
+void replica_on_unreached(struct replica *replica, raft_id from, struct slice payload);
+/* Returns false if server `from` has reported that it cannot exchange messages with `to`. */
+bool replica_peer_reaches(const struct replica *replica, raft_id from, raft_id to);
+/* Marks the health data of a disconnected server as outdated, because the server may restart with a
+ * different version. Returns false if the data was missing or already outdated. */
+bool replica_vitals_forget(struct replica *replica, raft_id id);
+/* Handles a MESSAGE_PRIMARY by recording whether server `from` has primary_follows_lock set. */
+void replica_on_primary(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_FEATURE_LEVEL from server `from`. */
+void replica_on_feature_level(struct replica *replica, raft_id from, struct slice payload);
+/* Handles a MESSAGE_ACL from server `from`. */
+void replica_on_acl(struct replica *replica, raft_id from, struct slice payload);
+/* Sends this server's status to server `id`, or to all servers if `id` is 0. */
+void replica_peer_status_announce_to(struct replica *replica, raft_id id);
+void replica_peer_status_announce(struct replica *replica, uint64_t now_ms);
+
+#endif

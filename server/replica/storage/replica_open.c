@@ -1,0 +1,301 @@
+/* Opens the Raft log, the snapshots and the store at startup, and repairs or reports any
+ * inconsistency between them. */
+
+#include "server/replica/storage/replica_open.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/base/usage.h"
+#include "server/replica/membership/replica_catch_up.h"
+#include "server/replica/membership/replica_cluster.h"
+#include "server/replica/membership/replica_feature_level.h"
+#include "server/replica/replica_acl.h"
+#include "server/replica/replica_internal.h"
+#include "server/replica/replica_metrics.h"
+#include "server/replica/storage/replica_disk.h"
+#include "server/replica/storage/replica_rebuild.h"
+#include "server/replica/storage/replica_recover.h"
+#include "server/replica/storage/replica_snapshot.h"
+#include "server/replica/storage/replica_space.h"
+#include "server/replica/storage/replica_volume.h"
+
+/* The store may take this many quarters of the memory. A write that needs more fails with an error,
+ * instead of making the kernel kill the process. */
+enum { OPEN_STORE_QUARTERS = 3 };
+
+static int open_make_dir(const char *path, struct errmsg *err)
+{
+    if (mkdir(path, 0700) != 0 && errno != EEXIST) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot create %s", path);
+    }
+    return 0;
+}
+
+static int open_store(struct replica *replica, struct errmsg *err)
+{
+    replica->memory_bytes = usage_memory_bytes();
+    const struct store_options options = {.bytes_max =
+                                              replica->memory_bytes / 4 * OPEN_STORE_QUARTERS,
+                                          .unlimited = true,
+                                          .fallback_dir = replica->options.data_dir};
+
+    return store_open(&options, &replica->store, err);
+}
+
+/* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive the
+ * options. */
+static struct wal_options open_log_options(struct replica *replica, char *path)
+{
+    const char *data_dir = replica->options.data_dir;
+    struct wal_options options = {.segment_bytes = REPLICA_SEGMENT_BYTES,
+                                  .cache_bytes = REPLICA_LOG_CACHE_BYTES,
+                                  .context = replica,
+                                  .on_durable = replica_on_durable,
+                                  .on_failed = replica_on_log_failed,
+                                  .on_full = replica_on_log_full,
+                                  .on_synced = replica_on_log_synced,
+                                  .on_allocate = replica_volume_on_allocate};
+
+    if (data_dir != NULL) {
+        (void)snprintf(path, 4096, "%s/raft", data_dir);
+        options.dir = path;
+    }
+    return options;
+}
+
+static int open_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    char path[4096];
+    char message[WAL_ERROR_BYTES_MAX];
+    const struct wal_options options = open_log_options(replica, path);
+
+    assert(replica->wal == NULL);
+    if (wal_open(&options, &replica->wal, state, message) != WAL_OK) {
+        return errmsg_set(err, STORE_EIO, "cannot open the Raft log: %s", message);
+    }
+    if (wal_cut_bytes(replica->wal) > 0) {
+        log_write(LOG_INFO, REPLICA_LOG,
+                  "discarded an incomplete write at the end of the Raft log: bytes=%llu",
+                  (unsigned long long)wal_cut_bytes(replica->wal));
+    }
+    return 0;
+}
+
+/* Resets the log to start after the newest snapshot. This is needed if the server crashed after it
+ * installed the snapshot and before it reset the log. The log is then reopened, so that the Raft
+ * core sees the same state as without the crash. */
+static int open_reset_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
+    char path[4096];
+    char message[WAL_ERROR_BYTES_MAX];
+    struct wal_options options = open_log_options(replica, path);
+
+    if (options.segment_bytes > replica_volume_unit_bytes(replica)) {
+        options.segment_bytes = (size_t)replica_volume_unit_bytes(replica);
+    }
+    log_write(LOG_INFO, REPLICA_LOG,
+              "resetting the Raft log to start after the snapshot: index=%llu",
+              (unsigned long long)newest->index);
+    wal_close(replica->wal);
+    replica->wal = NULL;
+    if (wal_reset_closed(&options, newest->index, newest->term, message) != WAL_OK) {
+        return errmsg_set(err, STORE_EIO, "cannot reset the Raft log: %s", message);
+    }
+    return open_log(replica, state, err);
+}
+
+/* Checks that there is no gap between the newest snapshot and the log. A gap means that this server
+ * has lost entries that it acknowledged. */
+static int open_fit_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
+    const char *dir = replica->options.data_dir;
+    int rc = 0;
+
+    switch (wal_fit(state, newest->index, newest->term)) {
+    case WAL_FITS:
+        break;
+    case WAL_FIT_RESET:
+        rc = open_reset_log(replica, state, err);
+        break;
+    case WAL_FIT_NO_SNAPSHOT:
+        return errmsg_set(
+            err, STORE_ECORRUPT,
+            "the Raft log begins at index %llu, but the newest snapshot in %s/snapshots ends at "
+            "index %llu: a newer snapshot is missing. Restore the missing snapshot file",
+            (unsigned long long)state->first_index, dir, (unsigned long long)newest->index);
+    case WAL_FIT_NO_LOG:
+        return errmsg_set(
+            err, STORE_ECORRUPT,
+            "there are snapshots, but the Raft log in %s/raft is missing. Restore it, "
+            "or remove %s to rejoin as a new server",
+            dir, dir);
+    }
+    if (rc == 0 && newest->index > 0) {
+        wal_snapshot_synced(replica->wal, newest->index, newest->term);
+    }
+    return rc;
+}
+
+/* If an operator has listed the surviving servers in peers.json, makes them the new
+ * configuration. */
+static int open_recover(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    char path[4096];
+    int rc;
+
+    if (!replica_recover_path(replica, path, sizeof(path))) {
+        return 0;
+    }
+    rc = replica_recover_write(replica, state, err);
+    if (rc != 0) {
+        return rc;
+    }
+    /* wal_close waits until the configuration entry from peers.json is durable. */
+    wal_close(replica->wal);
+    replica->wal = NULL;
+    memset(state, 0, sizeof(*state));
+    rc = open_log(replica, state, err);
+    /* The recovery entry was written with sequence number 1. The Raft core also numbers its writes
+     * from 1, so reset the counter, or the core's first write would look durable already. */
+    atomic_store(&replica->log.durable_sequence, 0);
+    if (rc == 0) {
+        rc = open_fit_log(replica, state, err);
+    }
+    if (rc == 0 &&
+        (state->configuration == NULL || state->configuration->index != state->last_index)) {
+        rc = errmsg_set(err, STORE_EIO, "the recovered configuration could not be stored");
+    }
+    return rc == 0 ? replica_recover_end(replica, err) : rc;
+}
+
+/* Fills in the parts of the Raft core's initial `state` that the log cannot supply. The commit
+ * index comes from the store. A Raft configuration that is no longer in the log comes from the
+ * newest snapshot. */
+static void open_complete_state(const struct replica *replica, struct raft_state *state)
+{
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
+
+    state->commit_index = replica->apply.index;
+    if (newest->index == 0) {
+        return;
+    }
+    if (state->configuration == NULL) {
+        state->configuration = &newest->configuration;
+    } else if (state->configuration_before == NULL &&
+               newest->configuration.index < state->configuration->index) {
+        state->configuration_before = &newest->configuration;
+    }
+}
+
+static int open_core(struct replica *replica, const struct raft_state *state, struct errmsg *err)
+{
+    const uint32_t multiplier = replica->options.raft_multiplier;
+    struct raft_options options = {
+        .id = replica->id,
+        .election_ms = REPLICA_ELECTION_MS * multiplier,
+        .heartbeat_ms = REPLICA_HEARTBEAT_MS,
+        .quorum_ms = REPLICA_QUORUM_MS,
+        .disk_test_ms = REPLICA_ELECTION_MS * multiplier / 2,
+        .idle_heartbeat_ms = REPLICA_IDLE_HEARTBEAT_MS,
+        .lease_ms = REPLICA_LEASE_MS,
+        .lease_guard_ms = raft_lease_guard_ms(REPLICA_LEASE_MS * multiplier),
+        /* After bootstrapping a cluster, wait this long before the first
+         * election. Servers that have just started refuse to vote for
+         * lease_guard_ms, so an earlier election would fail. */
+        .bootstrap_ms = (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
+        .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,
+        .append_bytes_max = REPLICA_APPEND_BYTES_MAX,
+        .inflight_max = REPLICA_INFLIGHT_MAX,
+        .uncommitted_max = REPLICA_UNCOMMITTED_MAX,
+        .batch_end = wal_batch_end,
+        .context = replica->wal};
+    int rc;
+
+    random_bytes(&options.seed, sizeof(options.seed));
+    uv_update_time(replica->options.loop);
+    rc = raft_new(&options, state, replica_now_ms(replica), &replica->raft);
+    if (rc != RAFT_OK) {
+        return errmsg_set(err, STORE_ENOMEM, "cannot start Raft: %s", raft_strerror(rc));
+    }
+    assert(replica->apply.index <= raft_commit_index(replica->raft));
+    assert(wal_last_index(replica->wal) == raft_last_index(replica->raft));
+    replica->role = raft_role(replica->raft);
+    replica_metrics_role(replica, replica->role);
+    replica->term = raft_term_now(replica->raft);
+    replica->apply_index = replica->apply.index;
+    replica->raft_deadline_ms = replica_now_ms(replica);
+    return 0;
+}
+
+/* Opens the log, the store and the snapshots, and then creates the Raft core. After a failure,
+ * replica_free cleans up. */
+int replica_open_parts(struct replica *replica, struct errmsg *err)
+{
+    struct raft_state state;
+    int rc = 0;
+
+    memset(&state, 0, sizeof(state));
+    if (replica->options.data_dir != NULL) {
+        rc = open_make_dir(replica->options.data_dir, err);
+    }
+    if (rc == 0) {
+        replica_volume_open(replica);
+        /* Opening the log locks the directory against other processes, so it comes first. */
+        rc = open_log(replica, &state, err);
+    }
+    if (rc == 0) {
+        rc = open_store(replica, err);
+    }
+    if (rc == 0) {
+        rc = replica_snapshot_open(replica, err);
+    }
+    if (rc == 0 && replica->snapshots.dir != NULL) {
+        rc = open_fit_log(replica, &state, err);
+    }
+    if (rc == 0) {
+        rc = open_recover(replica, &state, err);
+    }
+    if (rc == 0) {
+        rc = replica_rebuild_open(replica, &state, err);
+    }
+    if (rc == 0) {
+        rc = replica_feature_level_check_log(replica, err);
+    }
+    if (rc == 0) {
+        rc = replica_catch_up_open(replica, &state, err);
+    }
+    if (rc == 0) {
+        open_complete_state(replica, &state);
+        replica_feature_level_open(replica, &state);
+        replica_recover_complete(replica, &state);
+        rc = open_core(replica, &state, err);
+    }
+    if (rc == 0) {
+        rc = replica_cluster_open(replica, err);
+    }
+    if (rc == 0) {
+        rc = replica_acl_open(replica, err);
+    }
+    if (rc == 0 && replica->options.data_dir != NULL) {
+        rc = replica_rebuild_remove_files(replica, err);
+    }
+    if (rc != 0) {
+        return rc;
+    }
+    replica_volume_check_state(replica);
+    replica_space_check(replica, 0);
+    log_write(LOG_INFO, REPLICA_LOG,
+              "log opened: first_index=%llu last_index=%llu term=%llu applied_index=%llu",
+              (unsigned long long)state.first_index, (unsigned long long)state.last_index,
+              (unsigned long long)state.term, (unsigned long long)replica->apply.index);
+    return 0;
+}

@@ -1,0 +1,221 @@
+/* Rebuilds the store at startup.
+ *
+ * A server must not answer from a state that is older than one that it has served, because that
+ * state may name a former primary. The log does not show which of its entries are committed. A
+ * clean stop therefore records the last applied entry in a file, and the next start replays the log
+ * up to that entry. After a crash or with an empty log, the server has no state (replica_has_state)
+ * until a leader has confirmed a read. */
+
+#include "server/replica/storage/replica_rebuild.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "kv/util/macros.h"
+#include "server/base/file.h"
+#include "server/base/log.h"
+#include "server/replica/replica_apply.h"
+#include "server/replica/replica_internal.h"
+
+/* The file holds the index as a u64, and then its complement as a check. */
+#define REBUILD_FILE "applied-index"
+#define REBUILD_PATH "raft/" REBUILD_FILE
+#define REBUILD_ADVICE "Give this server more memory"
+
+/* Version 0.5.0 kept its store in these files. It rebuilds them after a downgrade. */
+static const char *const rebuild_old_files[] = {"state/mark", "state/data.mdb", "state/data.new",
+                                                "state/lock.mdb", "state"};
+
+/* --- files --- */
+
+static const char *rebuild_path(const struct replica *replica, const char *name, char out[PATH_MAX])
+{
+    (void)snprintf(out, PATH_MAX, "%s/%s", replica->options.data_dir, name);
+    return out;
+}
+
+/* Returns the last entry that this server applied before a clean stop, or 0 if that is unknown. */
+static raft_index rebuild_read_index(const struct replica *replica)
+{
+    struct buffer content = {0};
+    char path[PATH_MAX];
+
+    if (access(rebuild_path(replica, "state/data.mdb", path), F_OK) == 0) {
+        return 0; /* Version 0.5.0 ran last, and has not maintained the file. */
+    }
+    const int error =
+        file_read(rebuild_path(replica, REBUILD_PATH, path), 2 * sizeof(uint64_t), &content);
+    struct reader reader = reader_from(buffer_slice(&content));
+    const raft_index index = reader_u64(&reader);
+    const bool valid = error == 0 && reader_u64(&reader) == ~index && reader_done(&reader);
+
+    buffer_deinit(&content);
+    return valid ? index : 0;
+}
+
+int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err)
+{
+    char path[PATH_MAX];
+
+    if ((unlink(rebuild_path(replica, REBUILD_PATH, path)) != 0 && errno != ENOENT) ||
+        (errno = file_sync_directory(rebuild_path(replica, "raft", path))) != 0) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s/" REBUILD_PATH,
+                                replica->options.data_dir);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(rebuild_old_files); i++) {
+        /* The files are usually missing, and the directory may be a mount point. */
+        (void)remove(rebuild_path(replica, rebuild_old_files[i], path));
+    }
+    return 0;
+}
+
+void replica_rebuild_stop(const struct replica *replica)
+{
+    const char *dir = replica->options.data_dir;
+    const uint64_t content[] = {htole64(replica->apply.index), htole64(~replica->apply.index)};
+    char path[PATH_MAX];
+
+    assert(replica->wal == NULL);
+    /* After a failed commit, apply.index is behind the writes that were acknowledged. */
+    if (dir == NULL || replica->raft == NULL || !replica_has_state(replica) ||
+        replica->apply.failed) {
+        return;
+    }
+    const int error = file_replace(rebuild_path(replica, "raft", path), REBUILD_FILE,
+                                   slice_from((const char *)content, sizeof(content)), true);
+
+    if (error != 0) {
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "cannot write %s/" REBUILD_PATH
+                  ", so this server will need a leader before it serves reads again: %s",
+                  dir, strerror(error));
+    }
+}
+
+/* --- startup --- */
+
+/* Loads the newest readable snapshot that the log continues. */
+static int rebuild_load_snapshot(struct replica *replica, const struct raft_state *state,
+                                 struct errmsg *err)
+{
+    struct snapshot_meta *list = calloc(SNAPSHOT_LIST_MAX, sizeof(*list));
+    size_t count = 0;
+
+    if (list == NULL) {
+        return errmsg_set(err, STORE_ENOMEM, "out of memory");
+    }
+    int rc = snapshot_list(replica->snapshots.dir, list, SNAPSHOT_LIST_MAX, &count, err);
+
+    for (size_t i = 0; i < count && list[i].index + 1 >= state->first_index; i++) {
+        log_write(LOG_INFO, REPLICA_LOG, "loading the state from a snapshot: index=%" PRIu64,
+                  list[i].index);
+        rc = snapshot_load(replica->snapshots.dir, &list[i], replica->store, NULL, err);
+        if (rc == SNAPSHOT_OK) {
+            replica_apply_advance(replica, list[i].index, list[i].term);
+        }
+        if (rc != SNAPSHOT_ECORRUPT) {
+            break;
+        }
+        log_write(LOG_ERROR, REPLICA_LOG, "a snapshot cannot be loaded: %s", err->text);
+    }
+    free(list);
+    if (rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM) {
+        const struct errmsg cause = *err;
+
+        return errmsg_set(err, rc, "%s. " REBUILD_ADVICE, cause.text);
+    }
+    /* A complete log needs no snapshot. */
+    return rc == SNAPSHOT_ECORRUPT && state->first_index == 1 ? 0 : rc;
+}
+
+int replica_rebuild_open(struct replica *replica, const struct raft_state *state,
+                         struct errmsg *err)
+{
+    const char *dir = replica->options.data_dir;
+
+    if (dir == NULL) {
+        replica->rebuild.phase = REBUILD_DONE;
+        return 0;
+    }
+    const raft_index applied = rebuild_read_index(replica);
+
+    if (applied > state->last_index) {
+        return errmsg_set(err, STORE_ECORRUPT,
+                          "the Raft log ends at index %" PRIu64
+                          ", but the state has applied index %" PRIu64
+                          ": part of the log in %s/raft is missing. Restore it, or remove %s to "
+                          "rejoin as a new server",
+                          state->last_index, applied, dir, dir);
+    }
+    int rc = rebuild_load_snapshot(replica, state, err);
+
+    if (rc != 0) {
+        return rc;
+    }
+    rc = replica_apply_replay(replica, applied);
+    if (rc != STORE_OK) {
+        return errmsg_set(err, rc, "cannot apply the Raft log in %s/raft: %s. " REBUILD_ADVICE, dir,
+                          store_strerror(rc));
+    }
+    replica->rebuild.last_index = state->last_index;
+    if (applied > 0) {
+        replica->rebuild.phase = REBUILD_DONE;
+    } else if (state->last_index > 0) {
+        log_write(LOG_INFO, REPLICA_LOG,
+                  "rebuilding the state, which is not used until this server has caught up with a "
+                  "leader: applied_index=%" PRIu64 " last_index=%" PRIu64,
+                  replica->apply.index, state->last_index);
+    }
+    return 0;
+}
+
+/* --- catching up --- */
+
+static void rebuild_on_read(void *context, enum replica_error error,
+                            const struct replica_freshness *freshness)
+{
+    struct replica *replica = context;
+
+    (void)freshness;
+    replica->rebuild.phase = error == REPLICA_OK ? REBUILD_CONFIRMED : REBUILD_BEHIND;
+    replica_wake(replica);
+}
+
+void replica_outdate_state(struct replica *replica)
+{
+    /* A read that began earlier does not cover what has been relayed since. */
+    if (replica->rebuild.phase == REBUILD_CONFIRMING) {
+        replica_read_cancel(replica, &replica->rebuild.read);
+    }
+    replica->rebuild.phase = REBUILD_BEHIND;
+}
+
+void replica_rebuild_sweep(struct replica *replica)
+{
+    struct replica_rebuild *rebuild = &replica->rebuild;
+
+    /* A heartbeat proves nothing, because it may come from a leader that has been deposed. */
+    if (rebuild->phase == REBUILD_BEHIND && replica->leader != 0) {
+        rebuild->phase = REBUILD_CONFIRMING;
+        replica_read(replica, &rebuild->read, REPLICA_DEFAULT, rebuild_on_read, replica);
+    }
+    if (rebuild->phase == REBUILD_CONFIRMED) {
+        rebuild->phase = REBUILD_DONE;
+        log_write(LOG_INFO, REPLICA_LOG, "the state is rebuilt: applied_index=%" PRIu64,
+                  replica->apply.index);
+        if (replica->role == RAFT_LEADER && replica->options.on_leader_changed != NULL) {
+            replica->options.on_leader_changed(replica->options.context);
+        }
+    }
+}
+
+bool replica_rebuild_needs_sweep(const struct replica *replica)
+{
+    return replica->rebuild.phase == REBUILD_CONFIRMED ||
+           (replica->rebuild.phase == REBUILD_BEHIND && replica->leader != 0 &&
+            !replica->apply.stalled);
+}

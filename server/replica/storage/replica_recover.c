@@ -1,0 +1,303 @@
+/* Recovers a cluster that has permanently lost a majority of its servers. An operator lists the
+ * surviving servers in data_dir/raft/peers.json, in Consul's format. At the next start, the server
+ * appends that list to its log as a configuration entry and removes the file.
+ *
+ * Each survivor does this independently, and their logs may differ. The server with the most
+ * up-to-date log (compared by last term, then by last index) must still win the election. Every
+ * server therefore computes the new entry's term by adding the same constant to the term of its
+ * last entry. The constant is large, because a lost server may have used the next few terms for
+ * other entries.
+ *
+ * The entry is written only once, even if the server stops before it removes the file. A second
+ * entry would make this log look more up to date than longer logs. Entries that only those logs
+ * hold would then be lost. */
+
+#include "server/replica/storage/replica_recover.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "server/base/file.h"
+#include "server/base/log.h"
+#include "server/replica/membership/replica_bootstrap.h"
+#include "server/replica/membership/replica_catch_up.h"
+#include "server/replica/replica_internal.h"
+
+enum {
+    RECOVER_PATH_BYTES_MAX = 4096,     /* longest path of peers.json */
+    RECOVER_FILE_BYTES_MAX = 64 * 1024 /* largest size of peers.json */
+};
+
+static const raft_term RECOVER_TERM_STEP = 1 << 20;
+
+bool replica_recover_path(const struct replica *replica, char *out, size_t out_bytes)
+{
+    const char *dir = replica->options.data_dir;
+
+    if (dir == NULL) {
+        return false;
+    }
+    (void)snprintf(out, out_bytes, "%s/raft/peers.json", dir);
+    return access(out, F_OK) == 0;
+}
+
+/* --- reading --- */
+
+static int recover_fail(struct errmsg *err, const char *path, const char *what)
+{
+    return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s: %s", path, what);
+}
+
+/* Writes the server's name from the previous Raft configuration to `out`, or "" if the server is
+ * not listed there. All servers agree on that name, whereas their gossip data may differ. */
+static void recover_name(const struct raft_configuration *before, raft_id id, char *out,
+                         size_t out_bytes)
+{
+    out[0] = 0;
+    for (size_t i = 0; before != NULL && i < before->count; i++) {
+        struct replica_server_info info;
+
+        if (before->servers[i].id == id && replica_server_info(&before->servers[i], &info)) {
+            (void)snprintf(out, out_bytes, "%s", info.name);
+        }
+    }
+}
+
+static int recover_add(const json_t *peer, const struct raft_configuration *before,
+                       struct raft_configuration *out, const char *path, struct errmsg *err)
+{
+    const char *id = json_string_value(json_object_get(peer, "id"));
+    const char *address = json_string_value(json_object_get(peer, "address"));
+    const json_t *non_voter = json_object_get(peer, "non_voter");
+    char name[LINK_NAME_BYTES_MAX];
+    struct uuid uuid;
+
+    if (id == NULL || !uuid_parse(slice_from_text(id), &uuid) || uuid_is_zero(&uuid)) {
+        return recover_fail(err, path, "each peer needs the \"id\" of a server (its node-id file)");
+    }
+    if (address == NULL || strrchr(address, ':') == NULL ||
+        strlen(address) >= sizeof(((struct replica_server_info *)NULL)->address)) {
+        return recover_fail(err, path, "each peer needs an \"address\", IP:port");
+    }
+    if (non_voter != NULL && !json_is_boolean(non_voter)) {
+        return recover_fail(err, path, "\"non_voter\" must be true or false");
+    }
+    for (size_t i = 0; i < out->count; i++) {
+        struct replica_server_info info;
+
+        if (out->servers[i].id == peers_id(&uuid) ||
+            (replica_server_info(&out->servers[i], &info) && strcmp(info.address, address) == 0)) {
+            return recover_fail(err, path, "two peers have the same id or address");
+        }
+    }
+    recover_name(before, peers_id(&uuid), name, sizeof(name));
+    replica_configuration_add(out, &uuid, name, address)->voter = !json_is_true(non_voter);
+    return 0;
+}
+
+static int recover_read_peers(const json_t *root, const struct replica *replica,
+                              const struct raft_configuration *before,
+                              struct raft_configuration *out, const char *path, struct errmsg *err)
+{
+    bool voter = false;
+    bool self = false;
+
+    if (!json_is_array(root) || json_array_size(root) == 0 ||
+        json_array_size(root) > RAFT_SERVERS_MAX) {
+        return recover_fail(err, path, "the file must contain a list of 1 to 16 peers");
+    }
+    memset(out, 0, sizeof(*out));
+    for (size_t i = 0; i < json_array_size(root); i++) {
+        const int rc = recover_add(json_array_get(root, i), before, out, path, err);
+
+        if (rc != 0) {
+            return rc;
+        }
+    }
+    for (size_t i = 0; i < out->count; i++) {
+        voter = voter || out->servers[i].voter;
+        self = self || out->servers[i].id == replica->id;
+    }
+    if (!voter || !self) {
+        return recover_fail(err, path,
+                            voter ? "the file does not list this server's own id"
+                                  : "the file lists no voter");
+    }
+    return 0;
+}
+
+static int recover_read(const struct replica *replica, const struct raft_configuration *before,
+                        struct raft_configuration *out, const char *path, struct errmsg *err)
+{
+    char *text = malloc(RECOVER_FILE_BYTES_MAX);
+    const int fd = open(path, O_RDONLY | O_CLOEXEC);
+    ssize_t size = -1;
+    json_error_t error;
+    json_t *root;
+    int rc;
+
+    if (fd >= 0 && text != NULL) {
+        size = read(fd, text, RECOVER_FILE_BYTES_MAX);
+    }
+    if (fd >= 0) {
+        (void)close(fd); /* The file was only read. */
+    }
+    if (size < 0) {
+        free(text);
+        return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
+    }
+    root = json_loadb(text, (size_t)size, 0, &error);
+    free(text);
+    if (root == NULL) {
+        return recover_fail(err, path, error.text);
+    }
+    rc = recover_read_peers(root, replica, before, out, path, err);
+    json_decref(root);
+    return rc;
+}
+
+/* --- writing --- */
+
+/* Returns whether the log already ends with the recovery entry for `wanted`. This happens if the
+ * server stopped before it removed peers.json. */
+static bool recover_is_written(const struct raft_state *state,
+                               const struct raft_configuration *wanted)
+{
+    const struct raft_term_run *last;
+    uint8_t found_bytes[RAFT_CONFIGURATION_BYTES_MAX];
+    uint8_t wanted_bytes[RAFT_CONFIGURATION_BYTES_MAX];
+    size_t size;
+
+    if (state->configuration == NULL || state->configuration->index != state->last_index ||
+        state->run_count == 0) {
+        return false;
+    }
+    last = &state->runs[state->run_count - 1];
+    if (last->first != state->last_index ||
+        last->term !=
+            RECOVER_TERM_STEP + (state->run_count > 1 ? last[-1].term : state->prev_term)) {
+        /* The last entry is an ordinary configuration change. An entry written from peers.json has
+         * a term that is exactly RECOVER_TERM_STEP higher than that of the previous entry. */
+        return false;
+    }
+    size = raft_configuration_encode(wanted, wanted_bytes);
+    return raft_configuration_encode(state->configuration, found_bytes) == size &&
+           memcmp(found_bytes, wanted_bytes, size) == 0;
+}
+
+int replica_recover_write(struct replica *replica, const struct raft_state *state,
+                          struct errmsg *err)
+{
+    const raft_term last_term = state->last_index >= state->first_index && state->run_count > 0
+                                    ? state->runs[state->run_count - 1].term
+                                    : state->prev_term;
+    struct raft_configuration configuration;
+    uint8_t bytes[RAFT_CONFIGURATION_BYTES_MAX];
+    char path[RECOVER_PATH_BYTES_MAX];
+    int rc;
+
+    assert(replica->raft == NULL); /* The core must not see its log change. */
+    if (!replica_recover_path(replica, path, sizeof(path))) {
+        return 0;
+    }
+    log_write(LOG_INFO, REPLICA_LOG, "found peers.json file, recovering Raft configuration...");
+    if (state->last_index == 0) {
+        return errmsg_set(err, STORE_ECORRUPT,
+                          "refused to recover cluster with no initial state, this is probably an "
+                          "operator error: remove %.300s",
+                          path);
+    }
+    rc = recover_read(replica,
+                      state->configuration != NULL ? state->configuration
+                                                   : &replica->snapshots.newest.configuration,
+                      &configuration, path, err);
+    if (rc != 0) {
+        return rc;
+    }
+    replica->recovery.done = true;
+    if (recover_is_written(state, &configuration)) {
+        log_write(LOG_INFO, REPLICA_LOG,
+                  "the configuration from peers.json is already in the Raft log");
+        return 0;
+    }
+    const struct raft_entry entry = {.index = state->last_index + 1,
+                                     .term = last_term + RECOVER_TERM_STEP,
+                                     .type = RAFT_ENTRY_CONFIGURATION,
+                                     .data = bytes,
+                                     .size = raft_configuration_encode(&configuration, bytes)};
+    const bool later = state->term >= entry.term;
+    const struct wal_write write = {.sequence = 1,
+                                    .hard_state_changed = true,
+                                    .term = later ? state->term : entry.term,
+                                    .vote = later ? state->vote : 0,
+                                    .entries = &entry,
+                                    .entry_count = 1};
+
+    rc = wal_write(replica->wal, &write);
+    if (rc != WAL_OK) {
+        return errmsg_set(err, STORE_EIO, "cannot write the recovered configuration: %s",
+                          wal_strerror(rc));
+    }
+    log_write(LOG_WARN, REPLICA_LOG, "forcing the Raft configuration from peers.json: servers=%zu",
+              configuration.count);
+    return 0;
+}
+
+static int recover_sync_dir(const struct replica *replica)
+{
+    char path[RECOVER_PATH_BYTES_MAX];
+
+    (void)snprintf(path, sizeof(path), "%s/raft", replica->options.data_dir);
+    errno = file_sync_directory(path);
+    return errno == 0 ? 0 : -1;
+}
+
+int replica_recover_end(struct replica *replica, struct errmsg *err)
+{
+    char path[RECOVER_PATH_BYTES_MAX];
+    int rc;
+
+    if (!replica->recovery.done || !replica_recover_path(replica, path, sizeof(path))) {
+        return 0;
+    }
+    /* A server that is catching up from an empty log normally may not vote. Lift that restriction:
+     * the operator has chosen the voters in peers.json, and there may be no leader left to catch up
+     * with. If this server has forgotten any votes, they belong to earlier terms and no longer
+     * matter. */
+    rc = replica_catch_up_forget(replica, err);
+    if (rc != 0) {
+        return rc;
+    }
+    /* Remove peers.json and sync its directory. If the file reappeared after a power failure, the
+     * next start would apply it again and undo later configuration changes. */
+    if (unlink(path) != 0 || recover_sync_dir(replica) != 0) {
+        return errmsg_set_errno(err, STORE_EIO, "failed to delete %.300s, please delete it by hand",
+                                path);
+    }
+    log_write(LOG_INFO, REPLICA_LOG, "deleted peers.json file after successful recovery");
+    return 0;
+}
+
+/* After a recovery from peers.json, the elected leader may have a more recent log and overwrite any
+ * of this server's unapplied entries, including the entry from peers.json. The Raft core would then
+ * revert to the previous configuration, whose own entry may be overwritten too. If that previous
+ * configuration is not applied yet, this function replaces it with a copy of the one from
+ * peers.json. */
+void replica_recover_complete(struct replica *replica, struct raft_state *state)
+{
+    const raft_index certain = replica->apply.index > 0 ? replica->apply.index : 1;
+
+    if (!replica->recovery.done || state->configuration_before == NULL ||
+        state->configuration_before->index <= certain) {
+        return;
+    }
+    replica->recovery.before = *state->configuration;
+    replica->recovery.before.index = certain;
+    state->configuration_before = &replica->recovery.before;
+}

@@ -1,0 +1,77 @@
+#ifndef SERVER_REPLICA_STORAGE_REPLICA_SNAPSHOT_H
+#define SERVER_REPLICA_STORAGE_REPLICA_SNAPSHOT_H
+
+/* Takes, sends, fetches and installs snapshots. */
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+#include "server/state/snapshot/snapshot.h"
+
+enum {
+    /* A snapshot is transferred in chunks of this size, one at a time. */
+    REPLICA_SNAPSHOT_CHUNK_BYTES = 256 * 1024,
+    REPLICA_SNAPSHOT_REQUEST_MS =
+        2000,                         /* how long to wait for a chunk before requesting it again */
+    REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed fetch or snapshot */
+    REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
+    /* A new snapshot is postponed while the previous snapshot is more than this many times as large
+     * as the Raft log. This avoids rewriting a large state to trim a small log. */
+    REPLICA_SNAPSHOT_PER_LOG = 4,
+    /* Maximum size of the entries that stay in the Raft log although a snapshot contains them. If
+     * the snapshot is larger than this, its size is the limit. */
+    REPLICA_TRAILING_BYTES_MAX = 64 * 1024 * 1024,
+    /* A snapshot is taken, however few entries are new, once the Raft log takes this much more disk
+     * space than those entries may. It covers the segments that trimming cannot remove. */
+    REPLICA_LOG_GROWTH_BYTES_MAX = 256 * 1024 * 1024,
+    /* The store is compacted once its free pages take this much more than half of the used ones. */
+    REPLICA_COMPACT_FREE_BYTES = 16 * 1024 * 1024,
+    /* A larger store is not compacted, because writes would wait for more than about a second. */
+    REPLICA_COMPACT_BYTES_MAX = 512 * 1024 * 1024,
+    /* The pages must stay free for this long, so that a burst of writes can reuse them. */
+    REPLICA_COMPACT_DELAY_MS = 5000,
+    /* The interval between verifications grows by check_interval_ms for each such amount of
+     * files. */
+    REPLICA_VERIFY_BYTES_PER_INTERVAL = 32 * 1024 * 1024,
+};
+
+/* Taking, receiving and installing snapshots. */
+struct replica_snapshots {
+    struct snapshot_dir *dir; /* the snapshot directory; NULL with -dev, which takes no snapshots */
+    struct snapshot_meta newest; /* the newest snapshot on disk; its index is 0 if there is none */
+    uint64_t next_ms;            /* when to check whether a snapshot is due */
+    /* the snapshot job that a worker thread is running, or NULL */
+    struct replica_snapshot_work *work;
+    /* A snapshot that could not be loaded into the store for lack of space. The load is retried
+     * until it succeeds, and no log entry is applied until then. The index is 0 if no snapshot is
+     * waiting. */
+    struct snapshot_meta load_waits;
+    unsigned store_holds; /* number of other modules' worker jobs that replica_stop must wait for */
+    unsigned send_count;  /* number of chunks that are being read for other servers */
+    struct {
+        raft_id from; /* the server from which a snapshot is being fetched, or 0 */
+        raft_index index;
+        /* the snapshot being fetched; its index is 0 until the first chunk arrives */
+        struct snapshot_meta meta;
+        struct snapshot_receive *receive; /* NULL at first, and while a worker stores a chunk */
+        uint64_t requested_ms;
+    } fetch;
+    uint64_t verified_ms;    /* when the files were last verified, or the server started */
+    bool damaged;            /* the file of `newest` is damaged or missing */
+    uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
+    uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
+    uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
+    uint64_t sent_ms;        /* when a chunk was last sent to another server, or 0 */
+    uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
+    uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
+};
+
+void replica_snapshot_deinit(struct replica *replica);
+/* Opens the snapshot directory and finds the newest snapshot. Returns 0 or a snapshot error. */
+int replica_snapshot_open(struct replica *replica, struct errmsg *err);
+void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);
+void replica_snapshot_stop(struct replica *replica);
+void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);
+void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct slice payload);
+
+#endif

@@ -1,0 +1,32 @@
+#ifndef SERVER_STATE_COMMANDS_RESTORE_HISTORY_H
+#define SERVER_STATE_COMMANDS_RESTORE_HISTORY_H
+
+/* Distinguishes records that a snapshot restore wrote from records that a client wrote. A restore
+ * gives the records that it changes a new ModifyIndex, which makes old data look new. Such records
+ * can be recognized, because the event journal stores the index of each restore. */
+
+#include <stdint.h>
+
+#include "kv/catalog/catalog.h"
+#include "kv/store.h"
+
+enum { RESTORE_HISTORY_MAX = 16 }; /* Number of recent restores that are recognized. */
+
+/* Caches the restores found in one store's journal, so that each entry is read only once.
+ * Initialize it to zero. It owns no memory. */
+struct restore_history {
+    uint64_t last_id; /* ID of the last journal entry that was read */
+    /* Raft indexes of the recent restores, newest first; 0 if unused */
+    uint64_t indexes[RESTORE_HISTORY_MAX];
+};
+
+/* Reads the journal entries that were added since the last call. Returns 0 or a store error. */
+int restore_history_update(struct restore_history *history, struct store_txn *txn);
+/* Sets service->modify_index to 0 if the service has EnableTagOverride and a restore wrote its
+ * record. The service's agent then does not mistake the restored tags for a newer change and adopt
+ * them. A restore that is not in the journal is recognized only until the next ACL change or
+ * restore. Returns 0 or a store error. */
+int restore_history_mark(struct restore_history *history, struct store_txn *txn,
+                         struct catalog_service *service);
+
+#endif

@@ -1,0 +1,79 @@
+#ifndef SERVER_STATE_COMMANDS_RESTORE_INTERNAL_H
+#define SERVER_STATE_COMMANDS_RESTORE_INTERNAL_H
+
+/* Declarations shared by restore.c, which runs a restore, and restore_table.c, which describes each
+ * table that a restore transfers. */
+
+#include "kv/catalog/catalog_fields.h"
+#include "server/state/commands/restore.h"
+
+/* Maximum number of index names in a descriptor. */
+enum { RESTORE_INDEXES_MAX = 2 };
+
+/* Describes how a table is restored. Only `table` and `valid` are required. The functions borrow
+ * their arguments, and those that return int return 0 or a store error. `index` is the index of the
+ * restore's final command. */
+struct restore_table {
+    enum store_table table;
+    /* The fields of a catalog record. A record that uses a later field needs that field's level. */
+    const struct catalog_schema *schema;
+    /* Returns the level that a valid record of any other table needs, if that can be above
+     * FEATURE_LEVEL_MIN. */
+    enum feature_level (*level_of)(struct slice value);
+    /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
+     * none. */
+    enum store_table secondary;
+    /* The names in STORE_INDEX that every restore advances. A new table must not have any,
+     * because older servers would not advance them. */
+    const char *indexes[RESTORE_INDEXES_MAX];
+
+    /* Returns true if the record is well-formed and its key matches its contents. The other
+     * functions receive only valid records. */
+    bool (*valid)(struct slice key, struct slice value);
+    /* Returns true if the record needs neither `fits` nor `derive`. A restore skips such a record
+     * if the state already has it. */
+    bool (*is_plain)(struct slice key, struct slice value);
+    /* Checks the record against the other staged records. Returns STORE_ENOTFOUND if it refers to
+     * one that is missing, or RESTORE_EINVAL with a message in `err` for any other conflict. */
+    int (*fits)(struct store_txn *txn, struct slice key, struct slice value, struct errmsg *err);
+    /* Appends to `out` the value to store for a record that differs from the current state. Returns
+     * false if the record is malformed. Without this function, the value is stored unchanged. */
+    bool (*adapt)(struct slice key, struct slice value, uint64_t index, struct buffer *out);
+    /* Replaces `adapt` for a state that is imported from Consul, whose records keep their
+     * indexes. */
+    bool (*adopt)(struct store_txn *txn, struct slice value, struct buffer *out);
+    /* Writes the record's secondary entries. It is called for unchanged records too. */
+    int (*derive)(struct store_txn *txn, struct slice key, struct slice value, uint64_t index);
+    /* Is called after a record has been deleted because the backup lacks it. */
+    int (*deleted)(struct store_txn *txn, struct slice key, uint64_t index);
+    /* If this function is set, the table keeps its records, and the function adds each record of
+     * the backup to them. */
+    int (*merge)(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
+};
+
+/* The tables that a restore transfers, in the order in which they are replaced. */
+extern const struct restore_table restore_tables[];
+extern const size_t restore_table_count;
+
+/* Returns the descriptor of `table`, or NULL if a restore does not transfer that table. */
+const struct restore_table *restore_table_find(enum store_table table);
+
+/* Returns true if a KV entry may have this key and these indexes. */
+bool restore_entry_valid(struct slice key, uint64_t create_index, uint64_t modify_index);
+
+/* Gets the value of a staged record, which borrows from `txn`. Returns 0, STORE_ENOTFOUND or
+ * another store error. */
+int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
+                       struct slice *value);
+
+/* Edits the verified records in STORE_STAGED, so that each Patroni cluster keeps its current state.
+ * A cluster that only the backup has is paused, and gets no leader.
+ * `keys` lists, as strings, the keys of each table that the restore will visit. The function
+ * examines only these, and appends those that it creates. Returns 0 or a store error. */
+int restore_spare_patroni(struct store_txn *txn, uint64_t index,
+                          struct buffer keys[STORE_TABLE_COUNT]);
+/* Returns true if restore_spare_patroni must see this KV key even if the backup has the same
+ * record. */
+bool restore_is_patroni_key(struct slice key);
+
+#endif

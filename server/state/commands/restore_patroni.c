@@ -1,0 +1,303 @@
+/* Edits the staged records of a restore, so that no Patroni cluster goes back in time.
+ *
+ * A backup does not contain the databases that Patroni's keys describe. An old "leader" or "sync"
+ * key makes Patroni promote a member that lacks committed rows, and an old instance makes DNS name
+ * a former primary. Such records are "spared": the backup's are dropped, and the current ones are
+ * staged in their place. See docs/how-to/backup.md#what-happens-to-patroni. */
+
+#include "kv/catalog/catalog_key.h"
+#include "kv/util/macros.h"
+#include "server/state/commands/restore_internal.h"
+#include "server/state/commands/takeover.h"
+#include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/claim.h"
+#include "server/state/tables/feature_level.h"
+
+/* These sets are kept in STORE_STAGED, under the numbers of tables that no backup transfers. */
+#define KNOWN_CLUSTERS STORE_INDEX
+#define LOST_CLUSTERS STORE_TOMBSTONE /* Only the backup has their configuration. */
+#define SPARED_SESSIONS STORE_SESSION_KEY
+#define SPARED_NODES STORE_SESSION_NODE
+
+/* With this "status" key, every member exceeds maximum_lag_on_failover, so Patroni promotes none
+ * even if the cluster is resumed too early. A manual failover ignores the lag, and the new leader
+ * overwrites the key. */
+#define STATUS_UNKNOWN SLICE_LITERAL("{\"optime\":9223372036854775807}")
+
+/* The visit of one table. A write would invalidate the visited record, so the records to stage and
+ * to drop are collected first, in the format of restore_record_put. */
+struct pass {
+    struct store_txn *txn;
+    uint64_t index;
+    enum store_table table;
+    bool staged; /* The visited record is the backup's. */
+    struct buffer puts, drops;
+    struct buffer created; /* The keys that the plan may lack, as strings. */
+};
+
+typedef void (*pass_visit)(struct pass *pass, struct slice key, struct slice value);
+
+/* An error fails the pass. */
+static bool is_in(struct pass *pass, enum store_table set, struct slice key)
+{
+    const int rc = restore_staged_get(pass->txn, set, key, &(struct slice){0});
+
+    pass->puts.failed |= rc != STORE_OK && rc != STORE_ENOTFOUND;
+    return rc == STORE_OK;
+}
+
+static bool is_cluster(struct pass *pass, struct slice prefix)
+{
+    return is_in(pass, KNOWN_CLUSTERS, prefix) || is_in(pass, LOST_CLUSTERS, prefix);
+}
+
+static void spare(struct pass *pass, struct slice key, struct slice value)
+{
+    restore_record_put(pass->staged ? &pass->drops : &pass->puts, pass->table, key, value);
+}
+
+static void spare_node(struct pass *pass, struct slice name)
+{
+    /* A stored name is valid. */
+    (void)restore_record_put_named(&pass->puts, SPARED_NODES, name, SLICE_EMPTY, SLICE_EMPTY);
+}
+
+/* --- keys and sessions --- */
+
+static void find_cluster(struct pass *pass, struct slice key, struct slice value)
+{
+    struct kv_entry entry;
+    struct slice prefix;
+
+    if (kv_entry_decode(key, value, &entry) != STORE_OK || !patroni_initializes(&entry, &prefix)) {
+        return;
+    }
+    /* A leader writes a missing configuration from its own copy. */
+    const bool known = patroni_get(pass->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) == 0 ||
+                       patroni_get(pass->txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &entry) == 0;
+
+    restore_record_put(&pass->puts, known ? KNOWN_CLUSTERS : LOST_CLUSTERS, prefix, SLICE_EMPTY);
+}
+
+static void put_entry(struct pass *pass, struct slice key, struct slice value)
+{
+    const struct kv_entry entry = {
+        .value = value, .create_index = pass->index, .modify_index = pass->index};
+    struct buffer record = {0};
+
+    kv_entry_encode(&record, &entry);
+    restore_record_put(&pass->puts, STORE_KV, key, buffer_slice(&record));
+    buffer_put_string(&pass->created, key);
+    pass->puts.failed |= record.failed;
+    buffer_deinit(&record);
+}
+
+static void visit_entry(struct pass *pass, struct slice key, struct slice value)
+{
+    struct kv_entry entry;
+    struct slice prefix, suffix;
+    struct patroni_key status;
+
+    if (!patroni_key_split(key, &prefix, &suffix) || !is_cluster(pass, prefix) ||
+        kv_entry_decode(key, value, &entry) != STORE_OK) {
+        return;
+    }
+    const bool lost = pass->staged && is_in(pass, LOST_CLUSTERS, prefix);
+
+    if (lost && slice_equal(suffix, PATRONI_CONFIG)) {
+        struct buffer config = {0};
+
+        patroni_config_pause(&config, entry.value);
+        put_entry(pass, key, buffer_slice(&config));
+        pass->puts.failed |= config.failed;
+        buffer_deinit(&config);
+    } else if (lost && slice_equal(suffix, PATRONI_INITIALIZE)) {
+        put_entry(pass, patroni_key(&status, prefix, PATRONI_STATUS, SLICE_EMPTY), STATUS_UNKNOWN);
+    } else if (!lost || !slice_equal(suffix, PATRONI_HISTORY)) {
+        spare(pass, key, value);
+        restore_record_put(&pass->puts, SPARED_SESSIONS,
+                           slice_from((const char *)entry.session.bytes, UUID_BYTES), SLICE_EMPTY);
+    }
+}
+
+/* The backup's sessions are not dropped, because other records may refer to them. They expire. */
+static void visit_session(struct pass *pass, struct slice key, struct slice value)
+{
+    struct session session;
+
+    if (is_in(pass, SPARED_SESSIONS, key) && session_decode(value, &session)) {
+        spare_node(pass, session.node);
+        restore_record_put(&pass->puts, STORE_SESSION, key, value);
+    }
+}
+
+/* --- ties and claims --- */
+
+static void visit_primary(struct pass *pass, struct slice key, struct slice value)
+{
+    const char kind = key.data[0];
+    struct primary_tie tie;
+    struct slice prefix, suffix;
+
+    /* A remembered tie keeps a former primary out of DNS when its removed node returns. */
+    if (kind == PRIMARY_RECORD_REMEMBERED && !pass->staged) {
+        spare(pass, key, value);
+    }
+    if (kind == PRIMARY_RECORD_TIE && primary_tie_decode(value, &tie) &&
+        patroni_leader_key(tie.leader_key, &prefix) && is_cluster(pass, prefix)) {
+        spare_node(pass, tie.node);
+        spare(pass, key, value);
+    } else if ((kind == PRIMARY_RECORD_UNTRUSTED || kind == PRIMARY_RECORD_LOCAL) &&
+               patroni_key_split(slice_from(key.data + 1, key.size - 1), &prefix, &suffix) &&
+               is_cluster(pass, prefix)) {
+        spare(pass, key, value);
+    }
+}
+
+static void visit_claim(struct pass *pass, struct slice key, struct slice value)
+{
+    struct claim claim;
+
+    if (claim_decode(key, value, &claim) && is_in(pass, KNOWN_CLUSTERS, claim.prefix)) {
+        spare(pass, key, value);
+    }
+}
+
+/* --- the members' hosts --- */
+
+/* The backup's nodes are not dropped either. If a spared node had another name in the backup, that
+ * record loses its ID, which must be unique. */
+static void visit_node(struct pass *pass, struct slice key, struct slice value)
+{
+    struct catalog_node node;
+    struct catalog_key id;
+    struct slice owner;
+
+    if (!pass->staged && is_in(pass, SPARED_NODES, key)) {
+        spare(pass, key, value);
+    } else if (pass->staged && catalog_node_decode(value, &node) &&
+               catalog_key_begin(&id, node.id) &&
+               store_get(pass->txn, STORE_NODE_ID, catalog_key_slice(&id), &owner) == STORE_OK &&
+               is_in(pass, SPARED_NODES, owner)) {
+        struct buffer record = {0};
+
+        node.id = SLICE_EMPTY;
+        catalog_node_encode(&record, &node);
+        restore_record_put(&pass->puts, STORE_NODE, key, buffer_slice(&record));
+        pass->puts.failed |= record.failed;
+        buffer_deinit(&record);
+    }
+}
+
+/* Visits a service or a check, whose key is the node, a NUL and the ID. */
+static void visit_registration(struct pass *pass, struct slice key, struct slice value)
+{
+    const struct slice node = slice_from(key.data, strnlen(key.data, key.size));
+    struct slice rest = key;
+
+    /* The leader removes a node that has not returned only if it has a serfHealth check. */
+    if (pass->staged && pass->table == STORE_CHECK &&
+        slice_take_suffix(&rest, SLICE_LITERAL("\0serfhealth"))) {
+        return;
+    }
+    if (is_in(pass, SPARED_NODES, node)) {
+        spare(pass, key, value);
+    }
+}
+
+/* --- passes --- */
+
+bool restore_is_patroni_key(struct slice key)
+{
+    return patroni_key_split(key, &(struct slice){0}, &(struct slice){0});
+}
+
+static int pass_collect(struct pass *pass, pass_visit visit, struct slice keys, bool staged)
+{
+    pass->staged = staged;
+    for (struct reader it = reader_from(keys); !reader_done(&it);) {
+        const struct slice key = reader_string(&it);
+        struct slice value;
+
+        if (pass->table == STORE_KV && !restore_is_patroni_key(key)) {
+            continue;
+        }
+        const int rc = staged ? restore_staged_get(pass->txn, pass->table, key, &value)
+                              : store_get(pass->txn, pass->table, key, &value);
+
+        if (rc == STORE_OK) {
+            visit(pass, key, value);
+        } else if (rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+    }
+    return STORE_OK;
+}
+
+/* The current records are visited last, so that they replace the backup's. */
+static int pass_run(struct pass *pass, pass_visit visit, struct buffer *keys)
+{
+    int rc = pass_collect(pass, visit, buffer_slice(keys), true);
+
+    if (rc == STORE_OK) {
+        rc = pass_collect(pass, visit, buffer_slice(keys), false);
+    }
+    buffer_append_slice(keys, buffer_slice(&pass->created));
+    if (pass->puts.failed || pass->drops.failed || pass->created.failed || keys->failed) {
+        rc = STORE_ENOMEM;
+    }
+    struct reader drops = reader_from(buffer_slice(&pass->drops));
+    struct reader puts = reader_from(buffer_slice(&pass->puts));
+
+    while (rc == STORE_OK && !reader_done(&drops)) {
+        rc = store_delete(pass->txn, STORE_STAGED, reader_string(&drops));
+        (void)reader_string(&drops); /* The value does not matter. */
+    }
+    while (rc == STORE_OK && !reader_done(&puts)) {
+        const struct slice key = reader_string(&puts);
+
+        rc = store_put(pass->txn, STORE_STAGED, key, reader_string(&puts));
+    }
+    buffer_deinit(&pass->puts);
+    buffer_deinit(&pass->drops);
+    buffer_deinit(&pass->created);
+    return rc;
+}
+
+int restore_spare_patroni(struct store_txn *txn, uint64_t index,
+                          struct buffer keys[STORE_TABLE_COUNT])
+{
+    /* Each pass fills the sets that the later ones read. */
+    static const struct {
+        enum store_table table;
+        pass_visit visit;
+    } passes[] = {
+        {STORE_KV, find_cluster},
+        {STORE_KV, visit_entry},
+        {STORE_SESSION, visit_session},
+        {STORE_PRIMARY, visit_primary},
+        {STORE_CLAIM, visit_claim},
+        {STORE_NODE, visit_node},
+        {STORE_SERVICE, visit_registration},
+        {STORE_CHECK, visit_registration},
+    };
+    struct takeover takeover;
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
+
+    if (rc != STORE_OK || level < FEATURE_LEVEL_0_6) {
+        return rc;
+    }
+    /* During a migration, the copy from Consul is newer than the state that it replaces. */
+    rc = takeover_get(txn, &takeover);
+    if (rc != STORE_OK || takeover.phase == TAKEOVER_STANDBY ||
+        takeover.phase == TAKEOVER_SWITCHING || takeover.phase == TAKEOVER_RETURNED) {
+        return rc;
+    }
+    for (size_t i = 0; rc == STORE_OK && i < ARRAY_COUNT(passes); i++) {
+        struct pass pass = {.txn = txn, .index = index, .table = passes[i].table};
+
+        rc = pass_run(&pass, passes[i].visit, &keys[pass.table]);
+    }
+    return rc;
+}

@@ -1,0 +1,598 @@
+/* The rules by which each table is restored. The descriptors are at the end of this file. */
+
+#include <string.h>
+
+#include "kv/catalog/query.h"
+#include "kv/kv.h"
+#include "kv/util/macros.h"
+#include "server/state/commands/catalog_internal.h"
+#include "server/state/commands/restore_internal.h"
+#include "server/state/primary/claim.h"
+#include "server/state/primary/primary_write.h"
+#include "server/state/tables/acl.h"
+#include "server/state/tables/coordinate.h"
+#include "server/state/tables/journal.h"
+
+/* Maximum length of a KV key in a backup. */
+enum { RESTORE_KEY_BYTES_MAX = 64 * 1024 };
+
+/* --- helpers --- */
+
+static bool indexes_valid(uint64_t create_index, uint64_t modify_index)
+{
+    return create_index > 0 && create_index <= modify_index;
+}
+
+/* Marks a record as modified at `index`. A backup of another cluster may have higher indexes. */
+static void indexes_adapt(uint64_t *create_index, uint64_t *modify_index, uint64_t index)
+{
+    *create_index = *create_index < index ? *create_index : index;
+    *modify_index = index;
+}
+
+static bool kv_key_valid(struct slice key)
+{
+    return key.size > 0 && key.size <= RESTORE_KEY_BYTES_MAX;
+}
+
+int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
+                       struct slice *value)
+{
+    struct buffer staged = {0};
+
+    buffer_put_u8(&staged, (uint8_t)table);
+    buffer_append_slice(&staged, key);
+    const int rc =
+        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), value);
+
+    buffer_deinit(&staged);
+    return rc;
+}
+
+static int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key)
+{
+    struct slice value;
+
+    return restore_staged_get(txn, table, key, &value);
+}
+
+static int staged_has_node(struct store_txn *txn, struct slice name)
+{
+    struct catalog_key key;
+
+    return catalog_key_begin(&key, name)
+               ? restore_staged_has(txn, STORE_NODE, catalog_key_slice(&key))
+               : STORE_ENOTFOUND;
+}
+
+/* A zero ID means that the record has no session, so nothing is missing. */
+static int staged_has_session(struct store_txn *txn, const struct uuid *id)
+{
+    if (uuid_is_zero(id)) {
+        return STORE_OK;
+    }
+    return restore_staged_has(txn, STORE_SESSION, slice_from((const char *)id->bytes, UUID_BYTES));
+}
+
+/* Stores an empty value under `key`, and frees `key`. */
+static int put_empty(struct store_txn *txn, enum store_table table, struct buffer *key)
+{
+    const int rc =
+        key->failed ? STORE_ENOMEM : store_put(txn, table, buffer_slice(key), SLICE_EMPTY);
+
+    buffer_deinit(key);
+    return rc;
+}
+
+/* --- lock-delays --- */
+
+static bool lock_delay_valid(struct slice key, struct slice value)
+{
+    return kv_key_valid(key) && value.size == 3 * sizeof(uint64_t);
+}
+
+/* Replaces the lock-delay's Raft term with 0. No leader has that term, so the delay starts again at
+ * its full length. */
+static bool lock_delay_adapt(struct slice key, struct slice value, uint64_t index,
+                             struct buffer *out)
+{
+    const size_t term_bytes = sizeof(uint64_t);
+
+    (void)index;
+    if (!lock_delay_valid(key, value)) {
+        return false;
+    }
+    buffer_put_u64(out, 0);
+    buffer_append(out, value.data + term_bytes, value.size - term_bytes);
+    return true;
+}
+
+/* --- sessions --- */
+
+static enum feature_level session_entry_level(struct slice value)
+{
+    struct session session;
+
+    return session_decode(value, &session) ? session_level(&session) : FEATURE_LEVEL_0_4;
+}
+
+static bool session_valid(struct slice key, struct slice value)
+{
+    struct session session;
+
+    return session_decode(value, &session) && key.size == UUID_BYTES &&
+           memcmp(key.data, session.id.bytes, UUID_BYTES) == 0 && !uuid_is_zero(&session.id) &&
+           catalog_name_valid(session.node) &&
+           indexes_valid(session.create_index, session.modify_index);
+}
+
+static int session_fits(struct store_txn *txn, struct slice key, struct slice value,
+                        struct errmsg *err)
+{
+    struct session session;
+
+    (void)key;
+    (void)err;
+    return session_decode(value, &session) ? staged_has_node(txn, session.node) : STORE_ECORRUPT;
+}
+
+static bool session_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
+{
+    struct session session;
+
+    (void)key;
+    if (!session_decode(value, &session)) {
+        return false;
+    }
+    indexes_adapt(&session.create_index, &session.modify_index, index);
+    session_encode(out, &session);
+    return true;
+}
+
+static int session_derive(struct store_txn *txn, struct slice key, struct slice value,
+                          uint64_t index)
+{
+    struct session session;
+    struct catalog_key node;
+    struct buffer name = {0};
+
+    (void)index;
+    if (!session_decode(value, &session) || !catalog_key_begin(&node, session.node)) {
+        return STORE_ECORRUPT;
+    }
+    buffer_append_slice(&name, catalog_key_slice(&node));
+    buffer_append_char(&name, '\0');
+    buffer_append_slice(&name, key);
+    return put_empty(txn, STORE_SESSION_NODE, &name);
+}
+
+/* --- KV entries --- */
+
+bool restore_entry_valid(struct slice key, uint64_t create_index, uint64_t modify_index)
+{
+    return kv_key_valid(key) && indexes_valid(create_index, modify_index);
+}
+
+static bool entry_valid(struct slice key, struct slice value)
+{
+    struct kv_entry entry;
+
+    return kv_key_valid(key) && kv_entry_decode(key, value, &entry) == STORE_OK;
+}
+
+static bool entry_is_plain(struct slice key, struct slice value)
+{
+    struct kv_entry entry;
+
+    return kv_entry_decode(key, value, &entry) == STORE_OK && uuid_is_zero(&entry.session);
+}
+
+static int entry_fits(struct store_txn *txn, struct slice key, struct slice value,
+                      struct errmsg *err)
+{
+    struct kv_entry entry;
+
+    (void)err;
+    return kv_entry_decode(key, value, &entry) == STORE_OK ? staged_has_session(txn, &entry.session)
+                                                           : STORE_ECORRUPT;
+}
+
+static bool entry_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
+{
+    struct kv_entry entry;
+
+    if (kv_entry_decode(key, value, &entry) != STORE_OK) {
+        return false;
+    }
+    indexes_adapt(&entry.create_index, &entry.modify_index, index);
+    kv_entry_encode(out, &entry);
+    return true;
+}
+
+static int entry_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
+{
+    struct kv_entry entry;
+    struct buffer name = {0};
+
+    (void)index;
+    if (kv_entry_decode(key, value, &entry) != STORE_OK) {
+        return STORE_ECORRUPT;
+    }
+    if (uuid_is_zero(&entry.session)) {
+        return STORE_OK;
+    }
+    buffer_append(&name, entry.session.bytes, UUID_BYTES);
+    buffer_append_slice(&name, key);
+    return put_empty(txn, STORE_SESSION_KEY, &name);
+}
+
+/* Leaves a tombstone, so that the index of a listing does not go backwards. */
+static int entry_deleted(struct store_txn *txn, struct slice key, uint64_t index)
+{
+    const uint64_t number = htole64(index);
+
+    return store_put(txn, STORE_TOMBSTONE, key, slice_from((const char *)&number, sizeof(number)));
+}
+
+/* --- nodes --- */
+
+static bool node_valid(struct slice key, struct slice value)
+{
+    struct catalog_node node;
+    struct catalog_key own, id;
+
+    return catalog_node_decode(value, &node) && catalog_key_begin(&own, node.name) &&
+           slice_equal(key, catalog_key_slice(&own)) &&
+           (node.id.size == 0 || catalog_key_begin(&id, node.id)) &&
+           indexes_valid(node.create_index, node.modify_index);
+}
+
+/* Rejects a second node with the same ID. The two nodes would share one STORE_NODE_ID record, so
+ * removing one node would break the other. The IDs seen so far are recorded in STORE_STAGED, under
+ * a table number that backups cannot use. */
+static int node_fits(struct store_txn *txn, struct slice key, struct slice value,
+                     struct errmsg *err)
+{
+    struct catalog_node node;
+    struct catalog_key id;
+    struct buffer staged = {0};
+    struct slice holder;
+
+    if (!catalog_node_decode(value, &node)) {
+        return STORE_ECORRUPT;
+    }
+    if (!catalog_key_begin(&id, node.id)) {
+        return STORE_OK;
+    }
+    buffer_put_u8(&staged, STORE_NODE_ID);
+    buffer_append_slice(&staged, catalog_key_slice(&id));
+    int rc =
+        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), &holder);
+
+    if (rc == STORE_ENOTFOUND) {
+        rc = store_put(txn, STORE_STAGED, buffer_slice(&staged), key);
+    } else if (rc == STORE_OK && !slice_equal(holder, key)) {
+        rc = errmsg_set(err, RESTORE_EINVAL, "the snapshot contains two nodes with the same ID");
+    }
+    buffer_deinit(&staged);
+    return rc;
+}
+
+static bool node_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
+{
+    struct catalog_node node;
+
+    (void)key;
+    if (!catalog_node_decode(value, &node)) {
+        return false;
+    }
+    indexes_adapt(&node.create_index, &node.modify_index, index);
+    catalog_node_encode(out, &node);
+    return true;
+}
+
+static int node_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
+{
+    struct catalog_node node;
+    struct catalog_key id;
+
+    (void)index;
+    if (!catalog_node_decode(value, &node)) {
+        return STORE_ECORRUPT;
+    }
+    if (!catalog_key_begin(&id, node.id)) {
+        return STORE_OK; /* The node has no ID. */
+    }
+    return store_put(txn, STORE_NODE_ID, catalog_key_slice(&id), key);
+}
+
+/* --- services --- */
+
+static bool service_valid(struct slice key, struct slice value)
+{
+    struct catalog_service service;
+    struct catalog_key own;
+
+    return catalog_service_decode(value, &service) && catalog_key_begin(&own, service.node) &&
+           catalog_key_add(&own, service.id) && slice_equal(key, catalog_key_slice(&own)) &&
+           catalog_name_valid(service.name) &&
+           indexes_valid(service.create_index, service.modify_index);
+}
+
+static int service_fits(struct store_txn *txn, struct slice key, struct slice value,
+                        struct errmsg *err)
+{
+    struct catalog_service service;
+
+    (void)key;
+    (void)err;
+    return catalog_service_decode(value, &service) ? staged_has_node(txn, service.node)
+                                                   : STORE_ECORRUPT;
+}
+
+static bool service_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
+{
+    struct catalog_service service;
+
+    (void)key;
+    if (!catalog_service_decode(value, &service)) {
+        return false;
+    }
+    indexes_adapt(&service.create_index, &service.modify_index, index);
+    catalog_service_encode(out, &service);
+    return true;
+}
+
+static int service_derive(struct store_txn *txn, struct slice key, struct slice value,
+                          uint64_t index)
+{
+    struct catalog_service service;
+    struct catalog_key name;
+
+    (void)key;
+    if (!catalog_service_decode(value, &service) || !catalog_key_begin(&name, service.name) ||
+        !catalog_key_add(&name, service.node) || !catalog_key_add(&name, service.id)) {
+        return STORE_ECORRUPT;
+    }
+    int rc = store_put(txn, STORE_SERVICE_NAME, catalog_key_slice(&name), SLICE_EMPTY);
+
+    if (rc == STORE_OK && catalog_index_key(&name, service.name)) {
+        rc = store_index_set(txn, catalog_key_slice(&name), index);
+    }
+    return rc;
+}
+
+/* --- checks --- */
+
+static bool check_valid(struct slice key, struct slice value)
+{
+    struct catalog_check check;
+    struct catalog_key own;
+
+    return catalog_check_decode(value, &check) && catalog_key_begin(&own, check.node) &&
+           catalog_key_add(&own, check.id) && slice_equal(key, catalog_key_slice(&own)) &&
+           (check.service_id.size == 0 || catalog_name_valid(check.service_id)) &&
+           indexes_valid(check.create_index, check.modify_index);
+}
+
+static int check_fits(struct store_txn *txn, struct slice key, struct slice value,
+                      struct errmsg *err)
+{
+    struct catalog_check check;
+    struct catalog_key service;
+
+    (void)key;
+    (void)err;
+    if (!catalog_check_decode(value, &check)) {
+        return STORE_ECORRUPT;
+    }
+    if (check.service_id.size == 0) {
+        return staged_has_node(txn, check.node);
+    }
+    return catalog_key_begin(&service, check.node) && catalog_key_add(&service, check.service_id)
+               ? restore_staged_has(txn, STORE_SERVICE, catalog_key_slice(&service))
+               : STORE_ENOTFOUND;
+}
+
+static bool check_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
+{
+    struct catalog_check check;
+
+    (void)key;
+    if (!catalog_check_decode(value, &check)) {
+        return false;
+    }
+    indexes_adapt(&check.create_index, &check.modify_index, index);
+    catalog_check_encode(out, &check);
+    return true;
+}
+
+/* A check gets its service's name and tags, as in Consul's own restore. */
+static bool check_adopt(struct store_txn *txn, struct slice value, struct buffer *out)
+{
+    struct catalog_check check;
+    struct catalog_service service;
+
+    if (!catalog_check_decode(value, &check)) {
+        return false;
+    }
+    if (check.service_id.size > 0) {
+        if (catalog_service_get(txn, check.node, check.service_id, &service) != STORE_OK) {
+            return false;
+        }
+        check.service_name = service.name;
+        check.service_tags = service.tags;
+    }
+    catalog_check_encode(out, &check);
+    return true;
+}
+
+/* --- coordinates --- */
+
+static bool coordinate_record_valid(struct slice key, struct slice value)
+{
+    struct coordinate coordinate;
+    struct catalog_key own;
+
+    return coordinate_decode(value, &coordinate) && catalog_key_begin(&own, coordinate.node) &&
+           slice_equal(key, catalog_key_slice(&own));
+}
+
+/* --- prepared queries --- */
+
+static bool query_valid(struct slice key, struct slice value)
+{
+    struct query query;
+
+    return query_decode(value, &query) && !uuid_is_zero(&query.id) &&
+           slice_equal(key, slice_from((const char *)query.id.bytes, UUID_BYTES)) &&
+           indexes_valid(query.create_index, query.modify_index);
+}
+
+static int query_fits(struct store_txn *txn, struct slice key, struct slice value,
+                      struct errmsg *err)
+{
+    struct query query;
+
+    (void)key;
+    (void)err;
+    return query_decode(value, &query) ? staged_has_session(txn, &query.session) : STORE_ECORRUPT;
+}
+
+static bool query_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
+{
+    struct query query;
+
+    (void)key;
+    if (!query_decode(value, &query)) {
+        return false;
+    }
+    indexes_adapt(&query.create_index, &query.modify_index, index);
+    query_encode(out, &query);
+    return true;
+}
+
+static int query_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
+{
+    struct query query;
+
+    (void)key;
+    if (!query_decode(value, &query)) {
+        return STORE_ECORRUPT;
+    }
+    const int rc = query_link(txn, &query);
+
+    return rc != STORE_OK ? rc : query_changed(txn, index);
+}
+
+static int query_deleted(struct store_txn *txn, struct slice key, uint64_t index)
+{
+    (void)key;
+    return query_changed(txn, index);
+}
+
+/* --- descriptors --- */
+
+/* Services must precede checks, because check_adopt reads the restored services. */
+const struct restore_table restore_tables[] = {
+    {
+        .table = STORE_LOCK_DELAY,
+        .valid = lock_delay_valid,
+        .adapt = lock_delay_adapt,
+    },
+    {
+        .table = STORE_SESSION,
+        .secondary = STORE_SESSION_NODE,
+        .indexes = {"sessions"},
+        .level_of = session_entry_level,
+        .valid = session_valid,
+        .fits = session_fits,
+        .adapt = session_adapt,
+        .derive = session_derive,
+    },
+    {
+        .table = STORE_KV,
+        .secondary = STORE_SESSION_KEY,
+        .indexes = {"kvs", "tombstones"},
+        .valid = entry_valid,
+        .is_plain = entry_is_plain,
+        .fits = entry_fits,
+        .adapt = entry_adapt,
+        .derive = entry_derive,
+        .deleted = entry_deleted,
+    },
+    {
+        .table = STORE_NODE,
+        .schema = &catalog_node_schema,
+        .secondary = STORE_NODE_ID,
+        .indexes = {"nodes"},
+        .valid = node_valid,
+        .fits = node_fits,
+        .adapt = node_adapt,
+        .derive = node_derive,
+    },
+    {
+        .table = STORE_SERVICE,
+        .schema = &catalog_service_schema,
+        .secondary = STORE_SERVICE_NAME,
+        .indexes = {"services", "service_last_extinction"},
+        .valid = service_valid,
+        .fits = service_fits,
+        .adapt = service_adapt,
+        .derive = service_derive,
+    },
+    {
+        .table = STORE_CHECK,
+        .schema = &catalog_check_schema,
+        .indexes = {"checks"},
+        .valid = check_valid,
+        .fits = check_fits,
+        .adapt = check_adapt,
+        .adopt = check_adopt,
+    },
+    {
+        .table = STORE_COORDINATE,
+        .indexes = {"coordinates"},
+        .valid = coordinate_record_valid,
+    },
+    {
+        .table = STORE_ACL,
+        .indexes = {"acl"},
+        .valid = acl_entry_valid,
+    },
+    {
+        .table = STORE_JOURNAL,
+        .valid = journal_record_valid,
+        .merge = journal_merge,
+    },
+    {
+        .table = STORE_PRIMARY,
+        .valid = primary_record_valid,
+    },
+    {
+        /* The index of this table advances only if there are or were queries. Servers of all
+         * versions must compute the same state, so it cannot be listed in `indexes`. */
+        .table = STORE_QUERY,
+        .secondary = STORE_QUERY_NAME,
+        .valid = query_valid,
+        .fits = query_fits,
+        .adapt = query_adapt,
+        .derive = query_derive,
+        .deleted = query_deleted,
+    },
+    {
+        .table = STORE_CLAIM,
+        .valid = claim_record_valid,
+    },
+};
+const size_t restore_table_count = ARRAY_COUNT(restore_tables);
+
+const struct restore_table *restore_table_find(enum store_table table)
+{
+    for (size_t i = 0; i < restore_table_count; i++) {
+        if (restore_tables[i].table == table) {
+            return &restore_tables[i];
+        }
+    }
+    return NULL;
+}

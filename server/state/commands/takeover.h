@@ -1,0 +1,48 @@
+#ifndef SERVER_STATE_COMMANDS_TAKEOVER_H
+#define SERVER_STATE_COMMANDS_TAKEOVER_H
+
+/* The replicated record of a migration from Consul (docs/internals/migration.md). It says whether
+ * Consul or Proconsul owns the site's data. A restore does not change it. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/store.h"
+
+/* The values are stored and sent in commands. */
+enum takeover_phase {
+    TAKEOVER_NONE = 0,      /* No migration has begun. */
+    TAKEOVER_STANDBY = 1,   /* Consul owns the data, and the store holds at most a copy. */
+    TAKEOVER_SWITCHING = 2, /* Like STANDBY, but the last Consul server may be leaving. */
+    TAKEOVER_SWITCHED = 3,  /* Proconsul owns the data. */
+    TAKEOVER_RETURNING = 4, /* Like SWITCHED, but the data is frozen for a copy to Consul. */
+    TAKEOVER_RETURNED = 5,  /* The operator has given the data back to Consul. */
+    /* The cluster came into use without a migration, so Proconsul owns the data. */
+    TAKEOVER_ESTABLISHED = 6,
+    TAKEOVER_PHASES
+};
+
+struct takeover {
+    enum takeover_phase phase;
+    /* The standby began before Consul's agents could see the servers, which therefore pose as
+     * client agents until the switch. Only the first write sets this field. */
+    bool hidden;
+    /* The number of writes to the record. Each run of `proconsul migrate` writes the record first,
+     * which invalidates the serial number that any concurrent run holds. */
+    uint64_t serial;
+};
+
+/* Returns the static name of a phase, as used in the API and in gossip. */
+const char *takeover_phase_name(enum takeover_phase phase);
+/* Returns the phase with this name, or TAKEOVER_PHASES if there is none. */
+enum takeover_phase takeover_phase_parse(struct slice name);
+
+/* Reads the record. A missing record reads as TAKEOVER_NONE with serial number 0. Returns 0 or a
+ * store error, in which case `*out` is unchanged. */
+int takeover_get(struct store_txn *txn, struct takeover *out);
+/* Sets the phase to change->phase if the serial number is still change->serial, and sets `*done`
+ * accordingly. A successful write also aborts any restore in progress, so that a copy from Consul
+ * cannot replace the state after the switch. Returns 0 or a store error. */
+int takeover_set(struct store_txn *txn, const struct takeover *change, bool *done);
+
+#endif

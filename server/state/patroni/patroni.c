@@ -1,0 +1,295 @@
+/* Parses the names and values that Patroni writes (patroni/dcs/consul.py, versions 3 and 4). */
+
+#include "server/state/patroni/patroni.h"
+
+#include <ctype.h>
+
+#include "server/state/patroni/patroni_json.h"
+
+enum { SERVICE_NAME_BYTES_MAX = 230 }; /* Patroni cuts a service name to this length. */
+
+static struct slice text_after(struct slice text, size_t size)
+{
+    return slice_from(text.data + size, text.size - size);
+}
+
+static bool is_digit(char c)
+{
+    return c >= '0' && c <= '9';
+}
+
+/* --- keys and sessions --- */
+
+bool patroni_leader_key(struct slice key, struct slice *prefix)
+{
+    *prefix = key;
+    return slice_take_suffix(prefix, PATRONI_LEADER);
+}
+
+bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slice *member)
+{
+    const struct slice middle = PATRONI_MEMBERS;
+    const size_t from = prefix->size + 1;
+    const char *found =
+        from < key.size ? memmem(key.data + from, key.size - from, middle.data, middle.size) : NULL;
+
+    if (found == NULL) {
+        return false;
+    }
+    *prefix = slice_from(key.data, (size_t)(found - key.data));
+    *member = text_after(key, prefix->size + middle.size);
+    return true;
+}
+
+static bool ends_with_segments(struct slice path, struct slice segments)
+{
+    return slice_take_suffix(&path, segments) &&
+           (path.size == 0 || path.data[path.size - 1] == '/');
+}
+
+bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
+                             struct slice *scope)
+{
+    struct slice before_group = prefix;
+
+    *scope = session_name;
+    if (member.size == 0 || !slice_take_suffix(scope, member) ||
+        !slice_take_suffix(scope, SLICE_LITERAL("-")) || scope->size == 0) {
+        return false;
+    }
+    while (before_group.size > 0 && is_digit(before_group.data[before_group.size - 1])) {
+        before_group.size--;
+    }
+    return ends_with_segments(prefix, *scope) ||
+           (before_group.size < prefix.size &&
+            slice_take_suffix(&before_group, SLICE_LITERAL("/")) &&
+            ends_with_segments(before_group, *scope));
+}
+
+void patroni_service_name(struct buffer *out, struct slice scope)
+{
+    const size_t end = out->size + SERVICE_NAME_BYTES_MAX;
+
+    for (size_t i = 0; i < scope.size; i++) {
+        const char c = slice_lower(scope.data[i]);
+
+        if (is_digit(c) || (c >= 'a' && c <= 'z')) {
+            buffer_append_char(out, c);
+        } else if (c == '-' || c == '.' || c == ' ' || c == '_') {
+            buffer_append_char(out, '-');
+        } else {
+            buffer_printf(out, "u%04u", (unsigned char)c);
+        }
+    }
+    out->size = out->size < end ? out->size : end;
+}
+
+/* --- the value of a member key --- */
+
+/* Returns the string member `name` of a JSON object without decoding escapes, or an empty slice.
+ * If `bare` is set, a value without quotes, such as true or 1, is returned too. Members of nested
+ * objects, such as Patroni's tags, are skipped. This reader accepts malformed JSON. It remains only
+ * because servers must get the same results as version 0.5.0 at feature level 5. */
+static struct slice level_5_value(struct slice json, const char *name, bool bare)
+{
+    /* The previous JSON string, which is the member's name when a value follows. */
+    struct slice last = SLICE_EMPTY;
+    bool is_value = false;
+    long depth = 0;
+
+    for (size_t i = 0; i < json.size; i++) {
+        const char c = json.data[i];
+
+        if (c == '"') {
+            const size_t begin = ++i;
+
+            while (i < json.size && json.data[i] != '"') {
+                i += json.data[i] == '\\' ? 2 : 1;
+            }
+            if (i >= json.size) {
+                break;
+            }
+            const struct slice text = slice_from(json.data + begin, i - begin);
+
+            if (depth == 1 && is_value && slice_equal(last, slice_from_text(name))) {
+                return text;
+            }
+            last = text;
+        } else if (bare && is_value && depth == 1 && isalnum((unsigned char)c) &&
+                   slice_equal(last, slice_from_text(name))) {
+            const size_t begin = i;
+
+            while (i < json.size && isalnum((unsigned char)json.data[i])) {
+                i++;
+            }
+            return slice_from(json.data + begin, i - begin);
+        } else if (c == ':' || c == ',') {
+            is_value = c == ':';
+        } else {
+            depth += (c == '{' || c == '[') - (c == '}' || c == ']');
+        }
+    }
+    return SLICE_EMPTY;
+}
+
+/* Returns a string in a member key without decoding escapes, or an empty slice. A conn_url has
+ * escapes if the database's name is not ASCII. Patroni writes the fields that matter here first, so
+ * long or unusual tags cannot hide them. */
+static struct slice member_text(enum feature_level level, struct slice json, const char *name)
+{
+    if (level < FEATURE_LEVEL_0_6) {
+        return level_5_value(json, name, false);
+    }
+    const struct slice value = patroni_json_get_first(json, name);
+
+    if (!slice_starts_with(value, SLICE_LITERAL("\""))) {
+        return SLICE_EMPTY;
+    }
+    return slice_from(value.data + 1, value.size - 2);
+}
+
+/* Returns the HOST or HOST:PORT of a URL, or an empty slice. */
+static struct slice url_address(struct slice url)
+{
+    const char *slashes = url.size == 0 ? NULL : memmem(url.data, url.size, "://", 3);
+
+    if (slashes == NULL) {
+        return SLICE_EMPTY;
+    }
+    const struct slice rest = text_after(url, (size_t)(slashes - url.data) + 3);
+    size_t begin = 0, end = 0;
+
+    for (; end < rest.size && rest.data[end] != '/' && rest.data[end] != '?'; end++) {
+        begin = rest.data[end] == '@' ? end + 1 : begin;
+    }
+    return slice_from(rest.data + begin, end - begin);
+}
+
+bool patroni_member_endpoint(enum feature_level level, struct slice value, struct slice *host,
+                             uint32_t *port)
+{
+    return patroni_url_endpoint(member_text(level, value, "conn_url"), host, port);
+}
+
+bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port)
+{
+    struct slice rest = url_address(url);
+
+    if (rest.size == 0) {
+        return false;
+    }
+    *host = rest;
+    *port = 0;
+    for (uint32_t unit = 1;
+         unit <= UINT16_MAX && rest.size > 0 && is_digit(rest.data[rest.size - 1]); unit *= 10) {
+        *port += unit * (uint32_t)(rest.data[--rest.size] - '0');
+    }
+    if (slice_take_suffix(&rest, SLICE_LITERAL(":"))) {
+        *host = rest;
+    } else {
+        *port = PATRONI_NO_PORT;
+    }
+    if (slice_starts_with(*host, SLICE_LITERAL("[")) &&
+        slice_take_suffix(host, SLICE_LITERAL("]"))) {
+        *host = text_after(*host, 1);
+    }
+    return true;
+}
+
+bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
+{
+    struct slice own_host;
+    uint32_t own_port;
+
+    return patroni_member_endpoint(FEATURE_LEVEL_MAX, value, &own_host, &own_port) &&
+           slice_equal_nocase(own_host, host) &&
+           (own_port == PATRONI_NO_PORT ? 0 : own_port) == port;
+}
+
+bool patroni_member_leads(enum feature_level level, struct slice value)
+{
+    const struct slice role = member_text(level, value, "role");
+
+    return slice_equal(member_text(level, value, "state"), SLICE_LITERAL("running")) &&
+           (slice_equal(role, SLICE_LITERAL("primary")) ||
+            slice_equal(role, SLICE_LITERAL("master")) ||
+            slice_equal(role, SLICE_LITERAL("standby_leader")));
+}
+
+/* Returns true if `text` is one of the `words`, which end with NULL. Ignores case. */
+static bool is_one_of(struct slice text, const char *const *words)
+{
+    while (*words != NULL && !slice_equal_nocase(text, slice_from_text(*words))) {
+        words++;
+    }
+    return *words != NULL;
+}
+
+bool patroni_member_writes(enum feature_level level, struct slice value, bool holds_lock)
+{
+    static const char *const read_only[] = {"standby_leader", "demoted", NULL};
+    static const char *const writing[] = {"primary", "master", "promoted", NULL};
+    static const char *const down[] = {"stopping", "stopped", "crashed", "start failed", NULL};
+    const struct slice role = member_text(level, value, "role");
+
+    return holds_lock
+               ? !is_one_of(role, read_only)
+               : is_one_of(role, writing) && !is_one_of(member_text(level, value, "state"), down);
+}
+
+bool patroni_member_replicates(enum feature_level level, struct slice value)
+{
+    static const char *const up[] = {"running", "streaming", NULL};
+
+    return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("replica")) &&
+           is_one_of(member_text(level, value, "state"), up);
+}
+
+bool patroni_member_is_standby_leader(enum feature_level level, struct slice value)
+{
+    return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("standby_leader"));
+}
+
+struct slice patroni_member_address(enum feature_level level, struct slice value)
+{
+    return url_address(member_text(level, value, "conn_url"));
+}
+
+bool patroni_is_paused(enum feature_level level, struct slice value)
+{
+    if (level < FEATURE_LEVEL_0_6) {
+        return patroni_json_is(level_5_value(value, "pause", true), PATRONI_JSON_YES);
+    }
+    return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
+}
+
+void patroni_config_pause(struct buffer *out, struct slice config)
+{
+    const struct slice old = patroni_json_get(config, "pause");
+
+    if (!patroni_json_is_object(config) || memchr(config.data, ':', config.size) == NULL) {
+        buffer_append_text(out, "{\"pause\":true}");
+    } else if (old.size > 0 && !slice_equal(old, PATRONI_JSON_UNCLEAR)) {
+        const size_t offset = (size_t)(old.data - config.data);
+
+        buffer_append(out, config.data, offset);
+        buffer_append_text(out, "true");
+        buffer_append_slice(out, text_after(config, offset + old.size));
+    } else {
+        /* If the name occurs twice, Patroni uses the last value. */
+        const char *end = memrchr(config.data, '}', config.size);
+
+        buffer_append(out, config.data, (size_t)(end - config.data));
+        buffer_append_text(out, ",\"pause\":true}");
+    }
+}
+
+enum patroni_sync_mode patroni_sync_mode(struct slice config)
+{
+    const struct slice mode = patroni_json_get(config, "synchronous_mode");
+
+    if (patroni_json_is(mode, "quorum")) {
+        return PATRONI_SYNC_QUORUM;
+    }
+    return patroni_json_is(mode, PATRONI_JSON_YES) ? PATRONI_SYNC_ON : PATRONI_SYNC_OFF;
+}

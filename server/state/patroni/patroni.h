@@ -1,0 +1,72 @@
+#ifndef SERVER_STATE_PATRONI_PATRONI_H
+#define SERVER_STATE_PATRONI_PATRONI_H
+
+/* Recognizes the keys, sessions and values that Patroni writes. The functions accept any bytes, and
+ * their results borrow from their arguments. They allocate nothing, because a failed allocation
+ * must not make one server read a value differently from the others.
+ *
+ * `level` selects how JSON is read. The state machine passes the cluster's feature level, and other
+ * callers pass FEATURE_LEVEL_MAX. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/util/buffer.h"
+#include "kv/util/feature_level.h"
+#include "kv/util/slice.h"
+
+/* A Patroni cluster's KV keys share a prefix. The leader key is that prefix followed by
+ * PATRONI_LEADER. A member key is the prefix, PATRONI_MEMBERS and the member's name. */
+#define PATRONI_LEADER SLICE_LITERAL("/leader")
+#define PATRONI_MEMBERS SLICE_LITERAL("/members/")
+#define PATRONI_NO_PORT UINT32_MAX
+
+/* Returns true if `key` ends with "/leader", like a Patroni leader key. It then sets `*prefix` to
+ * the part before that. */
+bool patroni_leader_key(struct slice key, struct slice *prefix);
+/* Splits `key` like a Patroni member key, into `*prefix`, "/members/" and `*member`. A key can have
+ * several such splits, because names may contain slashes, and each call finds the next one. Start
+ * with an empty `*prefix`. Returns false if there is none left. */
+bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slice *member);
+/* Returns true if `session_name` is the name that Patroni gives to the session of `member` in the
+ * cluster whose keys start with `prefix`. That name is SCOPE-MEMBER, where SCOPE is the cluster's
+ * name. `prefix` must end with the path segments SCOPE or, as with Citus, SCOPE/<digits>. On a
+ * match, sets `*scope`. */
+bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
+                             struct slice *scope);
+/* Reads the host and port of the conn_url in `value`, the JSON in a Patroni member key. If the URL
+ * has no port, `*port` is PATRONI_NO_PORT. Returns false if there is no such URL. */
+bool patroni_member_endpoint(enum feature_level level, struct slice value, struct slice *host,
+                             uint32_t *port);
+/* Like patroni_member_endpoint, for the text of any URL. */
+bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port);
+/* Returns true if Patroni registers the member whose key has this `value` with this host and port.
+ * If the conn_url has no port, it registers port 0. */
+bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port);
+/* Returns true if `value`, the JSON in a Patroni member key, has the state "running" and the role
+ * "primary", "master" or "standby_leader". */
+bool patroni_member_leads(enum feature_level level, struct slice value);
+/* Appends the service name that Patroni derives from `scope`, the name of its cluster. `scope` is
+ * expected to be ASCII. Sets out->failed if memory runs out. */
+void patroni_service_name(struct buffer *out, struct slice scope);
+
+/* Returns true if the member whose key has the JSON `value` may be accepting writes. A member that
+ * holds the lock may, even if it still reports the role "replica". */
+bool patroni_member_writes(enum feature_level level, struct slice value, bool holds_lock);
+/* Returns true if `value`, the JSON in a member key, describes a running replica. */
+bool patroni_member_replicates(enum feature_level level, struct slice value);
+/* Returns true if `value`, the JSON in a member key, has the role "standby_leader". */
+bool patroni_member_is_standby_leader(enum feature_level level, struct slice value);
+/* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */
+struct slice patroni_member_address(enum feature_level level, struct slice value);
+/* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */
+bool patroni_is_paused(enum feature_level level, struct slice value);
+/* Appends `config`, the JSON in a "config" key, with "pause" turned on. Sets out->failed if memory
+ * runs out. */
+void patroni_config_pause(struct buffer *out, struct slice config);
+
+enum patroni_sync_mode { PATRONI_SYNC_OFF, PATRONI_SYNC_ON, PATRONI_SYNC_QUORUM };
+/* Returns the synchronous_mode in `config`, the JSON in a cluster's "config" key. */
+enum patroni_sync_mode patroni_sync_mode(struct slice config);
+
+#endif

@@ -1,0 +1,257 @@
+/* A strict JSON reader that needs no memory. */
+
+#include "server/state/patroni/patroni_json.h"
+
+static bool take(struct slice *rest, char c)
+{
+    return slice_take_prefix(rest, slice_from(&c, 1));
+}
+
+/* Skips the characters that are in `set`, and returns their number. */
+static size_t skip(struct slice *rest, const char *set)
+{
+    size_t count = 0;
+
+    while (count < rest->size && rest->data[count] != '\0' &&
+           strchr(set, rest->data[count]) != NULL) {
+        count++;
+    }
+    if (count > 0) {
+        *rest = slice_from(rest->data + count, rest->size - count);
+    }
+    return count;
+}
+
+static void skip_space(struct slice *rest)
+{
+    (void)skip(rest, " \t\r\n");
+}
+
+static bool take_token(struct slice *rest, char c)
+{
+    skip_space(rest);
+    return take(rest, c);
+}
+
+/* Takes an escape sequence after its backslash. */
+static bool take_escape(struct slice *rest)
+{
+    if (take(rest, 'u')) {
+        return skip(rest, "0123456789abcdefABCDEF") >= 4;
+    }
+    return rest->size > 0 && rest->data[0] != '\0' && strchr("\"\\/bfnrt", rest->data[0]) != NULL &&
+           take(rest, rest->data[0]);
+}
+
+/* Takes a string after its opening quote. */
+static bool take_string(struct slice *rest)
+{
+    while (rest->size > 0) {
+        const char c = rest->data[0];
+
+        *rest = slice_from(rest->data + 1, rest->size - 1);
+        if (c == '"') {
+            return true;
+        }
+        if ((unsigned char)c < ' ' || (c == '\\' && !take_escape(rest))) {
+            return false;
+        }
+    }
+    return false;
+}
+
+static bool take_digits(struct slice *rest)
+{
+    return skip(rest, "0123456789") > 0;
+}
+
+static bool take_number(struct slice *rest)
+{
+    (void)take(rest, '-');
+    if ((!take(rest, '0') && !take_digits(rest)) || (take(rest, '.') && !take_digits(rest))) {
+        return false;
+    }
+    if (take(rest, 'e') || take(rest, 'E')) {
+        (void)(take(rest, '+') || take(rest, '-'));
+        return take_digits(rest);
+    }
+    return true;
+}
+
+static bool take_scalar(struct slice *rest)
+{
+    if (take_token(rest, '"')) {
+        return take_string(rest);
+    }
+    return slice_take_prefix(rest, SLICE_LITERAL("true")) ||
+           slice_take_prefix(rest, SLICE_LITERAL("false")) ||
+           slice_take_prefix(rest, SLICE_LITERAL("null")) || take_number(rest);
+}
+
+/* Takes a member's name and the colon after it. */
+static bool take_name(struct slice *rest, struct slice *name)
+{
+    if (!take_token(rest, '"')) {
+        return false;
+    }
+    *name = *rest;
+    if (!take_string(rest)) {
+        return false;
+    }
+    name->size -= rest->size + 1;
+    return take_token(rest, ':');
+}
+
+static bool take_value(struct slice *rest)
+{
+    char closers[PATRONI_JSON_DEPTH_MAX];
+    size_t depth = 0;
+    struct slice name;
+
+    for (;;) {
+        if (depth > 0 && closers[depth - 1] == '}' && !take_name(rest, &name)) {
+            return false;
+        }
+        const bool object = take_token(rest, '{');
+
+        if (object || take(rest, '[')) {
+            if (depth == PATRONI_JSON_DEPTH_MAX) {
+                return false;
+            }
+            closers[depth++] = object ? '}' : ']';
+            if (!take_token(rest, closers[depth - 1])) {
+                continue;
+            }
+            depth--;
+        } else if (!take_scalar(rest)) {
+            return false;
+        }
+        while (depth > 0 && take_token(rest, closers[depth - 1])) {
+            depth--;
+        }
+        if (depth == 0 || !take_token(rest, ',')) {
+            return depth == 0;
+        }
+    }
+}
+
+bool patroni_json_is_object(struct slice text)
+{
+    skip_space(&text);
+    const bool valid = slice_starts_with(text, SLICE_LITERAL("{")) && take_value(&text);
+
+    skip_space(&text);
+    return valid && text.size == 0;
+}
+
+static struct slice member_get(struct slice rest, struct slice wanted,
+                               bool (*equal)(struct slice a, struct slice b), bool stop_at_match)
+{
+    struct slice name, found = SLICE_EMPTY;
+
+    if (rest.size == 0) {
+        return SLICE_EMPTY;
+    }
+    if (!take_token(&rest, '{')) {
+        return PATRONI_JSON_UNCLEAR;
+    }
+    for (bool first = true; !take_token(&rest, '}'); first = false) {
+        if ((!first && !take(&rest, ',')) || !take_name(&rest, &name) ||
+            memchr(name.data, '\\', name.size) != NULL) {
+            return PATRONI_JSON_UNCLEAR;
+        }
+        skip_space(&rest);
+        const struct slice from = rest;
+        const bool matches = equal(name, wanted);
+
+        if (!take_value(&rest) || (matches && found.size > 0)) {
+            return PATRONI_JSON_UNCLEAR;
+        }
+        if (matches) {
+            found = slice_from(from.data, from.size - rest.size);
+            if (stop_at_match) {
+                break;
+            }
+        }
+    }
+    return slice_equal(found, SLICE_LITERAL("null")) ? SLICE_EMPTY : found;
+}
+
+struct slice patroni_json_get(struct slice object, const char *name)
+{
+    return member_get(object, slice_from_text(name), slice_equal, false);
+}
+
+struct slice patroni_json_get_nocase(struct slice object, const char *name)
+{
+    return member_get(object, slice_from_text(name), slice_equal_nocase, false);
+}
+
+struct slice patroni_json_get_first(struct slice object, const char *name)
+{
+    return member_get(object, slice_from_text(name), slice_equal, true);
+}
+
+uint64_t patroni_json_number(struct slice value)
+{
+    struct slice rest = value;
+    uint64_t number = 0;
+
+    if (take(&rest, '"')) {
+        rest = patroni_json_text(value);
+    }
+    const char *digits = rest.data;
+    const size_t count = skip(&rest, "0123456789");
+
+    if ((take(&rest, '.') && !take_digits(&rest)) || rest.size > 0) {
+        return 0;
+    }
+    for (size_t i = 0; i < count; i++) {
+        const unsigned digit = (unsigned)(digits[i] - '0');
+
+        if (number > (UINT64_MAX - digit) / 10) {
+            return 0;
+        }
+        number = 10 * number + digit;
+    }
+    return number;
+}
+
+bool patroni_json_next(struct slice *rest, struct slice *element)
+{
+    if (!take_token(rest, '[') && !take(rest, ',')) {
+        return false;
+    }
+    skip_space(rest);
+    const struct slice from = *rest;
+
+    if (!take_value(rest)) {
+        return false;
+    }
+    *element = slice_from(from.data, from.size - rest->size);
+    return true;
+}
+
+struct slice patroni_json_text(struct slice value)
+{
+    return take(&value, '"') && slice_take_suffix(&value, SLICE_LITERAL("\"")) &&
+                   memchr(value.data, '\\', value.size) == NULL
+               ? value
+               : SLICE_EMPTY;
+}
+
+bool patroni_json_is(struct slice value, const char *words)
+{
+    const bool quoted = slice_starts_with(value, SLICE_LITERAL("\""));
+    const struct slice text = quoted ? patroni_json_text(value) : value;
+
+    while (*words != '\0') {
+        const size_t size = strcspn(words, " ");
+
+        if (slice_equal_nocase(text, slice_from(words, size))) {
+            return true;
+        }
+        words += size + (words[size] == ' ');
+    }
+    return false;
+}

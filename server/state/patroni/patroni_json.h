@@ -1,0 +1,49 @@
+#ifndef SERVER_STATE_PATRONI_PATRONI_JSON_H
+#define SERVER_STATE_PATRONI_PATRONI_JSON_H
+
+/* Reads JSON strictly, for decisions that are safe only if Patroni reads the same values. The
+ * functions accept any bytes, and their results borrow from their arguments. They allocate nothing,
+ * so that all servers get the same result.
+ *
+ * A "value" is the JSON text of a value, including its quotes or brackets. An empty slice stands
+ * for a missing value. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/util/slice.h"
+
+enum { PATRONI_JSON_DEPTH_MAX = 64 }; /* Text with deeper nesting is treated as invalid. */
+
+/* The words that Patroni's parse_bool accepts, for patroni_json_is. */
+#define PATRONI_JSON_YES "true on yes 1"
+#define PATRONI_JSON_NO "false off no 0"
+
+/* The result of a lookup that cannot be trusted. It is not equal to any valid value. */
+#define PATRONI_JSON_UNCLEAR SLICE_LITERAL("?")
+
+/* Returns true if `text` is one JSON object, with optional white space around it (RFC 8259). */
+bool patroni_json_is_object(struct slice text);
+/* Returns the value of the member `name` of `object`. The result is empty if the member or the
+ * object is missing or null. It is PATRONI_JSON_UNCLEAR if `object` is not a valid object, if the
+ * name occurs twice, or if any name has an escape sequence. */
+struct slice patroni_json_get(struct slice object, const char *name);
+/* Like patroni_json_get, but ignores the case of the name, as PostgreSQL does for parameters. */
+struct slice patroni_json_get_nocase(struct slice object, const char *name);
+/* Like patroni_json_get, but stops reading at the first member with this name. `object` may
+ * therefore be cut off after that member. */
+struct slice patroni_json_get_first(struct slice object, const char *name);
+/* Takes the next element of the array `*rest`, which a lookup has returned, and advances `*rest`.
+ * Returns false at the end, or if the value is not an array. */
+bool patroni_json_next(struct slice *rest, struct slice *element);
+/* Returns the whole part of a decimal number, with or without quotes. Returns 0 if `value` is
+ * anything else, has a sign or an exponent, or exceeds 64 bits. */
+uint64_t patroni_json_number(struct slice value);
+/* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has
+ * an escape sequence. */
+struct slice patroni_json_text(struct slice value);
+/* Returns true if `value` is one of the space-separated `words`, with or without quotes. Ignores
+ * case. */
+bool patroni_json_is(struct slice value, const char *words);
+
+#endif

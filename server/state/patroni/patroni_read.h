@@ -1,0 +1,49 @@
+#ifndef SERVER_STATE_PATRONI_PATRONI_READ_H
+#define SERVER_STATE_PATRONI_PATRONI_READ_H
+
+/* Reads the keys of a Patroni cluster from the store. Functions that return int return an enum
+ * store_error, and their results borrow from the transaction. */
+
+#include "kv/catalog/primary.h"
+#include "kv/kv.h"
+#include "server/state/patroni/patroni.h"
+
+/* Further keys of a cluster, as suffixes of its prefix. */
+#define PATRONI_INITIALIZE SLICE_LITERAL("/initialize")
+#define PATRONI_CONFIG SLICE_LITERAL("/config")
+#define PATRONI_STATUS SLICE_LITERAL("/status")
+#define PATRONI_SYNC SLICE_LITERAL("/sync")
+#define PATRONI_FAILOVER SLICE_LITERAL("/failover")
+#define PATRONI_HISTORY SLICE_LITERAL("/history")
+
+/* Returns true if `key` is named like one of Patroni's. It then splits the key into the cluster's
+ * prefix and the rest, which starts with a slash. Both borrow from `key`. */
+bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix);
+/* Returns true if `entry` is an "initialize" key with a system identifier of PostgreSQL, which
+ * identifies a cluster even if no member is running. `*prefix` then borrows from its key. */
+bool patroni_initializes(const struct kv_entry *entry, struct slice *prefix);
+
+struct patroni_key {
+    char text[PRIMARY_KEY_BYTES_MAX];
+};
+/* Joins the three texts in `key` and returns the result, or an empty slice if it does not fit. */
+struct slice patroni_key(struct patroni_key *key, struct slice prefix, struct slice suffix,
+                         struct slice name);
+/* Reads the entry whose key consists of the three texts. `out->key` is left empty. Returns
+ * STORE_ENOTFOUND if there is none, or if the key is too long to be Patroni's. */
+int patroni_get(struct store_txn *txn, struct slice prefix, struct slice suffix, struct slice name,
+                struct kv_entry *out);
+
+/* What a running member reports. */
+struct patroni_member {
+    struct slice value; /* The JSON in its member key. */
+    struct slice node;  /* The node of its session. */
+};
+/* Reads a member key. Returns STORE_ENOTFOUND unless the member's own session holds it. */
+int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
+                       struct patroni_member *out);
+/* Sets `*paused` if the session belongs to a Patroni member whose cluster is paused. */
+int patroni_session_is_paused(struct store_txn *txn, enum feature_level level,
+                              const struct uuid *session, bool *paused);
+
+#endif

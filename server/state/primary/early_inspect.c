@@ -1,0 +1,541 @@
+/* Tests the conditions for early failover in the keys of a Patroni cluster. Each test lists the
+ * values that are known to be safe, so that an unknown value means waiting for the TTL. */
+
+#include "server/state/primary/early.h"
+
+#include "kv/util/decimal.h"
+#include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "server/state/patroni/patroni_api.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/primary_internal.h"
+#include "server/state/tables/feature_level.h"
+
+#define SETTING "early_failover"
+
+enum { POSTGRESQL_PORT = 5432, HTTP_PORT = 80, HTTPS_PORT = 443 };
+
+/* The keys of one cluster. A missing key has an empty value. */
+struct keys {
+    struct store_txn *txn;
+    struct slice leader_key, prefix;
+    struct kv_entry config, sync, failover, leader;
+    enum feature_level level;
+    struct session session; /* the lock's session, once inspect_primary has found it */
+    int error;              /* the first store error other than STORE_ENOTFOUND */
+};
+
+/* Returns true if a lookup has succeeded, and saves any real error. */
+static bool found(struct keys *keys, int rc)
+{
+    keys->error = keys->error != STORE_OK ? keys->error : store_ignore_missing(rc);
+    return rc == STORE_OK;
+}
+
+static struct kv_entry keys_get(struct keys *keys, struct slice suffix)
+{
+    struct kv_entry entry;
+
+    return found(keys, patroni_get(keys->txn, keys->prefix, suffix, SLICE_EMPTY, &entry))
+               ? entry
+               : (struct kv_entry){.value = SLICE_EMPTY};
+}
+
+/* Reads the cluster's configuration. Returns false if it does not mention the setting. */
+static bool keys_begin(struct keys *keys, struct store_txn *txn, struct slice leader_key)
+{
+    *keys = (struct keys){.txn = txn, .leader_key = leader_key};
+    if (patroni_leader_key(leader_key, &keys->prefix)) {
+        keys->config = keys_get(keys, PATRONI_CONFIG);
+    }
+    const struct slice text = keys->config.value;
+
+    return text.size > 0 && memmem(text.data, text.size, SETTING, strlen(SETTING)) != NULL;
+}
+
+static void keys_read_rest(struct keys *keys)
+{
+    (void)found(keys, feature_level_get(keys->txn, &keys->level)); /* keys->error has a failure. */
+    keys->sync = keys_get(keys, PATRONI_SYNC);
+    keys->failover = keys_get(keys, PATRONI_FAILOVER);
+    keys->leader = keys_get(keys, PATRONI_LEADER);
+}
+
+static bool is_unset_or(struct slice value, const char *words)
+{
+    return value.size == 0 || patroni_json_is(value, words);
+}
+
+/* Returns a JSON number times 1000. Returns 0 unless it has only digits and an optional fraction,
+ * and is below a million. */
+static uint32_t thousandths(struct slice number)
+{
+    uint32_t whole = 0, fraction = 0, unit = 0;
+    bool after_point = false;
+
+    for (size_t i = 0; i < number.size; i++) {
+        const uint32_t digit = (uint32_t)(number.data[i] - '0');
+
+        if (number.data[i] == '.') {
+            after_point = true;
+            unit = 100;
+        } else if (digit > 9 || (!after_point && whole >= 100000)) {
+            return 0;
+        } else if (after_point) {
+            fraction += digit * unit;
+            unit /= 10;
+        } else {
+            whole = 10 * whole + digit;
+        }
+    }
+    return 1000 * whole + fraction;
+}
+
+static enum early_reason inspect_delay(struct slice config, uint32_t *delay_ms)
+{
+    if (!patroni_json_is_object(config)) {
+        return EARLY_BAD_CONFIG;
+    }
+    const struct slice value = patroni_json_get(patroni_json_get(config, "proconsul"), SETTING);
+    const uint32_t ms = thousandths(value);
+
+    if (is_unset_or(value, PATRONI_JSON_NO)) {
+        return EARLY_OFF;
+    }
+    if (ms < EARLY_DELAY_MS_MIN || ms > EARLY_DELAY_MS_MAX) {
+        return EARLY_BAD_DELAY;
+    }
+    *delay_ms = ms;
+    return EARLY_READY;
+}
+
+/* Returns true unless the configuration lets commits succeed without a standby. Patroni writes each
+ * of these sections to postgresql.conf. Those of a replica are still in effect just after its
+ * promotion. */
+static bool commits_wait(const struct keys *keys)
+{
+    static const char *const sections[] = {"parameters", "parameters_primary", "parameters_replica",
+                                           "parameters_standby_leader", "recovery_conf"};
+    const struct slice postgresql = patroni_json_get(keys->config.value, "postgresql");
+    const size_t count = keys->level < FEATURE_LEVEL_0_6 ? 1 : ARRAY_COUNT(sections);
+
+    for (size_t i = 0; i < count; i++) {
+        const struct slice section = patroni_json_get(postgresql, sections[i]);
+
+        if (!is_unset_or(patroni_json_get_nocase(section, "synchronous_commit"),
+                         PATRONI_JSON_YES " remote_write remote_apply")) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static enum early_reason inspect_settings(const struct keys *keys)
+{
+    const struct slice config = keys->config.value;
+    const enum patroni_sync_mode mode = patroni_sync_mode(config);
+
+    if (mode != PATRONI_SYNC_ON) {
+        return mode == PATRONI_SYNC_QUORUM ? EARLY_QUORUM : EARLY_ASYNCHRONOUS;
+    }
+    if (!commits_wait(keys)) {
+        return EARLY_LOCAL_COMMIT;
+    }
+    if (!is_unset_or(patroni_json_get(config, "pause"), PATRONI_JSON_NO)) {
+        return EARLY_PAUSED;
+    }
+    if (!is_unset_or(patroni_json_get(config, "standby_cluster"), "{}")) {
+        return EARLY_STANDBY_CLUSTER;
+    }
+    if (!is_unset_or(patroni_json_get(config, "primary_race_backoff"), "0")) {
+        return EARLY_RACE_BACKOFF;
+    }
+    /* Patroni resets the key to "{}" once a request is complete. */
+    return is_unset_or(keys->failover.value, "{}") ? EARLY_READY : EARLY_FAILOVER_KEY;
+}
+
+/* --- the primary --- */
+
+/* Reads the port of the URL `name` in a member key. Returns false unless the URL has this host. */
+static bool url_port(struct slice member, const char *name, struct slice host, uint16_t *out)
+{
+    const struct slice url = patroni_json_text(patroni_json_get(member, name));
+    struct slice own_host;
+    uint32_t port;
+
+    if (!patroni_url_endpoint(url, &own_host, &port) || !slice_equal_nocase(own_host, host)) {
+        return false;
+    }
+    if (port == PATRONI_NO_PORT && slice_starts_with(url, SLICE_LITERAL("http"))) {
+        port = slice_starts_with(url, SLICE_LITERAL("https")) ? HTTPS_PORT : HTTP_PORT;
+    } else if (port == PATRONI_NO_PORT) {
+        port = POSTGRESQL_PORT;
+    }
+    *out = (uint16_t)port;
+    return port > 0 && port <= UINT16_MAX;
+}
+
+static uint64_t target_id(const struct early_target *target, const struct uuid *session)
+{
+    uint64_t hash = hash_bytes(HASH_INITIAL, session->bytes, UUID_BYTES);
+
+    for (size_t i = 0; i < EARLY_PORTS; i++) {
+        hash = hash_step(hash, target->ports[i]);
+    }
+    return hash_slice_nocase(hash, slice_from_text(target->host)) | 1;
+}
+
+/* Finds the address of the holder's instance. Only that address may be probed, because the right
+ * to write a member key alone must not make the servers connect to arbitrary hosts. */
+static enum early_reason inspect_target(struct keys *keys, struct slice member,
+                                        struct early_plan *plan)
+{
+    struct early_target *target = &plan->target;
+    const unsigned both = PRIMARY_HOLDER | PRIMARY_LIVE;
+    enum early_reason reason = EARLY_UNTIED;
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    if (!found(keys, primary_scan_cluster(&scan, keys->txn, keys->leader_key))) {
+        return reason;
+    }
+    while (reason != EARLY_READY && found(keys, primary_scan_next(&scan, &tie))) {
+        if ((tie.flags & both) == both) {
+            const bool usable = tie.address.size > 0 &&
+                                url_port(member, "conn_url", tie.address, &target->ports[0]) &&
+                                url_port(member, "api_url", tie.address, &target->ports[1]) &&
+                                slice_copy_text(tie.address, target->host, sizeof(target->host));
+
+            plan->holder = early_prober_of(tie.node);
+            reason = usable ? EARLY_READY : EARLY_ADDRESS;
+        }
+    }
+    primary_scan_end(&scan);
+    return reason;
+}
+
+static enum early_reason inspect_primary(struct keys *keys, struct early_plan *plan)
+{
+    const struct slice name = keys->leader.value;
+    struct patroni_member member;
+    struct session session;
+    struct slice scope, before = keys->prefix;
+
+    if (uuid_is_zero(&keys->leader.session) ||
+        !found(keys, session_get(keys->txn, &keys->leader.session, &session)) ||
+        session.ttl_ms == 0 || !patroni_session_matches(session.name, keys->prefix, name, &scope) ||
+        !found(keys, patroni_member_get(keys->txn, keys->prefix, name, &member)) ||
+        !patroni_json_is_object(member.value) || !patroni_member_leads(keys->level, member.value)) {
+        return EARLY_NO_PRIMARY;
+    }
+    if (!slice_take_suffix(&before, scope) ||
+        (before.size > 0 && !slice_take_suffix(&before, SLICE_LITERAL("/")))) {
+        return EARLY_CITUS;
+    }
+    /* The member's own view matters if the configuration has just changed. */
+    if (patroni_member_is_standby_leader(keys->level, member.value)) {
+        return EARLY_STANDBY_CLUSTER;
+    }
+    if (!is_unset_or(patroni_json_get(member.value, "pause"), PATRONI_JSON_NO)) {
+        return EARLY_PAUSED;
+    }
+    const enum early_reason reason = inspect_target(keys, member.value, plan);
+
+    keys->session = session;
+    plan->session = session.id;
+    plan->session_ttl_ms = session.ttl_ms;
+    plan->lock_index = keys->leader.create_index;
+    plan->target.id = target_id(&plan->target, &session.id);
+    return reason;
+}
+
+/* --- the standbys --- */
+
+/* Returns true if the "sync" key lists `member` as a standby. Patroni ignores case there. */
+static bool sync_lists(struct slice standbys, struct slice member)
+{
+    struct slice standby;
+
+    while (patroni_standby_next(&standbys, &standby)) {
+        if (slice_equal_nocase(standby, member)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static struct slice sync_text(const struct keys *keys, const char *name)
+{
+    return patroni_json_text(patroni_json_get(keys->sync.value, name));
+}
+
+static bool member_may_be_promoted(const struct keys *keys, struct slice member)
+{
+    const struct slice tags = patroni_json_get(member, "tags");
+    const struct slice nofailover = patroni_json_get(tags, "nofailover");
+    const struct slice priority = patroni_json_get(tags, "failover_priority");
+
+    /* Patroni converts this tag with Python's bool(), for which the string "false" is true. */
+    return patroni_json_is_object(member) && patroni_member_replicates(keys->level, member) &&
+           is_unset_or(patroni_json_get(member, "pause"), PATRONI_JSON_NO) &&
+           (nofailover.size == 0 || slice_equal(nofailover, SLICE_LITERAL("false"))) &&
+           (priority.size == 0 || thousandths(priority) >= 1000);
+}
+
+/* Returns true if the agent of the tie's node runs on the member's host. A server need not, because
+ * Patroni may reach it through a load balancer. It counts only if the instance has its address or
+ * its name. */
+static bool agent_is_beside(struct keys *keys, const struct primary_tie *tie)
+{
+    struct catalog_node node;
+    bool server = false;
+
+    if (!found(keys, primary_node_is_server(keys->txn, tie->node, &server)) || !server) {
+        return true;
+    }
+    const char *dot = memchr(tie->address.data, '.', tie->address.size);
+    const size_t label = dot == NULL ? tie->address.size : (size_t)(dot - tie->address.data);
+
+    return slice_equal_nocase(tie->node, tie->address) ||
+           slice_equal_nocase(tie->node, slice_from(tie->address.data, label)) ||
+           (found(keys, catalog_node_get(keys->txn, tie->node, &node)) &&
+            slice_equal_nocase(node.address, tie->address));
+}
+
+static bool plan_has_standby(const struct early_plan *plan, struct slice node)
+{
+    for (size_t i = 0; i < plan->standby_count; i++) {
+        if (slice_equal_nocase(slice_from_text(plan->standbys[i]), node)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *plan)
+{
+    const struct slice standbys = sync_text(keys, "sync_standby");
+    enum early_reason reason = EARLY_NO_SUCCESSOR;
+    struct patroni_member member;
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    /* The key shows a quorum until the primary has noticed that the mode was changed. */
+    if (!patroni_json_is_object(keys->sync.value) || standbys.size == 0 ||
+        !slice_equal(sync_text(keys, "leader"), keys->leader.value) ||
+        !is_unset_or(patroni_json_get(keys->sync.value, "quorum"), "0") ||
+        !found(keys, primary_scan_cluster(&scan, keys->txn, keys->leader_key))) {
+        return EARLY_NO_SYNC;
+    }
+    while (found(keys, primary_scan_next(&scan, &tie))) {
+        if ((tie.flags & (PRIMARY_LIVE | PRIMARY_HOLDER)) != PRIMARY_LIVE ||
+            !sync_lists(standbys, tie.member) || plan_has_standby(plan, tie.node) ||
+            !found(keys, patroni_member_get(keys->txn, keys->prefix, tie.member, &member)) ||
+            !member_may_be_promoted(keys, member.value)) {
+            continue;
+        }
+        reason = EARLY_NO_AGENT;
+        if (!slice_equal_nocase(member.node, tie.node) || !agent_is_beside(keys, &tie)) {
+            continue;
+        }
+        if (plan->standby_count == EARLY_STANDBYS_MAX) {
+            plan->standby_count = 0;
+            break;
+        }
+        plan->standby_count += slice_copy_text(tie.node, plan->standbys[plan->standby_count],
+                                               sizeof(plan->standbys[0]));
+    }
+    primary_scan_end(&scan);
+    plan->written_index = keys->sync.modify_index;
+    return plan->standby_count > 0 ? EARLY_READY : reason;
+}
+
+/* --- the evidence --- */
+
+static uint64_t index_max(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
+
+/* Returns true for Patroni 4.0.6 and later. Versions before 3.1.2 drop synchronous_standby_names
+ * when Patroni restarts. Versions before 4.0.6 can leave a replica in that setting which is not
+ * connected. No observation shows that replica, but it could acknowledge commits later. */
+static bool patroni_keeps_fence(struct slice member)
+{
+    static const uint64_t minimum[] = {4, 0, 6};
+    struct slice version = patroni_json_text(patroni_json_get(member, "version"));
+    uint64_t number;
+
+    for (size_t i = 0; i < ARRAY_COUNT(minimum); i++) {
+        if ((i > 0 && !slice_take_prefix(&version, SLICE_LITERAL("."))) ||
+            !decimal_take(&version, UINT32_MAX, &number)) {
+            return false;
+        }
+        if (number != minimum[i]) {
+            return number > minimum[i];
+        }
+    }
+    return true;
+}
+
+/* Returns the highest CreateIndex of the other sessions that have the name of the lock's session,
+ * or 0. Patroni creates one when it restarts. A session on another node may belong to anyone, and
+ * counts only in the commands of version 0.5.0. */
+static uint64_t namesake_index(struct keys *keys)
+{
+    struct session_scan scan;
+    struct session other;
+    uint64_t index = 0;
+    const int rc = keys->level < FEATURE_LEVEL_0_6
+                       ? session_scan_begin(&scan, keys->txn)
+                       : session_scan_begin_node(&scan, keys->txn, keys->session.node);
+
+    if (!found(keys, rc)) {
+        return 0;
+    }
+    while (found(keys, session_scan_next(&scan, &other))) {
+        if (slice_equal(other.name, keys->session.name) &&
+            !uuid_equal(&other.id, &keys->session.id)) {
+            index = index_max(index, other.create_index);
+        }
+    }
+    session_scan_end(&scan);
+    return index;
+}
+
+/* Completes the plan with what the observation of the fence and the signs of life depend on. */
+static enum early_reason inspect_evidence(struct keys *keys, struct early_plan *plan)
+{
+    struct early_target *target = &plan->target;
+    struct kv_entry member;
+
+    if (keys->level < FEATURE_LEVEL_0_6) {
+        return EARLY_UPGRADING;
+    }
+    if (!found(keys, patroni_get(keys->txn, keys->prefix, PATRONI_MEMBERS, keys->leader.value,
+                                 &member)) ||
+        !patroni_keeps_fence(member.value)) {
+        return EARLY_OLD_PATRONI;
+    }
+    if (!slice_copy_text(sync_text(keys, "sync_standby"), target->standbys,
+                         sizeof(target->standbys))) {
+        return EARLY_NO_SYNC;
+    }
+    target->https = slice_starts_with(patroni_json_text(patroni_json_get(member.value, "api_url")),
+                                      SLICE_LITERAL("https:"));
+    target->id = hash_step(target->id, target->https);
+    target->id = hash_step(target->id, keys->config.modify_index);
+    target->id = hash_step(target->id, keys->sync.modify_index);
+    target->id = hash_step(target->id, index_max(keys->session.create_index, namesake_index(keys)));
+    target->id |= UINT64_C(1) << 63;
+
+    plan->written_index = index_max(plan->written_index, member.modify_index);
+    plan->written_index = index_max(plan->written_index, keys->leader.modify_index);
+    plan->written_index =
+        index_max(plan->written_index, keys_get(keys, PATRONI_STATUS).modify_index);
+    return EARLY_READY;
+}
+
+static void inspect_all(struct keys *keys, struct store_txn *txn, struct slice leader_key,
+                        struct early_plan *out)
+{
+    *out = (struct early_plan){.reason = EARLY_OFF};
+    if (keys_begin(keys, txn, leader_key)) {
+        out->reason = inspect_delay(keys->config.value, &out->delay_ms);
+    }
+    if (out->reason == EARLY_READY) {
+        keys_read_rest(keys);
+        out->reason = inspect_settings(keys);
+    }
+    if (out->reason == EARLY_READY) {
+        out->reason = inspect_primary(keys, out);
+    }
+    if (out->reason == EARLY_READY) {
+        out->reason = inspect_standbys(keys, out);
+    }
+    if (out->reason == EARLY_READY) {
+        out->reason = inspect_evidence(keys, out);
+    }
+}
+
+int early_is_wanted(struct store_txn *txn, struct slice leader_key, bool *wanted)
+{
+    struct keys keys;
+
+    *wanted = keys_begin(&keys, txn, leader_key);
+    return keys.error;
+}
+
+int early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out)
+{
+    struct keys keys;
+
+    inspect_all(&keys, txn, leader_key, out);
+    return keys.error;
+}
+
+int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node, bool *waits)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct keys keys;
+    uint32_t delay_ms;
+
+    *waits = false;
+    if (!keys_begin(&keys, txn, leader_key) ||
+        inspect_delay(keys.config.value, &delay_ms) != EARLY_READY) {
+        return keys.error;
+    }
+    keys_read_rest(&keys);
+    const struct slice standbys = sync_text(&keys, "sync_standby");
+
+    if (keys.leader.modify_index != 0 || standbys.size == 0 ||
+        inspect_settings(&keys) != EARLY_READY ||
+        !patroni_json_is(patroni_json_get(keys.config.value, "synchronous_mode_strict"),
+                         PATRONI_JSON_YES) ||
+        !found(&keys, primary_scan_cluster(&scan, txn, leader_key))) {
+        return keys.error;
+    }
+    while (found(&keys, primary_scan_next(&scan, &tie))) {
+        if (slice_equal_nocase(tie.node, node)) {
+            *waits = agent_is_beside(&keys, &tie) && !sync_lists(standbys, tie.member) &&
+                     !slice_equal_nocase(sync_text(&keys, "leader"), tie.member);
+            if (!*waits) {
+                break;
+            }
+        }
+    }
+    primary_scan_end(&scan);
+    return keys.error;
+}
+
+int early_end_apply(const struct primary_write *write, uint64_t term, const struct early_end *end,
+                    struct uuid *session)
+{
+    struct early_record record;
+    struct early_plan plan;
+    struct patroni_key sync;
+    struct keys keys;
+
+    *session = (struct uuid){{0}};
+    inspect_all(&keys, write->txn, end->leader_key, &plan);
+    /* Below feature level 6, the command comes from a leader of version 0.5.0. */
+    const bool ready = plan.reason == EARLY_READY ||
+                       (plan.reason == EARLY_UPGRADING && namesake_index(&keys) == 0);
+
+    if (keys.error != STORE_OK || !ready) {
+        return keys.error;
+    }
+    const int rc = early_record_get(write->txn, end->leader_key, &record);
+
+    if (rc != STORE_OK || term != end->term || record.phase != EARLY_PHASE_ARMED ||
+        record.target_id != end->target_id || plan.target.id != end->target_id ||
+        plan.written_index != end->written_index || plan.delay_ms != end->delay_ms ||
+        !plan_has_standby(&plan, end->standby)) {
+        return rc;
+    }
+    *session = plan.session;
+    return kv_touch(write->txn, write->index,
+                    patroni_key(&sync, keys.prefix, PATRONI_SYNC, SLICE_EMPTY));
+}

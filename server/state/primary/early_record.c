@@ -1,0 +1,208 @@
+/* The record that says whether early failover is armed for a cluster, and the encodings that the
+ * probers exchange. */
+
+#include "server/state/primary/early.h"
+
+#include "kv/util/hash.h"
+#include "server/state/primary/primary_internal.h"
+
+void early_record_encode(struct buffer *out, const struct early_record *record)
+{
+    buffer_put_string(out, record->leader_key);
+    buffer_put_u8(out, (uint8_t)record->phase);
+    buffer_put_u64(out, record->target_id);
+    buffer_put_string(out, record->detail);
+}
+
+bool early_record_decode(struct slice bytes, struct early_record *out)
+{
+    struct reader it = reader_from(bytes);
+
+    out->leader_key = reader_string(&it);
+    const uint8_t phase = reader_u8(&it);
+
+    out->phase = phase < EARLY_PHASES ? (enum early_phase)phase : EARLY_PHASE_NONE;
+    out->target_id = reader_u64(&it);
+    out->detail = reader_string(&it);
+    return reader_done(&it) && phase < EARLY_PHASES && out->leader_key.size > 0 &&
+           out->leader_key.size <= PRIMARY_KEY_BYTES_MAX &&
+           out->detail.size <= EARLY_NAME_BYTES_MAX;
+}
+
+int early_record_get(struct store_txn *txn, struct slice leader_key, struct early_record *out)
+{
+    struct primary_key key;
+    struct slice value;
+    const int rc = store_get(txn, STORE_PRIMARY,
+                             primary_key_of_member(&key, PRIMARY_RECORD_EARLY, leader_key), &value);
+
+    *out = (struct early_record){.leader_key = leader_key, .detail = SLICE_EMPTY};
+    return rc == STORE_OK && !early_record_decode(value, out) ? STORE_ECORRUPT
+                                                              : store_ignore_missing(rc);
+}
+
+/* Wakes the blocking queries with which the cluster's agents follow their ties. */
+static int wake_agents(const struct primary_write *write, struct slice leader_key)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct catalog_key node;
+    int rc = primary_scan_cluster(&scan, write->txn, leader_key);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        if (catalog_key_begin(&node, tie.node)) {
+            store_note(write->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
+        }
+    }
+    primary_scan_end(&scan);
+    return rc != STORE_ENOTFOUND ? rc : store_index_set(write->txn, PRIMARY_INDEX, write->index);
+}
+
+int early_record_apply(const struct primary_write *write, const struct early_record *record)
+{
+    struct early_record before;
+    struct primary_key bytes;
+    struct buffer value = {0};
+    const struct slice key =
+        primary_key_of_member(&bytes, PRIMARY_RECORD_EARLY, record->leader_key);
+    bool on = false;
+    int rc = early_record_get(write->txn, record->leader_key, &before);
+
+    rc = rc != STORE_OK ? rc : primary_is_on(write->txn, &on);
+    if (rc != STORE_OK || !on) {
+        return rc;
+    }
+    if (record->phase == EARLY_PHASE_NONE) {
+        rc = store_ignore_missing(store_delete(write->txn, STORE_PRIMARY, key));
+    } else {
+        early_record_encode(&value, record);
+        rc = value.failed ? STORE_ENOMEM
+                          : store_put(write->txn, STORE_PRIMARY, key, buffer_slice(&value));
+        buffer_deinit(&value);
+    }
+    store_note(write->txn, STORE_TOPIC_PATRONI, record->leader_key);
+    return rc != STORE_OK ? rc : wake_agents(write, record->leader_key);
+}
+
+int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsigned *flags)
+{
+    struct early_record record;
+    const int rc = early_record_get(txn, tie->leader_key, &record);
+    const bool probes = record.phase > EARLY_PHASE_IDLE;
+
+    *flags = tie->flags | (probes ? PRIMARY_PROBES : 0);
+    return rc;
+}
+
+static enum early_reason record_reason(const struct early_record *record,
+                                       const struct early_plan *plan)
+{
+    const bool current = record->target_id == plan->target.id;
+
+    switch (record->phase) {
+    case EARLY_PHASE_FORBIDDEN:
+        return EARLY_FORBIDDEN;
+    case EARLY_PHASE_ASKING:
+        return EARLY_NO_RESPONSE;
+    case EARLY_PHASE_SILENT:
+        return current ? EARLY_NO_RESPONSE : EARLY_PENDING;
+    case EARLY_PHASE_UNREACHED:
+        return current ? EARLY_UNREACHED : EARLY_PENDING;
+    case EARLY_PHASE_UNFENCED:
+        return current ? EARLY_UNFENCED : EARLY_PENDING;
+    case EARLY_PHASE_RETAKEN:
+        return EARLY_RETAKEN;
+    case EARLY_PHASE_ARMED:
+        return current ? EARLY_READY : EARLY_PENDING;
+    case EARLY_PHASE_NONE:
+    case EARLY_PHASE_IDLE:
+    case EARLY_PHASES:
+        break;
+    }
+    return EARLY_PENDING;
+}
+
+int early_status(struct store_txn *txn, struct slice leader_key, struct early_status *out)
+{
+    struct early_record record;
+    struct early_plan plan;
+    int rc = early_inspect(txn, leader_key, &plan);
+
+    *out = (struct early_status){
+        .reason = plan.reason, .delay_ms = plan.delay_ms, .detail = SLICE_EMPTY};
+    if (rc != STORE_OK || plan.reason != EARLY_READY) {
+        return rc;
+    }
+    rc = early_record_get(txn, leader_key, &record);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    out->reason = record_reason(&record, &plan);
+    out->detail = out->reason == EARLY_PENDING ? SLICE_EMPTY : record.detail;
+    return rc;
+}
+
+/* --- what the probers exchange --- */
+
+uint64_t early_prober_of(struct slice node)
+{
+    return hash_slice_nocase(HASH_INITIAL, node);
+}
+
+void early_report_put(struct buffer *out, const struct early_report *report)
+{
+    buffer_put_u64(out, report->target_id);
+    buffer_put_u64(out, report->prober);
+    buffer_put_u8(out, report->reached);
+    buffer_put_u32(out, report->silent_ms);
+    buffer_put_u32(out, report->alive_ago_ms);
+    buffer_put_u32(out, report->fenced_ago_ms);
+    buffer_put_u32(out, report->age_ms);
+}
+
+bool early_report_next(struct reader *reader, struct early_report *out)
+{
+    if (reader_done(reader)) {
+        return false;
+    }
+    out->target_id = reader_u64(reader);
+    out->prober = reader_u64(reader);
+    out->reached = reader_u8(reader) == 1;
+    out->silent_ms = reader_u32(reader);
+    out->alive_ago_ms = reader_u32(reader);
+    out->fenced_ago_ms = reader_u32(reader);
+    out->age_ms = reader_u32(reader);
+    return !reader->failed;
+}
+
+void early_target_put(struct buffer *out, const struct early_target *target)
+{
+    buffer_put_u64(out, target->id);
+    buffer_put_string(out, slice_from_text(target->host));
+    for (size_t i = 0; i < EARLY_PORTS; i++) {
+        buffer_put_u32(out, target->ports[i]);
+    }
+    buffer_put_u8(out, target->https);
+    buffer_put_string(out, slice_from_text(target->standbys));
+}
+
+bool early_target_next(struct reader *reader, struct early_target *out)
+{
+    if (reader_done(reader)) {
+        return false;
+    }
+    out->id = reader_u64(reader);
+    reader->failed |= !slice_copy_text(reader_string(reader), out->host, sizeof(out->host));
+    for (size_t i = 0; i < EARLY_PORTS; i++) {
+        const uint32_t port = reader_u32(reader);
+
+        reader->failed |= port == 0 || port > UINT16_MAX;
+        out->ports[i] = (uint16_t)port;
+    }
+    out->https = reader_u8(reader) == 1;
+    reader->failed |= !slice_copy_text(reader_string(reader), out->standbys, sizeof(out->standbys));
+    return !reader->failed;
+}

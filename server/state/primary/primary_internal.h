@@ -1,0 +1,137 @@
+#ifndef SERVER_STATE_PRIMARY_PRIMARY_INTERNAL_H
+#define SERVER_STATE_PRIMARY_PRIMARY_INTERNAL_H
+
+/* Shared by the files that implement primary_write.h. Functions that return int return an enum
+ * store_error. */
+
+#include "kv/catalog/catalog_key.h"
+#include "server/state/primary/primary_write.h"
+#include "session/session.h"
+
+enum {
+    /* The flags that follow from the instance's registration. The others depend on the keys. */
+    PRIMARY_INSTANCE_FLAGS = PRIMARY_DECLARED | PRIMARY_TAGGED | PRIMARY_REPLICA | PRIMARY_MOVED,
+    /* The flags that the Raft leader sets with primary_keep_apply. */
+    PRIMARY_KEEPING_FLAGS = PRIMARY_KEPT | PRIMARY_ACCEPTING,
+    /* Names may contain "/members/", so a member key can be split in several ways. Only this many
+     * are tried. */
+    PRIMARY_SPLITS_MAX = 2,
+};
+
+/* The state of one update of the ties. */
+struct primary_update {
+    const struct primary_write *write;
+    struct store_txn *txn;
+    /* The Patroni leader keys whose ties must be evaluated again, as packed strings. There may be
+     * duplicates. */
+    struct buffer clusters;
+    size_t cluster_count;
+};
+
+/* A Patroni member, as described by its member key and the session that holds that key. The slices
+ * borrow from the key and from the store. */
+struct primary_member {
+    struct slice prefix;
+    struct slice name;
+    struct slice scope;
+    struct slice node;
+    struct slice value;
+    enum feature_level level; /* The level at which `value` must be read. */
+    struct uuid session;
+};
+
+/* Returns true if two ties have the same address and port. */
+static inline bool primary_same_address(const struct primary_tie *a, const struct primary_tie *b)
+{
+    return a->port == b->port && slice_equal_nocase(a->address, b->address);
+}
+
+/* --- primary_tie.c --- */
+
+/* Encodes `*tie` into `bytes` and makes its slices point there. They then stay valid across writes,
+ * which invalidate slices that point into the store. */
+int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes);
+/* Adds a tie to the list of the ties to its leader key. */
+int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie);
+/* Stores a tie, unless the same tie is already stored. `tie` may borrow from the store. If the
+ * instance already has a stored tie, that must have the same leader key. */
+int primary_tie_put(const struct primary_update *update, struct primary_tie tie);
+/* Removes a stored tie, which must not borrow from the store. */
+int primary_tie_remove(struct primary_update *update, struct primary_tie tie);
+
+/* --- primary_member.c --- */
+
+/* Builds the service ID that Patroni registers for the member, SCOPE/NAME, in `out` and returns
+ * it. */
+struct slice primary_member_service_id(const struct primary_member *member,
+                                       char out[PRIMARY_ID_BYTES_MAX]);
+/* Reads a key and the session that holds it. Returns STORE_ENOTFOUND if the key is not locked. */
+int primary_lock_get(struct store_txn *txn, struct slice key, struct slice *value,
+                     struct session *session);
+/* Reads the Patroni member key `key` into `*out`. Returns STORE_ENOTFOUND unless the key is locked
+ * by that member's own session. */
+int primary_member_get(const struct primary_update *update, struct slice key,
+                       struct primary_member *out);
+/* Reads the Patroni member key `key` into `*out`, if the key describes the service instance in
+ * `tie`. Only the tie's node, service, service ID, address and port are used. Returns
+ * STORE_ENOTFOUND if the key does not match, or if the client that locked it lacked write access to
+ * the service. */
+int primary_member_match(const struct primary_update *update, struct slice key,
+                         const struct primary_tie *tie, struct primary_member *out);
+/* Updates the records about the member key `key`, which has changed. */
+int primary_member_update(const struct primary_update *update, struct slice key);
+
+/* The result of searching for the member keys that describe one service instance. */
+struct primary_matches {
+    size_t count;             /* The search may stop at two. */
+    struct buffer leader_key; /* The leader key of the last match. The caller frees it. */
+    size_t member_bytes; /* Length of the member's name, which forms the end of the service ID. */
+};
+/* Finds the member keys for which primary_member_match succeeds. `matches` must be zeroed. */
+int primary_member_find(const struct primary_update *update, const struct primary_tie *tie,
+                        struct primary_matches *matches);
+
+/* --- primary_instance.c --- */
+
+/* Creates, updates or removes the tie between a service instance and a Patroni leader key. `node`
+ * and `service_id` must not borrow from the store. */
+int primary_instance_update(struct primary_update *update, struct slice node,
+                            struct slice service_id);
+/* Like primary_instance_update, for a node name and a service ID that are separated by a NUL. */
+int primary_instance_update_key(struct primary_update *update, struct slice key);
+
+/* Sets `*fits` if the leader key of a new tie is below the limits. Declared ties are counted
+ * separately, because declaring a key needs no permission on that key. */
+int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, bool *fits);
+/* Appends to `nodes`, as packed strings, the nodes that have an instance of `service` with this ID.
+ * The search is limited, so it may miss instances of a very large service. */
+int primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,
+                            struct buffer *nodes);
+
+/* --- primary_node.c --- */
+
+/* Sets `*is` if `node` is a substitute node, which holds the instances of a removed node. */
+int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *is);
+/* Reads the remembered tie of an instance, and deletes the record. `out` borrows from `bytes`.
+ * Returns STORE_ENOTFOUND if there is none. */
+int primary_node_recall(struct store_txn *txn, struct slice node, struct slice service_id,
+                        struct buffer *bytes, struct primary_tie *out);
+/* Returns true if a PRIMARY_RECORD_REMEMBERED record is well-formed. */
+bool primary_remembered_valid(struct slice key, struct slice value);
+
+/* --- primary_cluster.c --- */
+
+/* Sets `*is` if `node` is a server. */
+int primary_node_is_server(struct store_txn *txn, struct slice node, bool *is);
+/* Sets `*critical` if the check that Patroni registers with the tie's instance is critical. */
+int primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie,
+                                  bool *critical);
+
+/* Makes primary_update_finish evaluate the ties to the leader key `prefix` + `rest`. */
+void primary_update_cluster_later(struct primary_update *update, struct slice prefix,
+                                  struct slice rest);
+/* Recomputes the ties to each leader key that `update` has collected, once per key, and frees the
+ * update. If `rc` is an error, it only frees the update and returns `rc`. */
+int primary_update_finish(struct primary_update *update, int rc);
+
+#endif

@@ -1,0 +1,336 @@
+/* Preserves ties and instances when their node is removed without an operator's request.
+ *
+ * The tie of such an instance is remembered, so that a former primary on a frozen host is still
+ * omitted when its agent registers it again.
+ *
+ * Behind a load balancer, Patroni's instance is on whichever server took the registration. Patroni
+ * does not notice that server's removal and does not register again. The instance is therefore
+ * moved to a substitute node, which has no agent and a critical serfHealth check. It cannot stay
+ * under the server's name, because a new server with that name would deregister it. */
+
+#include "server/state/primary/primary_internal.h"
+
+#include <stdlib.h>
+
+#include "server/state/tables/catalog_change.h"
+
+#define SUBSTITUTE_SUFFIX SLICE_LITERAL("-removed")
+#define MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
+#define REMEMBERED_MS (UINT64_C(24) * 3600 * 1000 * PRIMARY_REMEMBERED_DAYS)
+
+static const char remembered_prefix = PRIMARY_RECORD_REMEMBERED;
+
+/* --- remembered ties --- */
+
+struct remembered {
+    uint64_t index;   /* The Raft index of the node's removal. */
+    uint64_t wall_ms; /* When the leader first saw the record, or 0. */
+    struct primary_tie tie;
+};
+
+static bool remembered_decode(struct slice value, struct remembered *out)
+{
+    struct reader it = reader_from(value);
+
+    out->index = reader_u64(&it);
+    out->wall_ms = reader_u64(&it);
+    return !it.failed && primary_tie_decode(slice_from(it.at, (size_t)(it.end - it.at)), &out->tie);
+}
+
+static int remembered_put(struct store_txn *txn, const struct remembered *record)
+{
+    struct primary_key key;
+    struct buffer value = {0};
+    const struct slice at = primary_key_remembered(&key, record->tie.node, record->tie.service_id);
+
+    buffer_put_u64(&value, record->index);
+    buffer_put_u64(&value, record->wall_ms);
+    primary_tie_encode(&value, &record->tie);
+    const int rc =
+        value.failed ? STORE_ENOMEM : store_put(txn, STORE_PRIMARY, at, buffer_slice(&value));
+
+    buffer_deinit(&value);
+    return rc;
+}
+
+bool primary_remembered_valid(struct slice key, struct slice value)
+{
+    struct remembered record;
+    struct primary_key own;
+
+    return remembered_decode(value, &record) &&
+           slice_equal(key, primary_key_remembered(&own, record.tie.node, record.tie.service_id));
+}
+
+int primary_node_recall(struct store_txn *txn, struct slice node, struct slice service_id,
+                        struct buffer *bytes, struct primary_tie *out)
+{
+    struct primary_key key;
+    struct remembered record;
+    struct slice value;
+    const struct slice at = primary_key_remembered(&key, node, service_id);
+    int rc = store_get(txn, STORE_PRIMARY, at, &value);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!remembered_decode(value, &record)) {
+        return STORE_ECORRUPT;
+    }
+    *out = record.tie;
+    rc = primary_tie_detach(out, bytes);
+    return rc != STORE_OK ? rc : store_delete(txn, STORE_PRIMARY, at);
+}
+
+static int remembered_visit(struct store_txn *txn, store_visit_each visit, void *context)
+{
+    return store_visit(txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1), visit, context);
+}
+
+static int visit_collect_index(struct store_txn *txn, struct slice key, struct slice value,
+                               void *context)
+{
+    struct reader it = reader_from(value);
+    const uint64_t index = reader_u64(&it);
+
+    (void)txn;
+    (void)key;
+    buffer_append(context, &index, sizeof(index));
+    return STORE_OK;
+}
+
+static int visit_evict(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct reader it = reader_from(value);
+
+    return reader_u64(&it) <= *(const uint64_t *)context ? store_delete(txn, STORE_PRIMARY, key)
+                                                         : STORE_OK;
+}
+
+static int index_compare(const void *left, const void *right)
+{
+    const uint64_t a = *(const uint64_t *)left, b = *(const uint64_t *)right;
+
+    return (a > b) - (a < b);
+}
+
+/* Forgets the nodes that were removed first, until at most PRIMARY_REMEMBERED_MAX ties are left. */
+static int remembered_trim(struct store_txn *txn)
+{
+    struct buffer bytes = {0};
+    int rc = remembered_visit(txn, visit_collect_index, &bytes);
+    uint64_t *indexes = (void *)bytes.data;
+    const size_t count = bytes.size / sizeof(*indexes);
+
+    rc = bytes.failed ? STORE_ENOMEM : rc;
+    if (rc == STORE_OK && count > PRIMARY_REMEMBERED_MAX) {
+        qsort(indexes, count, sizeof(*indexes), index_compare);
+        rc = remembered_visit(txn, visit_evict, &indexes[count - PRIMARY_REMEMBERED_MAX - 1]);
+    }
+    buffer_deinit(&bytes);
+    return rc;
+}
+
+struct expiry {
+    uint64_t wall_ms;
+    bool writes;
+    bool due;
+};
+
+static int visit_expire(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct expiry *expiry = context;
+    struct remembered record;
+
+    if (!remembered_decode(value, &record)) {
+        return STORE_ECORRUPT;
+    }
+    /* A time far in the future comes from a wrong clock, and would never expire. */
+    const uint64_t distance_ms = record.wall_ms > expiry->wall_ms
+                                     ? record.wall_ms - expiry->wall_ms
+                                     : expiry->wall_ms - record.wall_ms;
+
+    if (record.wall_ms != 0 && distance_ms <= REMEMBERED_MS) {
+        return STORE_OK;
+    }
+    expiry->due = true;
+    if (!expiry->writes) {
+        return STORE_OK;
+    }
+    if (record.wall_ms != 0) {
+        return store_delete(txn, STORE_PRIMARY, key);
+    }
+    record.wall_ms = expiry->wall_ms;
+    return remembered_put(txn, &record);
+}
+
+int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due)
+{
+    struct expiry expiry = {.wall_ms = wall_ms};
+    const int rc = remembered_visit(txn, visit_expire, &expiry);
+
+    *due = expiry.due;
+    return rc;
+}
+
+int primary_expire(struct store_txn *txn, uint64_t wall_ms)
+{
+    return remembered_visit(txn, visit_expire,
+                            &(struct expiry){.wall_ms = wall_ms, .writes = true});
+}
+
+/* --- substitute nodes --- */
+
+int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *is)
+{
+    struct slice stem = node;
+    struct catalog_node found;
+    int rc = slice_take_suffix(&stem, SUBSTITUTE_SUFFIX) ? catalog_node_get(txn, node, &found)
+                                                         : STORE_ENOTFOUND;
+
+    *is = false;
+    rc = rc != STORE_OK ? rc : catalog_node_read_retired(txn, &found, is);
+    return store_ignore_missing(rc);
+}
+
+/* Returns true if the tie describes the current registration of a running member that does not
+ * depend on the instance's node. */
+static bool tie_outlives_node(unsigned flags)
+{
+    return (flags & (PRIMARY_LIVE | PRIMARY_REMOTE | PRIMARY_OUTDATED)) ==
+           (PRIMARY_LIVE | PRIMARY_REMOTE);
+}
+
+int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
+                        struct buffer *obsolete)
+{
+    struct primary_tie tie;
+    struct catalog_scan services;
+    struct catalog_service service;
+    bool substitute = false;
+    int rc = primary_node_is_substitute(txn, node, &substitute);
+
+    *needed = false;
+    if (rc != STORE_OK || !substitute ||
+        (rc = catalog_services_begin(&services, txn, node)) != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && (rc = catalog_services_next(&services, &service)) == STORE_OK) {
+        rc = primary_tie_get(txn, node, service.id, &tie);
+        if (rc == STORE_OK && tie_outlives_node(tie.flags)) {
+            *needed = true;
+        } else {
+            buffer_put_string(obsolete, service.id);
+        }
+        rc = store_ignore_missing(rc);
+    }
+    catalog_scan_end(&services);
+    return obsolete->failed ? STORE_ENOMEM : store_ignore_missing(rc);
+}
+
+/* Sets `*moves` if the instance must be moved to the node `substitute`. It loses its checks there,
+ * so an instance that they keep out of DNS is not moved. The holder's own check does not count,
+ * because the node may have failed before that check first passed. */
+static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
+                          struct slice substitute, bool *moves)
+{
+    char id[CATALOG_NAME_BYTES_MAX];
+    const struct slice prefix = MAINTENANCE_PREFIX;
+    struct catalog_check check;
+    struct catalog_node node;
+    bool critical = false;
+
+    *moves = false;
+    if (!tie_outlives_node(tie->flags) || !catalog_name_valid(substitute)) {
+        return STORE_OK;
+    }
+    memcpy(id, prefix.data, prefix.size);
+    memcpy(id + prefix.size, tie->service_id.data, tie->service_id.size);
+    int rc = catalog_check_get(txn, tie->node, slice_from(id, prefix.size + tie->service_id.size),
+                               &check);
+
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    rc = primary_own_check_is_critical(txn, tie, &critical);
+    if (rc != STORE_OK || (critical && (tie->flags & PRIMARY_HOLDER) == 0)) {
+        return rc;
+    }
+    /* Never take over a real node that happens to have this name. */
+    rc = catalog_node_get(txn, substitute, &node);
+    *moves = rc == STORE_ENOTFOUND;
+    return rc == STORE_OK ? catalog_node_read_retired(txn, &node, moves) : store_ignore_missing(rc);
+}
+
+/* Remembers a tie, which must not borrow from the store. If its instance must be moved, appends its
+ * ID to `moving`. */
+static int instance_departs(struct store_txn *txn, uint64_t index, struct primary_tie tie,
+                            struct slice substitute, struct buffer *moving)
+{
+    struct remembered record = {.index = index, .tie = tie};
+    bool moves = false;
+
+    record.tie.flags = 0;
+    int rc = remembered_put(txn, &record);
+
+    rc = rc != STORE_OK ? rc : instance_moves(txn, &tie, substitute, &moves);
+    if (rc != STORE_OK || !moves) {
+        return rc;
+    }
+    buffer_put_string(moving, tie.service_id);
+    /* The moved instance recalls this record, so that it does not wait for another renewal. */
+    record.tie.flags = tie.flags & PRIMARY_KEEPING_FLAGS;
+    record.tie.node = substitute;
+    if (moving->failed) {
+        return STORE_ENOMEM;
+    }
+    return remembered_put(txn, &record);
+}
+
+/* Appends the encoded ties on `node` to `out` as packed strings. Declared ties are left out,
+ * because they return with their instances. */
+static int node_copy_ties(struct store_txn *txn, struct slice node, struct buffer *out)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    int rc = primary_scan_node(&scan, txn, node);
+    struct buffer record = {0};
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        if ((tie.flags & (PRIMARY_DECLARED | PRIMARY_MOVED)) == 0) {
+            buffer_clear(&record);
+            primary_tie_encode(&record, &tie);
+            buffer_put_string(out, buffer_slice(&record));
+            out->failed |= record.failed;
+        }
+    }
+    primary_scan_end(&scan);
+    buffer_deinit(&record);
+    return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
+}
+
+int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
+                         struct buffer *substitute, struct buffer *moving)
+{
+    struct buffer ties = {0};
+    struct primary_tie tie;
+
+    buffer_append_slice(substitute, node);
+    buffer_append_slice(substitute, SUBSTITUTE_SUFFIX);
+    int rc = substitute->failed ? STORE_ENOMEM : node_copy_ties(txn, node, &ties);
+
+    for (struct reader it = reader_from(buffer_slice(&ties));
+         rc == STORE_OK && !reader_done(&it);) {
+        rc = primary_tie_decode(reader_string(&it), &tie)
+                 ? instance_departs(txn, index, tie, buffer_slice(substitute), moving)
+                 : STORE_ECORRUPT;
+    }
+    if (rc == STORE_OK && ties.size > 0) {
+        rc = remembered_trim(txn);
+    }
+    buffer_deinit(&ties);
+    return rc;
+}

@@ -1,0 +1,359 @@
+/* Decides which service instances of a Patroni cluster may be listed as the primary. To do so, it
+ * stores a "tie" for each instance: a record that links the instance to its cluster's leader key.
+ *
+ * An update has two steps. The first creates or removes the tie of each instance that a command
+ * affected, and collects the leader keys involved. The second recomputes the flags of all ties to
+ * each of those keys. Both steps run after the command, so that they never see half of its
+ * effect. */
+
+#include "server/state/primary/primary_write.h"
+
+#include "server/state/patroni/patroni.h"
+#include "server/state/primary/primary_internal.h"
+
+/* --- following a command --- */
+
+/* Starts an update, which primary_update_finish must end, and sets `*on` if the rule is on. */
+static int update_begin(struct primary_update *update, const struct primary_write *write, bool *on)
+{
+    *on = false;
+    *update = (struct primary_update){.write = write, .txn = write->txn};
+    return primary_is_on(write->txn, on);
+}
+
+/* Updates an instance that a member key with this `prefix` may describe. Patroni rewrites that key
+ * every few seconds, so an instance that is already tied through it is skipped. */
+static int follow_copy(struct primary_update *update, struct slice prefix, struct slice node,
+                       struct slice service_id)
+{
+    struct primary_tie tie;
+    struct slice tied_prefix;
+    const int rc = primary_tie_get(update->txn, node, service_id, &tie);
+
+    if (rc == STORE_OK && (tie.flags & PRIMARY_LIVE) != 0 &&
+        patroni_leader_key(tie.leader_key, &tied_prefix) && slice_equal(tied_prefix, prefix)) {
+        return STORE_OK;
+    }
+    return store_ignore_missing(rc) != STORE_OK ? rc
+                                                : primary_instance_update(update, node, service_id);
+}
+
+static int follow_member_key(struct primary_update *update, struct slice key)
+{
+    char id[PRIMARY_ID_BYTES_MAX];
+    struct slice prefix = SLICE_EMPTY, name;
+    struct buffer nodes = {0}, service = {0};
+    struct primary_member member;
+
+    for (size_t i = 0; i < PRIMARY_SPLITS_MAX && patroni_member_key_next(key, &prefix, &name);
+         i++) {
+        primary_update_cluster_later(update, prefix, PATRONI_LEADER);
+    }
+    int rc = primary_member_get(update, key, &member);
+
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    const struct slice service_id = primary_member_service_id(&member, id);
+
+    buffer_put_string(&nodes, member.node);
+    patroni_service_name(&service, member.scope);
+    if (nodes.failed || service.failed) {
+        rc = STORE_ENOMEM;
+    } else {
+        rc = primary_instance_copies(update->txn, buffer_slice(&service), service_id, &nodes);
+    }
+    for (struct reader it = reader_from(buffer_slice(&nodes));
+         rc == STORE_OK && !reader_done(&it);) {
+        rc = follow_copy(update, member.prefix, reader_string(&it), service_id);
+    }
+    buffer_deinit(&service);
+    buffer_deinit(&nodes);
+    return rc;
+}
+
+/* Updates the ties on a node after the node's record or its serfHealth check has changed. The
+ * record matters because instances may use the node's address. */
+static int follow_node(struct primary_update *update, enum store_topic topic, struct slice node)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct buffer ids = {0};
+    int rc = primary_scan_node(&scan, update->txn, node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        if (topic == STORE_TOPIC_NODE) {
+            buffer_put_string(&ids, tie.service_id);
+        } else {
+            primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
+        }
+    }
+    primary_scan_end(&scan);
+    rc = ids.failed ? STORE_ENOMEM : store_ignore_missing(rc);
+    for (struct reader it = reader_from(buffer_slice(&ids)); rc == STORE_OK && !reader_done(&it);) {
+        rc = primary_instance_update(update, node, reader_string(&it));
+    }
+    buffer_deinit(&ids);
+    return rc;
+}
+
+/* Follows a change in STORE_TOPIC_TIE_HEALTH. An instance's own check matters because a healthy
+ * instance replaces a moved one. */
+static int follow_health(struct primary_update *update, struct slice key)
+{
+    const char *nul = memchr(key.data, '\0', key.size);
+    struct primary_tie tie;
+
+    if (nul == NULL) {
+        return follow_node(update, STORE_TOPIC_TIE_HEALTH, key);
+    }
+    const size_t size = (size_t)(nul - key.data);
+    const int rc = primary_tie_get(update->txn, slice_from(key.data, size),
+                                   slice_from(nul + 1, key.size - size - 1), &tie);
+
+    if (rc == STORE_OK) {
+        primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
+    }
+    return store_ignore_missing(rc);
+}
+
+static int follow_change(struct primary_update *update, enum store_topic topic, struct slice key)
+{
+    struct slice prefix;
+
+    if (topic == STORE_TOPIC_TIE) {
+        return primary_instance_update_key(update, key);
+    }
+    if (topic == STORE_TOPIC_TIE_HEALTH) {
+        return follow_health(update, key);
+    }
+    if (topic == STORE_TOPIC_NODE) {
+        return follow_node(update, topic, key);
+    }
+    if (patroni_leader_key(key, &prefix)) {
+        primary_update_cluster_later(update, key, SLICE_EMPTY);
+    }
+    return primary_is_member_key(key) ? follow_member_key(update, key) : STORE_OK;
+}
+
+static bool change_matters(enum store_topic topic, struct slice key)
+{
+    struct slice prefix;
+
+    if (topic == STORE_TOPIC_KV) {
+        return key.size <= PRIMARY_KEY_BYTES_MAX &&
+               (patroni_leader_key(key, &prefix) || primary_is_member_key(key));
+    }
+    return topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_TIE_HEALTH;
+}
+
+int primary_follow(const struct primary_write *write, size_t mark)
+{
+    struct primary_update update;
+    /* A copy of the transaction's relevant changes, because updating the ties appends to the
+     * original list. */
+    struct buffer changes = {0};
+    enum store_topic topic;
+    struct slice key;
+    bool on;
+
+    if (write->txn->changes.failed) {
+        return STORE_ENOMEM;
+    }
+    for (struct reader it = store_changes_since(write->txn, mark);
+         store_changes_next(&it, &topic, &key);) {
+        if (change_matters(topic, key)) {
+            buffer_put_u8(&changes, (uint8_t)topic);
+            buffer_put_string(&changes, key);
+        }
+    }
+    if (changes.size == 0 && !changes.failed) {
+        return STORE_OK;
+    }
+    int rc = update_begin(&update, write, &on);
+
+    rc = changes.failed ? STORE_ENOMEM : rc;
+    /* Update the index of member keys first, because the instances are looked up in it. */
+    for (struct reader it = reader_from(buffer_slice(&changes));
+         rc == STORE_OK && on && store_changes_next(&it, &topic, &key);) {
+        if (topic == STORE_TOPIC_KV && primary_is_member_key(key)) {
+            rc = primary_member_update(&update, key);
+        }
+    }
+
+    for (struct reader it = reader_from(buffer_slice(&changes));
+         rc == STORE_OK && on && store_changes_next(&it, &topic, &key);) {
+        rc = follow_change(&update, topic, key);
+    }
+    buffer_deinit(&changes);
+    return primary_update_finish(&update, rc);
+}
+
+/* --- all ties at once --- */
+
+static int visit_delete(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    (void)value;
+    (void)context;
+    return store_delete(txn, STORE_PRIMARY, key);
+}
+
+static int visit_untie(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct primary_tie tie;
+
+    (void)txn;
+    (void)key;
+    return primary_tie_decode(value, &tie) ? primary_tie_remove(context, tie) : STORE_ECORRUPT;
+}
+
+static int visit_member_key(struct store_txn *txn, struct slice key, struct slice value,
+                            void *context)
+{
+    (void)txn;
+    (void)value;
+    if (key.size < UUID_BYTES) {
+        return STORE_ECORRUPT;
+    }
+    const struct slice locked = slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES);
+
+    return primary_is_member_key(locked) ? primary_member_update(context, locked) : STORE_OK;
+}
+
+/* The state of primary_rebuild. */
+struct rebuild {
+    struct primary_update update;
+    bool restored;
+};
+
+/* Handles one stored tie. Adds it to the list of ties of its leader key, and then updates or
+ * removes it to match the service instance. */
+static int visit_tie(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct rebuild *rebuild = context;
+    struct primary_update *update = &rebuild->update;
+    struct primary_tie tie;
+    bool fits = true;
+
+    (void)key;
+    if (!primary_tie_decode(value, &tie)) {
+        return STORE_ECORRUPT;
+    }
+    /* In a backup, PRIMARY_KEPT means that the session was still being renewed when the backup was
+     * taken, which says nothing about the present. */
+    tie.flags &= rebuild->restored ? ~(unsigned)PRIMARY_KEEPING_FLAGS : ~0U;
+    int rc = primary_instance_fits(txn, &tie, &fits);
+
+    rc = rc != STORE_OK ? rc : primary_tie_list(txn, &tie);
+    if (rc != STORE_OK || !fits) {
+        return rc != STORE_OK ? rc : primary_tie_remove(update, tie);
+    }
+    rc = primary_tie_put(update, tie);
+    return rc != STORE_OK ? rc : primary_instance_update(update, tie.node, tie.service_id);
+}
+
+static int visit_instance(struct store_txn *txn, struct slice key, struct slice value,
+                          void *context)
+{
+    struct catalog_service service;
+
+    (void)txn;
+    if (!catalog_service_decode(value, &service)) {
+        return STORE_ECORRUPT;
+    }
+    return primary_concerns(&service) ? primary_instance_update_key(context, key) : STORE_OK;
+}
+
+static int rebuild_all(const struct primary_write *write, bool restored)
+{
+    static const char derived[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
+                                   PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
+    static const char ties = PRIMARY_RECORD_TIE;
+    struct rebuild rebuild = {.restored = restored};
+    struct primary_update *update = &rebuild.update;
+    struct store_txn *txn = write->txn;
+    bool on;
+    int rc = update_begin(update, write, &on);
+
+    store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+    if (rc != STORE_OK || !on) {
+        return rc != STORE_OK ? rc : store_table_clear(txn, STORE_PRIMARY);
+    }
+    rc = store_index_set(txn, PRIMARY_INDEX, write->index);
+    for (size_t i = 0; rc == STORE_OK && i < sizeof(derived); i++) {
+        rc = store_visit(txn, STORE_PRIMARY, slice_from(&derived[i], 1), visit_delete, NULL);
+    }
+    if (rc == STORE_OK) {
+        rc = store_visit(txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, update);
+    }
+    if (rc == STORE_OK) {
+        rc = store_visit(txn, STORE_PRIMARY, slice_from(&ties, 1), visit_tie, &rebuild);
+    }
+    if (rc == STORE_OK) {
+        rc = store_visit(txn, STORE_SERVICE, SLICE_EMPTY, visit_instance, update);
+    }
+    return primary_update_finish(update, rc);
+}
+
+int primary_rebuild(const struct primary_write *write)
+{
+    return rebuild_all(write, true);
+}
+
+int primary_upgrade(const struct primary_write *write)
+{
+    return rebuild_all(write, false);
+}
+
+int primary_switch(const struct primary_write *write, bool on)
+{
+    static const char ties = PRIMARY_RECORD_TIE;
+    struct primary_update update;
+    struct store_txn *txn = write->txn;
+    bool was_on;
+    int rc = update_begin(&update, write, &was_on);
+
+    if (rc != STORE_OK || on == was_on) {
+        return rc;
+    }
+    if (on) {
+        rc = store_put(txn, STORE_SETTING, PRIMARY_SETTING, SLICE_EMPTY);
+    } else {
+        rc = store_visit(txn, STORE_PRIMARY, slice_from(&ties, 1), visit_untie, &update);
+        rc = primary_update_finish(&update, rc);
+        rc = rc != STORE_OK ? rc : store_delete(txn, STORE_SETTING, PRIMARY_SETTING);
+    }
+    return rc != STORE_OK ? rc : primary_rebuild(write);
+}
+
+bool primary_record_valid(struct slice key, struct slice value)
+{
+    struct primary_tie tie;
+    struct primary_key own;
+
+    if (key.size == 0) {
+        return false;
+    }
+    switch (key.data[0]) {
+    case PRIMARY_RECORD_TIE:
+        return primary_tie_decode(value, &tie) &&
+               slice_equal(key, primary_key_of_tie(&own, tie.node, tie.service_id));
+    case PRIMARY_RECORD_REMEMBERED:
+        return primary_remembered_valid(key, value);
+    /* The values of the remaining records are never read. primary_rebuild replaces the lists and
+     * the index, deletes the records of early failover, and a mark has no value. */
+    case PRIMARY_RECORD_EARLY:
+    case PRIMARY_RECORD_CLUSTER:
+    case PRIMARY_RECORD_UNTRUSTED:
+    case PRIMARY_RECORD_LOCAL:
+    case PRIMARY_RECORD_MEMBER_KEY:
+        return key.size <= sizeof(own.data);
+    case PRIMARY_RECORD_MEMBER:
+        return key.size <= 2 * sizeof(own.data);
+    default:
+        return false;
+    }
+}

@@ -1,0 +1,115 @@
+#ifndef SERVER_STATE_PRIMARY_PRIMARY_WRITE_H
+#define SERVER_STATE_PRIMARY_PRIMARY_WRITE_H
+
+/* Implements the rule that only the member holding a Patroni leader key is listed as the primary.
+ * As part of the state machine, it maintains "ties": records that link a service instance to its
+ * cluster's leader key (kv/catalog/primary.h).
+ *
+ * Nothing here writes to the store before primary_switch has turned the rule on. Functions
+ * that return int return an enum store_error, after which the caller must abort the transaction. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/acl/caller.h"
+#include "kv/catalog/primary.h"
+#include "kv/util/feature_level.h"
+#include "server/state/tables/journal.h"
+
+/* A callback that logs a JOURNAL_PRIMARY_* event, such as an instance no longer being listed as the
+ * primary. The tie is borrowed for the call. */
+typedef void (*primary_report)(enum journal_kind kind, const struct primary_tie *tie);
+
+/* The transaction and the index of the command that is being applied. */
+struct primary_write {
+    struct store_txn *txn;
+    uint64_t index;
+    primary_report report; /* May be NULL. */
+};
+
+/* Updates the ties between service instances and Patroni leader keys to match the changes that a
+ * command has made. `mark` is what store_changes_mark returned before the command ran. */
+int primary_follow(const struct primary_write *write, size_t mark);
+
+/* Turns on or off the rule that only the holder of a Patroni leader key is listed as the primary.
+ * Turning it on creates ties for the existing instances. Turning it off removes all ties. */
+int primary_switch(const struct primary_write *write, bool on);
+/* Recomputes all ties between service instances and Patroni leader keys from the KV store and the
+ * catalog. Call it after a restore. */
+int primary_rebuild(const struct primary_write *write);
+/* Returns true if a STORE_PRIMARY record from a backup is well-formed. */
+bool primary_record_valid(struct slice key, struct slice value);
+/* Recomputes all ties when the cluster stores its first feature level. */
+int primary_upgrade(const struct primary_write *write);
+
+/* --- removed nodes --- */
+
+/* Must be called before `node` loses its services because its agent is gone. Remembers the ties on
+ * the node, so that they apply again if the agent returns. Appends to `moving`, as packed strings,
+ * the service IDs of the members that are still running without that agent. The caller must copy
+ * those instances to the node whose name is appended to `substitute`, because Patroni will not
+ * register them again. `node` must not borrow from the store. */
+int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
+                         struct buffer *substitute, struct buffer *moving);
+/* Sets `*needed` if `node` is a substitute node with an instance that its member still needs, and
+ * appends the IDs of its other instances to `obsolete` as packed strings. For any other node,
+ * clears
+ * `*needed` and appends nothing. */
+int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
+                        struct buffer *obsolete);
+/* Sets `*due` if primary_expire would change anything at the Unix time `wall_ms`. */
+int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due);
+/* Gives the time `wall_ms` to the remembered ties that have none yet, and deletes those that are
+ * older than PRIMARY_REMEMBERED_DAYS. The state machine has no clock, so the leader sends the time
+ * in a command. */
+int primary_expire(struct store_txn *txn, uint64_t wall_ms);
+
+/* --- keeping an instance whose node has failed --- */
+
+/* The Raft leader's finding about a tied instance whose node has failed in gossip: `kept` is true
+ * if its member still renews the tie's session. `accepting` is true if the instance is the holder's
+ * and its port accepts connections. That may be found before the node has failed. */
+struct primary_keep {
+    struct slice node;
+    struct slice service_id;
+    struct uuid session;
+    /* The ModifyIndex of the node's critical serfHealth check when the Raft leader made the
+     * finding. */
+    uint64_t check_index;
+    bool kept;
+    bool accepting;
+};
+/* Sets or clears the instance's flags PRIMARY_ACCEPTING and PRIMARY_KEPT, which makes the instance
+ * count as healthy despite a critical serfHealth check. Changes nothing if `keep` is out of date,
+ * because it refers to another session or to an earlier failure of the node. */
+int primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep);
+
+/* --- permissions --- */
+
+/* The server that accepts a lock operation puts one of these values, or 0, in its compare-and-set
+ * index. A lock has no other use for that field. The first says that the client may not write the
+ * service that the locked Patroni member key describes. The second says that it may write the
+ * instance on the session's node, but not the service that Patroni would register elsewhere. */
+#define PRIMARY_LOCK_UNTRUSTED UINT64_MAX
+#define PRIMARY_LOCK_LOCAL (UINT64_MAX - 1)
+/* Returns one of the values above for a lock on `key` by `caller`, or 0 if nothing is restricted.
+ * Locking a member key ties the member's service instance to a leader key. Without this check,
+ * anyone who may write some keys could tie an instance to a leader key of their own, and so hide
+ * the instance. The result is PRIMARY_LOCK_UNTRUSTED if the state in `txn` cannot be read or does
+ * not have the session. */
+uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, struct slice key,
+                            const struct uuid *session);
+/* Returns true if the state in `txn` does not have the session. The server must then catch up with
+ * the leader before it calls primary_lock_trust. */
+bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session);
+/* Call this after granting a lock on `key`. If the key is a Patroni member key, stores which
+ * instances it may tie. `cas` is the operation's compare-and-set index. */
+int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas);
+/* Returns true if `key` has the form of a Patroni member key, PREFIX/members/NAME. For other keys,
+ * primary_lock_trust always returns 0. */
+bool primary_is_member_key(struct slice key);
+/* Sets `*exists` if a locked member key may tie an instance with this service ID. That is never the
+ * case while the rule is off. */
+int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *exists);
+
+#endif

@@ -1,0 +1,907 @@
+/* Storage and resolution of ACL tokens, policies and roles. STORE_ACL has three kinds of entries:
+ * - the kind's letter and an ID -> the record;
+ * - that letter in upper case and a name (for a token, the hash of its secret) -> the ID;
+ * - "bootstrap" -> the index of the last bootstrap. */
+
+#include "server/state/tables/acl.h"
+
+#include <assert.h>
+#include <endian.h>
+#include <inttypes.h>
+#include <openssl/sha.h>
+#include <string.h>
+
+#include "kv/util/ascii.h"
+#include "kv/util/macros.h"
+#include "server/state/tables/feature_level.h"
+#include "server/state/tables/restore_record.h"
+#include "server/state/tables/site_token.h"
+
+#define ACL_INDEX_NAME SLICE_LITERAL("acl")
+#define TEXT(slice) (int)(slice).size, (slice).data
+
+/* --- records --- */
+
+void acl_encode(struct buffer *out, const struct acl_record *record)
+{
+    buffer_put_u8(out, (uint8_t)record->kind);
+    buffer_put_string(out, record->id);
+    buffer_put_string(out, record->name);
+    buffer_put_string(out, record->description);
+    buffer_put_string(out, record->rules);
+    buffer_put_string(out, record->compiled);
+    buffer_put_strings(out, record->datacenters);
+    buffer_put_strings(out, record->policies);
+    buffer_put_strings(out, record->roles);
+    buffer_put_strings(out, record->services);
+    buffer_put_strings(out, record->nodes);
+    buffer_put_u8(out, record->local);
+    buffer_put_u64(out, record->created_ms);
+    buffer_put_u64(out, record->expires_ms);
+    buffer_put_u64(out, record->create_index);
+    buffer_put_u64(out, record->modify_index);
+    if (record->templates.count > 0 || record->expires_zone_minutes != 0) {
+        buffer_put_strings(out, record->templates);
+    }
+    if (record->expires_zone_minutes != 0) {
+        buffer_put_u16(out, (uint16_t)record->expires_zone_minutes);
+    }
+}
+
+enum feature_level acl_record_level(const struct acl_record *record)
+{
+    return record->expires_zone_minutes != 0 ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4;
+}
+
+bool acl_decode(struct slice bytes, struct acl_record *out)
+{
+    struct reader it = reader_from(bytes);
+    const uint8_t kind = reader_u8(&it);
+    struct uuid id;
+
+    out->kind = (enum acl_kind)kind;
+    out->id = reader_string(&it);
+    out->name = reader_string(&it);
+    out->description = reader_string(&it);
+    out->rules = reader_string(&it);
+    out->compiled = reader_string(&it);
+    out->datacenters = reader_strings(&it);
+    out->policies = reader_strings(&it);
+    out->roles = reader_strings(&it);
+    out->services = reader_strings(&it);
+    out->nodes = reader_strings(&it);
+    out->local = reader_u8(&it) != 0;
+    out->created_ms = reader_u64(&it);
+    out->expires_ms = reader_u64(&it);
+    out->create_index = reader_u64(&it);
+    out->modify_index = reader_u64(&it);
+    out->templates = it.at < it.end ? reader_strings(&it) : (struct strings){0};
+    out->expires_zone_minutes = 0;
+    if (it.at < it.end) {
+        out->expires_zone_minutes = (int16_t)reader_u16(&it);
+        it.failed |= out->expires_zone_minutes == 0;
+    }
+    return reader_done(&it) && (kind == ACL_POLICY || kind == ACL_ROLE || kind == ACL_TOKEN) &&
+           uuid_parse(out->id, &id) &&
+           out->name.size <= (kind == ACL_TOKEN ? ACL_SECRET_BYTES_MAX : ACL_NAME_BYTES_MAX) &&
+           out->policies.count <= 2 * ACL_LINKS_MAX && out->roles.count <= 2 * ACL_LINKS_MAX;
+}
+
+const char *acl_kind_name(enum acl_kind kind)
+{
+    return kind == ACL_POLICY ? "policy" : kind == ACL_ROLE ? "role" : "token";
+}
+
+struct acl_key {
+    char bytes[1 + ACL_NAME_BYTES_MAX + 1];
+};
+
+/* Builds a STORE_ACL key in `key`: the byte `letter`, followed by `text` in lower case. A text that
+ * does not fit is truncated. The truncated key is still longer than any stored key, so it matches
+ * no record. */
+static struct slice key_of(struct acl_key *key, unsigned letter, struct slice text)
+{
+    size_t size = 1;
+
+    key->bytes[0] = (char)letter;
+    for (; size <= text.size && size < sizeof(key->bytes); size++) {
+        key->bytes[size] = slice_lower(text.data[size - 1]);
+    }
+    return slice_from(key->bytes, size);
+}
+
+static struct slice key_of_name(struct acl_key *key, enum acl_kind kind, struct slice name)
+{
+    const struct slice plain = key_of(key, kind - 'a' + 'A', name);
+
+    if (kind != ACL_TOKEN) {
+        return plain;
+    }
+    const bool hashed = SHA256((const unsigned char *)name.data, name.size,
+                               (unsigned char *)key->bytes + 1) != NULL;
+
+    /* If hashing failed, this server would use a wrong key, and its state would diverge from that
+     * of the other servers. */
+    assert(hashed);
+    return slice_from(key->bytes, 1 + SHA256_DIGEST_LENGTH);
+}
+
+bool acl_entry_valid(struct slice key, struct slice value)
+{
+    struct acl_record record;
+    struct acl_key own;
+    struct uuid id;
+
+    if (slice_equal(key, ACL_BOOTSTRAP_KEY)) {
+        return value.size == sizeof(uint64_t);
+    }
+    if (key.size > 0 && (key.data[0] == 'P' || key.data[0] == 'R' || key.data[0] == 'T')) {
+        return key.size < sizeof(own.bytes) && uuid_parse(value, &id);
+    }
+    return acl_decode(value, &record) && slice_equal(key, key_of(&own, record.kind, record.id));
+}
+
+void acl_summary_add(struct acl_summary *summary, struct slice key, struct slice value)
+{
+    struct acl_record token;
+
+    if (slice_equal(key, ACL_BOOTSTRAP_KEY)) {
+        summary->bootstrapped = true;
+    } else if (key.size > 0 && key.data[0] == ACL_TOKEN && acl_decode(value, &token) &&
+               !slice_equal(token.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+        summary->has_tokens = true;
+    }
+}
+
+void acl_put_entries(struct buffer *chunk, const struct acl_record *record)
+{
+    struct buffer bytes = {0};
+    struct acl_key key;
+
+    acl_encode(&bytes, record);
+    restore_record_put(chunk, STORE_ACL, key_of(&key, record->kind, record->id),
+                       buffer_slice(&bytes));
+    restore_record_put(chunk, STORE_ACL, key_of_name(&key, record->kind, record->name), record->id);
+    chunk->failed |= bytes.failed;
+    buffer_deinit(&bytes);
+}
+
+/* --- reading --- */
+
+int acl_get(struct store_txn *txn, enum acl_kind kind, struct slice id, struct acl_record *out)
+{
+    struct acl_key key;
+    struct slice value;
+    const int rc = store_get(txn, STORE_ACL, key_of(&key, kind, id), &value);
+
+    return rc == STORE_OK && !acl_decode(value, out) ? STORE_ECORRUPT : rc;
+}
+
+int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struct acl_record *out)
+{
+    struct acl_key key;
+    struct slice id;
+    const int rc = store_get(txn, STORE_ACL, key_of_name(&key, kind, name), &id);
+
+    return rc == STORE_OK ? acl_get(txn, kind, id, out) : rc;
+}
+
+bool acl_is_revoked(struct store_txn *txn, struct slice id)
+{
+    struct acl_record token;
+
+    return acl_get(txn, ACL_TOKEN, id, &token) == STORE_OK && token.expires_ms == ACL_REVOKED_MS;
+}
+
+int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *out)
+{
+    struct site_grant grant;
+    const int rc = acl_find(txn, ACL_TOKEN, secret, out);
+
+    return rc == STORE_ENOTFOUND ? site_token_verify(txn, secret, out, &grant) : rc;
+}
+
+int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
+                   void (*visit)(void *context, const struct acl_record *record), void *context)
+{
+    const char letter = (char)kind;
+    const struct slice prefix = slice_from(&letter, 1);
+    struct store_scan scan;
+    struct acl_record record;
+    struct slice key, value;
+    int rc = store_scan_from(&scan, txn, STORE_ACL, prefix,
+                             position->size > 0 ? buffer_slice(position) : prefix);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK && count-- > 0) {
+        if (!acl_decode(value, &record)) {
+            rc = STORE_ECORRUPT;
+            break;
+        }
+        visit(context, &record);
+    }
+    buffer_clear(position);
+    if (rc == STORE_OK) {
+        buffer_append_slice(position, key);
+        rc = position->failed ? STORE_ENOMEM : STORE_OK;
+    }
+    store_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+int acl_visit(struct store_txn *txn, enum acl_kind kind,
+              void (*visit)(void *context, const struct acl_record *record), void *context)
+{
+    struct buffer position = {0};
+
+    return acl_visit_from(txn, kind, &position, SIZE_MAX, visit, context);
+}
+
+int acl_index(struct store_txn *txn, uint64_t *index)
+{
+    return store_index_get(txn, ACL_INDEX_NAME, index);
+}
+
+/* --- resolving a secret to permissions --- */
+
+static bool counts_in(struct slice packed_datacenters, const char *datacenter)
+{
+    struct reader it = reader_from(packed_datacenters);
+    bool found = packed_datacenters.size == 0;
+
+    while (!found && it.at < it.end && !it.failed) {
+        found = slice_equal(reader_string(&it), slice_from_text(datacenter));
+    }
+    return found;
+}
+
+bool acl_visit_templates(const struct acl_record *holder,
+                         void (*visit)(void *context, const struct acl_template *template,
+                                       struct slice variable, struct slice packed_datacenters),
+                         void *context)
+{
+    struct reader it = strings_begin(holder->services);
+    struct buffer one = {0};
+    struct slice name, variable, where;
+    bool ok = true;
+
+    while (strings_next(&it, &variable) && strings_next(&it, &where)) {
+        visit(context, acl_template_find(SLICE_LITERAL(ACL_TEMPLATE_SERVICE)), variable, where);
+    }
+    it = strings_begin(holder->nodes);
+    while (ok && strings_next(&it, &variable) && strings_next(&it, &where)) {
+        buffer_clear(&one);
+        strings_pack_add(&one, where);
+        ok = !one.failed;
+        if (ok) {
+            visit(context, acl_template_find(SLICE_LITERAL(ACL_TEMPLATE_NODE)), variable,
+                  buffer_slice(&one));
+        }
+    }
+    buffer_deinit(&one);
+    it = strings_begin(holder->templates);
+    while (strings_next(&it, &name) && strings_next(&it, &variable) && strings_next(&it, &where)) {
+        const struct acl_template *template = acl_template_find(name);
+
+        if (template != NULL) {
+            visit(context, template, variable, where);
+        }
+    }
+    return ok;
+}
+
+struct resolution {
+    const char *datacenter;
+    struct buffer *out;
+};
+
+static void resolve_template(void *context, const struct acl_template *template,
+                             struct slice variable, struct slice packed_datacenters)
+{
+    const struct resolution *resolution = context;
+
+    if (counts_in(packed_datacenters, resolution->datacenter)) {
+        acl_template_compile(resolution->out, template, variable);
+    }
+}
+
+/* Appends the rules of a token or role to `out`. Fails if a linked policy cannot be read, because
+ * that policy might contain deny rules. */
+static int resolve_holder(struct store_txn *txn, const struct acl_record *holder,
+                          const char *datacenter, struct buffer *out)
+{
+    struct reader it = strings_begin(holder->policies);
+    struct resolution resolution = {datacenter, out};
+    struct acl_record policy;
+    struct slice id, name;
+
+    out->failed |= !acl_visit_templates(holder, resolve_template, &resolution);
+    while (out->size <= ACL_PERMISSIONS_BYTES_MAX && strings_next(&it, &id) &&
+           strings_next(&it, &name)) {
+        const int rc = acl_get(txn, ACL_POLICY, id, &policy);
+
+        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        if (rc == STORE_OK && counts_in(policy.datacenters.packed, datacenter)) {
+            buffer_append_slice(out, policy.compiled);
+        }
+    }
+    return out->failed || out->size > ACL_PERMISSIONS_BYTES_MAX ? STORE_ENOMEM : STORE_OK;
+}
+
+static struct acl_record acl_anonymous(void)
+{
+    return (struct acl_record){.kind = ACL_TOKEN,
+                               .id = SLICE_LITERAL(ACL_ANONYMOUS_ID),
+                               .name = SLICE_LITERAL(ACL_ANONYMOUS_SECRET),
+                               .description = SLICE_LITERAL("Anonymous Token")};
+}
+
+bool acl_may_travel(struct store *store, struct slice secret)
+{
+    struct store_txn txn;
+    struct acl_record token;
+
+    if (store_read_begin(store, &txn) != STORE_OK) {
+        return false;
+    }
+    const int rc = acl_identify(&txn, secret, &token);
+
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND || (rc == STORE_OK && !token.local);
+}
+
+int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
+                uint64_t now_ms, struct permissions **out)
+{
+    struct acl_record token = acl_anonymous();
+    struct acl_record role;
+    struct buffer bytes = {0};
+    struct slice id, name;
+    struct site_grant grant = {.role = SITE_ROLES};
+    int rc = acl_find(txn, ACL_TOKEN, secret, &token);
+
+    if (rc == STORE_ENOTFOUND) {
+        rc = site_token_verify(txn, secret, &token, &grant);
+    }
+    /* Accept the anonymous token even before the leader has created it, so that the default policy
+     * applies. */
+    if (rc != STORE_OK && (rc != STORE_ENOTFOUND || !slice_equal(secret, token.name))) {
+        return rc;
+    }
+    if (acl_is_expired(token.expires_ms, now_ms)) {
+        return STORE_ENOTFOUND;
+    }
+    struct reader it = strings_begin(token.roles);
+
+    permissions_put_head(&bytes, token.id, token.expires_ms, allow);
+    site_token_put_rules(&bytes, &grant);
+    rc = resolve_holder(txn, &token, datacenter, &bytes);
+    while (rc == STORE_OK && strings_next(&it, &id) && strings_next(&it, &name)) {
+        rc = acl_get(txn, ACL_ROLE, id, &role);
+        rc = rc == STORE_OK          ? resolve_holder(txn, &role, datacenter, &bytes)
+             : rc == STORE_ENOTFOUND ? STORE_OK
+                                     : rc;
+    }
+    if (rc == STORE_OK) {
+        *out = permissions_new(buffer_slice(&bytes));
+        rc = *out == NULL ? STORE_ENOMEM : STORE_OK;
+    }
+    buffer_deinit(&bytes);
+    return rc;
+}
+
+/* --- writing --- */
+
+/* Resolves `*links`, a record's links to policies or to roles. Looks up the ID of each link that is
+ * given by name, and removes duplicates. Afterwards `*links` borrows from `out`. A link to a
+ * missing record is an error, unless `err` is NULL, in which case the link is dropped. */
+static int links_resolve(struct store_txn *txn, enum acl_kind kind, struct strings *links,
+                         struct buffer *out, struct errmsg *err)
+{
+    struct reader it = strings_begin(*links);
+    struct acl_record target;
+    struct slice id, name;
+
+    *links = (struct strings){0};
+    while (strings_next(&it, &id) && strings_next(&it, &name)) {
+        const int rc =
+            id.size > 0 ? acl_get(txn, kind, id, &target) : acl_find(txn, kind, name, &target);
+
+        if (rc == STORE_ENOTFOUND && err == NULL) {
+            continue;
+        }
+        if (rc == STORE_ENOTFOUND) {
+            return errmsg_set(err, ACL_EINVAL, "No such ACL %s with %s \"%.*s\"",
+                              acl_kind_name(kind), id.size > 0 ? "ID" : "name",
+                              TEXT(id.size > 0 ? id : name));
+        }
+        if (rc != STORE_OK) {
+            return rc;
+        }
+        if (!strings_contain(*links, target.id)) {
+            strings_pack_add(out, target.id);
+            strings_pack_add(out, SLICE_EMPTY);
+            if (out->failed) {
+                return STORE_ENOMEM;
+            }
+            *links = strings_from_packed(buffer_slice(out), links->count + 2);
+        }
+    }
+    return STORE_OK;
+}
+
+/* Stores an ACL record under its ID and under its name. `before` is the stored version that the
+ * record replaces, or NULL for a new record. */
+static int record_put(struct store_txn *txn, uint64_t index, struct acl_record record,
+                      const struct acl_record *before, struct errmsg *err)
+{
+    struct buffer policies = {0}, roles = {0}, bytes = {0};
+    struct acl_key key, name_key;
+    const struct slice name = key_of_name(&name_key, record.kind, record.name);
+    int rc = links_resolve(txn, ACL_POLICY, &record.policies, &policies, err);
+
+    if (rc == STORE_OK) {
+        rc = links_resolve(txn, ACL_ROLE, &record.roles, &roles, err);
+    }
+    /* Encode now, because the first write invalidates slices read from the store. */
+    if (rc == STORE_OK) {
+        record.create_index = before == NULL ? index : before->create_index;
+        record.modify_index = index;
+        acl_encode(&bytes, &record);
+        rc = bytes.failed ? STORE_ENOMEM : STORE_OK;
+    }
+    if (rc == STORE_OK && before != NULL) {
+        rc = store_delete(txn, STORE_ACL, key_of_name(&key, before->kind, before->name));
+    }
+    if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
+        rc = store_put(txn, STORE_ACL, name, record.id);
+    }
+    if (rc == STORE_OK) {
+        rc = store_put(txn, STORE_ACL, key_of(&key, record.kind, record.id), buffer_slice(&bytes));
+    }
+    buffer_deinit(&policies);
+    buffer_deinit(&roles);
+    buffer_deinit(&bytes);
+    return rc;
+}
+
+static int check_name_is_free(struct store_txn *txn, const struct acl_record *record, bool update,
+                              struct errmsg *err)
+{
+    const char *title = record->kind == ACL_POLICY ? "Policy" : "Role";
+    struct acl_record other;
+
+    if (acl_find(txn, record->kind, record->name, &other) != STORE_OK ||
+        slice_equal_nocase(other.id, record->id)) {
+        return STORE_OK;
+    }
+    return errmsg_set(err, ACL_EINVAL, "Invalid %s: A %s with %s \"%.*s\" already exists", title,
+                      update ? acl_kind_name(record->kind) : title, update ? "name" : "Name",
+                      TEXT(record->name));
+}
+
+bool acl_token_id_is_taken(struct store_txn *txn, struct slice id)
+{
+    struct acl_record other;
+
+    return acl_get(txn, ACL_TOKEN, id, &other) == STORE_OK ||
+           acl_find(txn, ACL_TOKEN, id, &other) == STORE_OK;
+}
+
+static int apply_create(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                        struct errmsg *err)
+{
+    if (record->kind != ACL_TOKEN) {
+        const int rc = check_name_is_free(txn, record, false, err);
+
+        return rc != STORE_OK ? rc : record_put(txn, index, *record, NULL, err);
+    }
+    if (acl_token_id_is_taken(txn, record->id)) {
+        return errmsg_set(err, ACL_EINVAL, "Invalid Token: AccessorID is already in use");
+    }
+    if (acl_token_id_is_taken(txn, record->name) || slice_equal_nocase(record->id, record->name)) {
+        return errmsg_set(err, ACL_EINVAL, "Invalid Token: SecretID is already in use");
+    }
+    return record_put(txn, index, *record, NULL, err);
+}
+
+/* Rejects an update that changes a token's secret, local flag or expiry time. Otherwise copies the
+ * secret and the timestamps from `before` to `token`. */
+static int update_token(struct acl_record *token, const struct acl_record *before,
+                        struct errmsg *err)
+{
+    if (token->name.size > 0 && !slice_equal(token->name, before->name)) {
+        return errmsg_set(err, ACL_EINVAL, "Changing a tokens SecretID is not permitted");
+    }
+    if (token->local != before->local) {
+        return errmsg_set(err, ACL_EINVAL, "cannot toggle local mode of %.*s", TEXT(token->id));
+    }
+    if (token->expires_ms != 0 && token->expires_ms != before->expires_ms) {
+        return errmsg_set(err, ACL_EINVAL, "Cannot change expiration time of %.*s",
+                          TEXT(token->id));
+    }
+    token->name = before->name;
+    token->created_ms = before->created_ms;
+    token->expires_ms = before->expires_ms;
+    token->expires_zone_minutes = before->expires_zone_minutes;
+    return STORE_OK;
+}
+
+static int apply_update(struct store_txn *txn, uint64_t index, struct acl_record record,
+                        struct errmsg *err)
+{
+    struct acl_record before;
+    int rc = acl_get(txn, record.kind, record.id, &before);
+
+    if (rc == STORE_ENOTFOUND) {
+        return record.kind == ACL_TOKEN
+                   ? errmsg_set(err, ACL_EINVAL, "Cannot find token \"%.*s\"", TEXT(record.id))
+                   : errmsg_set(err, ACL_EINVAL, "cannot find %s %.*s", acl_kind_name(record.kind),
+                                TEXT(record.id));
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (slice_equal(record.id, SLICE_LITERAL(ACL_MANAGEMENT_ID)) &&
+        (record.datacenters.count > 0 || !slice_equal(record.rules, before.rules))) {
+        return errmsg_set(err, ACL_EINVAL,
+                          "Changing the %s the builtin global-management policy is not permitted",
+                          record.datacenters.count > 0 ? "Datacenters of" : "Rules for");
+    }
+    rc = record.kind == ACL_TOKEN ? update_token(&record, &before, err)
+                                  : check_name_is_free(txn, &record, true, err);
+    return rc != STORE_OK ? rc : record_put(txn, index, record, &before, err);
+}
+
+static int apply_delete(struct store_txn *txn, const struct acl_record *record, struct errmsg *err)
+{
+    struct acl_record before;
+    struct acl_key key;
+    int rc = acl_get(txn, record->kind, record->id, &before);
+
+    if (rc == STORE_OK && (slice_equal(before.id, SLICE_LITERAL(ACL_MANAGEMENT_ID)) ||
+                           slice_equal(before.id, SLICE_LITERAL(ACL_ANONYMOUS_ID)))) {
+        return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the %s",
+                          before.kind == ACL_TOKEN ? "anonymous token"
+                          : slice_equal(before.id, SLICE_LITERAL(ACL_READ_ONLY_ID))
+                              ? ACL_READ_ONLY_NAME " policy"
+                              : "builtin global-management policy");
+    }
+    if (rc == STORE_OK) {
+        rc = store_delete(txn, STORE_ACL, key_of_name(&key, before.kind, before.name));
+    }
+    if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
+        rc = store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
+    }
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int apply_revoke(struct store_txn *txn, uint64_t index, struct acl_record token,
+                        struct errmsg *err)
+{
+    struct acl_record before;
+    const int rc = acl_get(txn, ACL_TOKEN, token.id, &before);
+
+    if (slice_equal(token.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+        return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the anonymous token");
+    }
+    if (rc == STORE_OK) {
+        token.name = before.name;
+    } else if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    token.expires_ms = ACL_REVOKED_MS;
+    return record_put(txn, index, token, NULL, err);
+}
+
+struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
+                                     struct buffer *compiled)
+{
+    const bool write = access == ACCESS_WRITE;
+    const char *level = write ? "write" : "read";
+
+    for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
+        permissions_put_rule(compiled, resource, SLICE_EMPTY, true, access);
+        if (!caller_resource_is_named(resource)) {
+            buffer_printf(rules, "\n%s = \"%s\"", caller_resource_names[resource], level);
+            continue;
+        }
+        buffer_printf(rules, "\n%s_prefix \"\" {\n\tpolicy = \"%s\"\n",
+                      caller_resource_names[resource], level);
+        if (resource == RESOURCE_SERVICE) {
+            buffer_printf(rules, "\tintentions = \"%s\"\n", level);
+        }
+        buffer_append_char(rules, '}');
+    }
+    return (struct acl_record){
+        .kind = ACL_POLICY,
+        .id = slice_from_text(write ? ACL_MANAGEMENT_ID : ACL_READ_ONLY_ID),
+        .name = slice_from_text(write ? "global-management" : ACL_READ_ONLY_NAME),
+        .description = slice_from_text(
+            write ? "Builtin Policy that grants unlimited access"
+                  : "Builtin Policy that grants unlimited read-only access to all components"),
+        .rules = buffer_slice(rules),
+        .compiled = buffer_slice(compiled)};
+}
+
+static int builtins_put(struct store_txn *txn, uint64_t index, uint64_t now_ms, struct errmsg *err)
+{
+    struct acl_record anonymous = acl_anonymous();
+    struct acl_record policy;
+    struct buffer rules = {0}, compiled = {0};
+    int rc = acl_get(txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &policy);
+
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    policy = acl_builtin_policy(ACCESS_WRITE, &rules, &compiled);
+    rc = rules.failed || compiled.failed ? STORE_ENOMEM : record_put(txn, index, policy, NULL, err);
+    buffer_deinit(&rules);
+    buffer_deinit(&compiled);
+    anonymous.created_ms = now_ms;
+    return rc != STORE_OK ? rc : record_put(txn, index, anonymous, NULL, err);
+}
+
+static int apply_initialize(struct store_txn *txn, uint64_t index, struct acl_record token,
+                            struct errmsg *err)
+{
+    struct buffer bytes = {0};
+    int rc = builtins_put(txn, index, token.created_ms, err);
+
+    if (rc != STORE_OK || token.name.size == 0 || acl_token_id_is_taken(txn, token.name)) {
+        return rc;
+    }
+    strings_pack_add(&bytes, SLICE_LITERAL(ACL_MANAGEMENT_ID));
+    strings_pack_add(&bytes, SLICE_EMPTY);
+    token.policies = strings_from_packed(buffer_slice(&bytes), 2);
+    token.roles = (struct strings){0};
+    rc = bytes.failed ? STORE_ENOMEM : record_put(txn, index, token, NULL, err);
+    if (rc == STORE_OK) {
+        buffer_clear(&bytes);
+        /* Cannot fail, because the buffer has already held more bytes than this. */
+        buffer_put_u64(&bytes, index);
+        rc = store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, buffer_slice(&bytes));
+    }
+    buffer_deinit(&bytes);
+    return rc;
+}
+
+int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errmsg *err)
+{
+    struct slice value;
+    const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
+
+    if (rc != STORE_OK) {
+        return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    }
+    struct reader it = reader_from(value);
+    const uint64_t last = reader_u64(&it);
+
+    if (reset_index == 0) {
+        return errmsg_set(
+            err, ACL_EBOOTSTRAPPED,
+            "Permission denied: ACL bootstrap no longer allowed (reset index: %" PRIu64 ")", last);
+    }
+    if (reset_index != last) {
+        return errmsg_set(err, ACL_EINVAL,
+                          "Invalid bootstrap reset index (specified %" PRIu64
+                          ", reset index: %" PRIu64 ")",
+                          reset_index, last);
+    }
+    return STORE_OK;
+}
+
+int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
+              const struct acl_record *record, struct errmsg *err)
+{
+    int rc = STORE_ECORRUPT;
+
+    switch (verb) {
+    case ACL_CREATE:
+        rc = apply_create(txn, index, record, err);
+        break;
+    /* A cloned token has a randomly generated ID and secret, so they need no uniqueness check. */
+    case ACL_CLONE:
+        rc = record_put(txn, index, *record, NULL, NULL);
+        break;
+    case ACL_UPDATE:
+        rc = apply_update(txn, index, *record, err);
+        break;
+    case ACL_DELETE:
+        rc = apply_delete(txn, record, err);
+        break;
+    case ACL_REVOKE:
+        rc = apply_revoke(txn, index, *record, err);
+        break;
+    case ACL_BOOTSTRAP:
+        rc = acl_check_bootstrap(txn, record->modify_index, err);
+        rc = rc != STORE_OK ? rc : apply_initialize(txn, index, *record, err);
+        break;
+    case ACL_INITIALIZE:
+        rc = apply_initialize(txn, index, *record, err);
+        break;
+    }
+    return rc != STORE_OK ? rc : acl_set_index(txn, index);
+}
+
+int acl_set_index(struct store_txn *txn, uint64_t index)
+{
+    store_note(txn, STORE_TOPIC_ACL, SLICE_EMPTY);
+    return store_index_set(txn, ACL_INDEX_NAME, index);
+}
+
+int acl_set_bootstrapped(struct store_txn *txn, uint64_t index)
+{
+    const uint64_t bytes = htole64(index);
+    struct slice value;
+    const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
+
+    return rc != STORE_ENOTFOUND ? rc
+                                 : store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                                             slice_from((const char *)&bytes, sizeof(bytes)));
+}
+
+/* Removes the entry under a stored record's name, unless another record has taken that name. */
+static int name_release(struct store_txn *txn, const struct acl_record *stored)
+{
+    struct acl_key key;
+    struct slice id;
+    const struct slice name = key_of_name(&key, stored->kind, stored->name);
+    const int rc = store_get(txn, STORE_ACL, name, &id);
+
+    if (rc == STORE_OK && slice_equal_nocase(id, stored->id)) {
+        return store_delete(txn, STORE_ACL, name);
+    }
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                  bool remove)
+{
+    struct acl_record before, after = *record;
+    struct buffer bytes = {0};
+    struct acl_key key;
+    int rc = acl_get(txn, record->kind, record->id, &before);
+
+    if (rc == STORE_ENOTFOUND && remove) {
+        return STORE_OK;
+    }
+    after.create_index = rc == STORE_OK ? before.create_index : index;
+    after.modify_index = index;
+    rc = rc == STORE_OK ? name_release(txn, &before) : rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (remove) {
+        return store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
+    }
+    acl_encode(&bytes, &after);
+    rc = bytes.failed
+             ? STORE_ENOMEM
+             : store_put(txn, STORE_ACL, key_of_name(&key, after.kind, after.name), after.id);
+    if (rc == STORE_OK) {
+        rc = store_put(txn, STORE_ACL, key_of(&key, after.kind, after.id), buffer_slice(&bytes));
+    }
+    buffer_deinit(&bytes);
+    return rc;
+}
+
+static void lasting_add(void *context, const struct acl_record *token)
+{
+    struct buffer *out = context;
+    struct buffer bytes = {0};
+
+    if (token->expires_ms == ACL_REVOKED_MS || site_token_id_is_reserved(token->id)) {
+        acl_encode(&bytes, token);
+        buffer_put_string(out, buffer_slice(&bytes));
+        out->failed |= bytes.failed;
+        buffer_deinit(&bytes);
+    }
+}
+
+int acl_lasting_save(struct store_txn *txn, struct buffer *out)
+{
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
+
+    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_6) {
+        rc = acl_visit(txn, ACL_TOKEN, lasting_add, out);
+    }
+    return out->failed ? STORE_ENOMEM : rc;
+}
+
+int acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved)
+{
+    struct reader it = reader_from(saved);
+    struct acl_record token;
+    int rc = STORE_OK;
+
+    while (rc == STORE_OK && acl_decode(reader_string(&it), &token)) {
+        if (!acl_is_revoked(txn, token.id)) {
+            rc = acl_overwrite(txn, index, &token, false);
+        }
+    }
+    return rc;
+}
+
+/* --- settings --- */
+
+uint8_t acl_restrictions(const struct acl_settings *settings)
+{
+    if (!settings->enabled) {
+        return 0;
+    }
+    return ACL_RESTRICTS_TOKENS | (settings->allow ? 0 : ACL_RESTRICTS_DEFAULT) |
+           (settings->key_list ? ACL_RESTRICTS_LISTING : 0) |
+           (settings->down_policy == ACL_DOWN_ALLOW ? 0 : ACL_RESTRICTS_OUTAGE);
+}
+
+void acl_restrict(struct acl_settings *settings, uint8_t restrictions)
+{
+    settings->enabled = (restrictions & ACL_RESTRICTS_TOKENS) != 0;
+    settings->allow = (restrictions & ACL_RESTRICTS_DEFAULT) == 0;
+    settings->key_list = (restrictions & ACL_RESTRICTS_LISTING) != 0;
+    if ((restrictions & ACL_RESTRICTS_OUTAGE) == 0) {
+        settings->down_policy = ACL_DOWN_ALLOW;
+    } else if (settings->down_policy == ACL_DOWN_ALLOW) {
+        settings->down_policy = ACL_DOWN_EXTEND_CACHE;
+    }
+}
+
+void acl_put_restrictions(struct buffer *out, uint8_t restrictions)
+{
+    static const char *const keys[] = {"acl.enabled", "acl.default_policy",
+                                       "acl.enable_key_list_policy", "acl.down_policy"};
+    const char *comma = "";
+
+    for (unsigned bit = 0; bit < ARRAY_COUNT(keys); bit++) {
+        if ((restrictions >> bit & 1) != 0) {
+            buffer_printf(out, "%s%s", comma, keys[bit]);
+            comma = ",";
+        }
+    }
+}
+
+struct slice acl_secret_for(const struct acl_settings *settings, enum acl_use use)
+{
+    const char *secret = settings->tokens[settings->tokens[use][0] != '\0' ? use : ACL_USE_DEFAULT];
+
+    return slice_from_text(secret[0] != '\0' ? secret : ACL_ANONYMOUS_SECRET);
+}
+
+bool acl_secret_valid(struct slice secret)
+{
+    return secret.size <= ACL_SECRET_BYTES_MAX && !ascii_has_control(secret);
+}
+
+/* The first name is the one in acl-tokens.json. Consul 1.8 reads the recovery token only as
+ * agent_master, and later versions accept that name too. */
+static const char *const use_names[ACL_USES][4] = {
+    [ACL_USE_DEFAULT] = {"default", "acl_token"},
+    [ACL_USE_AGENT] = {"agent", "acl_agent_token"},
+    [ACL_USE_RECOVERY] = {"agent_master", "agent_recovery", "acl_agent_master_token"},
+    [ACL_USE_DNS] = {"dns"},
+    [ACL_USE_FILES] = {"config_file_service_registration"},
+    [ACL_USE_REPLICATION] = {"replication", "acl_replication_token"},
+};
+
+const char *acl_use_name(enum acl_use use)
+{
+    return use_names[use][0];
+}
+
+enum acl_use acl_use_from(struct slice name)
+{
+    for (enum acl_use use = 0; use < ACL_USES; use++) {
+        for (const char *const *known = use_names[use]; *known != NULL; known++) {
+            if (slice_equal(name, slice_from_text(*known))) {
+                return use;
+            }
+        }
+    }
+    return ACL_USES;
+}

@@ -1,0 +1,621 @@
+/* The common parts of all catalog writes: removing records, invalidating sessions and advancing
+ * indexes. */
+
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/catalog/primary.h"
+#include "server/state/tables/catalog_change.h"
+#include "server/state/tables/coordinate.h"
+#include "server/state/tables/journal.h"
+
+/* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
+enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
+
+/* Size limit of the CATALOG_RECENT_CHANGES record, which lists the nodes that changed most
+ * recently. The limit keeps the record small enough to need no LMDB overflow page. */
+enum { RECENT_CHANGES_BYTES = 1900 };
+
+void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
+                         struct session_stamp stamp, struct buffer *ended)
+{
+    assert(txn->write);
+    assert(index > 0);
+    *change = (struct catalog_change){.txn = txn, .index = index, .stamp = stamp, .ended = ended};
+}
+
+void catalog_change_deinit(struct catalog_change *change)
+{
+    buffer_deinit(&change->lost);
+    buffer_deinit(&change->record);
+}
+
+/* Records a change for the blocking queries on the node or service called `name`. */
+static void change_note(struct catalog_change *change, enum store_topic topic, struct slice name)
+{
+    struct catalog_key key;
+    const bool valid = catalog_key_begin(&key, name);
+
+    assert(valid); /* Only valid names are ever stored. */
+    store_note(change->txn, topic, catalog_key_slice(&key));
+}
+
+/* Advances the index of a service name. If the service has no instances left, records instead that
+ * the name has disappeared. */
+static int change_move_service(struct catalog_change *change, struct slice service)
+{
+    struct catalog_key key;
+    const bool valid = catalog_index_key(&key, service);
+    int rc;
+
+    assert(valid);
+    change_note(change, STORE_TOPIC_SERVICE, service);
+    rc = catalog_service_exists(change->txn, service);
+    if (rc == 0) {
+        return store_index_set(change->txn, catalog_key_slice(&key), change->index);
+    }
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    rc = store_delete(change->txn, STORE_INDEX, catalog_key_slice(&key));
+    if (rc == STORE_ENOTFOUND) {
+        /* The service name has no index any more, because its last instance was removed earlier.
+         * Only a check still referred to the name. */
+        return 0;
+    }
+    return rc != 0 ? rc : store_index_set(change->txn, CATALOG_INDEX_EXTINCTION, change->index);
+}
+
+int catalog_change_touch_service(struct catalog_change *change, struct slice service)
+{
+    change_note(change, STORE_TOPIC_INSTANCE, service);
+    return change_move_service(change, service);
+}
+
+/* Advances the index of every service on the node. The writes go to a different table than the one
+ * being scanned, so the scan stays valid. */
+static int change_touch_node(struct catalog_change *change, struct slice node)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    struct catalog_name name;
+    int rc = catalog_services_begin(&scan, change->txn, node);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == 0) {
+        /* Copy the name, because the first write invalidates slices read from the store. */
+        catalog_name_copy(&name, service.name);
+        rc = change->nodes ? catalog_change_touch_service(change, catalog_name_slice(&name))
+                           : change_move_service(change, catalog_name_slice(&name));
+        if (rc != 0) {
+            break;
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+/* --- sessions --- */
+
+/* A check that became critical or was removed. */
+struct change_loss {
+    struct slice check_id;
+    struct slice reason;
+};
+
+/* Orders struct change_loss by check ID. Equal IDs keep the order in which they were added. */
+static int change_compare_losses(const void *left, const void *right)
+{
+    const struct change_loss *a = left;
+    const struct change_loss *b = right;
+    const int order = slice_compare_nocase(a->check_id, b->check_id);
+
+    if (order != 0) {
+        return order;
+    }
+    return (a->check_id.data > b->check_id.data) - (a->check_id.data < b->check_id.data);
+}
+
+int catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
+                              const char *reason)
+{
+    buffer_put_string(&change->lost, check_id);
+    buffer_put_string(&change->lost, slice_from_text(reason));
+    change->lost_count++;
+    return change->lost.failed ? STORE_ENOMEM : 0;
+}
+
+/* Appends an invalidated session and its cause to change->ended. */
+static void change_put_ended(struct catalog_change *change, struct slice id, const char *kind,
+                             struct slice what, struct slice reason)
+{
+    char cause[CAUSE_BYTES_MAX];
+    const int size = snprintf(cause, sizeof(cause), "%s '%.*s' %.*s", kind, (int)what.size,
+                              what.size == 0 ? "" : what.data, (int)reason.size, reason.data);
+
+    assert(size > 0 && (size_t)size < sizeof(cause));
+    buffer_append_slice(change->ended, id);
+    buffer_put_string(change->ended, slice_from(cause, (size_t)size));
+}
+
+/* Invalidates the sessions that depend on checks that became critical or were removed. `losses` and
+ * `ids` are scratch arrays of change->lost_count elements. */
+static int change_end_by_losses(struct catalog_change *change, struct slice node,
+                                struct change_loss *losses, struct slice *ids, struct buffer *ended)
+{
+    struct reader lost = reader_from(buffer_slice(&change->lost));
+
+    for (size_t i = 0; i < change->lost_count; i++) {
+        losses[i].check_id = reader_string(&lost);
+        losses[i].reason = reader_string(&lost);
+    }
+    assert(reader_done(&lost)); /* catalog_change_lose_check wrote these bytes. */
+    qsort(losses, change->lost_count, sizeof(*losses), change_compare_losses);
+    for (size_t i = 0; i < change->lost_count; i++) {
+        ids[i] = losses[i].check_id;
+    }
+    const int rc = session_invalidate_checks(change->txn, change->index, change->stamp, node, ids,
+                                             change->lost_count, ended);
+    struct reader it = reader_from(buffer_slice(ended));
+
+    while (rc == 0 && !reader_done(&it)) {
+        const struct slice id = reader_bytes(&it, UUID_BYTES);
+        const uint32_t position = reader_u32(&it);
+
+        assert(!it.failed && position < change->lost_count);
+        change_put_ended(change, id, "check", losses[position].check_id, losses[position].reason);
+    }
+    return rc;
+}
+
+static int change_end_by_checks(struct catalog_change *change, struct slice node)
+{
+    if (change->lost_count == 0) {
+        return 0;
+    }
+    struct change_loss *losses = calloc(change->lost_count, sizeof(*losses));
+    struct slice *ids = calloc(change->lost_count, sizeof(*ids));
+    struct buffer ended = {0};
+    const int rc = losses == NULL || ids == NULL
+                       ? STORE_ENOMEM
+                       : change_end_by_losses(change, node, losses, ids, &ended);
+
+    buffer_deinit(&ended);
+    free(ids);
+    free(losses);
+    return rc;
+}
+
+int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl)
+{
+    struct buffer ended = {0};
+    const int rc =
+        session_invalidate_node(change->txn, change->index, change->stamp, node, spare_ttl, &ended);
+    struct reader it = reader_from(buffer_slice(&ended));
+
+    while (rc == 0 && !reader_done(&it)) {
+        const struct slice id = reader_bytes(&it, UUID_BYTES);
+
+        (void)reader_u32(&it);
+        assert(!it.failed);
+        change_put_ended(change, id, "node", node, SLICE_LITERAL("removed"));
+    }
+    buffer_deinit(&ended);
+    return rc;
+}
+
+/* --- finishing a write --- */
+
+static int change_table(struct catalog_change *change, bool changed, struct slice index_name,
+                        enum store_topic topic, struct slice node)
+{
+    if (!changed) {
+        return 0;
+    }
+    change_note(change, topic, node);
+    return store_index_set(change->txn, index_name, change->index);
+}
+
+void catalog_change_note_node(struct catalog_change *change, struct slice node)
+{
+    change->other_node = true;
+    change_note(change, STORE_TOPIC_NODE, node);
+    change_note(change, STORE_TOPIC_SERVICES, node);
+    change_note(change, STORE_TOPIC_CHECK, node);
+}
+
+/* Adds `node` to the stored list of nodes whose records changed recently. Caches read that list
+ * with catalog_nodes_changed, so that they can reread only those nodes. The entry includes the
+ * previous index of the catalog, so this function must run before any table's index is advanced. */
+static int change_remember(struct catalog_change *change, struct slice node)
+{
+    struct buffer record = {0};
+    uint64_t before;
+    int rc = catalog_index_all(change->txn, &before);
+
+    if (rc != 0) {
+        return rc;
+    }
+    const struct reader older = catalog_recent_changes_at(change->txn, before);
+
+    buffer_put_u64(&record, change->index);
+    if (!change->other_node) { /* Otherwise the list is emptied, and caches reread everything. */
+        buffer_put_u64(&record, before);
+        buffer_put_string(&record, node);
+        buffer_append(&record, older.at, (size_t)(older.end - older.at));
+    }
+    record.size = record.size < RECENT_CHANGES_BYTES ? record.size : RECENT_CHANGES_BYTES;
+    rc = record.failed
+             ? STORE_ENOMEM
+             : store_put(change->txn, STORE_META, CATALOG_RECENT_CHANGES, buffer_slice(&record));
+    buffer_deinit(&record);
+    return rc;
+}
+
+int catalog_change_finish(struct catalog_change *change, struct slice node)
+{
+    int rc = change_end_by_checks(change, node);
+
+    if (rc == 0 && change->node_wide) {
+        rc = change_touch_node(change, node);
+    }
+    if (rc == 0 && (change->nodes || change->services || change->checks)) {
+        rc = change_remember(change, node);
+    }
+    if (rc == 0) {
+        rc = change_table(change, change->nodes, CATALOG_INDEX_NODES, STORE_TOPIC_NODE, node);
+    }
+    if (rc == 0) {
+        rc = change_table(change, change->services, CATALOG_INDEX_SERVICES, STORE_TOPIC_SERVICES,
+                          node);
+    }
+    if (rc == 0) {
+        rc = change_table(change, change->checks, CATALOG_INDEX_CHECKS, STORE_TOPIC_CHECK, node);
+    }
+    if (rc == 0 && change->ended->failed) {
+        rc = STORE_ENOMEM;
+    }
+    return rc;
+}
+
+/* --- removals --- */
+
+int catalog_change_touch_check(struct catalog_change *change, struct slice node,
+                               const struct catalog_check *check)
+{
+    struct catalog_service service;
+    struct catalog_name names[2];
+    size_t count = 0;
+
+    if (check->service_id.size == 0) {
+        change->node_wide = true;
+        return 0;
+    }
+    /* Two service names may be affected: the one stored in the check, and the service's current
+     * name. They differ if the service was renamed after the check was written. */
+    if (catalog_name_valid(check->service_name)) {
+        catalog_name_copy(&names[count++], check->service_name);
+    }
+    /* The removal of a service advances its current name anyway. Reading a large service again for
+     * each of its checks would take quadratic time. */
+    int rc = change->service_goes
+                 ? STORE_ENOTFOUND
+                 : catalog_service_get(change->txn, node, check->service_id, &service);
+    if (rc == 0 && !slice_equal_nocase(service.name, check->service_name)) {
+        catalog_name_copy(&names[count++], service.name);
+    }
+    rc = rc == STORE_ENOTFOUND ? 0 : rc;
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        change_note(change, STORE_TOPIC_SERVICE_CHECK, catalog_name_slice(&names[i]));
+        rc = change_move_service(change, catalog_name_slice(&names[i]));
+    }
+    return rc;
+}
+
+int catalog_remove_check(struct catalog_change *change, struct slice node, struct slice check_id,
+                         const char *reason)
+{
+    struct catalog_key key;
+    struct catalog_check check;
+    struct catalog_name id;
+    int rc = catalog_check_get(change->txn, node, check_id, &check);
+
+    if (rc != 0) {
+        return rc == STORE_ENOTFOUND ? 0 : rc;
+    }
+    catalog_name_copy(&id, check.id);
+    primary_note_check(change->txn, node, &check);
+    if (check.service_id.size == 0) {
+        /* Consul advances the services index when a node-level check is removed, but not when one
+         * is added. */
+        change->services = true;
+    }
+    rc = catalog_change_touch_check(change, node, &check);
+    if (rc != 0) {
+        return rc;
+    }
+    const bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, check_id);
+    assert(valid); /* The lookup above succeeded with these names. */
+    rc = store_delete(change->txn, STORE_CHECK, catalog_key_slice(&key));
+    if (rc != 0) {
+        return rc;
+    }
+    change->checks = true;
+    return catalog_change_lose_check(change, catalog_name_slice(&id), reason);
+}
+
+int catalog_collect_checks(struct catalog_change *change, struct slice node,
+                           struct slice service_id, struct buffer *ids)
+{
+    struct catalog_scan scan;
+    struct catalog_check check;
+    int rc = catalog_checks_begin(&scan, change->txn, node);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+        if (slice_equal_nocase(check.service_id, service_id)) {
+            buffer_put_string(ids, check.id);
+        }
+    }
+    catalog_scan_end(&scan);
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    return ids->failed ? STORE_ENOMEM : 0;
+}
+
+static int remove_service_checks(struct catalog_change *change, struct slice node,
+                                 struct slice service_id)
+{
+    struct buffer ids = {0};
+    int rc = catalog_collect_checks(change, node, service_id, &ids);
+    struct reader it = reader_from(buffer_slice(&ids));
+
+    change->service_goes = true;
+    while (rc == 0 && !reader_done(&it)) {
+        const struct slice id = reader_string(&it);
+        assert(!it.failed); /* The IDs were encoded just above. */
+        rc = catalog_remove_check(change, node, id, "removed with its service");
+    }
+    change->service_goes = false;
+    buffer_deinit(&ids);
+    return rc;
+}
+
+int catalog_remove_service(struct catalog_change *change, struct slice node,
+                           struct slice service_id)
+{
+    struct catalog_key key;
+    struct catalog_service service;
+    struct catalog_name name;
+    bool valid;
+    int rc = catalog_service_get(change->txn, node, service_id, &service);
+
+    if (rc != 0) {
+        return rc == STORE_ENOTFOUND ? 0 : rc;
+    }
+    catalog_name_copy(&name, service.name);
+    journal_see_service(change->txn, JOURNAL_SERVICE_REMOVED, &service);
+    primary_note_instance(change->txn, &service);
+    rc = remove_service_checks(change, node, service_id);
+    if (rc != 0) {
+        return rc;
+    }
+
+    valid = catalog_key_begin(&key, node) && catalog_key_add(&key, service_id);
+    assert(valid);
+    rc = store_delete(change->txn, STORE_SERVICE, catalog_key_slice(&key));
+    if (rc != 0) {
+        return rc;
+    }
+    valid = catalog_key_begin(&key, catalog_name_slice(&name)) && catalog_key_add(&key, node) &&
+            catalog_key_add(&key, service_id);
+    assert(valid);
+    rc = store_delete(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key));
+    if (rc != 0) {
+        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    }
+    change->services = true;
+    change->checks = true; /* Consul advances the checks index even if the service has no checks. */
+    if (change->lost_count > 0) { /* Its checks may have been written under an earlier name. */
+        change_note(change, STORE_TOPIC_SERVICE_CHECK, catalog_name_slice(&name));
+    }
+    return catalog_change_touch_service(change, catalog_name_slice(&name));
+}
+
+/* Collects the IDs of all the node's services, and of all its checks except `except_id`. */
+static int strip_node_collect(struct catalog_change *change, struct slice node,
+                              struct slice except_id, struct buffer *checks,
+                              struct buffer *services)
+{
+    struct catalog_scan scan;
+    struct catalog_check check;
+    struct catalog_service service;
+    int rc = catalog_checks_begin(&scan, change->txn, node);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+        if (!slice_equal_nocase(check.id, except_id)) {
+            buffer_put_string(checks, check.id);
+        }
+    }
+    catalog_scan_end(&scan);
+    rc = rc == STORE_ENOTFOUND ? catalog_services_begin(&scan, change->txn, node) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == 0) {
+        buffer_put_string(services, service.id);
+    }
+    catalog_scan_end(&scan);
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    return checks->failed || services->failed ? STORE_ENOMEM : 0;
+}
+
+int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id)
+{
+    struct buffer checks = {0};
+    struct buffer services = {0};
+    int rc = strip_node_collect(change, node, except_id, &checks, &services);
+    struct reader it = reader_from(buffer_slice(&checks));
+
+    /* Remove the checks first. Otherwise the removal of each service would have to scan all
+     * checks. */
+    change->service_goes = true;
+    while (rc == 0 && !reader_done(&it)) {
+        rc = catalog_remove_check(change, node, reader_string(&it), "removed with its node");
+    }
+    change->service_goes = false;
+    it = reader_from(buffer_slice(&services));
+    while (rc == 0 && !reader_done(&it)) {
+        rc = catalog_remove_service(change, node, reader_string(&it));
+    }
+    buffer_deinit(&checks);
+    buffer_deinit(&services);
+    return rc;
+}
+
+int catalog_remove_node(struct catalog_change *change, struct slice node)
+{
+    struct catalog_key key, id_key;
+    struct catalog_node found;
+    int rc = catalog_node_get(change->txn, node, &found);
+
+    if (rc != 0) {
+        return rc == STORE_ENOTFOUND ? 0 : rc;
+    }
+    const bool has_id = catalog_key_begin(&id_key, found.id);
+    assert(change->lost_count == 0); /* Removing a node is always the first step of a change. */
+    /* End the sessions first, so that the recorded cause is the removal of the node and not the
+     * removal of a check. */
+    rc = catalog_change_end_sessions(change, node, false);
+    if (rc == 0) {
+        rc = catalog_strip_node(change, node, SLICE_EMPTY);
+        /* Empty the list of removed checks, whose purpose is to invalidate the sessions that depend
+         * on them. This node's sessions have already ended. If the same write goes on to change
+         * another node, as a rename does, the check IDs must not be matched against that node's
+         * sessions. */
+        buffer_clear(&change->lost);
+        change->lost_count = 0;
+    }
+    if (rc == 0) {
+        rc = coordinate_remove(change->txn, change->index, node);
+    }
+    if (rc == 0 && has_id) {
+        rc = store_delete(change->txn, STORE_NODE_ID, catalog_key_slice(&id_key));
+    }
+    if (rc == 0) {
+        const bool valid = catalog_key_begin(&key, node);
+        assert(valid); /* The lookup above succeeded with this name. */
+        rc = store_delete(change->txn, STORE_NODE, catalog_key_slice(&key));
+    }
+    if (rc != 0) {
+        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    }
+    /* There is no need to set node_wide, because removing each service has already advanced that
+     * service's index. */
+    change->nodes = true;
+    return 0;
+}
+
+int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                       struct slice node, struct slice service_id, struct slice check_id,
+                       struct buffer *ended)
+{
+    struct catalog_change change;
+    int rc;
+
+    catalog_change_init(&change, txn, index, stamp, ended);
+    if (service_id.size > 0) {
+        rc = catalog_remove_service(&change, node, service_id);
+    } else if (check_id.size > 0) {
+        rc = catalog_remove_check(&change, node, check_id, "removed");
+    } else {
+        rc = catalog_remove_node(&change, node);
+    }
+    if (rc == 0) {
+        rc = catalog_change_finish(&change, node);
+    }
+    catalog_change_deinit(&change);
+    return rc;
+}
+
+bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
+{
+    if (it->failed || it->at == it->end) {
+        return false;
+    }
+    const struct slice bytes = reader_bytes(it, UUID_BYTES);
+    const struct slice text = reader_string(it);
+    if (it->failed) {
+        return false;
+    }
+    memcpy(id->bytes, bytes.data, UUID_BYTES);
+    *cause = text;
+    return true;
+}
+
+int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node, bool *retired)
+{
+    struct catalog_check check;
+    const int rc =
+        node->id.size == 0
+            ? catalog_check_get(txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check)
+            : STORE_ENOTFOUND;
+
+    *retired = rc == 0 && slice_equal(check.output, CATALOG_RETIRED_OUTPUT);
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)
+{
+    bool retired;
+
+    return catalog_node_read_retired(txn, node, &retired) == 0 && retired;
+}
+
+/* --- lookups for the session module --- */
+
+bool session_check_is(const struct catalog_check *check)
+{
+    static const struct slice member = SLICE_LITERAL("\"SessionName\":");
+
+    return slice_equal(check->type, SLICE_LITERAL("session")) && check->definition.size > 0 &&
+           memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
+}
+
+static int sessions_node_get(struct store_txn *txn, struct slice node)
+{
+    struct catalog_node found;
+
+    return catalog_node_get(txn, node, &found);
+}
+
+static int sessions_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
+                              bool *critical)
+{
+    struct catalog_check check;
+    const int rc = catalog_check_get(txn, node, check_id, &check);
+
+    if (rc != 0) {
+        return rc;
+    }
+    /* A check that follows a session is critical until that session has been created. */
+    *critical = catalog_check_is_critical(&check) && !session_check_is(&check);
+    return 0;
+}
+
+const struct session_catalog catalog_for_sessions = {
+    .node_get = sessions_node_get,
+    .check_get = sessions_check_get,
+};

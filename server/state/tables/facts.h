@@ -1,0 +1,66 @@
+#ifndef SERVER_STATE_TABLES_FACTS_H
+#define SERVER_STATE_TABLES_FACTS_H
+
+/* The facts on which the authorization of a command relies.
+ *
+ * The permissions that a write needs can depend on the records that it replaces. Those records can
+ * change between the authorization and the application of the write. Authorization therefore reads
+ * the store only through this module, which records each lookup and a digest of the results. The
+ * command carries that record, and every server repeats the lookups before it applies the command.
+ *
+ * A fact covers only the fields that its function names, so that unrelated changes to the same
+ * record cause no conflict. The meaning of a fact is part of the state machine and must not change.
+ * The rules that use the facts are not part of it. */
+
+#include "kv/catalog/catalog.h"
+#include "kv/catalog/query.h"
+
+/* Number of a service's instances whose spelling of its name is checked. Each of them was checked
+ * against those before it, so a few stand for all. */
+enum { FACTS_SPELLINGS_MAX = 16 };
+
+/* Set `txn` and `recording`, and zero the rest. Only a struct that records needs facts_deinit. */
+struct facts {
+    struct store_txn *txn;
+    bool recording;
+    int error; /* The first store error. A lookup that fails reports its record as missing. */
+    /* The remaining members are private. */
+    struct slice node; /* The node of the previous lookup. */
+    struct buffer lookups, results;
+};
+void facts_deinit(struct facts *facts);
+
+/* Each lookup returns true if the record exists. Its results borrow from the transaction. A `node`
+ * argument must stay valid until the last lookup.
+ *
+ * facts_node_name gets the stored spelling of a node's name. */
+bool facts_node_name(struct facts *facts, struct slice node, struct slice *name);
+/* Gets the name of the node that has the ID `id`. */
+bool facts_node_with_id(struct facts *facts, struct slice id, struct slice *name);
+/* Gets the name of the service to which an instance belongs. */
+bool facts_service_name(struct facts *facts, struct slice node, struct slice id,
+                        struct slice *name);
+/* Gets the spellings other than `name` among the first instances of that service. Returns their
+ * number. */
+size_t facts_service_spellings(struct facts *facts, struct slice name,
+                               struct slice others[FACTS_SPELLINGS_MAX]);
+/* Gets the current name of the service to which a check belongs. The name is empty for a check of
+ * the node itself. */
+bool facts_check_service(struct facts *facts, struct slice node, struct slice id,
+                         struct slice *name);
+/* Gets a check. Any change to the check invalidates this fact. */
+bool facts_check(struct facts *facts, struct slice node, struct slice id,
+                 struct catalog_check *out);
+/* Gets a prepared query. The fact covers its name, its session and query_is_named. */
+bool facts_query(struct facts *facts, const struct uuid *id, struct query *out);
+
+/* Ends the recording and appends the encoded facts to `out`. Appends nothing if no lookup was
+ * recorded. Returns 0 or the first store error. */
+int facts_encode(struct facts *facts, struct buffer *out);
+/* Returns true if the untrusted `encoded` is well-formed output of facts_encode, and not empty. */
+bool facts_valid(struct slice encoded);
+/* Sets `*hold` to whether the lookups in `encoded` have the same results in `txn`. facts_valid must
+ * have accepted `encoded`. Returns 0 or a store error. */
+int facts_verify(struct store_txn *txn, struct slice encoded, bool *hold);
+
+#endif

@@ -1,0 +1,25 @@
+#ifndef SERVER_STATE_TABLES_FEATURE_LEVEL_H
+#define SERVER_STATE_TABLES_FEATURE_LEVEL_H
+
+/* The cluster's feature level, stored in the replicated state. Code that changes how an existing
+ * command is applied must keep the old behavior until feature_level_get returns its level. All
+ * servers then switch at the same log index. A restore does not change the level. */
+
+#include "kv/store.h"
+#include "kv/util/feature_level.h"
+
+/* The key of the record in STORE_SETTING. Its value is one byte. */
+#define FEATURE_LEVEL_KEY SLICE_LITERAL("feature-level")
+
+/* Gets the cluster's level, which is FEATURE_LEVEL_0_4 until one is stored. The level exceeds
+ * FEATURE_LEVEL_MAX only in a state that a later version wrote. Returns 0 or a store error. */
+int feature_level_get(struct store_txn *txn, enum feature_level *out);
+/* Stores `level` if it is higher than the cluster's, so the level never falls. Returns 0 or a store
+ * error. */
+int feature_level_raise(struct store_txn *txn, enum feature_level level);
+
+/* Like feature_level_get. Also sets `*plain` if the level is 4 and the state has no session, no
+ * check of a service, and no instance that could be tied to a Patroni leader key. */
+int feature_level_inspect(struct store_txn *txn, enum feature_level *level, bool *plain);
+
+#endif

@@ -1,0 +1,251 @@
+#ifndef SERVER_STATE_TABLES_JOURNAL_H
+#define SERVER_STATE_TABLES_JOURNAL_H
+
+/* The journal records what happened to sessions, locks, members and checks, and why
+ * (docs/reference/journal.md). It is a table in the replicated state, so all functions here are
+ * deterministic.
+ *
+ * The state machine cannot know the time of a command, its sender, or a session's last renewal. The
+ * proposing server attaches these facts to the command as "evidence" (command_encode_attested).
+ * Only commands with evidence write to the journal. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/acl/caller.h"
+#include "kv/catalog/catalog.h"
+#include "kv/journal_hook.h"
+#include "kv/util/feature_level.h"
+
+enum {
+    /* Maximum size of the journal in the store. Beyond it, the oldest entries are dropped. */
+    JOURNAL_BYTES_MAX = 16 * 1024 * 1024,
+    JOURNAL_DAYS_MAX = 30, /* Maximum age of a journal entry, in days. */
+    /* Maximum length of a name or check output in the journal. Longer texts are truncated. */
+    JOURNAL_TEXT_BYTES_MAX = 255,
+    /* Maximum number of entries that one write adds to the journal. */
+    JOURNAL_COMMAND_ENTRIES_MAX = 512,
+};
+
+/* The numeric values of the next three enums appear in Raft commands and in stored records. Add new
+ * values only at the end, so that the existing ones do not change. */
+enum journal_kind {
+    /* Marks a struct journal_entry that only carries details about a command, such as its sender.
+     * It is never stored. */
+    JOURNAL_EVIDENCE,
+    JOURNAL_SESSION_CREATED,
+    JOURNAL_SESSION_ENDED,
+    JOURNAL_LOCK_ACQUIRED,
+    JOURNAL_LOCK_RELEASED,
+    JOURNAL_LOCK_LOST,
+    JOURNAL_LOCK_REFUSED,
+    JOURNAL_CHECK_CHANGED,
+    JOURNAL_SERVICE_REGISTERED,
+    JOURNAL_SERVICE_REMOVED,
+    JOURNAL_MEMBER_ALIVE,
+    JOURNAL_MEMBER_FAILED,
+    JOURNAL_MEMBER_LEFT,
+    JOURNAL_NODE_PAUSED,
+    JOURNAL_AGENT_STOPPED,
+    /* The next six kinds concern the cluster as a whole. */
+    JOURNAL_LEADER_ELECTED,
+    JOURNAL_LEADER_MISSED,
+    JOURNAL_SERVER_UNREACHABLE,
+    JOURNAL_SERVERS_CHANGED,
+    JOURNAL_STATE_RESTORED,
+    JOURNAL_SENDER_MUTED,
+    /* The next four kinds concern a service instance that is linked to a Patroni leader key, and
+     * whether it is listed as the primary (primary_write.h). */
+    JOURNAL_PRIMARY_OMITTED,
+    JOURNAL_PRIMARY_ADMITTED,
+    JOURNAL_PRIMARY_KEPT,
+    JOURNAL_PRIMARY_REMOVED, /* This kind and the following ones need FEATURE_LEVEL_0_5. */
+    /* The next four kinds concern a former primary that has not reported its demotion (claim.h). */
+    JOURNAL_FORMER_SILENT,
+    JOURNAL_FORMER_DEMOTED,
+    JOURNAL_FORMER_RETURNED,
+    JOURNAL_FORMER_DISMISSED,
+    JOURNAL_KINDS
+};
+
+enum journal_cause {
+    JOURNAL_NO_CAUSE,
+    JOURNAL_TTL_EXPIRED,
+    JOURNAL_DESTROYED,
+    JOURNAL_CHECK_CRITICAL,
+    JOURNAL_CHECK_REMOVED,
+    JOURNAL_NODE_FAILED,
+    JOURNAL_NODE_REMOVED,
+    JOURNAL_DELETED,
+    JOURNAL_STEPPED_DOWN,
+    JOURNAL_SWITCHOVER,
+    JOURNAL_HELD,
+    JOURNAL_LOCK_DELAY,
+    JOURNAL_HANDED_OVER,
+    JOURNAL_CONNECTION_LOST,
+    JOURNAL_SILENCE,
+    JOURNAL_NOT_DEMOTED, /* This cause and the following ones need FEATURE_LEVEL_0_5. */
+    JOURNAL_EARLY_FAILOVER,
+    JOURNAL_PORT_OPEN,
+    JOURNAL_CAUSES
+};
+
+enum journal_field {
+    JOURNAL_KEY,
+    JOURNAL_SESSION,
+    JOURNAL_SESSION_NAME,
+    JOURNAL_TTL,
+    JOURNAL_NODE,
+    JOURNAL_SERVICE,
+    JOURNAL_CHECK,
+    JOURNAL_STATUS,
+    JOURNAL_DETAIL,
+    /* The remaining fields describe where a command came from. They are copied from the details
+     * that the proposing server attached to the command (command_encode_attested). */
+    JOURNAL_ADDRESS,
+    JOURNAL_AGENT,
+    JOURNAL_SERVER,
+    JOURNAL_REPORTERS,
+    JOURNAL_ACCESSOR,
+    JOURNAL_TOKEN,
+    JOURNAL_FIELDS
+};
+
+/* The names that the HTTP API uses for the kinds, causes and fields. */
+extern const char *const journal_kind_names[JOURNAL_KINDS];
+extern const char *const journal_cause_names[JOURNAL_CAUSES];
+extern const char *const journal_field_names[JOURNAL_FIELDS];
+
+/* A journal entry. Texts are borrowed, and times are Unix times in milliseconds. Fields that do not
+ * apply are zero. */
+struct journal_entry {
+    uint64_t id; /* Increases with each entry. Stored in the record's key, not in its value. */
+    enum journal_kind kind;
+    enum journal_cause cause;
+    uint64_t index;
+    uint64_t time_ms;
+    /* Depending on the kind: when the session was last renewed, or when the reported silence, pause
+     * or outage began. */
+    uint64_t since_ms;
+    struct slice text[JOURNAL_FIELDS];
+};
+
+/* Returns `text` truncated to JOURNAL_TEXT_BYTES_MAX, as the journal stores it. */
+struct slice journal_cut(struct slice text);
+/* Appends the entry, without its ID, to `out`, and truncates long texts. Sets out->failed if memory
+ * runs out. */
+void journal_encode(struct buffer *out, const struct journal_entry *entry);
+/* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
+ * false if the entry is malformed. */
+bool journal_decode(struct slice bytes, struct journal_entry *out);
+
+/* Returns true if entries of this kind concern the whole cluster rather than a node or session. */
+static inline bool journal_is_of_cluster(enum journal_kind kind)
+{
+    return kind >= JOURNAL_LEADER_ELECTED && kind <= JOURNAL_SENDER_MUTED;
+}
+
+/* Returns true if entries of this kind concern a former primary rather than a service instance. */
+static inline bool journal_is_of_former(enum journal_kind kind)
+{
+    return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
+}
+
+/* The Status of an entry about an expired session whose Patroni cluster was paused. */
+#define JOURNAL_PAUSED SLICE_LITERAL("paused")
+
+/* A server's report of packet loss from a node is an entry of the kind JOURNAL_SERVER_UNREACHABLE
+ * whose Status is the lost share, such as "23%". While the loss lasts, the report is repeated at
+ * this interval. */
+enum { JOURNAL_LOSS_REPEAT_MS = 60 * 1000 };
+
+/* Returns true if the entry is a server's report of packet loss. */
+static inline bool journal_is_loss(const struct journal_entry *entry)
+{
+    return entry->kind == JOURNAL_SERVER_UNREACHABLE && entry->text[JOURNAL_STATUS].size > 0;
+}
+
+/* --- reading --- */
+
+/* Returns the cutoff time: entries older than this have expired. Readers skip expired entries.
+ * Expired entries are deleted when new entries are added. */
+static inline uint64_t journal_horizon_ms(uint64_t now_ms)
+{
+    const uint64_t age_ms = UINT64_C(24) * 3600 * 1000 * JOURNAL_DAYS_MAX;
+
+    return now_ms > age_ms ? now_ms - age_ms : 0;
+}
+
+/* Decodes a STORE_JOURNAL record, including its ID. `out` borrows from `value`. Returns false if
+ * the record is malformed. */
+bool journal_record_decode(struct slice key, struct slice value, struct journal_entry *out);
+/* Returns the key at which to start scanning for entries with an ID above `after` and a time of
+ * `from_ms` or later. The result points into `*bytes`. */
+struct slice journal_key_behind(uint64_t after, uint64_t from_ms, uint64_t *bytes);
+
+/* An iterator over journal entries, oldest first. */
+struct journal_scan {
+    struct store_scan scan; /* Pass this to store_scan_end. */
+    uint64_t from_ms;
+};
+/* Begins a scan of the entries with an ID above `after` and a time of `from_ms` or later. On
+ * success, the caller must call store_scan_end on scan->scan. Returns 0 or a store error. */
+int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t after,
+                       uint64_t from_ms);
+/* Reads the next entry, which borrows from the transaction. Returns STORE_ENOTFOUND at the end. */
+int journal_scan_next(struct journal_scan *scan, struct journal_entry *out);
+/* Looks up an entry by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none. */
+int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out);
+
+/* Clears the fields of `entry` that the caller may not read. Returns false if the caller may not
+ * see the entry at all. */
+bool journal_redact(const struct caller *caller, struct journal_entry *entry);
+
+/* --- writing --- */
+
+/* Collects the journal entries of one command. */
+struct journal_recorder {
+    struct journal_hook journal_hook;
+    /* The details, such as the time and the sender, that the proposing server attached to the
+     * command. `index` and `time_ms` must be set. Unless the kind is JOURNAL_EVIDENCE, the details
+     * describe an event of their own and are also stored as the command's first entry. */
+    struct journal_entry evidence;
+    bool compared; /* True if the command is a compare-and-set delete (?cas). */
+    /* The remaining fields are private. */
+    struct buffer entries;
+    size_t count;
+    struct uuid ending; /* The session that is being invalidated. */
+    struct slice check; /* The check that invalidates that session, if any. */
+    bool paused;        /* That session has expired while its Patroni cluster was paused. */
+    int error;          /* A store error from a lookup, or 0. */
+};
+
+/* Starts collecting journal entries for the changes made in `txn`, until journal_recorder_end. To
+ * do so, it installs the recorder as the transaction's journal hook. The caller must have set
+ * `evidence` and `compared`, and zeroed the other fields. */
+void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
+/* Stores the collected entries, removes the hook and frees the recorder's memory. Pass false for
+ * `happened` if the command had no effect. Only the entries about refused lock attempts are then
+ * stored. Returns 0 or a store error. */
+int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
+/* Adds a journal entry for a change of a check's status. Does nothing unless journal_recorder_begin
+ * has been called for the transaction. Errors are reported by journal_recorder_end. */
+void journal_see_check(struct store_txn *txn, const struct catalog_check *check);
+/* Like journal_see_check, but records that a service instance was added, changed or removed. */
+void journal_see_service(struct store_txn *txn, enum journal_kind kind,
+                         const struct catalog_service *service);
+
+/* Like journal_see_check, but records an arbitrary `entry`. First fills in its times and the
+ * details that were attached to the current command, such as the sender. */
+void journal_see(struct store_txn *txn, struct journal_entry *entry);
+
+/* Stores an entry under the next ID, and drops entries that exceed the age or size limit. Returns 0
+ * or a store error. */
+int journal_append(struct store_txn *txn, const struct journal_entry *entry);
+/* Returns true if a STORE_JOURNAL record from a backup is well-formed. */
+bool journal_record_valid(struct slice key, struct slice value);
+/* Adds a record from a backup unless its ID is already in use, so that a restore keeps the existing
+ * journal. `index` is the Raft index of the restore. Returns 0 or a store error. */
+int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
+
+#endif

@@ -1,0 +1,332 @@
+/* Signs and verifies site tokens. An accessor ID consists of a fixed marker, the ID of the key, a
+ * nonce and a checksum. In the accessor ID of the key itself, the last two parts are zero. */
+
+#include "server/state/tables/site_token.h"
+
+#include <openssl/crypto.h>
+#include <openssl/hmac.h>
+#include <openssl/sha.h>
+#include <stdio.h>
+
+#include "server/state/patroni/patroni.h"
+#include "session/session.h"
+
+#define SITE_PREFIX "site:"
+
+enum {
+    ID_KEY_AT = 4,
+    ID_NONCE_AT = 8,
+    ID_CHECKSUM_AT = ID_NONCE_AT + SITE_TOKEN_NONCE_BYTES,
+    SIGNATURE_DIGITS = 32, /* HMAC-SHA-256, truncated to 128 bits as RFC 2104 section 5 allows. */
+};
+
+static const uint8_t id_marker[ID_KEY_AT] = {0x51, 0x7e, 0x00, 0x00};
+
+static const char *const role_names[SITE_ROLES] = {[SITE_HOST] = "host",
+                                                   [SITE_PATRONI] = "patroni",
+                                                   [SITE_OPERATOR] = "operator",
+                                                   [SITE_MONITORING] = "monitoring"};
+
+/* Writes the first `size` bytes of the HMAC of `text`. Returns false if memory runs out. */
+static bool authenticate(struct slice key, struct slice text, uint8_t *out, size_t size)
+{
+    uint8_t digest[SHA256_DIGEST_LENGTH];
+
+    assert(size <= sizeof(digest));
+    if (HMAC(EVP_sha256(), key.data, (int)key.size, (const uint8_t *)text.data, text.size, digest,
+             NULL) == NULL) {
+        return false;
+    }
+    memcpy(out, digest, size);
+    return true;
+}
+
+static bool signature_of(struct slice key, struct slice text, char out[SIGNATURE_DIGITS + 1])
+{
+    uint8_t bytes[SIGNATURE_DIGITS / 2];
+
+    if (!authenticate(key, text, bytes, sizeof(bytes))) {
+        return false;
+    }
+    for (size_t i = 0; i < sizeof(bytes); i++) {
+        (void)snprintf(out + 2 * i, 3, "%02x", bytes[i]);
+    }
+    return true;
+}
+
+/* --- accessor IDs --- */
+
+/* Computes the accessor ID of a token, or of the key itself if `nonce` is NULL. */
+static bool id_make(struct slice key, const uint8_t *nonce, char out[UUID_TEXT_BYTES + 1])
+{
+    struct uuid id = {0};
+
+    memcpy(id.bytes, id_marker, sizeof(id_marker));
+    bool good =
+        authenticate(key, SLICE_LITERAL("key"), id.bytes + ID_KEY_AT, ID_NONCE_AT - ID_KEY_AT);
+
+    if (good && nonce != NULL) {
+        memcpy(id.bytes + ID_NONCE_AT, nonce, SITE_TOKEN_NONCE_BYTES);
+        good = authenticate(key, slice_from((const char *)id.bytes, ID_CHECKSUM_AT),
+                            id.bytes + ID_CHECKSUM_AT, UUID_BYTES - ID_CHECKSUM_AT);
+    }
+    uuid_format(&id, out);
+    return good;
+}
+
+static bool id_parse(struct slice accessor, struct uuid *id)
+{
+    return uuid_parse(accessor, id) && memcmp(id->bytes, id_marker, sizeof(id_marker)) == 0;
+}
+
+/* Finds the key that an accessor ID refers to, unless it is revoked. `*key` borrows from `txn`. */
+static int key_find(struct store_txn *txn, struct uuid id, struct slice *key)
+{
+    char text[UUID_TEXT_BYTES + 1];
+    struct acl_record record;
+
+    memset(id.bytes + ID_NONCE_AT, 0, UUID_BYTES - ID_NONCE_AT);
+    uuid_format(&id, text);
+    const int rc = acl_get(txn, ACL_TOKEN, slice_from_text(text), &record);
+
+    if (rc == STORE_OK && record.expires_ms == ACL_REVOKED_MS) {
+        return STORE_ENOTFOUND;
+    }
+    if (rc == STORE_OK) {
+        *key = record.name;
+    }
+    return rc;
+}
+
+bool site_token_key_id(struct slice key, char out[UUID_TEXT_BYTES + 1])
+{
+    return id_make(key, NULL, out);
+}
+
+bool site_token_id_is_reserved(struct slice accessor)
+{
+    struct uuid id;
+
+    return id_parse(accessor, &id);
+}
+
+bool site_token_id_is_issued(struct store_txn *txn, struct slice accessor)
+{
+    char expected[UUID_TEXT_BYTES + 1];
+    struct slice key;
+    struct uuid id;
+
+    return id_parse(accessor, &id) && key_find(txn, id, &key) == STORE_OK &&
+           id_make(key, id.bytes + ID_NONCE_AT, expected) &&
+           slice_equal_nocase(accessor, slice_from_text(expected)) &&
+           id_make(key, NULL, expected) && !slice_equal_nocase(accessor, slice_from_text(expected));
+}
+
+/* --- revocation --- */
+
+struct acl_record site_token_revocation(struct slice accessor, uint64_t now_ms)
+{
+    return (struct acl_record){.kind = ACL_TOKEN,
+                               .id = accessor,
+                               .description = SLICE_LITERAL("Revoked site token"),
+                               .local = true,
+                               .created_ms = now_ms};
+}
+
+static bool session_may_use(const struct session *session, struct slice accessor)
+{
+    struct uuid revoked, used;
+
+    if (slice_equal_nocase(session->accessor, accessor)) {
+        return true;
+    }
+    if (!id_parse(accessor, &revoked)) {
+        return false;
+    }
+    if (!id_parse(session->accessor, &used)) {
+        return session->accessor.size == 0; /* The session's token is not known yet. */
+    }
+    memset(used.bytes + ID_NONCE_AT, 0,
+           UUID_BYTES - ID_NONCE_AT); /* This gives the ID of its key. */
+    return uuid_equal(&used, &revoked);
+}
+
+int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor)
+{
+    struct store_scan scan = {0};
+    struct slice key, value, prefix;
+    struct session session;
+    struct uuid id;
+    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY, SLICE_EMPTY);
+
+    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        memcpy(id.bytes, key.data, UUID_BYTES);
+        if (patroni_leader_key(slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), &prefix) &&
+            (rc = session_get(txn, &id, &session)) == STORE_OK &&
+            session_may_use(&session, accessor)) {
+            buffer_append_text(out, out->size > 0 ? ", " : "");
+            buffer_append_slice(out, prefix);
+        }
+    }
+    store_scan_end(&scan);
+    return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
+}
+
+/* --- secrets --- */
+
+bool site_token_sign(struct slice key, const struct site_grant *grant,
+                     const uint8_t nonce[SITE_TOKEN_NONCE_BYTES], struct site_token *out)
+{
+    if (!id_make(key, nonce, out->accessor)) {
+        return false;
+    }
+    const int size =
+        snprintf(out->secret, sizeof(out->secret),
+                 SITE_PREFIX "%s:%.*s:%.*s%.*s:%s:", role_names[grant->role], (int)grant->node.size,
+                 grant->node.data, (int)grant->key_prefix.size, grant->key_prefix.data,
+                 (int)grant->names.size, grant->names.data, out->accessor);
+
+    return size > 0 && size <= ACL_SECRET_BYTES_MAX - SIGNATURE_DIGITS &&
+           signature_of(key, slice_from(out->secret, (size_t)size), out->secret + size);
+}
+
+/* Removes the text up to the first `separator`, or all text, from `*rest` and returns it. */
+static struct slice field_take(struct slice *rest, char separator)
+{
+    const char *end = memchr(rest->data, separator, rest->size);
+    const struct slice field =
+        slice_from(rest->data, end == NULL ? rest->size : (size_t)(end - rest->data));
+    const size_t taken = field.size + (end != NULL);
+
+    *rest = slice_from(rest->data + taken, rest->size - taken);
+    return field;
+}
+
+int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_record *token,
+                      struct site_grant *grant)
+{
+    char expected[SIGNATURE_DIGITS + 1];
+    struct acl_record revocation;
+    struct slice rest = secret, key;
+    struct uuid id;
+
+    if (secret.size > ACL_SECRET_BYTES_MAX ||
+        !slice_take_prefix(&rest, SLICE_LITERAL(SITE_PREFIX))) {
+        return STORE_ENOTFOUND;
+    }
+    const struct slice role_name = field_take(&rest, ':');
+    const struct slice node = field_take(&rest, ':');
+    const struct slice names = field_take(&rest, ':');
+    const struct slice accessor = field_take(&rest, ':');
+    enum site_role role = 0;
+
+    while (role < SITE_ROLES && !slice_equal(role_name, slice_from_text(role_names[role]))) {
+        role++;
+    }
+    if (role == SITE_ROLES || rest.size != SIGNATURE_DIGITS || !id_parse(accessor, &id)) {
+        return STORE_ENOTFOUND;
+    }
+    int rc = key_find(txn, id, &key);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!signature_of(key, slice_from(secret.data, secret.size - rest.size), expected)) {
+        return STORE_ENOMEM;
+    }
+    if (CRYPTO_memcmp(expected, rest.data, SIGNATURE_DIGITS) != 0) {
+        return STORE_ENOTFOUND;
+    }
+    rc = acl_get(txn, ACL_TOKEN, accessor, &revocation);
+    if (rc != STORE_ENOTFOUND) {
+        return rc == STORE_OK ? STORE_ENOTFOUND : rc;
+    }
+    struct slice description = slice_from(secret.data, (size_t)(accessor.data - secret.data));
+
+    while (slice_take_suffix(&description, SLICE_LITERAL(":"))) {
+    }
+    *token = (struct acl_record){.kind = ACL_TOKEN,
+                                 .id = accessor,
+                                 .name = secret,
+                                 .description = description,
+                                 .local = true};
+    *grant = (struct site_grant){.role = role, .node = node, .names = names, .key_prefix = names};
+    while (memchr(grant->names.data, '/', grant->names.size) != NULL) {
+        (void)field_take(&grant->names, '/');
+    }
+    grant->key_prefix.size -= grant->names.size;
+    return STORE_OK;
+}
+
+/* --- permissions --- */
+
+static void put_all(struct buffer *out, enum caller_resource resource, enum caller_access access)
+{
+    permissions_put_rule(out, resource, SLICE_EMPTY, true, access);
+}
+
+static void put_host(struct buffer *out, const struct site_grant *grant)
+{
+    permissions_put_limits(out, grant->node, SLICE_EMPTY);
+    put_all(out, RESOURCE_NODE, ACCESS_READ);
+    put_all(out, RESOURCE_SERVICE, ACCESS_READ);
+    permissions_put_rule(out, RESOURCE_NODE, grant->node, false, ACCESS_WRITE);
+    for (struct slice rest = grant->names; rest.size > 0;) {
+        permissions_put_rule(out, RESOURCE_SERVICE, field_take(&rest, ','), false, ACCESS_WRITE);
+    }
+}
+
+static struct slice key_prefix_of(const struct site_grant *grant)
+{
+    if (grant->key_prefix.size == 0) {
+        return SLICE_LITERAL(SITE_DEFAULT_NAMESPACE "/");
+    }
+    return grant->key_prefix;
+}
+
+static void put_patroni(struct buffer *out, const struct site_grant *grant)
+{
+    struct buffer keys = {0}, service = {0};
+
+    buffer_append_slice(&keys, key_prefix_of(grant));
+    buffer_printf(&keys, "%.*s/", (int)grant->names.size, grant->names.data);
+    patroni_service_name(&service, grant->names);
+    permissions_put_rule(out, RESOURCE_KEY, buffer_slice(&keys), true, ACCESS_WRITE);
+    permissions_put_rule(out, RESOURCE_SERVICE, buffer_slice(&service), false, ACCESS_WRITE);
+    permissions_put_rule(out, RESOURCE_SESSION, grant->node, false, ACCESS_WRITE);
+    permissions_put_limits(out, grant->node, buffer_slice(&keys));
+    out->failed |= keys.failed || service.failed;
+    buffer_deinit(&keys);
+    buffer_deinit(&service);
+}
+
+static void put_site(struct buffer *out, const struct site_grant *grant, enum caller_access access)
+{
+    put_all(out, RESOURCE_AGENT, access);
+    put_all(out, RESOURCE_NODE, access);
+    put_all(out, RESOURCE_OPERATOR, access);
+    put_all(out, RESOURCE_SERVICE, access);
+    put_all(out, RESOURCE_SESSION, access);
+    permissions_put_rule(out, RESOURCE_KEY, key_prefix_of(grant), true, access);
+}
+
+void site_token_put_rules(struct buffer *out, const struct site_grant *grant)
+{
+    switch (grant->role) {
+    case SITE_HOST:
+        put_host(out, grant);
+        break;
+    case SITE_PATRONI:
+        put_patroni(out, grant);
+        break;
+    case SITE_OPERATOR:
+        put_site(out, grant, ACCESS_WRITE);
+        put_all(out, RESOURCE_KEYRING, ACCESS_WRITE);
+        break;
+    case SITE_MONITORING:
+        put_site(out, grant, ACCESS_READ);
+        break;
+    case SITE_ROLES:
+        break;
+    }
+}

@@ -1,0 +1,487 @@
+/* Tests that the index of Patroni clusters agrees with a new search after any change, and that a
+ * change costs work only for its own cluster. */
+
+#include "tests/unit/support/state_fixture.h"
+
+#include "kv/util/macros.h"
+#include "server/base/json.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/state/commands/command.h"
+#include "tests/unit/support/unit.h"
+
+struct site {
+    struct fixture fixture;
+    struct watch_table *watches;
+    struct patroni_index *index;
+    struct buffer command;
+    uint64_t applied;
+};
+
+/* A Patroni member. Its session is named after its scope and its name. */
+struct actor {
+    char prefix[32], scope[16], name[8], node[8];
+    struct uuid session;
+};
+
+static const struct caller anyone = {.unrestricted = true};
+
+/* Applies the pending command, which the state machine may refuse. */
+static void apply(struct site *site)
+{
+    struct store_txn *txn = &site->fixture.txn;
+    struct command_result result;
+
+    fixture_begin(&site->fixture);
+    assert_int_equal(
+        command_apply(txn, 1, ++site->applied, buffer_slice(&site->command), NULL, &result), 0);
+    assert_int_equal(store_applied_set(txn, 1, site->applied), 0);
+    assert_int_equal(store_write_commit(txn), 0);
+    watch_table_wake(site->watches, txn);
+    store_changes_free(txn);
+    buffer_clear(&site->command);
+}
+
+static void site_open(struct site *site, size_t clusters_max)
+{
+    *site = (struct site){0};
+    fixture_open(&site->fixture);
+    assert_int_equal(watch_table_new(&site->watches), 0);
+    site->index = patroni_index_new(site->fixture.store, site->watches, clusters_max);
+    command_encode_primary_switch(&site->command, true);
+    apply(site);
+}
+
+static void site_upgrade(struct site *site)
+{
+    command_encode_feature_level(&site->command, FEATURE_LEVEL_0_5);
+    apply(site);
+}
+
+static void site_close(struct site *site)
+{
+    patroni_index_free(site->index);
+    watch_table_free(site->watches);
+    fixture_close(&site->fixture);
+    buffer_deinit(&site->command);
+}
+
+/* Returns a member of the cluster NAMESPACE/pgSCOPE. */
+static struct actor actor_of(const char *namespace, unsigned scope, unsigned number)
+{
+    struct actor actor = {.session = {{(uint8_t)namespace[0], (uint8_t)scope, (uint8_t)(scope >> 8),
+                                       (uint8_t)number}}};
+
+    (void)snprintf(actor.scope, sizeof(actor.scope), "pg%u", scope);
+    (void)snprintf(actor.prefix, sizeof(actor.prefix), "%s/pg%u", namespace, scope);
+    (void)snprintf(actor.name, sizeof(actor.name), "m%u", number % 10);
+    (void)snprintf(actor.node, sizeof(actor.node), "%c%u", namespace[0], number % 10);
+    return actor;
+}
+
+static void put(struct site *site, const struct actor *actor, enum command_kv_verb verb,
+                const char *suffix, const char *value)
+{
+    char key[96];
+
+    (void)snprintf(key, sizeof(key), "%s/%s", actor->prefix, suffix);
+    command_encode_kv(&site->command, verb, text(key), text(value), 0, 0,
+                      verb == COMMAND_KV_LOCK ? &actor->session : NULL);
+    apply(site);
+}
+
+static void report(struct site *site, const struct actor *actor, const char *role)
+{
+    char key[32], value[160];
+
+    (void)snprintf(key, sizeof(key), "members/%s", actor->name);
+    (void)snprintf(value, sizeof(value),
+                   "{\"conn_url\":\"postgres://%s:5432/db\",\"role\":\"%s\",\"state\":\"running\","
+                   "\"xlog_location\":5}",
+                   actor->node, role);
+    put(site, actor, COMMAND_KV_LOCK, key, value);
+}
+
+static void join(struct site *site, const struct actor *actor)
+{
+    char name[32];
+
+    (void)snprintf(name, sizeof(name), "%s-%s", actor->scope, actor->name);
+    command_encode_register(&site->command,
+                            &(struct catalog_registration){
+                                .node = {.name = text(actor->node), .address = text(actor->node)}});
+    apply(site);
+    command_encode_session_create(&site->command, &(struct session){.id = actor->session,
+                                                                    .name = text(name),
+                                                                    .node = text(actor->node),
+                                                                    .ttl = text(""),
+                                                                    .behavior = SESSION_DELETE});
+    apply(site);
+    report(site, actor, "replica");
+}
+
+static void expire(struct site *site, const struct actor *actor)
+{
+    command_encode_session_destroy(&site->command, &actor->session, text(""));
+    apply(site);
+}
+
+/* Registers the member as Patroni does, or under a shared service name with a declared lock. */
+static void advertise(struct site *site, const struct actor *actor, const char *tag,
+                      const char *status, bool declared)
+{
+    struct buffer tags = {0}, meta = {0}, check = {0}, checks = {0};
+    char id[32], leader[48];
+
+    (void)snprintf(id, sizeof(id), declared ? "%s" : "%s/%s", actor->scope, actor->name);
+    (void)snprintf(leader, sizeof(leader), "%s/leader", actor->prefix);
+    strings_pack_add(&tags, text(tag));
+    const char *const pairs[] = {PRIMARY_META_KEY, leader, PRIMARY_META_MEMBER, actor->name};
+
+    for (size_t i = 0; declared && i < ARRAY_COUNT(pairs); i++) {
+        strings_pack_add(&meta, text(pairs[i]));
+    }
+    catalog_check_encode(
+        &check,
+        &(struct catalog_check){.name = text(id), .service_id = text(id), .status = text(status)});
+    buffer_put_string(&checks, buffer_slice(&check));
+    command_encode_register(
+        &site->command,
+        &(struct catalog_registration){
+            .node = {.name = text(actor->node), .address = text(actor->node)},
+            .has_service = true,
+            .service = {.id = text(id),
+                        .name = text(declared ? "Shared" : actor->scope),
+                        .port = 5432,
+                        .tags = strings_from_packed(buffer_slice(&tags), 1),
+                        .meta = strings_from_packed(buffer_slice(&meta), declared ? 4 : 0)},
+            .check_count = 1,
+            .checks = buffer_slice(&checks)});
+    apply(site);
+    buffer_deinit(&tags);
+    buffer_deinit(&meta);
+    buffer_deinit(&check);
+    buffer_deinit(&checks);
+}
+
+static void dismiss(struct site *site, const struct actor *actor, const char *member)
+{
+    char leader[48];
+
+    (void)snprintf(leader, sizeof(leader), "%s/leader", actor->prefix);
+    command_encode_dismiss(&site->command, &(struct claim_dismissal){text(leader), text(member)});
+    apply(site);
+}
+
+/* Runs a scan to its end, and returns its work. `out` is NULL or receives a C string. */
+static size_t run(struct patroni_scan scan, struct buffer *out)
+{
+    scan.view.key_access = ACCESS_READ;
+    scan.view.caller = scan.view.caller != NULL ? scan.view.caller : &anyone;
+    if (out != NULL) {
+        buffer_clear(out);
+    }
+    for (bool done = false; !done;) {
+        assert_int_equal(patroni_scan_step(&scan, out, &done), 0);
+    }
+    const size_t records = scan.records;
+
+    patroni_scan_deinit(&scan);
+    if (out != NULL) {
+        buffer_append_char(out, '\0');
+    }
+    return records;
+}
+
+/* Checks the leader keys that a scan lists. `expected` has their scopes, each followed by ' '. */
+static void expect_listed(struct patroni_scan scan, const char *expected)
+{
+    struct buffer out = {0}, scopes = {0};
+
+    run(scan, &out);
+    json_t *clusters = json_loads(out.data, 0, NULL);
+
+    assert_non_null(clusters);
+    for (size_t i = 0; i < json_array_size(clusters); i++) {
+        const char *scope = strchr(
+            json_string_value(json_object_get(json_array_get(clusters, i), "LeaderKey")), '/');
+
+        buffer_printf(&scopes, "%.*s ", (int)strcspn(scope + 1, "/"), scope + 1);
+    }
+    buffer_append_char(&scopes, '\0');
+    assert_string_equal(scopes.data, expected);
+    json_decref(clusters);
+    buffer_deinit(&out);
+    buffer_deinit(&scopes);
+}
+
+/* --- random changes --- */
+
+static unsigned draw(uint64_t *state, unsigned count)
+{
+    *state = *state * 6364136223846793005U + 1442695040888963407U;
+    return (unsigned)(*state >> 33) % count;
+}
+
+static void change_something(struct site *site, uint64_t *random)
+{
+    static const char *const keys[][2] = {{"config", "{\"pause\":true}"},
+                                          {"config", "{\"synchronous_mode\":true}"},
+                                          {"initialize", "1"},
+                                          {"status", "{\"optime\":7}"},
+                                          {"status", "{\"optime\":9}"},
+                                          {"sync", "{\"sync_standby\":\"m0\"}"},
+                                          {"sync", "{\"sync_standby\":\"m1\"}"}};
+    static const char *const statuses[] = {"passing", "passing", "warning", "critical"};
+    const char *namespace = draw(random, 2) == 0 ? "service" : "other";
+    const unsigned scope = draw(random, 2);
+    const struct actor actor = actor_of(namespace, scope, draw(random, 2));
+    const char *role = draw(random, 2) == 0 ? "primary" : "replica";
+    const char *const *key = keys[draw(random, ARRAY_COUNT(keys))];
+    const char *status = statuses[draw(random, ARRAY_COUNT(statuses))];
+    const unsigned choice = draw(random, 100);
+
+    if (choice < 20) {
+        join(site, &actor);
+    } else if (choice < 28) {
+        report(site, &actor, role);
+    } else if (choice < 43) {
+        put(site, &actor, COMMAND_KV_LOCK, "leader", actor.name);
+    } else if (choice < 53) {
+        expire(site, &actor);
+    } else if (choice < 70) {
+        advertise(site, &actor, role, status, choice < 57);
+    } else if (choice < 82) {
+        put(site, &actor, choice < 80 ? COMMAND_KV_SET : COMMAND_KV_DELETE_PREFIX, key[0], key[1]);
+    } else if (choice < 84) {
+        put(site, &actor, COMMAND_KV_DELETE_PREFIX, "", "");
+    } else if (choice < 92) {
+        dismiss(site, &actor, choice < 90 ? actor.name : "");
+    } else if (choice < 97) {
+        command_encode_deregister(&site->command, text(actor.node), text(""), text(""));
+        apply(site);
+    } else {
+        command_encode_primary_switch(&site->command, choice < 99);
+        apply(site);
+    }
+}
+
+/* Evaluates each cluster that a new index finds, without using any stored result. */
+static void list_slowly(struct site *site, const struct patroni_view *view, struct buffer *out)
+{
+    struct patroni_index *fresh =
+        patroni_index_new(site->fixture.store, site->watches, PATRONI_CLUSTERS_MAX);
+    struct store_txn txn;
+
+    run((struct patroni_scan){.index = fresh}, out);
+    patroni_index_free(fresh);
+    json_t *clusters = json_loads(out->data, 0, NULL);
+
+    buffer_clear(out);
+    buffer_append_char(out, '[');
+    assert_int_equal(store_read_begin(site->fixture.store, &txn), 0);
+    for (size_t i = 0; i < json_array_size(clusters); i++) {
+        const struct slice key = json_get_slice(json_array_get(clusters, i), "LeaderKey");
+
+        if (caller_may(view->caller, RESOURCE_KEY, key, ACCESS_READ)) {
+            assert_int_equal(patroni_evaluate(view, &txn, key, out, &(struct patroni_health){0}),
+                             0);
+        }
+    }
+    store_read_end(&txn);
+    buffer_append(out, "]", 2);
+    json_decref(clusters);
+}
+
+static void on_wake(struct watch *watch)
+{
+    (void)watch;
+}
+
+/* Compares the index with list_slowly after random changes. */
+static void follow_changes(uint64_t seed, const struct caller *caller)
+{
+    const struct patroni_view view = {
+        .caller = caller, .key_access = ACCESS_READ, .only_passing = seed % 2 == 0};
+    struct buffer listed = {0}, expected = {0}, before = {0};
+    struct watch watch = {.on_wake = on_wake};
+    uint64_t random = seed, version = 0;
+    struct site site;
+
+    site_open(&site, PATRONI_CLUSTERS_MAX);
+    patroni_index_configure(site.index, view.only_passing);
+    for (int step = 0; step < 400; step++) {
+        const uint64_t previous = version;
+
+        assert_int_equal(watch_add_key(site.watches, &watch, STORE_TOPIC_PATRONI, SLICE_EMPTY), 0);
+        if (step == 50) {
+            site_upgrade(&site);
+        } else {
+            change_something(&site, &random);
+        }
+        const bool woken = watch_table_count(site.watches) == 0;
+
+        watch_remove(site.watches, &watch);
+        assert_int_equal(patroni_index_version(site.index, &version), 0);
+        if (draw(&random, 4) == 0) {
+            run((struct patroni_scan){.index = site.index}, NULL); /* as for the metrics */
+        }
+        run((struct patroni_scan){.index = site.index, .view.caller = caller}, &listed);
+        list_slowly(&site, &view, &expected);
+        if (strcmp(listed.data, expected.data) != 0) {
+            (void)fprintf(stderr, "listed:   %s\nexpected: %s\n", listed.data, expected.data);
+            fail_msg("seed %d, step %d", (int)seed, step);
+        }
+        if (step > 0 && strcmp(listed.data, before.data) != 0) {
+            assert_true(woken && version > previous && version <= site.applied);
+        }
+        buffer_clear(&before);
+        buffer_append_slice(&before, buffer_slice(&listed));
+    }
+    site_close(&site);
+    buffer_deinit(&listed);
+    buffer_deinit(&expected);
+    buffer_deinit(&before);
+}
+
+static void the_index_agrees_with_a_new_search_for_every_caller(void **state)
+{
+    static const struct {
+        enum caller_resource resource;
+        const char *name;
+    } denied[] = {{RESOURCE_KEY, "other/"},        {RESOURCE_KEY, "service/pg0/members/m1"},
+                  {RESOURCE_KEY, "service/pg1/s"}, {RESOURCE_NODE, "s0"},
+                  {RESOURCE_SERVICE, "pg1"},       {RESOURCE_SESSION, "o1"}};
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(denied); i++) {
+        struct buffer rules = {0};
+
+        permissions_put_head(&rules, text("token"), 0, true);
+        permissions_put_rule(&rules, denied[i].resource, text(denied[i].name), true, ACCESS_DENY);
+        struct permissions *permissions = permissions_new(buffer_slice(&rules));
+
+        follow_changes(i, &anyone);
+        follow_changes(100 + i, &(struct caller){.permissions = permissions});
+        free(permissions);
+        buffer_deinit(&rules);
+    }
+}
+
+/* --- cost and limits --- */
+
+/* Creates the cluster service/pgSCOPE with a primary that DNS names. */
+static struct actor create(struct site *site, unsigned scope)
+{
+    const struct actor actor = actor_of("service", scope, 0);
+
+    join(site, &actor);
+    put(site, &actor, COMMAND_KV_LOCK, "leader", actor.name);
+    advertise(site, &actor, "primary", "passing", false);
+    return actor;
+}
+
+static void depose(struct site *site, unsigned scope)
+{
+    const struct actor old = actor_of("service", scope, 0), heir = actor_of("service", scope, 1);
+
+    expire(site, &old);
+    join(site, &heir);
+    put(site, &heir, COMMAND_KV_LOCK, "leader", heir.name);
+}
+
+static void only_a_changed_cluster_is_evaluated_again(void **state)
+{
+    enum { CLUSTERS = 200 };
+    struct site site;
+    uint64_t before, after;
+
+    (void)state;
+    site_open(&site, PATRONI_CLUSTERS_MAX);
+    site_upgrade(&site);
+    for (unsigned i = 0; i < CLUSTERS; i++) {
+        create(&site, i);
+    }
+    const struct patroni_scan scan = {.index = site.index};
+    const struct actor first = actor_of("service", 0, 0), other = actor_of("app", 0, 0);
+
+    assert_true(run(scan, NULL) > 10 * (size_t)CLUSTERS);
+    assert_int_equal(patroni_index_version(site.index, &before), 0);
+    put(&site, &first, COMMAND_KV_SET, "history", "[]");
+    put(&site, &other, COMMAND_KV_SET, "config", "{}");
+    assert_int_equal(patroni_index_version(site.index, &after), 0);
+    assert_int_equal(after, before);
+    assert_int_equal(run(scan, NULL), CLUSTERS); /* Passing a cluster counts as one record. */
+    report(&site, &first, "primary");
+    assert_in_range(run(scan, NULL), CLUSTERS + 1, 3 * CLUSTERS);
+    watch_table_wake_all(site.watches);
+    assert_true(run(scan, NULL) > 10 * (size_t)CLUSTERS);
+    site_close(&site);
+}
+
+static void pages_are_in_the_order_of_keys_or_of_statuses(void **state)
+{
+    struct site site;
+    struct actor actors[5];
+
+    (void)state;
+    site_open(&site, PATRONI_CLUSTERS_MAX);
+    site_upgrade(&site);
+    for (unsigned i = 0; i < ARRAY_COUNT(actors); i++) {
+        actors[i] = create(&site, i);
+    }
+    put(&site, &actors[1], COMMAND_KV_SET, "config", "{\"pause\":true}");
+    expire(&site, &actors[3]);
+    depose(&site, 4);
+    struct patroni_scan scan = {.index = site.index, .by_status = true, .limit = 2};
+
+    expect_listed(scan, "pg4 pg3 ");
+    scan.limit = 0;
+    expect_listed(scan, "pg4 pg3 pg1 pg0 pg2 ");
+    scan = (struct patroni_scan){.index = site.index, .limit = 3};
+    expect_listed(scan, "pg0 pg1 pg2 ");
+    scan.after = text("service/pg2/leader");
+    expect_listed(scan, "pg3 pg4 ");
+    site_close(&site);
+}
+
+static void a_full_index_admits_former_primaries_and_refills(void **state)
+{
+    struct site site;
+
+    (void)state;
+    site_open(&site, 2);
+    site_upgrade(&site);
+    const struct patroni_scan scan = {.index = site.index};
+    const struct actor first = actor_of("other", 0, 0);
+
+    join(&site, &first);
+    for (unsigned i = 1; i < 4; i++) {
+        create(&site, i);
+    }
+    expect_listed(scan, "pg0 pg1 ");
+    expire(&site, &first);
+    run(scan, NULL);
+    expect_listed(scan, "pg1 pg2 ");
+    depose(&site, 3);
+    expect_listed(scan, "pg1 pg2 pg3 ");
+    /* Another program's keys must neither fill the index nor hide a cluster. */
+    for (unsigned i = 0; i < 100; i++) {
+        const struct actor other = actor_of("app", i, 0);
+
+        put(&site, &other, COMMAND_KV_SET, "members/x", "");
+    }
+    expect_listed(scan, "pg1 pg2 pg3 ");
+    site_close(&site);
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_index_agrees_with_a_new_search_for_every_caller),
+        cmocka_unit_test(only_a_changed_cluster_is_evaluated_again),
+        cmocka_unit_test(pages_are_in_the_order_of_keys_or_of_statuses),
+        cmocka_unit_test(a_full_index_admits_former_primaries_and_refills),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

@@ -1,0 +1,277 @@
+/* Tests the record of Patroni members that may be accepting writes, and what the journal says about
+ * them. tests/e2e/test_patroni_status.py tests how they are reported. */
+
+#include "tests/unit/support/state_fixture.h"
+
+#include "kv/util/macros.h"
+#include "server/state/commands/command.h"
+#include "server/state/patroni/patroni.h"
+#include "tests/unit/support/unit.h"
+
+/* A script has steps that are separated by semicolons. Members are single letters. */
+#define PAIR "level; join a; lead a; say a primary running; join b; "
+#define FAILOVER PAIR "expire a; lead b; say b primary running; "
+
+static const struct {
+    const char *name, *script;
+    /* The claims: a capital for a former primary, a letter for an active claim, '?' and a letter
+     * for a silent one, and '2' if the cluster has had two members. */
+    const char *claims;
+    const char *journal; /* The entries about former primaries and pauses. */
+} cases[] = {
+    {"healthy", PAIR, "2a", ""},
+    {"one member", "level; join a; lead a", "a", ""},
+    {"the lock is still free", PAIR "expire a", "?a2", ""},
+    {"frozen", FAILOVER, "2bA", "silent "},
+    {"the successor goes too", FAILOVER "expire b", "?b2A", "silent "},
+    {"two in a row", FAILOVER "expire b; join c; lead c", "2cAB", "silent silent "},
+    {"frozen before it reported its promotion", PAIR "expire a; lead b; expire b; join a; lead a",
+     "2aB", "silent demoted silent "},
+    {"returns as a replica", FAILOVER "join a", "2b", "silent demoted "},
+    {"returns with PostgreSQL stopped", FAILOVER "session a; say a primary stopped", "2b",
+     "silent demoted "},
+    {"returns as a primary", FAILOVER "session a; say a master running", "2ab", "silent returned "},
+    {"returns, and then demotes", FAILOVER "session a; say a master running; say a replica running",
+     "2b", "silent returned demoted "},
+    {"returns, leads and switches over",
+     FAILOVER "session a; say a master running; del leader; lead a; say a demoted stopped", "2b",
+     "silent returned "},
+    {"keeps its lock over an outage", PAIR "expire a; session a; lead a", "2a", ""},
+    {"switchover", PAIR "del leader; lead b; say a demoted stopped; expire a", "2b", ""},
+    {"stopped", PAIR "del leader; say a primary stopped; expire a; lead b", "2b", ""},
+    {"a replica dies", PAIR "expire b", "2a", ""},
+    {"a standby leader accepts no writes", PAIR "say a standby_leader running; expire a; lead b",
+     "2b", ""},
+    {"another program's election", "level; session a; lead a; expire a; session b; lead b", "", ""},
+    {"dismissed", FAILOVER "dismiss a; say b primary running", "2b", "silent dismissed "},
+    {"a running member cannot be dismissed", PAIR "dismiss a; dismiss c", "2a", ""},
+    {"one member is accepted", PAIR "expire b; dismiss; say a primary running", "a", ""},
+    {"the cluster is removed", FAILOVER "put initialize 1; put config {}; del", "",
+     "silent dismissed "},
+    {"a major upgrade", FAILOVER "put initialize 1; put config {}; del initialize", "2bA",
+     "silent "},
+    {"stopped during a pause", PAIR "put config {\"pause\":true}; expire b", "2a",
+     "paused paused "},
+    {"level 5 reads malformed JSON as 0.5.0 does", PAIR "put config {\"pause\":true; expire b",
+     "2a", "paused paused "},
+    {"level 6 does not", PAIR "upgrade; put config {\"pause\":true; expire b", "2a", ""},
+    {"a pause at level 6", PAIR "upgrade; put config {\"pause\":true}; expire b", "2a",
+     "paused paused "},
+    {"resumed", PAIR "put config {\"pause\":false,\"x\":{\"pause\":true}}; expire b", "2a", ""},
+};
+
+struct run {
+    struct fixture fixture;
+    struct buffer command;
+    uint64_t index;
+    char prefix[32];
+};
+
+static void run_apply(struct run *run, enum journal_cause cause)
+{
+    struct buffer attested = {0};
+    struct command_result result;
+
+    command_encode_attested(&attested, &(struct journal_entry){.cause = cause, .time_ms = 1},
+                            buffer_slice(&run->command));
+    assert_int_equal(
+        command_apply(&run->fixture.txn, 1, ++run->index, buffer_slice(&attested), NULL, &result),
+        0);
+    assert_int_equal(result.status, COMMAND_DONE);
+    buffer_clear(&run->command);
+    buffer_deinit(&attested);
+}
+
+static void run_kv(struct run *run, enum command_kv_verb verb, const char *suffix,
+                   const char *value, const struct uuid *session)
+{
+    char key[128];
+
+    (void)snprintf(key, sizeof(key), "%s/%s", run->prefix, suffix);
+    command_encode_kv(&run->command, verb, text(key), text(value), 0, 0, session);
+    run_apply(run, JOURNAL_NO_CAUSE);
+}
+
+static void run_step(struct run *run, const char *step)
+{
+    char verb[16], name[16] = "", first[64] = "replica", second[16] = "running";
+    char key[64], value[160];
+
+    if (sscanf(step, "%15s %15s %63s %15s", verb, name, first, second) < 1) {
+        return;
+    }
+    const struct uuid id = {{(uint8_t)name[0]}};
+
+    if (strcmp(verb, "session") == 0 || strcmp(verb, "join") == 0) {
+        (void)snprintf(value, sizeof(value), "pg-%s", name);
+        command_encode_session_create(&run->command, &(struct session){.id = id,
+                                                                       .name = text(value),
+                                                                       .node = text("n"),
+                                                                       .ttl = text(""),
+                                                                       .behavior = SESSION_DELETE});
+        run_apply(run, JOURNAL_NO_CAUSE);
+    }
+    if (strcmp(verb, "say") == 0 || strcmp(verb, "join") == 0) {
+        (void)snprintf(key, sizeof(key), "members/%s", name);
+        (void)snprintf(value, sizeof(value), "{\"role\":\"%s\",\"state\":\"%s\"}", first, second);
+        run_kv(run, COMMAND_KV_LOCK, key, value, &id);
+    } else if (strcmp(verb, "lead") == 0) {
+        run_kv(run, COMMAND_KV_LOCK, "leader", name, &id);
+    } else if (strcmp(verb, "put") == 0) {
+        run_kv(run, COMMAND_KV_SET, name, first, NULL);
+    } else if (strcmp(verb, "del") == 0) {
+        run_kv(run, COMMAND_KV_DELETE_PREFIX, name, "", NULL);
+    } else if (strcmp(verb, "expire") == 0) {
+        command_encode_session_destroy(&run->command, &id, text(""));
+        run_apply(run, JOURNAL_TTL_EXPIRED);
+    } else if (strcmp(verb, "dismiss") == 0) {
+        (void)snprintf(key, sizeof(key), "%s/leader", run->prefix);
+        command_encode_dismiss(&run->command, &(struct claim_dismissal){text(key), text(name)});
+        run_apply(run, JOURNAL_NO_CAUSE);
+    } else if (strcmp(verb, "upgrade") == 0) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_6);
+        run_apply(run, JOURNAL_NO_CAUSE);
+    } else if (strcmp(verb, "level") == 0) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_5);
+        run_apply(run, JOURNAL_NO_CAUSE);
+    }
+}
+
+static void run_script(struct run *run, const char *script)
+{
+    char *copy = strdup(script), *rest = copy;
+
+    while (rest != NULL) {
+        run_step(run, strsep(&rest, ";"));
+    }
+    free(copy);
+}
+
+static void run_begin(struct run *run)
+{
+    *run = (struct run){.prefix = "service/pg"};
+    fixture_open(&run->fixture);
+    fixture_begin(&run->fixture);
+    command_encode_register(&run->command, &(struct catalog_registration){
+                                               .node = {.name = text("n"), .address = text("1")}});
+    run_apply(run, JOURNAL_NO_CAUSE);
+}
+
+static void run_end(struct run *run)
+{
+    store_write_abort(&run->fixture.txn);
+    fixture_close(&run->fixture);
+    buffer_deinit(&run->command);
+}
+
+static void describe_claims(struct run *run, struct buffer *out)
+{
+    for (int state = CLAIM_SILENT; state <= CLAIM_FORMER; state++) {
+        struct primary_scan scan;
+        struct claim claim;
+
+        assert_int_equal(
+            claim_scan_begin(&scan, &run->fixture.txn, (enum claim_state)state, text(run->prefix)),
+            0);
+        while (claim_scan_next(&scan, &claim) == STORE_OK) {
+            const int letter = state == CLAIM_REPLICATED ? '2' : claim.member.data[0];
+
+            buffer_printf(out, state == CLAIM_SILENT ? "?%c" : "%c",
+                          state == CLAIM_FORMER ? letter - 'a' + 'A' : letter);
+        }
+        primary_scan_end(&scan);
+    }
+}
+
+static void describe_journal(struct run *run, struct buffer *out)
+{
+    struct journal_scan scan;
+    struct journal_entry entry;
+
+    assert_int_equal(journal_scan_begin(&scan, &run->fixture.txn, 0, 0), 0);
+    while (journal_scan_next(&scan, &entry) == STORE_OK) {
+        if (journal_is_of_former(entry.kind)) {
+            buffer_printf(out, "%s ", strrchr(journal_kind_names[entry.kind], '-') + 1);
+        } else if (slice_equal(entry.text[JOURNAL_STATUS], JOURNAL_PAUSED)) {
+            buffer_append_text(out, "paused ");
+        }
+    }
+    store_scan_end(&scan.scan);
+}
+
+static void a_claim_lasts_until_its_member_reports_a_demotion(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct buffer claims = {0}, journal = {0};
+        struct run run;
+
+        run_begin(&run);
+        run_script(&run, cases[i].script);
+        describe_claims(&run, &claims);
+        describe_journal(&run, &journal);
+        if (!slice_equal(buffer_slice(&claims), text(cases[i].claims)) ||
+            !slice_equal(buffer_slice(&journal), text(cases[i].journal))) {
+            fail_msg("%s: claims \"%.*s\", journal \"%.*s\"", cases[i].name, (int)claims.size,
+                     buffer_slice(&claims).data, (int)journal.size, buffer_slice(&journal).data);
+        }
+        buffer_deinit(&claims);
+        buffer_deinit(&journal);
+        run_end(&run);
+    }
+}
+
+static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
+{
+    struct run run;
+    uint64_t count;
+
+    (void)state;
+    run_begin(&run);
+    run_script(&run, FAILOVER "session c");
+    for (int i = 0; i < CLAIMS_MAX + 10; i++) {
+        (void)snprintf(run.prefix, sizeof(run.prefix), "n%d/pg", i);
+        run_script(&run, "say c primary running; del members/c");
+    }
+    assert_int_equal(store_table_count(&run.fixture.txn, STORE_CLAIM, &count), 0);
+    assert_int_equal(count, CLAIMS_MAX);
+    assert_int_equal(claim_find(&run.fixture.txn, CLAIM_FORMER, text("service/pg"), text("a")), 0);
+    assert_int_equal(claim_find(&run.fixture.txn, CLAIM_ACTIVE, text("service/pg"), text("b")), 0);
+    run_end(&run);
+}
+
+static void settings_are_read_as_patroni_reads_them(void **state)
+{
+    static const char *const on[] = {"{\"pause\":true}", "{\"a\":[1],\"pause\": \"ON\"}",
+                                     "{\"pause\":1,\"b\":0}", "{\"pause\":\"yes\"}"};
+    static const char *const off[] = {"{\"pause\":null}",
+                                      "{\"pause\":10}",
+                                      "{\"pause\":[true]}",
+                                      "{\"a\":\"pause\",\"b\":true}",
+                                      "{\"pause\":",
+                                      "true",
+                                      ""};
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(on); i++) {
+        assert_true(patroni_is_paused(FEATURE_LEVEL_MIN, text(on[i])));
+        assert_true(patroni_is_paused(FEATURE_LEVEL_MAX, text(on[i])));
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(off); i++) {
+        assert_false(patroni_is_paused(FEATURE_LEVEL_MIN, text(off[i])));
+        assert_false(patroni_is_paused(FEATURE_LEVEL_MAX, text(off[i])));
+    }
+    assert_int_equal(patroni_sync_mode(text("{\"synchronous_mode\":\"quorum\"}")),
+                     PATRONI_SYNC_QUORUM);
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_claim_lasts_until_its_member_reports_a_demotion),
+        cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
+        cmocka_unit_test(settings_are_read_as_patroni_reads_them),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

@@ -1,0 +1,106 @@
+/* Tests the size and age limits of the journal, which an end-to-end test would take too long to
+ * reach. */
+
+#include "tests/unit/support/state_fixture.h"
+
+#include "server/state/commands/command.h"
+#include "tests/unit/support/unit.h"
+
+#define NOW_MS UINT64_C(1800000000000)
+#define DAY_MS (UINT64_C(24) * 3600 * 1000)
+
+/* Appends an entry with `bytes` bytes of text. */
+static void add(struct fixture *fixture, uint64_t time_ms, size_t bytes)
+{
+    static const char filler[JOURNAL_TEXT_BYTES_MAX];
+    struct journal_entry entry = {.kind = JOURNAL_LOCK_LOST, .time_ms = time_ms};
+
+    for (int field = 0; field < JOURNAL_FIELDS; field++) {
+        entry.text[field] = journal_cut(slice_from(filler, bytes));
+        bytes -= entry.text[field].size;
+    }
+    assert_int_equal(journal_append(&fixture->txn, &entry), 0);
+}
+
+static uint64_t count(struct fixture *fixture)
+{
+    uint64_t entries;
+
+    assert_int_equal(store_table_count(&fixture->txn, STORE_JOURNAL, &entries), 0);
+    return entries;
+}
+
+static void the_pages_stay_within_the_bound_whatever_the_sizes(void **state)
+{
+    static const size_t sizes[] = {150, 480, 700, 1000, 1340, 2010, 3800};
+    struct store_usage usage;
+    struct fixture fixture;
+
+    (void)state;
+    fixture_open(&fixture);
+    for (size_t i = 0; i < sizeof(sizes) / sizeof(sizes[0]); i++) {
+        fixture_begin(&fixture);
+        for (size_t written = 0; written < JOURNAL_BYTES_MAX; written += sizes[i]) {
+            add(&fixture, NOW_MS, sizes[i]);
+        }
+        fixture_commit(&fixture);
+        store_usage(fixture.store, &usage);
+        assert_in_range(usage.used_bytes, JOURNAL_BYTES_MAX / 5, JOURNAL_BYTES_MAX);
+    }
+    fixture_close(&fixture);
+}
+
+static void old_entries_expire_but_a_clock_jump_removes_few(void **state)
+{
+    struct fixture fixture;
+
+    (void)state;
+    fixture_open(&fixture);
+    fixture_begin(&fixture);
+    for (uint64_t day = 0; day < 100; day++) {
+        add(&fixture, NOW_MS + day * DAY_MS, 10);
+    }
+    assert_int_equal(count(&fixture), JOURNAL_DAYS_MAX + 1);
+    add(&fixture, UINT64_MAX, 10);
+    add(&fixture, NOW_MS, 10);
+    assert_int_equal(count(&fixture), JOURNAL_DAYS_MAX + 1);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+}
+
+static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
+{
+    struct journal_entry entry = {.kind = JOURNAL_LEADER_ELECTED};
+    struct buffer once = {0}, twice = {0};
+    struct command_result result;
+    struct journal_scan scan;
+    struct fixture fixture;
+
+    (void)state;
+    command_encode_attested(&once, &entry, SLICE_EMPTY);
+    command_encode_attested(&twice, &entry, buffer_slice(&once));
+    assert_false(command_valid(buffer_slice(&twice)));
+    command_stamp_wall(once.data, NOW_MS);
+    fixture_open(&fixture);
+    fixture_begin(&fixture);
+    assert_int_equal(command_apply(&fixture.txn, 1, 7, buffer_slice(&once), NULL, &result), 0);
+    assert_int_equal(journal_scan_begin(&scan, &fixture.txn, 0, NOW_MS), 0);
+    assert_int_equal(journal_scan_next(&scan, &entry), 0);
+    assert_true(entry.index == 7 && entry.time_ms == NOW_MS);
+    store_scan_end(&scan.scan);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+    buffer_deinit(&once);
+    buffer_deinit(&twice);
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_pages_stay_within_the_bound_whatever_the_sizes),
+        cmocka_unit_test(old_entries_expire_but_a_clock_jump_removes_few),
+        cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

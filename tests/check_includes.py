@@ -60,6 +60,11 @@ FORBIDDEN = {
     "session/": {"sys/socket.h", "sys/time.h", "pthread.h"},
     "server/gossip/core/": IO_HEADERS,
 }
+# The state machine must be deterministic, so it uses only the pure parts of server/base.
+STATE_MACHINE_MODULES = {
+    "server/state/" + name for name in ("patroni", "tables", "primary", "commands")
+}
+PURE_BASE_HEADERS = {"server/base/" + name for name in ("duration.h", "json.h", "rune.h")}
 TOP_LEVEL = {
     "server",
     "raft",
@@ -97,6 +102,12 @@ def include_violation(path, header, quoted):
         return None
     elif target not in ALLOWED[module]:
         return "%s must not include %s" % (module, header)
+    elif (
+        module in STATE_MACHINE_MODULES
+        and target.startswith(("raft", "server/base"))
+        and header not in PURE_BASE_HEADERS
+    ):
+        return "the state machine must not include %s" % header
     elif not is_public(header):
         return "%s is private to %s" % (header, target)
     return None

@@ -13,7 +13,7 @@ from cluster import BINARY, ROOT
     [
         ("CMakeLists.txt", r"project\(proconsul VERSION (\S+)"),
         ("README.md", r"The current version is ([\d.]+\d)"),
-        ("docs/reference/changes.md", r"\n## (\S+)"),
+        ("docs/reference/changes.md", r"\n## (\S+)\n"),
         ("server/package/changelog", r"proconsul \((\S+)\)"),
     ],
 )

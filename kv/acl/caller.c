@@ -297,6 +297,12 @@ bool caller_reaches(const struct caller *caller, struct slice node)
            slice_equal_nocase(caller->permissions->node, node);
 }
 
+bool caller_is_host(const struct caller *caller)
+{
+    return caller->permissions != NULL && caller->permissions->node.size > 0 &&
+           caller->permissions->scope.size == 0;
+}
+
 struct slice caller_scope(const struct caller *caller)
 {
     return caller->permissions == NULL ? SLICE_EMPTY : caller->permissions->scope;

@@ -115,6 +115,9 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
 
 /* Returns false if the caller's token is limited to a node other than `node`. */
 bool caller_reaches(const struct caller *caller, struct slice node);
+/* Returns true for the site token of a host. Such a token may resolve every name. It may also see
+ * the status and the history of the servers and the clusters, but not the underlying keys. */
+bool caller_is_host(const struct caller *caller);
 /* Returns the key prefix of the Patroni cluster to which the caller's token is limited, or an empty
  * slice. The result borrows from the caller's permissions. */
 struct slice caller_scope(const struct caller *caller);

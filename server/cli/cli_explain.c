@@ -157,8 +157,7 @@ int cli_explain(const struct cli_call *call)
 
     if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
                             strcmp(target, "service") != 0)) {
-        return cli_misuse(
-            call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\" after the options.");
+        return cli_misuse(call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\".");
     }
     const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
     json_t *response = explain_fetch(call, target, name, &status, &err);

@@ -260,6 +260,20 @@ def test_help_lists_the_flags(server, directory, command, listed):
     assert done.returncode == 0 and listed in done.stdout and done.stderr == ""
 
 
+def test_help_takes_a_command(server, directory):
+    done = run(server, directory, "help", "kv", "get")
+    assert done.returncode == 0 and done.stdout == run(server, directory, "kv", "get", "-h").stdout
+    assert 'Did you mean "get"?' in run(server, directory, "help", "kv", "gte").stderr
+    usage = run(server, directory, "-h").stdout
+    assert usage.index(" doctor ") < usage.index(" acl ")
+
+
+def test_only_proconsuls_commands_take_options_after_arguments(server, directory):
+    done = run(server, directory, "explain", "node", "-since", "1h", "x", "-format=json")
+    assert done.returncode == 0 and '"Events"' in done.stdout
+    assert run(server, directory, "kv", "put", "negative", "-1").returncode == 0
+
+
 def test_every_command_and_group_has_help():
     manual = subprocess.run(
         [BINARY, "manual"], capture_output=True, text=True, timeout=60, check=True

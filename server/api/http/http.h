@@ -127,6 +127,8 @@ struct http_route {
     /* The endpoint ignores ?dc. If `agents_only` is set too, other datacenters cannot reach it. Any
      * other request under /v1/ that names a known datacenter is forwarded there unexamined. */
     bool ignores_dc;
+    /* A host's site token is admitted too. For RESOURCE_AGENT, it must be this host's token. */
+    bool admits_hosts;
 };
 
 /* The route table that a client agent lists first in http_options.routes. Its routes forward

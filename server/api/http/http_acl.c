@@ -15,6 +15,7 @@
 #include "server/cluster/forward/upstream.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/primary/primary_write.h"
+#include "server/state/tables/site_token.h"
 
 enum {
     /* Associativity of the token cache: the number of slots in http->tokens in which a given secret
@@ -359,11 +360,13 @@ bool http_shows(const struct http_request *request, bool may)
 static bool route_is_granted(const struct http_request *request)
 {
     const struct http_route *route = request->private->route;
+    const struct slice node = slice_from_text(request->conn->http->options.node_name);
 
+    if (route->admits_hosts && caller_is_host(&request->caller)) {
+        return route->resource != RESOURCE_AGENT || caller_reaches(&request->caller, node);
+    }
     return caller_may(
-        &request->caller, route->resource,
-        route->resource == RESOURCE_AGENT ? slice_from_text(request->conn->http->options.node_name)
-                                          : request->rest,
+        &request->caller, route->resource, route->resource == RESOURCE_AGENT ? node : request->rest,
         request->method == HTTP_METHOD_GET && !route->spooled ? ACCESS_READ : ACCESS_WRITE);
 }
 
@@ -659,6 +662,24 @@ static void server_request(struct http_request *request)
     }
 }
 
+/* Root must be able to inspect, reload and stop an agent that reaches no server. The agent's own
+ * site token therefore starts with these permissions, which a server's response replaces. */
+static void request_presume_host(struct http_request *request)
+{
+    const struct http_options *options = &request->conn->http->options;
+    const struct slice secret = http_token_secret(request);
+    struct buffer bytes = {0};
+
+    if (request->caller.permissions == NULL && slice_starts_with(secret, SITE_HOST_PREFIX) &&
+        secret_equal(secret, acl_secret_for(options->acl, ACL_USE_AGENT))) {
+        permissions_put_head(&bytes, SLICE_EMPTY, 0, false);
+        permissions_put_limits(&bytes, slice_from_text(options->node_name), SLICE_EMPTY);
+        permissions_put_rule(&bytes, RESOURCE_NODE, SLICE_EMPTY, true, ACCESS_READ);
+        request_grant(request, secret, permissions_new(buffer_slice(&bytes)), false);
+        buffer_deinit(&bytes);
+    }
+}
+
 void http_acl_dispatch(struct http_request *request)
 {
     const struct http_options *options = &request->conn->http->options;
@@ -669,6 +690,9 @@ void http_acl_dispatch(struct http_request *request)
     /* The cluster's ACL settings may have changed while the body was being read. */
     if (!route->relayed && request->caller.unrestricted == options->acl->enabled) {
         http_acl_identify(request);
+    }
+    if (asks_server && route->admits_hosts) {
+        request_presume_host(request);
     }
     if (!options->acl->enabled || route->relayed || route->resource == RESOURCE_PUBLIC) {
         route->handler(request);

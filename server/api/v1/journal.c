@@ -212,17 +212,22 @@ static int explain_chunk(struct http_request *request, struct store_txn *txn,
 
     replica_freshness(v1_of(request)->replica, &freshness);
     (void)range_parse(request, &range); /* journal_read has validated the range. */
-    const struct explain_question question = {.target = target == 'k'   ? JOURNAL_KEY
-                                                        : target == 'n' ? JOURNAL_NODE
-                                                                        : JOURNAL_SERVICE,
-                                              .name = request->rest,
-                                              .caller = &request->caller,
-                                              .key_access = listing_access(request),
-                                              .since_ms = range.since_ms,
-                                              .now_ms = range.now_ms,
-                                              .known_leader = freshness.known_leader};
+    struct explain_question question = {.target = target == 'k'   ? JOURNAL_KEY
+                                                  : target == 'n' ? JOURNAL_NODE
+                                                                  : JOURNAL_SERVICE,
+                                        .name = request->rest,
+                                        .caller = &request->caller,
+                                        .key_access = listing_access(request),
+                                        .since_ms = range.since_ms,
+                                        .now_ms = range.now_ms,
+                                        .known_leader = freshness.known_leader};
 
     if (chunk->state == NULL) {
+        question.of_cluster =
+            target == 'k' && patroni_search_confirm(txn, request->rest, &(size_t){0}) == STORE_OK;
+        if (target == 'k' && !question.of_cluster && caller_is_host(&request->caller)) {
+            return CALLER_EDENIED;
+        }
         chunk->state = explain_begin(&question);
         chunk->on_free = explain_free;
     }
@@ -426,10 +431,12 @@ static void journal_writable(struct http_request *request)
 
 const struct http_route v1_routes_journal[] = {
     {"/v1/operator/journal", GET, RESOURCE_OPERATOR, HTTP_AUTHZ_NAMES, .handler = journal_list},
-    {"/v1/operator/explain/key/", GET, RESOURCE_KEY, .handler = journal_explain},
+    {"/v1/operator/explain/key/", GET, RESOURCE_KEY, .handler = journal_explain,
+     .admits_hosts = true},
     {"/v1/operator/explain/node/", GET, RESOURCE_NODE, .handler = journal_explain},
     {"/v1/operator/explain/service/", GET, RESOURCE_SERVICE, .handler = journal_explain},
-    {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals},
+    {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals,
+     .admits_hosts = true},
     {"/v1/operator/patroni", GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_patroni},
     {"/v1/operator/patroni/dismiss", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_KEY, HTTP_AUTHZ_NAMES,
      .handler = journal_dismiss},

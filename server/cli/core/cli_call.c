@@ -162,11 +162,18 @@ static bool option_check(const struct cli_option *option, const char *value, str
 bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
                struct errmsg *err)
 {
-    int i = 0;
+    int i = 0, kept = 0;
 
     call->command = command;
     call->given_count = 0;
-    while (i < argc && argv[i][0] == '-' && argv[i][1] != 0) {
+    while (i < argc) {
+        if (argv[i][0] != '-' || argv[i][1] == 0) {
+            if (!call->native) {
+                break;
+            }
+            argv[kept++] = argv[i++];
+            continue;
+        }
         const char *name = argv[i] + (argv[i][1] == '-' ? 2 : 1);
         const size_t size = strcspn(name, "=");
         const struct cli_option *option = option_find(command, name, size);
@@ -197,8 +204,9 @@ bool cli_parse(struct cli_call *call, const struct cli_command *command, int arg
         }
         call->given[call->given_count++] = (struct cli_given){option, value};
     }
-    call->argc = argc - i;
-    call->argv = argv + i;
+    call->argc = kept + argc - i;
+    call->argv = argv + i - kept;
+    memmove((void *)call->argv, (void *)argv, (size_t)kept * sizeof(*argv));
     return true;
 }
 
@@ -309,11 +317,13 @@ static void help_options(FILE *out, const char *title, const struct cli_option *
     }
 }
 
-static void help_commands(FILE *out, const struct cli_command *commands)
+static void help_commands(FILE *out, const struct cli_command *commands, bool everyday)
 {
     for (; commands->name != NULL; commands++) {
-        (void)fprintf(out, "    %-16s", commands->name);
-        help_wrap(out, commands->synopsis, 20);
+        if (commands->everyday == everyday) {
+            (void)fprintf(out, "    %-16s", commands->name);
+            help_wrap(out, commands->synopsis, 20);
+        }
     }
 }
 
@@ -342,7 +352,8 @@ static void help_print(FILE *out, const char *name, const struct cli_command *co
     }
     if (command->commands != NULL) {
         (void)fprintf(out, "\nSubcommands\n\n");
-        help_commands(out, command->commands);
+        help_commands(out, command->commands, true);
+        help_commands(out, command->commands, false);
     }
     help_options(out, "Options", command->options);
     if (command->examples != NULL) {
@@ -357,9 +368,11 @@ static void help_print_all(FILE *out, const struct cli_command *commands)
 {
     (void)fprintf(out,
                   "Usage: %s [--version] [--help] <command> [<args>]\n\n"
-                  "Available commands are:\n",
+                  "Everyday commands:\n",
                   cli_name);
-    help_commands(out, commands);
+    help_commands(out, commands, true);
+    (void)fprintf(out, "\nOther commands:\n");
+    help_commands(out, commands, false);
 }
 
 void cli_help(const struct cli_call *call, FILE *out)
@@ -466,7 +479,13 @@ static int command_run(struct cli_call *call, const struct cli_command *command,
     if (!command->local && !cli_client_check(call, &err)) {
         return cli_fail("Error connecting to Consul agent: %s", err.text);
     }
-    return command->run(call);
+    const int status = command->run(call);
+
+    /* Under Consul's name, Consul's commands keep their exact output. */
+    if (status != 0 && (call->native || strcmp(cli_name, "consul") != 0)) {
+        cli_suggest_token();
+    }
+    return status;
 }
 
 int cli_run(const struct cli_command *commands, int argc, char **argv)
@@ -484,6 +503,10 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         help_print_all(stdout, commands);
         return 0;
     }
+    const bool helps = argc > 2 && strcmp(argv[1], "help") == 0;
+
+    argc -= helps;
+    argv += helps;
     command =
         argc < 2 ? NULL : command_find(commands, is_one_of(argv[1], version) ? "version" : argv[1]);
     if (command == NULL) {
@@ -495,6 +518,7 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         return CLI_STATUS_HELP;
     }
     (void)snprintf(call.name, sizeof(call.name), "%s", command->name);
+    call.native = command->native;
     while (command->commands != NULL && at < argc) {
         const struct cli_command *next = command_find(command->commands, argv[at]);
 
@@ -505,9 +529,11 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
 
         (void)snprintf(call.name + size, sizeof(call.name) - size, " %s", next->name);
         command = next;
+        call.native |= next->native;
         at++;
     }
-    if (wants_help(command, argc - at, argv + at)) {
+    if ((helps && (at == argc || command->run != NULL)) ||
+        wants_help(command, argc - at, argv + at)) {
         help_print(stdout, call.name, command);
         return 0;
     }

@@ -63,6 +63,10 @@ struct cli_command {
      * `commands`. */
     int (*run)(const struct cli_call *call);
     const struct cli_command *commands;
+    /* Consul lacks this command or group, so its options may also follow its arguments. */
+    bool native;
+    /* The usage lists the command first. Without another token, it uses that of the host. */
+    bool everyday;
     bool raw; /* The command parses its own options and receives all arguments in call->argv. */
 };
 
@@ -81,6 +85,7 @@ struct cli_call {
      * command talks to that same agent. The agent's certificate is then not verified, and
      * CONSUL_HTTP_SSL is ignored. */
     bool own_agent;
+    bool native; /* The command or one of its groups is marked `native`. */
     size_t given_count;
     struct cli_given given[CLI_GIVEN_MAX];
 };

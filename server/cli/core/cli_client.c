@@ -2,8 +2,10 @@
 
 #include "server/cli/core/cli_client.h"
 
+#include <arpa/inet.h>
 #include <assert.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,11 +13,14 @@
 
 #include "kv/util/percent.h"
 #include "kv/util/slice.h"
+#include "server/base/file.h"
+#include "server/base/hcl.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/core/cli_exchange.h"
 #include "server/net/address.h"
 #include "server/net/http/http_writer.h"
+#include "server/state/tables/site_token.h"
 
 const struct cli_option cli_client_options[] = {
     {"http-addr", CLI_TEXT, "address",
@@ -38,6 +43,11 @@ const struct cli_option cli_client_options[] = {
      "Name to expect in the agent's certificate (CONSUL_TLS_SERVER_NAME)."},
     {0},
 };
+
+enum { HOST_FILE_BYTES_MAX = 1024 * 1024 };
+
+/* If the last request was denied, the token that would have permitted it. Otherwise NULL. */
+static const char *client_needed_token;
 
 /* --- connection settings --- */
 
@@ -174,6 +184,70 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
         (void)snprintf(out, CLI_TOKEN_BYTES_MAX, "%s", token);
     }
     return 0;
+}
+
+/* Returns true if the request goes to the local agent and stays in its datacenter. Another port on
+ * the loopback interface could be a tunnel, or belong to any user. */
+static bool client_stays_local(const struct cli_call *call, const struct cli_endpoint *endpoint)
+{
+    uint8_t ip[4];
+
+    return cli_option_text(call, "datacenter") == NULL && strcmp(endpoint->port, "8500") == 0 &&
+           (strcmp(endpoint->host, "localhost") == 0 ||
+            (inet_pton(AF_INET, endpoint->host, ip) == 1 && ip[0] == IN_LOOPBACKNET));
+}
+
+/* Copies the host's site token to `out` if the user may read it. Any other agent token is ignored,
+ * because it could be the management token. */
+static void client_host_token(char *out)
+{
+    const char *directory = getenv("PROCONSUL_CONFIG_DIR");
+    char path[PATH_MAX];
+    struct buffer text = {0};
+    struct errmsg ignored;
+
+    (void)snprintf(path, sizeof(path), "%s/host.hcl",
+                   directory != NULL ? directory : "/etc/proconsul.d");
+    if (file_read(path, HOST_FILE_BYTES_MAX, &text) == 0) {
+        json_t *root = hcl_parse(buffer_slice(&text), &ignored);
+        const json_t *tokens = json_object_get(json_object_get(root, "acl"), "tokens");
+
+        if (slice_starts_with(json_get_slice(tokens, "agent"), SITE_HOST_PREFIX)) {
+            (void)snprintf(out, CLI_TOKEN_BYTES_MAX, "%s", json_get_text(tokens, "agent"));
+        }
+        json_decref(root);
+    }
+    buffer_deinit(&text);
+}
+
+/* Returns the weakest token of a generated site that permits the request (site_token.c). */
+static const char *client_token_for(const struct cli_request *request)
+{
+    const struct slice path = slice_from_text(request->path);
+    const bool reads = strcmp(request->method, "GET") == 0;
+
+    if (slice_starts_with(path, SLICE_LITERAL("/v1/acl/")) ||
+        slice_starts_with(path, SLICE_LITERAL("/v1/event/")) ||
+        slice_starts_with(path, SLICE_LITERAL("/v1/snapshot"))) {
+        return "management.token";
+    }
+    if (slice_starts_with(path, SLICE_LITERAL("/v1/kv/")) ||
+        slice_starts_with(path, SLICE_LITERAL("/v1/operator/explain/key/"))) {
+        return reads ? "monitoring.token for Patroni's keys, or else management.token"
+                     : "operator.token for Patroni's keys, or else management.token";
+    }
+    return reads && !slice_starts_with(path, SLICE_LITERAL("/v1/operator/keyring"))
+               ? "monitoring.token"
+               : "operator.token";
+}
+
+void cli_suggest_token(void)
+{
+    if (client_needed_token != NULL) {
+        (void)cli_fail("On a generated site, use -token-file with %s.\nThe tokens are in the site "
+                       "directory. Root needs none for status, doctor, explain, reload and leave.",
+                       client_needed_token);
+    }
 }
 
 bool cli_has_token(const struct cli_call *call)
@@ -320,8 +394,12 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
     memset(out, 0, sizeof(*out));
     if (client_find(call, &endpoint, err) == 0 &&
         (request->tokenless || client_token(call, token, err) == 0)) {
+        if (token[0] == 0 && call->command->everyday && client_stays_local(call, &endpoint)) {
+            client_host_token(token);
+        }
         rc = client_send(call, &endpoint, request, token, out, err);
     }
+    client_needed_token = out->status == 403 ? client_token_for(request) : NULL;
     tls_context_free(endpoint.tls);
     return rc;
 }

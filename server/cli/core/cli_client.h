@@ -61,6 +61,8 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
 /* Returns true if the options or the environment give the command an ACL token. */
 bool cli_has_token(const struct cli_call *call);
+/* If the last request was denied, prints to stderr which token of a generated site permits it. */
+void cli_suggest_token(void);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from
  * the options or the environment. The caller must free `out->body`, even after a failure. Returns 0

@@ -225,7 +225,8 @@ static const struct kind {
                            "Its certificates, tokens and DNS answers were not checked. Upgrade it "
                            "to include it."},
     [AUDIT_HIDDEN] = {"hidden", WARNING, PUBLIC, "This token may not see %s of the findings.",
-                      "Use a token that may also read all nodes, services and Patroni keys."},
+                      "Use a token that may read all nodes, services and Patroni keys, such as "
+                      "monitoring.token."},
 };
 
 static const struct kind *kind_of(const json_t *finding)
@@ -405,6 +406,12 @@ static bool is_visible(const json_t *finding, const struct caller *caller)
 
     if (caller->unrestricted || (kind_of(finding)->flags & PUBLIC)) {
         return true;
+    }
+    /* Of the other hosts, a host's token sees only what the catalog shows too. */
+    if (caller_is_host(caller)) {
+        return node.size == 0 || caller_reaches(caller, node) ||
+               (kind_of(finding)->flags & QUICK) ||
+               kind_of(finding) == &kinds[AUDIT_CHECK_CRITICAL];
     }
     for (size_t i = 0; i < json_array_size(needs); i++) {
         const json_t *need = json_array_get(needs, i);

@@ -133,6 +133,23 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
                : entry->kind == JOURNAL_SENDER_MUTED;
 }
 
+/* Like journal_redact, but shows a host the history of a cluster, without sessions and tokens. */
+static bool inquiry_redact(const struct inquiry *inquiry, struct journal_entry *entry)
+{
+    const struct explain_question *question = &inquiry->question;
+
+    if (!question->of_cluster || !caller_is_host(question->caller) ||
+        !(journal_is_of_cluster(entry->kind) ||
+          slice_equal(entry->text[JOURNAL_KEY], question->name))) {
+        return journal_redact(question->caller, entry);
+    }
+    entry->text[JOURNAL_ACCESSOR] = entry->text[JOURNAL_TOKEN] = SLICE_EMPTY;
+    if (entry->text[JOURNAL_SESSION].size > 0) {
+        entry->text[JOURNAL_SESSION] = SLICE_LITERAL("hidden");
+    }
+    return true;
+}
+
 /* Scans up to STEP_ENTRIES more journal entries. Returns STORE_ENOTFOUND when the scan is
  * complete. */
 static int inquiry_collect(struct inquiry *inquiry)
@@ -151,7 +168,7 @@ static int inquiry_collect(struct inquiry *inquiry)
 
         inquiry->after = entry.id;
         inquiry->begins_ms = inquiry->begins_ms != 0 ? inquiry->begins_ms : entry.time_ms;
-        if (!(is_clue || wanted) || !journal_redact(inquiry->question.caller, &entry)) {
+        if (!(is_clue || wanted) || !inquiry_redact(inquiry, &entry)) {
             continue;
         }
         inquiry->index = entry.index > inquiry->index ? entry.index : inquiry->index;
@@ -189,7 +206,7 @@ static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t 
     struct journal_entry entry;
 
     return id != 0 && journal_get(inquiry->txn, id, &entry) == STORE_OK &&
-                   journal_redact(inquiry->question.caller, &entry)
+                   inquiry_redact(inquiry, &entry)
                ? entry
                : (struct journal_entry){0};
 }
@@ -357,13 +374,15 @@ static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
     }
     if (kv_get(inquiry->txn, question->name, &key) == STORE_OK &&
         session_get(inquiry->txn, &key.session, &session) == STORE_OK) {
-        const bool sees = caller_may(question->caller, RESOURCE_SESSION, session.node, ACCESS_READ);
-
         uuid_format(&session.id, id);
         now.kind = JOURNAL_LOCK_RELEASED;
         now.text[JOURNAL_SESSION] = slice_from_text(id);
-        now.text[JOURNAL_SESSION_NAME] = sees ? session.name : SLICE_EMPTY;
-        now.text[JOURNAL_NODE] = sees ? session.node : SLICE_EMPTY;
+        now.text[JOURNAL_SESSION_NAME] = session.name;
+        now.text[JOURNAL_NODE] = session.node;
+        now.text[JOURNAL_KEY] = question->name;
+        if (!inquiry_redact(inquiry, &now)) {
+            now.text[JOURNAL_SESSION_NAME] = now.text[JOURNAL_NODE] = SLICE_EMPTY;
+        }
     }
     inquiry_put_between(inquiry, &last, &now, true, out);
 }

@@ -21,6 +21,7 @@ struct explain_question {
     /* Whether this server knows a Raft leader, reported as KnownLeader. Without a leader, the
      * journal may be out of date. */
     bool known_leader;
+    bool of_cluster; /* `name` is the leader key of a Patroni cluster. */
 };
 
 /* Starts an explanation. Copies `question`, but borrows its name and caller, which must outlive the

@@ -95,9 +95,6 @@ int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, si
 
 /* Does one step of the search that fills the index. Adds its work to `*records`. */
 int patroni_search_step(struct patroni_index *index, struct store_txn *txn, size_t *records);
-/* Returns 0 if `leader_key` belongs to a cluster, and otherwise STORE_ENOTFOUND or an error. The
- * rules are in docs/reference/patroni-status.md#which-clusters-are-found. */
-int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records);
 /* Returns true if `prefix` is directly below Patroni's default namespace, "service/". */
 bool patroni_search_covers(struct slice prefix);
 

@@ -63,7 +63,8 @@ static inline bool patroni_may(const struct patroni_view *view, enum caller_reso
         buffer_put_u8(&view->inputs->permissions, (uint8_t)resource);
         buffer_put_string(&view->inputs->permissions, name);
     }
-    return caller_may(view->caller, resource, name,
+    return caller_is_host(view->caller) ||
+           caller_may(view->caller, resource, name,
                       resource == RESOURCE_KEY ? view->key_access : ACCESS_READ);
 }
 

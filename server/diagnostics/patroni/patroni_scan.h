@@ -67,6 +67,11 @@ struct patroni_health {
 int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                      struct slice leader_key, struct buffer *out, struct patroni_health *health);
 
+/* Returns 0 if `leader_key` belongs to a cluster, and otherwise STORE_ENOTFOUND or an error. The
+ * rules are in docs/reference/patroni-status.md#which-clusters-are-found. Adds its work to
+ * `*records`. */
+int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records);
+
 /* --- the index --- */
 
 struct patroni_index;

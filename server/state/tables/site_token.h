@@ -20,6 +20,7 @@
 enum { SITE_TOKEN_NONCE_BYTES = 6 }; /* Number of random bytes in an accessor ID. */
 
 #define SITE_DEFAULT_NAMESPACE "service"
+#define SITE_HOST_PREFIX SLICE_LITERAL("site:host:") /* The start of a host's secret. */
 
 enum site_role { SITE_HOST, SITE_PATRONI, SITE_OPERATOR, SITE_MONITORING, SITE_ROLES };
 

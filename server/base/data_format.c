@@ -119,3 +119,15 @@ void data_format_save(struct file_queue *queue, const char *data_dir, enum featu
 
     file_queue_replace(queue, data_dir, FORMAT_FILE, format_text(level, text));
 }
+
+enum feature_level data_format_load(const char *data_dir)
+{
+    struct errmsg ignored;
+    long format;
+
+    if (data_dir == NULL || format_read(data_dir, &format, &ignored) != 0 ||
+        format < FEATURE_LEVEL_MIN || format > FEATURE_LEVEL_MAX) {
+        return FEATURE_LEVEL_MIN;
+    }
+    return (enum feature_level)format;
+}

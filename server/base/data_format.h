@@ -2,7 +2,7 @@
 #define SERVER_BASE_DATA_FORMAT_H
 
 /* The file data_dir/format of a server. It holds the feature level that a version must support to
- * use the directory, so that any other version stops before it changes anything. Both functions
+ * use the directory, so that any other version stops before it changes anything. All functions
  * borrow their arguments. */
 
 #include "kv/util/errmsg.h"
@@ -16,5 +16,7 @@
 int data_format_check(const char *data_dir, struct errmsg *err);
 /* Queues a durable write of `level` to the file. The queue logs a failure. */
 void data_format_save(struct file_queue *queue, const char *data_dir, enum feature_level level);
+/* Returns the level in the file, or FEATURE_LEVEL_MIN if there is none. `data_dir` may be NULL. */
+enum feature_level data_format_load(const char *data_dir);
 
 #endif

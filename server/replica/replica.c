@@ -20,7 +20,6 @@
 #include "server/replica/replica_succession.h"
 #include "server/replica/replica_write.h"
 #include "server/replica/storage/replica_open.h"
-#include "server/replica/storage/replica_rebuild.h"
 #include "server/replica/storage/replica_snapshot.h"
 
 /* --- opening --- */
@@ -141,7 +140,6 @@ void replica_stop(struct replica *replica)
     replica->peers = NULL;
     wal_close(replica->wal); /* The log writer thread uses durable_async until this returns. */
     replica->wal = NULL;
-    replica_rebuild_stop(replica);
     replica_loop_close(replica);
 }
 

@@ -270,13 +270,13 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read);
 /* Fills `*out` with the current freshness of the store. Blocking queries use this when they wake
  * up. */
 void replica_freshness(const struct replica *replica, struct replica_freshness *out);
-/* Returns whether the local store may be used. That is not the case after a crash or
+/* Returns whether the local store may be used. That is not the case after a start or
  * replica_outdate_state, until this server has caught up with a leader, or while the store differs
  * from the majority's. */
 bool replica_has_state(const struct replica *replica);
 /* Returns whether this server started with a log, and is waiting for a current state. */
 bool replica_is_rebuilding(const struct replica *replica);
-/* Takes the store out of use, as a crash does, because this server has relayed responses from a
+/* Takes the store out of use, as a restart does, because this server has relayed responses from a
  * newer one. Cannot fail. */
 void replica_outdate_state(struct replica *replica);
 /* Returns whether this server has applied everything that the leader has reported as committed,

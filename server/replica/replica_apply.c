@@ -42,7 +42,6 @@ enum {
     /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
      * frees the memory that it allocates for changed pages. */
     APPLY_OPEN_PAGES_MAX = 56,
-    APPLY_REPLAY_BYTES = 64 * 1024, /* The size of the commands in one transaction at startup. */
     /* A batch ends once its transaction has done this multiple of the work that one command may
      * do. */
     APPLY_BATCH_WORK_FACTOR = 4,
@@ -117,11 +116,14 @@ static int replica_apply_command(struct store_txn *txn, const struct raft_entry 
     return rc;
 }
 
-/* Begins `txn`, and applies the entries `first` to `last` in it without an observer. Returns a
- * store error code. */
-static int replica_apply_silently(struct replica *replica, struct store_txn *txn, raft_index first,
-                                  raft_index last)
+/* Undoes a command that was interrupted. It restarts the transaction and applies the entries up to
+ * `last` again, which gives the same results. A savepoint around each command would cost more,
+ * because few commands are interrupted. Returns a store error code. */
+static int replica_apply_undo(struct replica *replica, struct store_txn *txn, raft_index last)
 {
+    const raft_index first = replica->apply.batch.index + 1;
+
+    store_write_abort(txn);
     int rc = store_write_begin(replica->store, txn);
 
     for (raft_index index = first; rc == STORE_OK && index <= last; index++) {
@@ -135,21 +137,9 @@ static int replica_apply_silently(struct replica *replica, struct store_txn *txn
             rc = command_apply(txn, entry.term, index, slice_from(entry.data, entry.size), NULL,
                                &result);
         }
-        if (rc == COMMAND_EUNKNOWN) {
-            replica_apply_unknown(index, &result);
-        }
         replica->apply.term = entry.term;
     }
     return rc;
-}
-
-/* Undoes a command that was interrupted. It restarts the transaction and applies the entries up to
- * `last` again, which gives the same results. A savepoint around each command would cost more,
- * because few commands are interrupted. Returns a store error code. */
-static int replica_apply_undo(struct replica *replica, struct store_txn *txn, raft_index last)
-{
-    store_write_abort(txn);
-    return replica_apply_silently(replica, txn, replica->apply.batch.index + 1, last);
 }
 
 static struct command_observer replica_apply_observer(struct replica *replica, raft_index index)
@@ -157,7 +147,7 @@ static struct command_observer replica_apply_observer(struct replica *replica, r
     struct command_observer observer = replica_observer_template;
 
     observer.context = replica;
-    /* Past failovers must not appear in the log output again after a crash. */
+    /* Past failovers must not appear in the log output again after a restart. */
     if (index <= replica->rebuild.last_index) {
         observer.session_end_recorded = NULL;
         observer.primary_changed = NULL;
@@ -438,25 +428,4 @@ void replica_apply_postpone(struct replica *replica)
 {
     replica->apply.stalled = true;
     replica->apply.retry_ms = replica_now_ms(replica) + REPLICA_STALL_RETRY_MS;
-}
-
-int replica_apply_replay(struct replica *replica, raft_index last)
-{
-    int rc = STORE_OK;
-
-    while (rc == STORE_OK && replica->apply.index < last) {
-        const raft_index first = replica->apply.index + 1;
-        struct store_txn txn;
-
-        replica->apply.index = wal_batch_end(replica->wal, first, last, APPLY_REPLAY_BYTES);
-        rc = replica_apply_silently(replica, &txn, first, replica->apply.index);
-        if (rc == STORE_OK) {
-            rc = store_applied_set(&txn, replica->apply.term, replica->apply.index);
-        }
-        if (rc == STORE_OK) {
-            rc = store_write_commit(&txn);
-        }
-        store_write_abort(&txn); /* After a commit, this only frees the list of changes. */
-    }
-    return rc;
 }

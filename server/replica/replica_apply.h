@@ -45,9 +45,6 @@ struct replica_apply {
     struct replica_applying batch;
 };
 
-/* Applies the entries up to `last` at startup, without notifying anyone. They must be committed.
- * Returns 0 or a store error. */
-int replica_apply_replay(struct replica *replica, raft_index last);
 /* Stops applying entries for REPLICA_STALL_RETRY_MS, because the next one cannot be read. */
 void replica_apply_postpone(struct replica *replica);
 /* Suspends or resumes the applying of entries. Applying is suspended while a worker thread writes

@@ -162,19 +162,6 @@ def test_a_restarted_server_does_not_use_its_old_store(cluster):
     assert_names_member_2(pg, follower)
 
 
-def test_a_stop_while_relaying_counts_as_a_crash(cluster):
-    leader = cluster.wait_leader()
-    follower = others_of(cluster, leader)[0]
-    with behind(follower, leader):
-        follower.process.terminate()
-        wait_for("DNS to stop", lambda: not accepts(follower.address, DNS_PORT), 60)
-    follower.process.wait(60)
-    follower.kill()
-    rebuilds = follower.log().count("rebuilding the state")
-    follower.start()
-    wait_for("the rebuild", lambda: follower.log().count("rebuilding the state") > rebuilds, 30)
-
-
 def test_a_relaying_server_that_loses_its_source_does_not_return_to_its_old_store(cluster):
     pg, follower = start_patroni(cluster, "lost")
     others = others_of(cluster, follower)

@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import shutil
+import struct
 import uuid
 
 import dns.message
@@ -59,13 +60,9 @@ def pair_with_an_old_snapshot():
         yield server, other
 
 
-def test_only_a_clean_stop_lets_a_server_respond_without_a_leader(pair):
+def test_a_restarted_server_does_not_respond_without_a_leader(pair):
     server, other = pair
-    server.stop()
-    start(server)
-    assert lookups(server) == ("192.0.2.2", "192.0.2.2")
-    # A clean stop does not make up for the crash before it.
-    for stop in (server.kill, server.stop):
+    for stop in (server.stop, server.kill):
         stop()
         start(server)
         assert lookups(server) == (None, None)
@@ -82,13 +79,12 @@ def test_a_server_that_lost_its_files_does_not_deny_that_names_exist(pair):
 
 
 @pytest.mark.parametrize("name", ["raft/applied-index", "state/data.mdb"])
-def test_a_damaged_or_outdated_record_of_the_stop_counts_as_a_crash(pair, name):
-    """The second file shows that version 0.5.0 has run since the stop."""
+def test_the_files_of_earlier_versions_are_removed_and_not_trusted(pair, name):
     server, _ = pair
     server.stop()
     path = pathlib.Path(server.data_dir, name)
     path.parent.mkdir(exist_ok=True)
-    path.write_bytes(b"\1".ljust(16, b"\0"))
+    path.write_bytes(struct.pack("<qq", 2, ~2))
     start(server)
     assert lookups(server) == (None, None)
     assert not path.exists()
@@ -164,7 +160,7 @@ class SmallServer(Server):
 
 
 @pytest.mark.parametrize("source", ["snapshot", "log"])
-def test_a_state_that_does_not_fit_is_refused_at_startup(source):
+def test_a_state_that_does_not_fit_is_reported_at_startup(source):
     with Cluster(1, SNAPSHOTS, server_class=SmallServer) as cluster:
         server = cluster.wait_leader()
         for number in range(16):
@@ -174,13 +170,15 @@ def test_a_state_that_does_not_fit_is_refused_at_startup(source):
         server.stop()
         server.memory_mib = 8
         server.start()
-        assert server.process.wait(60) != 0
-        server.process = None
-        assert "Give this server more memory" in server.log()
+        wait_for("the error", lambda: "Give this server more memory" in server.log(), 60)
+        if source == "snapshot":
+            assert server.process.wait(60) != 0
+            server.process = None
+        else:
+            server.stop()
         server.memory_mib = 1024
         start(server)
         assert server.request("GET", "/v1/kv/large/15?raw&stale")[2] == VALUE
-        assert "rebuilding the state" not in server.log()
 
 
 def test_a_follower_that_runs_out_of_memory_says_so_and_stops_no_write():

@@ -279,6 +279,9 @@ enum feature_level replica_feature_level(struct replica *replica)
     struct store_txn txn;
 
     assert(levels->cluster >= FEATURE_LEVEL_MIN);
+    if (replica_is_rebuilding(replica) && levels->saved > levels->cluster) {
+        return levels->saved; /* The store may not have reached the level again. */
+    }
     if (level_is_final(replica) || store_read_begin(replica->store, &txn) != STORE_OK) {
         return levels->cluster;
     }
@@ -310,6 +313,7 @@ void replica_feature_level_open(struct replica *replica, const struct raft_state
         return;
     }
     replica->feature_level.configuration = *state->configuration;
+    replica->feature_level.saved = data_format_load(replica->options.data_dir);
     removed_load(replica);
 }
 

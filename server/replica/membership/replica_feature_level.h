@@ -13,6 +13,7 @@ enum { REPLICA_OBSTACLE_BYTES = 512 };
 struct replica_feature_levels {
     /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
     enum feature_level cluster;
+    enum feature_level saved; /* the level that this server had applied before its start */
     bool stored; /* The store has a level. That is not so for the first entries of a log. */
     bool proposing;
     /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */

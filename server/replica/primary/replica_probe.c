@@ -536,7 +536,8 @@ void replica_probe_sweep(struct replica *replica, uint64_t now_ms)
 {
     struct replica_probes *probes = &replica->probes;
 
-    if (!replica->stopping &&
+    /* The former holder in an old snapshot would hide that the current one has retaken the lock. */
+    if (!replica->stopping && replica_has_state(replica) &&
         (probes->refreshed_index != replica->apply.index ||
          (probes->changed && replica->role == RAFT_LEADER)) &&
         duration_since_ms(probes->refreshed_ms, now_ms) >= PROBE_REFRESH_MS) {

@@ -1,10 +1,8 @@
 /* Rebuilds the store at startup.
  *
- * A server must not answer from a state that is older than one that it has served, because that
- * state may name a former primary. The log does not show which of its entries are committed. A
- * clean stop therefore records the last applied entry in a file, and the next start replays the log
- * up to that entry. After a crash or with an empty log, the server has no state (replica_has_state)
- * until a leader has confirmed a read. */
+ * The primary may have changed while this server was down, however it stopped. The server therefore
+ * loads only its snapshot, and has no state (replica_has_state) until a leader has confirmed a
+ * read. */
 
 #include "server/replica/storage/replica_rebuild.h"
 
@@ -21,10 +19,9 @@
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 
-/* The file holds the index as a u64, and then its complement as a check. */
-#define REBUILD_FILE "applied-index"
-#define REBUILD_PATH "raft/" REBUILD_FILE
-#define REBUILD_ADVICE "Give this server more memory"
+/* Version 0.6.0 writes this file at a clean stop. If it finds the file at its next start, it serves
+ * the state as of that stop. */
+#define REBUILD_PATH "raft/applied-index"
 
 /* Version 0.5.0 kept its store in these files. It rebuilds them after a downgrade. */
 static const char *const rebuild_old_files[] = {"state/mark", "state/data.mdb", "state/data.new",
@@ -36,25 +33,6 @@ static const char *rebuild_path(const struct replica *replica, const char *name,
 {
     (void)snprintf(out, PATH_MAX, "%s/%s", replica->options.data_dir, name);
     return out;
-}
-
-/* Returns the last entry that this server applied before a clean stop, or 0 if that is unknown. */
-static raft_index rebuild_read_index(const struct replica *replica)
-{
-    struct buffer content = {0};
-    char path[PATH_MAX];
-
-    if (access(rebuild_path(replica, "state/data.mdb", path), F_OK) == 0) {
-        return 0; /* Version 0.5.0 ran last, and has not maintained the file. */
-    }
-    const int error =
-        file_read(rebuild_path(replica, REBUILD_PATH, path), 2 * sizeof(uint64_t), &content);
-    struct reader reader = reader_from(buffer_slice(&content));
-    const raft_index index = reader_u64(&reader);
-    const bool valid = error == 0 && reader_u64(&reader) == ~index && reader_done(&reader);
-
-    buffer_deinit(&content);
-    return valid ? index : 0;
 }
 
 int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err)
@@ -71,29 +49,6 @@ int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *e
         (void)remove(rebuild_path(replica, rebuild_old_files[i], path));
     }
     return 0;
-}
-
-void replica_rebuild_stop(const struct replica *replica)
-{
-    const char *dir = replica->options.data_dir;
-    const uint64_t content[] = {htole64(replica->apply.index), htole64(~replica->apply.index)};
-    char path[PATH_MAX];
-
-    assert(replica->wal == NULL);
-    /* After a failed commit, apply.index is behind the writes that were acknowledged. */
-    if (dir == NULL || replica->raft == NULL || !replica_has_state(replica) ||
-        replica->apply.failed) {
-        return;
-    }
-    const int error = file_replace(rebuild_path(replica, "raft", path), REBUILD_FILE,
-                                   slice_from((const char *)content, sizeof(content)), true);
-
-    if (error != 0) {
-        log_write(LOG_WARN, REPLICA_LOG,
-                  "cannot write %s/" REBUILD_PATH
-                  ", so this server will need a leader before it serves reads again: %s",
-                  dir, strerror(error));
-    }
 }
 
 /* --- startup --- */
@@ -126,7 +81,7 @@ static int rebuild_load_snapshot(struct replica *replica, const struct raft_stat
     if (rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM) {
         const struct errmsg cause = *err;
 
-        return errmsg_set(err, rc, "%s. " REBUILD_ADVICE, cause.text);
+        return errmsg_set(err, rc, "%s. Give this server more memory", cause.text);
     }
     /* A complete log needs no snapshot. */
     return rc == SNAPSHOT_ECORRUPT && state->first_index == 1 ? 0 : rc;
@@ -135,36 +90,17 @@ static int rebuild_load_snapshot(struct replica *replica, const struct raft_stat
 int replica_rebuild_open(struct replica *replica, const struct raft_state *state,
                          struct errmsg *err)
 {
-    const char *dir = replica->options.data_dir;
-
-    if (dir == NULL) {
+    if (replica->options.data_dir == NULL) {
         replica->rebuild.phase = REBUILD_DONE;
         return 0;
     }
-    const raft_index applied = rebuild_read_index(replica);
-
-    if (applied > state->last_index) {
-        return errmsg_set(err, STORE_ECORRUPT,
-                          "the Raft log ends at index %" PRIu64
-                          ", but the state has applied index %" PRIu64
-                          ": part of the log in %s/raft is missing. Restore it, or remove %s to "
-                          "rejoin as a new server",
-                          state->last_index, applied, dir, dir);
-    }
-    int rc = rebuild_load_snapshot(replica, state, err);
+    const int rc = rebuild_load_snapshot(replica, state, err);
 
     if (rc != 0) {
         return rc;
     }
-    rc = replica_apply_replay(replica, applied);
-    if (rc != STORE_OK) {
-        return errmsg_set(err, rc, "cannot apply the Raft log in %s/raft: %s. " REBUILD_ADVICE, dir,
-                          store_strerror(rc));
-    }
     replica->rebuild.last_index = state->last_index;
-    if (applied > 0) {
-        replica->rebuild.phase = REBUILD_DONE;
-    } else if (state->last_index > 0) {
+    if (state->last_index > 0) {
         log_write(LOG_INFO, REPLICA_LOG,
                   "rebuilding the state, which is not used until this server has caught up with a "
                   "leader: applied_index=%" PRIu64 " last_index=%" PRIu64,

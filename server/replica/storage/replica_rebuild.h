@@ -1,13 +1,13 @@
 #ifndef SERVER_REPLICA_STORAGE_REPLICA_REBUILD_H
 #define SERVER_REPLICA_STORAGE_REPLICA_REBUILD_H
 
-/* Rebuilds the store at startup, and keeps it out of use until it is as recent as before. */
+/* Rebuilds the store at startup, and keeps it out of use until it is current. */
 
 #include "raft/raft.h"
 #include "server/replica/replica.h"
 
 enum replica_rebuild_phase {
-    REBUILD_BEHIND,     /* The store may be older than one that this server has served. */
+    REBUILD_BEHIND,     /* The store may lack committed writes. */
     REBUILD_CONFIRMING, /* The read that would prove the opposite is pending. */
     REBUILD_CONFIRMED,  /* The next sweep puts the store into use. */
     REBUILD_DONE,
@@ -19,20 +19,17 @@ struct replica_rebuild {
     raft_index last_index; /* The end of the log at startup. */
 };
 
-/* Fills the empty store from the newest usable snapshot. After a clean stop, it also applies the
- * log, which `state` describes, up to the same entry as before. Returns 0, or an error code with
- * `err` set. A state that does not fit in memory is an error, and changes no file. */
+/* Fills the empty store from the newest usable snapshot that the log, which `state` describes,
+ * continues. Returns 0, or an error code with `err` set. A snapshot that does not fit in memory is
+ * an error, and changes no file. */
 int replica_rebuild_open(struct replica *replica, const struct raft_state *state,
                          struct errmsg *err);
-/* Removes the record of the clean stop, which must be gone before another entry is applied. Also
- * removes the store of version 0.5.0. Returns 0, or STORE_EIO with `err` set. */
+/* Removes the files of earlier versions, which would trust them after a downgrade. Call it before
+ * an entry is applied. Returns 0, or STORE_EIO with `err` set. */
 int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err);
 /* Advances the phase. Call it at each sweep, before replica_options.on_sweep. */
 void replica_rebuild_sweep(struct replica *replica);
 /* Returns true if a sweep would advance the phase, and should therefore not wait. */
 bool replica_rebuild_needs_sweep(const struct replica *replica);
-/* Records a clean stop. The log must have been closed, so that all applied entries are durable.
- * Waits for the disk, and logs a failure. */
-void replica_rebuild_stop(const struct replica *replica);
 
 #endif

@@ -421,7 +421,7 @@ static bool snapshot_is_due(const struct replica *replica)
     const struct snapshot_meta *newest = &replica->snapshots.newest;
     const uint64_t log_bytes = wal_disk_bytes(replica->wal);
     const bool large = log_bytes > snapshot_trailing_bytes(replica) + REPLICA_LOG_GROWTH_BYTES_MAX;
-    /* After a crash, an operator's token is looked up in the snapshot until there is a leader. */
+    /* After a restart, an operator's token is looked up in the snapshot until there is a leader. */
     const bool tokens_changed = replica->apply.acl_index > newest->index;
 
     if (replica->apply.index <

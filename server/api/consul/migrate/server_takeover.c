@@ -503,7 +503,7 @@ static void takeover_advertise(struct server_takeover *takeover)
         .settings =
             takeover->standby ? takeover_settings_digest(options->config, options->trust) : 0};
 
-    /* After a crash, the store passes through old phases. One of them could expel the Consul
+    /* After a restart, the store passes through old phases. One of them could expel the Consul
      * servers to which the site has returned since. */
     if (!replica_has_state(options->replica)) {
         phase = TAKEOVER_NONE;

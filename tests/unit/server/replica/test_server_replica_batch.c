@@ -75,7 +75,12 @@ static uint64_t put_uncommitted(struct cluster *cluster)
     return keys;
 }
 
-static void a_write_is_committed_before_a_read_after_a_delay_or_at_shutdown(void **state)
+static bool is_rebuilt(struct cluster *cluster)
+{
+    return replica_has_state(cluster->servers[0].replica);
+}
+
+static void a_write_is_committed_before_a_read_or_after_a_delay_and_survives_a_stop(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     uint64_t keys = put_uncommitted(cluster);
@@ -88,7 +93,8 @@ static void a_write_is_committed_before_a_read_after_a_delay_or_at_shutdown(void
     keys = put_uncommitted(cluster);
     cluster_stop(cluster, 0);
     cluster_start(cluster, 0);
-    assert_int_equal(records(cluster, STORE_KV, true), keys);
+    cluster_wait(cluster, is_rebuilt);
+    assert_int_equal(records(cluster, STORE_KV, false), keys);
     cluster_free(cluster);
 }
 
@@ -365,7 +371,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_write_that_follows_a_refusal_is_checked_too),
         cmocka_unit_test(a_batch_of_writes_is_one_message),
         cmocka_unit_test(a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms),
-        cmocka_unit_test(a_write_is_committed_before_a_read_after_a_delay_or_at_shutdown),
+        cmocka_unit_test(a_write_is_committed_before_a_read_or_after_a_delay_and_survives_a_stop),
         cmocka_unit_test(dns_data_is_committed_before_the_write_is_acknowledged),
         cmocka_unit_test(an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it),
         cmocka_unit_test(batched_reads_see_all_earlier_writes),

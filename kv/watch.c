@@ -391,6 +391,12 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
     table->committed = NULL;
 }
 
+void watch_table_wake_key(struct watch_table *table, enum store_topic topic, struct slice key)
+{
+    watch_table_signal(table, topic, key);
+    watch_table_call(table);
+}
+
 bool watch_table_changes(const struct watch_table *table, struct reader *changes)
 {
     if (table->committed != NULL) {

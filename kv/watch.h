@@ -60,6 +60,8 @@ void watch_table_signal(struct watch_table *table, enum store_topic topic, struc
 /* Wakes each waiter that matches a change recorded in `committed` (see store_note). A waiter is
  * called once even if several changes match. Cannot fail. */
 void watch_table_wake(struct watch_table *table, const struct store_txn *committed);
+/* Wakes the waiters for `key`, for a result that has changed without a commit. Cannot fail. */
+void watch_table_wake_key(struct watch_table *table, enum store_topic topic, struct slice key);
 /* Wakes every waiter. Call it after the whole state has been replaced. Cannot fail. */
 void watch_table_wake_all(struct watch_table *table);
 /* For an on_wake callback: sets `*changes` to an iterator over all changes of the commit, for

@@ -7,6 +7,7 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/state/patroni/patroni_api.h"
 
 static uint64_t agent_ms_from_ns(int64_t ns)
 {
@@ -80,11 +81,15 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     if (same_status && slice_equal(buffer_slice(&check->output), output)) {
         return;
     }
+    /* The servers predict what Patroni will do from a few fields of its response. */
+    const bool urgent = first_reason || patroni_check_digest(output) !=
+                                            patroni_check_digest(buffer_slice(&check->output));
+
     buffer_clear(&check->output);
     buffer_append_slice(&check->output, output);
     check->status = status;
     agent_check_kick_aliases(agent);
-    if (same_status && !first_reason && agent->check_update_interval_ms > 0) {
+    if (same_status && !urgent && agent->check_update_interval_ms > 0) {
         /* Many checks produce different output on every run, for example a response time. To avoid
          * a catalog write per run, the agent sends output-only changes once per
          * check_update_interval_ms, plus or minus 50%, as Consul does. */

@@ -82,6 +82,8 @@ def possible_findings(history):
         "agent-versions": not final["upgraded"],
         "check-critical": degraded,
         "patroni-no-replica": final["streaming"] == 0,
+        "patroni-degraded": degraded,
+        "patroni-lossy-failover": degraded,
         "early-failover-armed": settings["early_failover"] and final["streaming"] > 0,
         "early-failover-not-armed": settings["early_failover"]
         and (settings["installed_patroni"] or degraded),

@@ -29,15 +29,18 @@ def test_the_status_says_whether_patroni_could_promote_a_replica(server):
     # The configuration, the replica's report, its lag, whether it reports last, and the obstacle.
     cases = [
         ({}, {}, MIB, True, None),
-        ({}, {"version": "4.0.6"}, MIB + 1, False, "further behind"),
         ({"maximum_lag_on_failover": 4 * MIB}, {}, 3 * MIB, True, None),
         ({}, streaming, 90 * MIB, False, None),
         ({}, streaming, 2 * MIB, True, "further behind"),
-        ({}, {"version": "3.0.2"}, 9 * MIB, False, None),
-        ({}, {"version": "3.0.2"}, 18 * MIB, False, "further behind"),
+        ({}, {"version": "3.0.2"}, 90 * MIB, False, None),
+        ({}, {"version": "4.0.6"}, MIB + 1, False, "further behind"),
         ({}, {"tags": {"failover_priority": 0}}, 0, True, "nofailover"),
         ({"synchronous_mode": True}, streaming, 0, True, "not a synchronous standby"),
     ]
+
+    def status():
+        return server.get_json("/v1/operator/patroni")[0]["Status"]
+
     for number, (config, report, lag, reports_last, obstacle) in enumerate(cases, 1):
         position = number * 100 * MIB
         primary.write("kv/service/pg/config", **config)
@@ -46,8 +49,9 @@ def test_the_status_says_whether_patroni_could_promote_a_replica(server):
         primary.write("kv/service/pg/status", optime=position)
         if reports_last:
             replica.report("replica", xlog_location=position - lag, **report)
-        status = server.get_json("/v1/operator/patroni")[0]["Status"]
-        assert status == ("no-replica" if obstacle else "ok"), number
+        # The status is unknown while a new replica may still be connecting.
+        wait_for("a status", lambda: status() != "unknown", 60)
+        assert status() == ("no-replica" if obstacle else "ok"), number
         if obstacle:
             assert obstacle in findings(server)["patroni-no-replica"]["Advice"]
 

@@ -97,7 +97,7 @@ def test_the_status_follows_a_failover_and_agrees_with_lookups(one):
     expect("not-in-dns")
     new.register("primary")
     expect("stale-claim", "pg-2")
-    old.register("primary", "connection refused")
+    old.register("primary", "503 Service Unavailable")
     expect("ok", "pg-2")
     old.register("primary", ID="by-hand")
     expect("wrong-name", "pg-1", "pg-2")
@@ -176,6 +176,7 @@ def test_a_token_sees_only_what_it_may_read(one):
     member.write("kv/service/secret/config", pause=True)
     (cluster,) = clusters(one, grant(one, "leader", leader)).values()
     assert [problem["Status"] for problem in cluster.pop("Problems")] == ["unknown"]
+    assert {one["Reason"] for one in cluster.pop("Prediction").values()} == {"hidden"}
     assert cluster == {
         "LeaderKey": "service/secret/leader",
         "Holder": "pg1",
@@ -365,7 +366,7 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
     near.report("replica", xlog_location=(5 << 32) + 8)
     far.report("replica", xlog_location=4 << 32)
     leader.write("kv/service/repl/status", optime=5 << 32)
-    leader.write("kv/service/repl/sync", leader="pg1", sync_standby="gone,PG2")
+    leader.write("kv/service/repl/sync", leader="pg1", sync_standby="PG2")
     leader.write("kv/service/repl/config", pause=True, synchronous_mode=True)
     cluster = clusters(one)["service/repl/leader"]
     assert (cluster["Status"], cluster["Paused"], cluster["SynchronousMode"]) == ("ok", True, True)
@@ -375,7 +376,9 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
     far.expire()
     assert problems_of(leader) == ""
     near.report("replica", "stopped")
-    assert problems_of(leader) == "no-replica"
+    assert problems_of(leader) == "replica-down standby-lost"
+    leader.write("kv/service/repl/sync", leader="pg1", sync_standby=None)
+    assert problems_of(leader) == "replica-down"
     near.expire()
     assert problems_of(leader) == "no-replica"
     assert (

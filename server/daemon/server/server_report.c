@@ -85,7 +85,6 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
         if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
             return;
         }
-        patroni_index_configure(report->patroni, report->config->dns.only_passing);
         rc = patroni_index_version(report->patroni, &version);
         if (rc == STORE_OK && version == report->scan_version) {
             return;
@@ -115,6 +114,8 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     server_scan_patroni(report, elapsed_ms);
     replica_freshness(report->replica, &freshness);
     if (freshness.known_leader) {
+        patroni_index_configure(report->patroni, report->config->dns.only_passing);
+        patroni_index_tick(report->patroni, elapsed_ms);
         report->leaderless_ms = report->leaderless_log_ms = 0;
         return;
     }

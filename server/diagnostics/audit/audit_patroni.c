@@ -19,8 +19,7 @@ enum {
     STEP_CLUSTERS = 16,
     STEP_NAMES = 128,
     JOURNAL_ENTRIES_MAX = 4096,
-    VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
-    MEMBERS_MAX = 64,            /* The settings of further members are not checked. */
+    MEMBERS_MAX = 64, /* The settings of further members are not checked. */
     /* Patroni's defaults (patroni/config.py), in seconds. */
     DEFAULT_TTL = 30,
     DEFAULT_LOOP_WAIT = 10,
@@ -38,7 +37,7 @@ struct cluster {
 /* Returns the value of an entry, or an empty slice if it is too large. */
 static struct slice entry_json(const struct kv_entry *entry)
 {
-    return entry->value.size <= VALUE_BYTES_MAX ? entry->value : SLICE_EMPTY;
+    return entry->value.size <= PATRONI_VALUE_BYTES_MAX ? entry->value : SLICE_EMPTY;
 }
 
 static void cluster_need_key(const struct cluster *cluster, struct slice suffix, struct slice name)
@@ -83,8 +82,6 @@ static void cluster_check_early_failover(const struct cluster *cluster)
     if (strcmp(state, "off") != 0) {
         const bool armed = strcmp(state, "armed") == 0;
 
-        cluster_need_key(cluster, PATRONI_SYNC, SLICE_EMPTY);
-        cluster_need_key(cluster, PATRONI_FAILOVER, SLICE_EMPTY);
         audit_add(&cluster->round->findings, armed ? AUDIT_EARLY_ARMED : AUDIT_EARLY_NOT_ARMED,
                   cluster->subject, "%s", armed ? "" : state);
     }
@@ -193,9 +190,14 @@ static bool cluster_check_status(const struct cluster *cluster)
                             "the other cluster."));
         }
         /* A failing cluster passes through several critical statuses. They count as one finding, so
-         * that a change from one to the next is not mistaken for a recovery. */
-        audit_add(&cluster->round->findings, AUDIT_PATRONI_STATUS, subject, "%s",
-                  severe ? "" : status);
+         * that a change from one to the next is not mistaken for a recovery. Waiting commits need
+         * their own remedy, and so does each reason for the status "degraded". */
+        if (strcmp(status, "degraded") == 0) {
+            status = json_get_text(subject.problem, "Reason");
+        } else if (severe && !(critical && json_object_get(subject.problem, "Reason") != NULL)) {
+            status = "";
+        }
+        audit_add(&cluster->round->findings, AUDIT_PATRONI_STATUS, subject, "%s", status);
         critical = critical || severe;
     }
     return critical;
@@ -253,6 +255,9 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
                 : SLICE_EMPTY;
 
         cluster_need_key(&cluster, PATRONI_CONFIG, SLICE_EMPTY);
+        cluster_need_key(&cluster, PATRONI_SYNC, SLICE_EMPTY);
+        cluster_need_key(&cluster, PATRONI_FAILOVER, SLICE_EMPTY);
+        cluster_need_key(&cluster, PATRONI_STATUS, SLICE_EMPTY);
         cluster_check_settings(&cluster, config);
         cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster);

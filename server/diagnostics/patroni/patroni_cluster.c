@@ -1,6 +1,5 @@
 /* Evaluates one Patroni cluster from the keys that Patroni writes (patroni/dcs/__init__.py,
- * versions 3 and 4). The metrics need only a few fields, so values are fully parsed only for the
- * JSON report. */
+ * versions 3 and 4). */
 
 #include "server/base/json.h"
 #include "server/base/wall.h"
@@ -9,48 +8,35 @@
 #include "server/state/primary/claim.h"
 #include "session/session.h"
 
-enum {
-    VALUE_BYTES_MAX = 16384, /* A larger value is not parsed. */
-    /* Parsing takes most of the time, so a value counts as one record for this many bytes. */
-    PARSED_BYTES_PER_RECORD = 128,
-    SEARCHED_BYTES_PER_RECORD = 1024,
-    DEFAULT_LAG_BYTES_MAX = 1024 * 1024, /* Patroni's default for maximum_lag_on_failover */
-    /* The WAL that a primary is assumed to write at most between two reports of a replica. */
-    UNREPORTED_BYTES = 16 * 1024 * 1024,
-};
+/* Parsing takes most of the time, so a value counts as one record for this many bytes. */
+enum { PARSED_BYTES_PER_RECORD = 64 };
 
-/* What the keys "config", "sync" and "status" say about replication. */
-struct replication {
-    json_t *standbys;        /* The string "sync_standby" if synchronous_mode is on, or NULL. */
-    uint64_t position;       /* The leader's position in the WAL, or 0 if it is unknown. */
-    uint64_t position_index; /* The Raft index at which the leader reported it. */
-    uint64_t lag_bytes_max;
-    bool standbys_only; /* Patroni promotes only a synchronous standby. */
-};
-
-/* Returns the member `name` of the JSON object `value`, and counts the work. */
-static struct slice cluster_parse(struct patroni_cluster *cluster, struct slice value,
-                                  const char *name)
+/* Returns the value of a key, and counts the work of parsing it. The value is empty if the caller
+ * may not see the key, or if it is too large. */
+static struct slice cluster_admit(struct patroni_cluster *cluster, struct slice key,
+                                  struct slice value)
 {
-    if (value.size > VALUE_BYTES_MAX) {
+    if (!patroni_sees(cluster, key)) {
+        cluster->facts.hidden = true;
+        return SLICE_EMPTY;
+    }
+    if (value.size > PATRONI_VALUE_BYTES_MAX) {
+        cluster->facts.too_large = true;
         return SLICE_EMPTY;
     }
     cluster->health->records += value.size / PARSED_BYTES_PER_RECORD;
-    return patroni_json_get(value, name);
+    return value;
 }
 
-/* Gets one of the cluster's keys. Its value is empty if the caller may not see the key. */
-static int cluster_get(const struct patroni_cluster *cluster, struct slice suffix,
-                       struct kv_entry *entry)
+/* Gets the value of one of the cluster's keys, which is empty if the key is missing. */
+static int cluster_get(struct patroni_cluster *cluster, struct slice suffix, struct slice *value)
 {
     struct patroni_key bytes;
+    struct kv_entry entry;
     const struct slice key = patroni_key(&bytes, cluster->prefix, suffix, SLICE_EMPTY);
-    const int rc = patroni_sees(cluster, key) ? kv_get(cluster->txn, key, entry) : STORE_ENOTFOUND;
+    const int rc = kv_get(cluster->txn, key, &entry);
 
-    if (rc != STORE_OK) {
-        *entry = (struct kv_entry){.value = SLICE_EMPTY};
-    }
-    entry->key = SLICE_EMPTY;
+    *value = cluster_admit(cluster, key, rc == STORE_OK ? entry.value : SLICE_EMPTY);
     return store_ignore_missing(rc);
 }
 
@@ -152,150 +138,86 @@ static int cluster_check_formers(struct patroni_cluster *cluster)
 
 /* --- members --- */
 
-/* Reads the pause mode and the state of replication. */
-static int cluster_read_config(struct patroni_cluster *cluster, struct replication *replication)
+/* Reads the keys that describe the whole cluster. */
+static int cluster_read_config(struct patroni_cluster *cluster)
 {
-    struct kv_entry config, sync, status;
-    int rc = cluster_get(cluster, PATRONI_CONFIG, &config);
-    const bool synchronous = patroni_sync_mode(config.value) != PATRONI_SYNC_OFF;
-    const struct slice lag = patroni_json_get(config.value, "maximum_lag_on_failover");
+    struct predict_facts *facts = &cluster->facts;
+    int rc = claim_find(cluster->txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY);
 
-    cluster->health->records += config.value.size / PARSED_BYTES_PER_RECORD;
-    cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, config.value);
-    replication->lag_bytes_max = lag.size > 0 ? patroni_json_number(lag) : DEFAULT_LAG_BYTES_MAX;
-    if (config.value.size == 0) {
-        replication->lag_bytes_max = UINT64_MAX; /* The limit is unknown. */
-    } else if (cluster->out != NULL) {
-        json_member_bool(cluster->out, "Paused", cluster->health->paused);
-        json_member_bool(cluster->out, "SynchronousMode", synchronous);
-        rc = patroni_put_early(cluster);
+    facts->replicated = rc == STORE_OK;
+    if ((rc = store_ignore_missing(rc)) != STORE_OK ||
+        (rc = cluster_get(cluster, PATRONI_CONFIG, &facts->config)) != STORE_OK ||
+        (rc = cluster_get(cluster, PATRONI_SYNC, &facts->sync)) != STORE_OK ||
+        (rc = cluster_get(cluster, PATRONI_STATUS, &facts->status)) != STORE_OK ||
+        (rc = cluster_get(cluster, PATRONI_FAILOVER, &facts->failover)) != STORE_OK) {
+        return rc;
     }
-    if (rc == STORE_OK && synchronous &&
-        (rc = cluster_get(cluster, PATRONI_SYNC, &sync)) == STORE_OK) {
-        const struct slice names = cluster_parse(cluster, sync.value, "sync_standby");
-
-        /* Patroni escapes names that are not ASCII, so the string must be decoded. */
-        replication->standbys = json_loadb(names.data, names.size, JSON_DECODE_ANY, NULL);
-        replication->standbys_only = cluster_parse(cluster, sync.value, "leader").size > 0;
+    cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, facts->config);
+    if (cluster->out == NULL || facts->config.size == 0) {
+        return STORE_OK;
     }
-    if (rc == STORE_OK && (rc = cluster_get(cluster, PATRONI_STATUS, &status)) == STORE_OK) {
-        replication->position = patroni_json_number(cluster_parse(cluster, status.value, "optime"));
-        replication->position_index = status.modify_index;
-    }
-    return rc;
+    json_member_bool(cluster->out, "Paused", cluster->health->paused);
+    json_member_bool(cluster->out, "SynchronousMode",
+                     patroni_sync_mode(facts->config) != PATRONI_SYNC_OFF);
+    return patroni_put_early(cluster);
 }
 
-/* Returns true if `name` is in the comma-separated list of synchronous standbys. Like PostgreSQL,
- * Patroni ignores the case of these names. */
-static bool replication_waits_for(const struct replication *replication, struct slice name)
+struct predict_report *patroni_report_of(struct patroni_cluster *cluster, struct slice name)
 {
-    struct slice rest = {.data = json_string_value(replication->standbys),
-                         .size = json_string_length(replication->standbys)};
+    struct predict_facts *facts = &cluster->facts;
 
-    while (rest.size > 0) {
-        const char *comma = memchr(rest.data, ',', rest.size);
-        const struct slice first =
-            slice_from(rest.data, comma != NULL ? (size_t)(comma - rest.data) : rest.size);
-
-        if (slice_equal_nocase(first, name)) {
-            return true;
+    for (size_t i = 0; i < facts->count; i++) {
+        if (slice_equal(facts->reports[i].name, name)) {
+            return &facts->reports[i];
         }
-        (void)slice_take_prefix(&rest, first);
-        (void)slice_take_prefix(&rest, SLICE_LITERAL(","));
     }
-    return false;
+    if (facts->count == PREDICT_MEMBERS_MAX ||
+        name.size > sizeof(cluster->names) - cluster->names_size) {
+        facts->too_large = true;
+        return NULL;
+    }
+    memcpy(cluster->names + cluster->names_size, name.data, name.size);
+    facts->reports[facts->count].name = slice_from(cluster->names + cluster->names_size, name.size);
+    cluster->names_size += name.size;
+    return &facts->reports[facts->count++];
 }
 
-/* Returns true if the replica is further behind than maximum_lag_on_failover. */
-static bool member_lags(struct patroni_cluster *cluster, const struct replication *replication,
-                        const struct kv_entry *entry)
+static void cluster_put_member(const struct patroni_cluster *cluster,
+                               const struct predict_report *member)
 {
-    const uint64_t position =
-        patroni_json_number(cluster_parse(cluster, entry->value, "xlog_location"));
-
-    if (position == 0 || position >= replication->position ||
-        replication->position - position <= replication->lag_bytes_max) {
-        return false;
-    }
-    if (entry->modify_index > replication->position_index) {
-        return true;
-    }
-    /* The replica's report is older than the leader's, so the lag may only be apparent. Patroni
-     * says whether the replica is streaming, but not before version 3.0.4. */
-    const struct slice state = cluster_parse(cluster, entry->value, "replication_state");
-    const struct slice version = patroni_json_text(cluster_parse(cluster, entry->value, "version"));
-
-    if (state.size == 0 && version.size > 0 && slice_compare(version, SLICE_LITERAL("3.0.4")) < 0) {
-        return replication->position - position - replication->lag_bytes_max > UNREPORTED_BYTES;
-    }
-    return !patroni_json_is(state, "streaming");
-}
-
-/* Returns why Patroni would not promote this running replica now, or an empty slice if it would
- * (is_healthiest_node in patroni/ha.py). The status, the audit and the alerts share this rule. */
-static struct slice member_obstacle(struct patroni_cluster *cluster,
-                                    const struct replication *replication, struct slice name,
-                                    const struct kv_entry *entry)
-{
-    const struct slice tags = cluster_parse(cluster, entry->value, "tags");
-    const struct slice nofailover = patroni_json_get(tags, "nofailover");
-    const struct slice priority = patroni_json_get(tags, "failover_priority");
-
-    if (patroni_json_is(nofailover, PATRONI_JSON_YES) ||
-        (nofailover.size == 0 && priority.size > 0 && patroni_json_number(priority) == 0)) {
-        return SLICE_LITERAL("has the tag nofailover or a failover_priority of 0");
-    }
-    if (member_lags(cluster, replication, entry)) {
-        return SLICE_LITERAL("is further behind than maximum_lag_on_failover");
-    }
-    if (replication->standbys_only && !replication_waits_for(replication, name)) {
-        return SLICE_LITERAL("is not a synchronous standby");
-    }
-    return SLICE_EMPTY;
-}
-
-static int cluster_put_member(struct patroni_cluster *cluster,
-                              const struct replication *replication, struct slice name,
-                              const struct kv_entry *entry)
-{
+    const struct predict_facts *facts = &cluster->facts;
     struct buffer *out = cluster->out;
-    struct session session;
-    const uint64_t position =
-        patroni_json_number(cluster_parse(cluster, entry->value, "xlog_location"));
-    const int rc = session_get(cluster->txn, &entry->session, &session);
 
     json_open(out, '{');
-    json_member_string(out, "Name", name);
-    json_member_string(out, "Role",
-                       patroni_json_text(cluster_parse(cluster, entry->value, "role")));
-    json_member_string(out, "State",
-                       patroni_json_text(cluster_parse(cluster, entry->value, "state")));
-    if (rc == STORE_OK) {
-        cluster_put_node(cluster, "Node", session.node);
-    }
-    if (!slice_equal(name, cluster->holder)) {
-        if (replication_waits_for(replication, name)) {
+    json_member_string(out, "Name", member->name);
+    json_member_string(out, "Role", patroni_json_text(patroni_json_get(member->value, "role")));
+    json_member_string(out, "State", patroni_json_text(patroni_json_get(member->value, "state")));
+    cluster_put_node(cluster, "Node", member->node);
+    if (!slice_equal(member->name, cluster->holder) && facts->count < PREDICT_MEMBERS_MAX) {
+        const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
+        const uint64_t leader = patroni_json_number(patroni_json_get(facts->status, "optime"));
+        const struct slice names = patroni_json_get(facts->sync, "sync_standby");
+        /* Patroni escapes names that are not ASCII, so the string must be decoded. */
+        json_t *standbys = json_loadb(names.data, names.size, JSON_DECODE_ANY, NULL);
+
+        if (patroni_standbys_match(json_slice(standbys), member->name) &&
+            patroni_sync_mode(facts->config) != PATRONI_SYNC_OFF) {
             json_member_bool(out, "Synchronous", true);
         }
+        json_decref(standbys);
         /* The two positions are written at different times, so a replica can appear to be ahead. */
-        if (position > 0 && replication->position > 0) {
-            json_member_u64(out, "LagBytes",
-                            position < replication->position ? replication->position - position
-                                                             : 0);
+        if (own > 0 && leader > 0) {
+            json_member_u64(out, "LagBytes", own < leader ? leader - own : 0);
         }
     }
     buffer_append_char(out, '}');
-    return store_ignore_missing(rc);
 }
 
-static int cluster_check_members(struct patroni_cluster *cluster,
-                                 const struct replication *replication)
+static int cluster_read_members(struct patroni_cluster *cluster)
 {
     struct patroni_key key;
     struct kv_scan scan;
     struct kv_entry entry;
-    struct slice obstacle = SLICE_EMPTY;
-    bool has_candidate = false;
     const struct slice prefix = patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
     int rc = prefix.size > 0 ? kv_scan_begin(&scan, cluster->txn, prefix) : STORE_ENOTFOUND;
 
@@ -305,31 +227,31 @@ static int cluster_check_members(struct patroni_cluster *cluster,
     for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
                     (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
          i++) {
-        struct slice name = entry.key;
+        struct predict_report member = {.name = entry.key, .value_index = entry.modify_index};
+        struct session session;
 
-        cluster->health->records += 1 + entry.value.size / SEARCHED_BYTES_PER_RECORD;
-        if (uuid_is_zero(&entry.session) || !slice_take_prefix(&name, prefix)) {
+        cluster->health->records++;
+        if (uuid_is_zero(&entry.session) || !slice_take_prefix(&member.name, prefix) ||
+            (rc = session_get(cluster->txn, &entry.session, &session)) != STORE_OK) {
             continue;
         }
         cluster->members++;
-        if (slice_equal(name, cluster->holder)) {
+        member.node = session.node;
+        member.value = cluster_admit(cluster, entry.key, entry.value);
+        if (slice_equal(member.name, cluster->holder)) {
             cluster->holder_value = entry.value;
-        } else if (!has_candidate && patroni_member_replicates(FEATURE_LEVEL_MAX, entry.value)) {
-            obstacle = member_obstacle(cluster, replication, name, &entry);
-            has_candidate = obstacle.size == 0;
         }
-        if (cluster->out != NULL && patroni_sees(cluster, entry.key)) {
-            rc = cluster_put_member(cluster, replication, name, &entry);
+        if (cluster->out != NULL && (member.value.size > 0 || patroni_sees(cluster, entry.key))) {
+            cluster_put_member(cluster, &member);
+        }
+        struct predict_report *report = patroni_report_of(cluster, member.name);
+
+        if (report != NULL) {
+            member.name = report->name;
+            *report = member;
         }
     }
     kv_scan_end(&scan);
-    rc = store_ignore_missing(rc);
-    /* A cluster that has always had one member is not missing anything. */
-    if (rc == STORE_OK && cluster->held && !has_candidate &&
-        (rc = claim_find(cluster->txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY)) ==
-            STORE_OK) {
-        patroni_flag(cluster, PATRONI_NO_REPLICA, obstacle);
-    }
     return store_ignore_missing(rc);
 }
 
@@ -354,8 +276,8 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                                       .leader_key = leader_key,
                                       .holder = SLICE_EMPTY,
                                       .holder_node = SLICE_EMPTY,
-                                      .holder_value = SLICE_EMPTY};
-    struct replication replication = {0};
+                                      .holder_value = SLICE_EMPTY,
+                                      .facts = {.history = view->history, .now_ms = view->now_ms}};
 
     *health = (struct patroni_health){.records = 6};
     /* Service metadata can name any key as the leader key. */
@@ -376,16 +298,19 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
         json_member_string(out, "Holder", cluster.holder);
         cluster_put_node(&cluster, "HolderNode", cluster.holder_node);
     }
-    rc = rc != STORE_OK || !has_keys ? rc : cluster_read_config(&cluster, &replication);
+    rc = rc != STORE_OK || !has_keys ? rc : cluster_read_config(&cluster);
     if (out != NULL) {
         json_member_open(out, "FormerPrimaries", '[');
     }
     rc = rc != STORE_OK || !has_keys ? rc : cluster_check_formers(&cluster);
     cluster_next_array(&cluster, "Members");
-    rc = rc != STORE_OK || !has_keys ? rc : cluster_check_members(&cluster, &replication);
-    json_decref(replication.standbys);
+    rc = rc != STORE_OK || !has_keys ? rc : cluster_read_members(&cluster);
     cluster_next_array(&cluster, "Instances");
     rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
+    cluster.facts.holder = cluster.holder;
+    cluster.facts.hidden |= health->has[PATRONI_HIDDEN];
+    patroni_predict(&cluster.facts, &cluster.prediction);
+    patroni_flag_prediction(&cluster);
     if (out != NULL) {
         buffer_append_char(out, ']');
         patroni_put_problems(&cluster);

@@ -1,7 +1,7 @@
 /* Keeps the status of each Patroni cluster until one of its records changes.
  *
- * A change only discards the affected entries, so it costs no reads. The next scan evaluates them
- * again. A server whose index nobody reads therefore does almost no work. */
+ * A change only discards the affected entries and extends their history. The next scan evaluates
+ * them again. A server whose index nobody reads therefore does little work. */
 
 #include "server/diagnostics/patroni/patroni_index.h"
 
@@ -39,6 +39,26 @@ struct patroni_entry *patroni_index_find(const struct patroni_index *index, stru
     struct patroni_entry *entry = after > 0 ? index->entries[after - 1] : NULL;
 
     return entry != NULL && slice_equal(patroni_entry_key(entry), key) ? entry : NULL;
+}
+
+/* Adds a member's key to the entry's history, or the key "status" if `member` is empty. */
+static void entry_record(const struct patroni_index *index, struct store_txn *txn,
+                         struct patroni_entry *entry, struct slice member)
+{
+    const struct slice suffix = member.size > 0 ? PATRONI_MEMBERS : PATRONI_STATUS;
+    struct slice prefix;
+    struct kv_entry key;
+
+    if (!patroni_leader_key(patroni_entry_key(entry), &prefix) ||
+        patroni_get(txn, prefix, suffix, member, &key) != STORE_OK ||
+        key.value.size > PATRONI_VALUE_BYTES_MAX) {
+        return;
+    }
+    if (member.size == 0) {
+        patroni_history_add_status(&entry->history, &key, index->now_ms);
+    } else if (!uuid_is_zero(&key.session)) {
+        patroni_history_add_member(&entry->history, member, &key, index->now_ms);
+    }
 }
 
 int patroni_index_add(struct patroni_index *index, struct slice leader_key)
@@ -175,8 +195,10 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
     static const struct caller anyone = {.unrestricted = true};
     struct patroni_inputs inputs = {0};
     struct buffer json = {0};
-    const struct patroni_view view = {&anyone, ACCESS_READ, index->only_passing, &inputs};
+    const struct patroni_view view = {&anyone, ACCESS_READ,     index->only_passing,
+                                      &inputs, &entry->history, index->now_ms};
 
+    entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
     entry_forget(index, entry);
     int rc = patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL,
                               &entry->health);
@@ -190,6 +212,7 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
     }
     entry->current = rc == STORE_OK;
     entry->rendered = render;
+    index->expiring |= entry->health.expires_ms != 0;
     index->current_count += entry->current;
     buffer_deinit(&json);
     buffer_deinit(&inputs.permissions);
@@ -253,6 +276,21 @@ static bool index_touch_prefix(struct patroni_index *index, struct slice prefix,
     return index_touch(index, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY), creates);
 }
 
+/* Like entry_record, for the cluster with this prefix, if there is one. */
+static void index_record(const struct patroni_index *index, struct slice prefix,
+                         struct slice member)
+{
+    struct patroni_key key;
+    struct store_txn txn;
+    struct patroni_entry *entry =
+        patroni_index_find(index, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY));
+
+    if (entry != NULL && store_read_begin(index->store, &txn) == STORE_OK) {
+        entry_record(index, &txn, entry, member);
+        store_read_end(&txn);
+    }
+}
+
 static bool index_touch_key(struct patroni_index *index, struct slice key)
 {
     struct slice prefix = key, member;
@@ -271,9 +309,11 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
                slice_take_suffix(&prefix, PATRONI_SYNC) ||
                slice_take_suffix(&prefix, PATRONI_FAILOVER)) {
         touched |= index_touch_prefix(index, prefix, false);
+        index_record(index, prefix, SLICE_EMPTY);
     }
     for (prefix = SLICE_EMPTY; patroni_member_key_next(key, &prefix, &member);) {
         touched |= index_touch_prefix(index, prefix, true);
+        index_record(index, prefix, member);
     }
     return touched;
 }
@@ -339,6 +379,7 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
             .store = store,
             .watches = watches,
             .listed_max = clusters_max,
+            .now_ms = 1,
             .changed = true};
         watch_table_observe(watches, &index->observer);
     }
@@ -361,6 +402,34 @@ void patroni_index_configure(struct patroni_index *index, bool only_passing)
     if (index->only_passing != only_passing) {
         index->only_passing = only_passing;
         patroni_index_reset(index);
+    }
+}
+
+void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
+{
+    const size_t current_count = index->current_count;
+    struct store_txn txn;
+    bool expiring = false;
+
+    index->now_ms += elapsed_ms;
+    /* A cluster needs an entry for its history before anyone requests its status. */
+    if (index->search.phase != SEARCH_DONE && store_read_begin(index->store, &txn) == STORE_OK) {
+        (void)patroni_search_step(index, &txn, &(size_t){0}); /* The next tick tries again. */
+        store_read_end(&txn);
+    }
+    for (size_t i = 0; index->expiring && i < index->count; i++) {
+        struct patroni_entry *entry = index->entries[i];
+
+        if (entry->health.expires_ms > index->now_ms) {
+            expiring = true;
+        } else if (entry->health.expires_ms != 0) {
+            entry_forget(index, entry);
+        }
+    }
+    index->expiring = expiring;
+    if (index->current_count < current_count) {
+        index->changed = true;
+        watch_table_wake_key(index->watches, STORE_TOPIC_PATRONI, SLICE_EMPTY);
     }
 }
 

@@ -6,6 +6,7 @@
  * return an enum store_error. */
 
 #include "kv/util/hash_table.h"
+#include "server/diagnostics/patroni/patroni_history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 
 /* Limits the work of one step. Once it has read this many records, it finishes the current cluster
@@ -32,6 +33,7 @@ struct patroni_entry {
     /* One more service is read if the first declared tie belongs to none of the examined ones. */
     struct patroni_dependency services[PATRONI_SERVICES_MAX + 1];
     size_t service_count;
+    struct patroni_history history;
     size_t key_size;
     char key[];
 };
@@ -56,6 +58,8 @@ struct patroni_index {
     bool overflowed;            /* A cluster has been ignored because of `listed_max`. */
     bool only_passing;          /* as in the views for which the entries were evaluated */
     struct hash_table services; /* struct patroni_dependency, by the hash of the service's name */
+    uint64_t now_ms;            /* It starts at 1, because 0 stands for never. */
+    bool expiring;              /* A current entry may have a health.expires_ms. */
     uint64_t version;
     bool changed; /* `version` must grow. */
     struct {

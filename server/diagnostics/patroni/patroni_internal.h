@@ -4,6 +4,7 @@
 /* The evaluation of one Patroni cluster. patroni_cluster.c reads what Patroni reports,
  * patroni_name.c finds out what DNS returns, and patroni_text.c describes the problems. */
 
+#include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni_read.h"
 
@@ -42,6 +43,10 @@ struct patroni_cluster {
     /* For each problem, the member, instance or cluster that its description names. */
     struct slice subject[PATRONI_PROBLEMS];
     struct patroni_key former; /* The storage of subject[PATRONI_FORMER_PRIMARY]. */
+    struct predict_facts facts;
+    char names[PREDICT_MEMBERS_MAX * 64]; /* the storage of the members' names in `facts` */
+    size_t names_size;
+    struct prediction prediction;
 };
 
 /* Records a problem, unless the cluster already has it. */
@@ -74,6 +79,11 @@ static inline bool patroni_sees(const struct patroni_cluster *cluster, struct sl
     return patroni_may(cluster->view, RESOURCE_KEY, key);
 }
 
+/* Returns the member's element of cluster->facts, and adds it if necessary. Returns NULL if there
+ * are too many members. */
+struct predict_report *patroni_report_of(struct patroni_cluster *cluster, struct slice name);
+/* Records the answers and the problems of cluster->prediction in cluster->health. */
+void patroni_flag_prediction(struct patroni_cluster *cluster);
 /* Records the problems of the primary's name, and appends the instances to the open JSON array.
  * Returns 0 or a store error. */
 int patroni_check_name(struct patroni_cluster *cluster);
@@ -82,7 +92,7 @@ int patroni_check_name(struct patroni_cluster *cluster);
 int patroni_put_early(const struct patroni_cluster *cluster);
 /* Returns the static name of the cluster's first problem, or "ok". */
 const char *patroni_status(const struct patroni_health *health);
-/* Appends the JSON members Status and Problems to the cluster's open object. */
+/* Appends the JSON members Prediction, Problems and Status to the cluster's open object. */
 void patroni_put_problems(const struct patroni_cluster *cluster);
 
 #endif

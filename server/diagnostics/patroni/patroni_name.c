@@ -125,6 +125,50 @@ static bool is_group(const struct patroni_cluster *cluster)
 
 /* --- one instance --- */
 
+/* Returns true if the instance is on `node` or at the address in the member key's `value`. */
+static bool instance_is_near(const struct instance *instance, struct slice node, struct slice value)
+{
+    return slice_equal_nocase(instance->service.node, node) ||
+           patroni_member_is_at(value, instance->address, instance->service.port);
+}
+
+/* Adds what a check shows about the instance's member to the facts for the prediction. */
+static void instance_report_check(struct patroni_cluster *cluster, const struct instance *instance,
+                                  const struct catalog_check *check)
+{
+    if (instance->foreign || instance->tie.member.size == 0 ||
+        !tie_is_confirmed(cluster, &instance->tie)) {
+        return;
+    }
+    struct predict_report *report = patroni_report_of(cluster, instance->tie.member);
+
+    /* A member that has moved leaves its instance behind. */
+    if (report == NULL ||
+        (report->value.size > 0 && !instance_is_near(instance, report->node, report->value))) {
+        return;
+    }
+    const struct slice body =
+        check->service_id.size > 0 ? patroni_check_body(check->output) : SLICE_EMPTY;
+
+    if (body.size > 0 && check->modify_index > report->body_index) {
+        report->body = body;
+        report->body_index = check->modify_index;
+    }
+    if (!catalog_check_is_critical(check) || check->modify_index < report->value_index ||
+        (report->value.size > 0 && !slice_equal_nocase(check->node, report->node))) {
+        return;
+    }
+    /* The check of a declared instance may test something other than Patroni. */
+    const bool of_patroni = body.size > 0 || (check->service_id.size > 0 &&
+                                              (instance->tie.flags & PRIMARY_DECLARED) == 0);
+
+    if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
+        report->contact = PATRONI_SILENT;
+    } else if (of_patroni && report->contact == PATRONI_RESPONDS) {
+        report->contact = patroni_check_contact(check->output);
+    }
+}
+
 /* Sets `*healthy` unless a check keeps the instance out of DNS, and appends all such checks. */
 static int instance_check_health(struct patroni_cluster *cluster, const struct instance *instance,
                                  struct buffer *out, bool *healthy)
@@ -140,9 +184,12 @@ static int instance_check_health(struct patroni_cluster *cluster, const struct i
     while ((rc = catalog_checks_next(&cursor, &check)) == STORE_OK) {
         cluster->health->records++;
         if (!catalog_check_concerns(&check, &instance->service) ||
-            primary_ignores_check(instance->tie.flags, &check) ||
-            (cluster->view->only_passing ? catalog_check_is_passing(&check)
-                                         : !catalog_check_is_critical(&check))) {
+            primary_ignores_check(instance->tie.flags, &check)) {
+            continue;
+        }
+        instance_report_check(cluster, instance, &check);
+        if (cluster->view->only_passing ? catalog_check_is_passing(&check)
+                                        : !catalog_check_is_critical(&check)) {
             continue;
         }
         *healthy = false;
@@ -216,13 +263,6 @@ static int instance_evaluate(struct naming *naming, const struct instance *insta
     }
     naming->holder_named |= named && instance->of_holder;
     return rc;
-}
-
-/* Returns true if the instance is on `node` or at the address in the member key's `value`. */
-static bool instance_is_near(const struct instance *instance, struct slice node, struct slice value)
-{
-    return slice_equal_nocase(instance->service.node, node) ||
-           patroni_member_is_at(value, instance->address, instance->service.port);
 }
 
 /* Determines why an instance has no tie, although it belongs to the running member `name`. */
@@ -325,8 +365,7 @@ static int instance_check(struct naming *naming, struct instance *instance)
     if (reason != REASON_NONE) {
         naming_unprotected(naming, reason, service->id);
     }
-    return instance->claims || cluster->out != NULL ? instance_evaluate(naming, instance)
-                                                    : STORE_OK;
+    return instance_evaluate(naming, instance);
 }
 
 /* --- the cluster's services --- */

@@ -49,6 +49,8 @@ static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t po
         return STORE_OK;
     }
     buffer_clear(&scan->json);
+    scan->view.history = &entry->history;
+    scan->view.now_ms = scan->index->now_ms;
     rc = patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
                           &row->health);
     scan->records += row->health.records;

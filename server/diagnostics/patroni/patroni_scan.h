@@ -18,24 +18,39 @@ enum {
     PATRONI_CLUSTERS_MAX = 4096,
     /* At most this many services of a cluster are examined. */
     PATRONI_SERVICES_MAX = 4,
+    PATRONI_VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
 };
 
 /* The problems that a cluster can have, the most severe first. */
 enum patroni_problem {
     /* A member without the leader lock has not reported its demotion. */
     PATRONI_FORMER_PRIMARY,
-    PATRONI_NO_PRIMARY, /* Nobody holds the leader lock. */
+    PATRONI_DUPLICATE_MEMBER, /* Two addresses keep taking one member key in turn. */
+    PATRONI_NO_PRIMARY,       /* Nobody holds the leader lock. */
     /* DNS returns a member as the primary that does not hold the leader lock. */
     PATRONI_WRONG_NAME,
     PATRONI_SHARED_NAME, /* DNS returns another cluster's primary under the same name. */
     PATRONI_NOT_IN_DNS,  /* DNS does not return the holder of the leader lock as the primary. */
+    PATRONI_NO_COMMITS,  /* The holder of the leader lock cannot commit. */
     /* A healthy member without the leader lock still claims to be the primary, and DNS omits it. */
     PATRONI_STALE_CLAIM,
-    PATRONI_HIDDEN,      /* The caller may not read all of the cluster's instances. */
-    PATRONI_UNPROTECTED, /* DNS would not omit a former primary. */
-    PATRONI_NO_REPLICA,  /* The cluster has had a replica, but none is running. */
+    PATRONI_HIDDEN,         /* The caller may not read all of the cluster's records. */
+    PATRONI_UNPROTECTED,    /* DNS would not omit a former primary. */
+    PATRONI_NO_REPLICA,     /* Patroni would promote no member. */
+    PATRONI_LOSSY_FAILOVER, /* A failover could lose more than the replication mode allows. */
+    PATRONI_DEGRADED,       /* The prediction has another warning. */
+    PATRONI_UNCLEAR,        /* Patroni's keys do not allow a prediction. */
     PATRONI_PROBLEMS
 };
+
+/* What the prediction says about a cluster. */
+enum patroni_question {
+    PATRONI_COMMITS,
+    PATRONI_FAILS_OVER,
+    PATRONI_LOSES_COMMITS,
+    PATRONI_QUESTIONS
+};
+enum patroni_outcome { PATRONI_UNKNOWN, PATRONI_YES, PATRONI_NO, PATRONI_MAYBE, PATRONI_OUTCOMES };
 
 /* --- one cluster --- */
 
@@ -47,22 +62,26 @@ struct patroni_inputs {
 
 /* Whose view of the clusters is computed. */
 struct patroni_view {
-    const struct caller *caller;   /* Borrowed. What this caller may not read is omitted. */
-    enum caller_access key_access; /* the access that the caller needs to see a key */
-    bool only_passing;             /* dns_config.only_passing: DNS also omits warnings. */
-    struct patroni_inputs *inputs; /* If not NULL, an evaluation appends to it. */
+    const struct caller *caller;           /* Borrowed. What this caller may not read is omitted. */
+    enum caller_access key_access;         /* the access that the caller needs to see a key */
+    bool only_passing;                     /* dns_config.only_passing: DNS also omits warnings. */
+    struct patroni_inputs *inputs;         /* If not NULL, an evaluation appends to it. */
+    const struct patroni_history *history; /* the cluster's history in the index, or NULL */
+    uint64_t now_ms;                       /* on the clock of patroni_index_tick */
 };
 
 struct patroni_health {
     bool has[PATRONI_PROBLEMS];
+    enum patroni_outcome outcomes[PATRONI_QUESTIONS];
     bool paused;
-    size_t records; /* the number of records read, as a measure of the work done */
+    uint64_t expires_ms; /* when the result may change by itself, or 0 for never */
+    size_t records;      /* the number of records read, as a measure of the work done */
 };
 
 /* Evaluates the cluster of `leader_key`, which the caller must be allowed to read. Appends its JSON
  * object to the open array in `out`, unless that is NULL. The result depends only on the cluster's
  * keys, sessions, ties and claims, on the instances of its services, and on whether
- * primary_follows_lock is on. The index relies on this, so the result must not depend on the time.
+ * primary_follows_lock is on. The index relies on this until health->expires_ms.
  * Sets `*health` in any case. Returns 0 or a store error. */
 int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                      struct slice leader_key, struct buffer *out, struct patroni_health *health);
@@ -77,7 +96,7 @@ int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_
 struct patroni_index;
 
 /* Creates an index that follows the changes in `watches`. It wakes the waiters for the empty key of
- * STORE_TOPIC_PATRONI whenever a cluster may have changed. It reads nothing before the first scan.
+ * STORE_TOPIC_PATRONI whenever a cluster may have changed. It reads nothing before its first use.
  * `store` and `watches` are borrowed until patroni_index_free. `clusters_max` is
  * PATRONI_CLUSTERS_MAX except in tests. Returns NULL if memory runs out. */
 struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
@@ -86,6 +105,9 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
 void patroni_index_free(struct patroni_index *index);
 /* Sets patroni_view.only_passing for all scans. Call it before patroni_index_version. */
 void patroni_index_configure(struct patroni_index *index, bool only_passing);
+/* Advances the index's clock, by which it notices stalled replicas. Call it at least once a second,
+ * but only while the server knows a leader, because Patroni cannot report otherwise. */
+void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms);
 /* Gets a Raft index that grows whenever a cluster may have changed. A scan that starts afterwards
  * shows all changes up to it. Returns 0 or a store error. */
 int patroni_index_version(struct patroni_index *index, uint64_t *version);

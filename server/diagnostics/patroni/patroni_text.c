@@ -37,12 +37,42 @@ static const struct words problems[PATRONI_PROBLEMS] = {
                              "Patroni cluster %c: the catalog still lists %s as primary.",
                              "DNS omits that member, because %h holds the lock. Check that it is "
                              "read-only and that its agent can reach the servers."},
-    [PATRONI_HIDDEN] = {"unknown", "info", "Patroni cluster %c was not fully checked.",
-                        "This token may not read all of its instances."},
     [PATRONI_UNPROTECTED] = {"unprotected", "warning", NULL, NULL},
-    [PATRONI_NO_REPLICA] = {"no-replica", "warning", "Patroni cluster %c has no replica left.",
-                            "No member can take over if %h fails. Start or rebuild a replica. If "
-                            "one member is intended, dismiss this warning."},
+    /* The prediction gives the advice for the remaining problems. */
+    [PATRONI_DUPLICATE_MEMBER] = {"duplicate-member", "critical",
+                                  "Patroni cluster %c has two members with the name %s.", NULL},
+    [PATRONI_NO_COMMITS] = {"no-commits", "critical", "Patroni cluster %c cannot commit.", NULL},
+    [PATRONI_HIDDEN] = {"unknown", "info", "Patroni cluster %c was not fully checked.", NULL},
+    [PATRONI_NO_REPLICA] = {"no-replica", "warning", "Patroni cluster %c cannot fail over.", NULL},
+    [PATRONI_LOSSY_FAILOVER] = {"lossy-failover", "warning",
+                                "Patroni cluster %c could lose commits in a failover.", NULL},
+    [PATRONI_DEGRADED] = {"degraded", "warning", "Patroni cluster %c is degraded.", NULL},
+    [PATRONI_UNCLEAR] = {"unknown", "info", "Patroni cluster %c was not fully checked.", NULL},
+};
+
+/* The sets of questions that a reason can answer. */
+enum {
+    ABOUT_NONE = 0,
+    ABOUT_COMMITS = 1 << PATRONI_COMMITS,
+    ABOUT_FAILS_OVER = 1 << PATRONI_FAILS_OVER,
+    ABOUT_LOSES_COMMITS = 1 << PATRONI_LOSES_COMMITS,
+    ABOUT_FAILOVER = ABOUT_FAILS_OVER | ABOUT_LOSES_COMMITS,
+    ABOUT_ALL = ABOUT_COMMITS | ABOUT_FAILOVER,
+};
+#define PATRONI_NONE PATRONI_PROBLEMS
+
+static const struct {
+    const char *name;
+    unsigned questions;
+    enum patroni_outcome outcome;
+    enum patroni_problem problem;
+    const char *summary, *advice, *both;
+} predictions[PREDICT_REASONS] = {
+#define REASON(id, name, questions, outcome, problem, summary, advice)                             \
+    {name,   ABOUT_##questions, PATRONI_##outcome, PATRONI_##problem, summary,                     \
+     advice, summary " " advice},
+#include "server/diagnostics/patroni/patroni_reasons.h"
+#undef REASON
 };
 
 #define UNPROTECTED "Patroni cluster %c is unprotected: "
@@ -85,6 +115,10 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
                "running. Start Patroni on the primary before you resume the cluster. After a "
                "rebuild, follow docs/how-to/recovery.md#bring-back-a-patroni-cluster.";
     }
+    if (cluster->prediction.applies[PREDICT_UNLOCKED]) {
+        return "Nobody holds the leader lock. With failsafe_mode, the primary keeps committing "
+               "while it reaches all members. Check its agent and its Patroni log.";
+    }
     if (cluster->subject[PATRONI_NO_PRIMARY].size > 0) {
         return "Nobody holds the leader lock, but DNS still names %s. Check whether that member "
                "accepts writes.";
@@ -121,7 +155,9 @@ static void put_text(const struct patroni_cluster *cluster, const char *name, co
     buffer_deinit(&text);
 }
 
-static void put_problem(const struct patroni_cluster *cluster, enum patroni_problem problem)
+/* `reason` is PREDICT_REASONS unless the problem comes from the prediction. */
+static void put_problem(const struct patroni_cluster *cluster, enum patroni_problem problem,
+                        enum predict_reason reason)
 {
     struct buffer *out = cluster->out;
     struct words words = problems[problem];
@@ -130,15 +166,15 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     json_open(out, '{');
     json_member_text(out, "Status", words.name);
     json_member_text(out, "Severity", words.severity);
-    if (problem == PATRONI_UNPROTECTED) {
+    if (reason != PREDICT_REASONS) {
+        json_member_text(out, "Reason", predictions[reason].name);
+        words.advice = predictions[reason].both;
+        subject = cluster->prediction.member[reason];
+    } else if (problem == PATRONI_UNPROTECTED) {
         words = reasons[cluster->reason];
         json_member_text(out, "Reason", words.name);
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
-    } else if (problem == PATRONI_NO_REPLICA && subject.size > 0) {
-        words.summary = "Patroni cluster %c cannot fail over.";
-        words.advice = "No member can take over if %h fails. A replica is running, but it %s. Run "
-                       "patronictl list, and check the PostgreSQL log of each replica.";
     } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
         words.advice = "%h holds the lock, but its instance fails a check: %s";
     } else if (problem == PATRONI_SHARED_NAME) {
@@ -159,12 +195,71 @@ const char *patroni_status(const struct patroni_health *health)
     return "ok";
 }
 
+/* Returns the reason that answers a question. */
+static enum predict_reason reason_for(const struct patroni_cluster *cluster, int question)
+{
+    for (enum predict_reason reason = 0; reason < PREDICT_REASONS; reason++) {
+        if (cluster->prediction.applies[reason] &&
+            (predictions[reason].questions & 1U << question) != 0) {
+            return reason;
+        }
+    }
+    return PREDICT_UNREPORTED;
+}
+
+void patroni_flag_prediction(struct patroni_cluster *cluster)
+{
+    for (enum predict_reason reason = 0; reason < PREDICT_REASONS; reason++) {
+        /* A cluster without a primary needs no warning about its next failover. */
+        if (cluster->prediction.applies[reason] && predictions[reason].problem != PATRONI_NONE &&
+            (cluster->held || predictions[reason].questions == ABOUT_ALL)) {
+            patroni_flag(cluster, predictions[reason].problem, SLICE_EMPTY);
+        }
+    }
+    for (int question = 0; question < PATRONI_QUESTIONS; question++) {
+        cluster->health->outcomes[question] = predictions[reason_for(cluster, question)].outcome;
+    }
+    cluster->health->expires_ms = cluster->prediction.expires_ms;
+}
+
+static void put_prediction(const struct patroni_cluster *cluster)
+{
+    static const char *const questions[] = {"Commits", "FailsOver", "LosesCommits"};
+    static const char *const outcomes[] = {"unknown", "yes", "no", "maybe"};
+
+    json_member_open(cluster->out, "Prediction", '{');
+    for (int question = 0; question < PATRONI_QUESTIONS; question++) {
+        const enum predict_reason reason = reason_for(cluster, question);
+        const struct slice member = cluster->prediction.member[reason];
+
+        json_member_open(cluster->out, questions[question], '{');
+        json_member_text(cluster->out, "Answer", outcomes[predictions[reason].outcome]);
+        json_member_text(cluster->out, "Reason", predictions[reason].name);
+        put_text(cluster, "Summary", predictions[reason].summary, member);
+        put_text(cluster, "Advice", predictions[reason].advice, member);
+        buffer_append_char(cluster->out, '}');
+    }
+    buffer_append_char(cluster->out, '}');
+}
+
 void patroni_put_problems(const struct patroni_cluster *cluster)
 {
+    put_prediction(cluster);
     json_member_open(cluster->out, "Problems", '[');
-    for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
-        if (cluster->health->has[problem]) {
-            put_problem(cluster, (enum patroni_problem)problem);
+    for (enum patroni_problem problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        bool predicted = false;
+
+        if (!cluster->health->has[problem]) {
+            continue;
+        }
+        for (enum predict_reason reason = 0; reason < PREDICT_REASONS; reason++) {
+            if (cluster->prediction.applies[reason] && predictions[reason].problem == problem) {
+                put_problem(cluster, problem, reason);
+                predicted = true;
+            }
+        }
+        if (!predicted) {
+            put_problem(cluster, problem, PREDICT_REASONS);
         }
     }
     buffer_append_char(cluster->out, ']');

@@ -4,6 +4,7 @@
 
 #include <ctype.h>
 
+#include "kv/util/decimal.h"
 #include "server/state/patroni/patroni_json.h"
 
 enum { SERVICE_NAME_BYTES_MAX = 230 }; /* Patroni cuts a service name to this length. */
@@ -248,6 +249,17 @@ bool patroni_member_replicates(enum feature_level level, struct slice value)
 bool patroni_member_is_standby_leader(enum feature_level level, struct slice value)
 {
     return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("standby_leader"));
+}
+
+uint64_t patroni_member_version(struct slice value)
+{
+    struct slice text = patroni_json_text(patroni_json_find(value, "version"));
+    uint64_t parts[3] = {0};
+
+    for (size_t i = 0; i < 3 && decimal_take(&text, 999, &parts[i]); i++) {
+        (void)slice_take_prefix(&text, SLICE_LITERAL("."));
+    }
+    return PATRONI_VERSION(parts[0], parts[1], parts[2]);
 }
 
 struct slice patroni_member_address(enum feature_level level, struct slice value)

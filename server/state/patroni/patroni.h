@@ -57,6 +57,9 @@ bool patroni_member_writes(enum feature_level level, struct slice value, bool ho
 bool patroni_member_replicates(enum feature_level level, struct slice value);
 /* Returns true if `value`, the JSON in a member key, has the role "standby_leader". */
 bool patroni_member_is_standby_leader(enum feature_level level, struct slice value);
+#define PATRONI_VERSION(major, minor, patch) (((major) * 1000U + (minor)) * 1000U + (patch))
+/* Returns the PATRONI_VERSION in `value`, the JSON in a member key, or 0 if it has none. */
+uint64_t patroni_member_version(struct slice value);
 /* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */
 struct slice patroni_member_address(enum feature_level level, struct slice value);
 /* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */

@@ -2,7 +2,11 @@
 
 #include "server/state/patroni/patroni_api.h"
 
+#include "kv/util/decimal.h"
+#include "kv/util/hash.h"
 #include "server/state/patroni/patroni_json.h"
+
+enum { APPLICATION_NAME_BYTES_MAX = 63 }; /* PostgreSQL's limit */
 
 bool patroni_api_is_promoted(struct slice body)
 {
@@ -61,4 +65,117 @@ bool patroni_api_is_fenced(struct slice body, struct slice standbys)
         fenced = commits_wait_for(rows, standby);
     }
     return fenced;
+}
+
+/* Returns `text` without the characters of `set` at either end. */
+static struct slice trim(struct slice text, const char *set)
+{
+    while (text.size > 0 && strchr(set, text.data[0]) != NULL) {
+        text = slice_from(text.data + 1, text.size - 1);
+    }
+    while (text.size > 0 && strchr(set, text.data[text.size - 1]) != NULL) {
+        text.size--;
+    }
+    return text;
+}
+
+static const char *search(struct slice text, const char *part)
+{
+    return text.size == 0 ? NULL : memmem(text.data, text.size, part, strlen(part));
+}
+
+int64_t patroni_standbys_take_count(struct slice *standbys)
+{
+    struct slice rest = trim(*standbys, " ANYFIRSTanyfirst");
+    uint64_t count;
+
+    if (decimal_take(&rest, INT32_MAX, &count) && search(rest, "(") != NULL) {
+        *standbys = trim(rest, " ()");
+        return (int64_t)count;
+    }
+    return trim(*standbys, " ").size > 0;
+}
+
+bool patroni_standbys_match(struct slice standbys, struct slice name)
+{
+    for (struct slice one; patroni_standby_next(&standbys, &one);) {
+        one = trim(one, " \"");
+        if (slice_equal_nocase(one, name) || slice_equal(one, SLICE_LITERAL("*"))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+struct slice patroni_api_senders(struct slice body, uint64_t *position)
+{
+    const bool standby = patroni_json_is(patroni_json_find(body, "role"), "standby_leader");
+
+    *position = patroni_json_number(patroni_json_find(patroni_json_find(body, "xlog"),
+                                                      standby ? "received_location" : "location"));
+    return patroni_json_find(body, "replication");
+}
+
+bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
+{
+    for (struct slice row; patroni_json_next(rows, &row);) {
+        if (patroni_json_is(patroni_json_find(row, "state"), "streaming")) {
+            sender->name = patroni_json_text(patroni_json_find(row, "application_name"));
+            sender->garbled = sender->name.size == 0 || search(sender->name, "?") != NULL ||
+                              sender->name.size >= APPLICATION_NAME_BYTES_MAX;
+            sender->synchronous = !patroni_json_is(patroni_json_find(row, "sync_state"), "async");
+            return true;
+        }
+    }
+    return false;
+}
+
+struct slice patroni_check_body(struct slice output)
+{
+    const char *brace = search(output, "{");
+
+    if (brace == NULL) {
+        return SLICE_EMPTY;
+    }
+    const struct slice body = slice_from(brace, output.size - (size_t)(brace - output.data));
+    const bool valid = patroni_json_find(body, "state").size > 0 &&
+                       patroni_json_find(body, "role").size > 0 && patroni_json_is_object(body);
+
+    return valid ? body : SLICE_EMPTY;
+}
+
+enum patroni_contact patroni_check_contact(struct slice output)
+{
+    const struct slice state = patroni_json_find(patroni_check_body(output), "state");
+
+    if (state.size > 0) {
+        return patroni_json_is(state, "running") ? PATRONI_RESPONDS : PATRONI_DOWN;
+    }
+    if (search(output, "deadline exceeded") != NULL || search(output, "i/o timeout") != NULL ||
+        search(output, "no route to host") != NULL) {
+        return PATRONI_SILENT;
+    }
+    return search(output, "connection refused") != NULL ? PATRONI_DOWN : PATRONI_RESPONDS;
+}
+
+uint64_t patroni_check_digest(struct slice output)
+{
+    const struct slice body = patroni_check_body(output);
+    struct patroni_sender sender;
+    uint64_t position;
+
+    /* The first failure of a replica's check may be a reset connection, which proves nothing. */
+    if (body.size == 0) {
+        return search(output, "/replica\"") != NULL ? patroni_check_contact(output) : 0;
+    }
+    struct slice rows = patroni_api_senders(body, &position);
+    uint64_t digest = hash_slice_nocase(HASH_INITIAL, patroni_json_find(body, "state"));
+
+    digest = hash_step(digest, patroni_json_truthy(patroni_json_find(body, "watchdog_failed")));
+    digest = hash_step(digest, position > 0);
+    /* A sum does not depend on the order of the rows. */
+    while (position > 0 && patroni_api_next_sender(&rows, &sender)) {
+        digest += hash_slice_nocase(hash_step(HASH_INITIAL, sender.synchronous), sender.name);
+    }
+    return digest;
 }

@@ -6,6 +6,7 @@
  * PostgreSQL. The functions accept any bytes, and borrow their arguments. */
 
 #include <stdbool.h>
+#include <stdint.h>
 
 #include "kv/util/slice.h"
 
@@ -18,6 +19,37 @@ bool patroni_api_is_replica(struct slice body);
  * must not be paused, because it does not maintain synchronous_standby_names then. */
 bool patroni_api_is_fenced(struct slice body, struct slice standbys);
 
+/* A row of pg_stat_replication for a standby that is streaming. */
+struct patroni_sender {
+    struct slice name;
+    bool garbled;     /* PostgreSQL may have cut off the name, or replaced characters in it. */
+    bool synchronous; /* The standby can acknowledge commits. */
+};
+/* Returns the rows of pg_stat_replication in the body of a primary or a standby leader, and sets
+ * `*position` to its WAL position. For any other body, the position is 0. */
+struct slice patroni_api_senders(struct slice body, uint64_t *position);
+/* Takes the next standby that is streaming from `*rows`. Returns false if there is none. */
+bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender);
+
+enum patroni_contact {
+    PATRONI_RESPONDS, /* Nothing shows the contrary. */
+    PATRONI_DOWN,     /* Its host responds, but Patroni or PostgreSQL is not running. */
+    PATRONI_SILENT,
+};
+/* Returns Patroni's complete response in the `output` of an HTTP check, or an empty slice. */
+struct slice patroni_check_body(struct slice output);
+/* Returns what the `output` of a failed check shows about a member. A check also fails for a
+ * healthy member, for example with the tag noloadbalance or an untrusted certificate. */
+enum patroni_contact patroni_check_contact(struct slice output);
+/* Returns a hash of the fields in `output` whose changes affect the status of a cluster. Returns 0
+ * if the check is not about Patroni. */
+uint64_t patroni_check_digest(struct slice output);
+
+/* Reduces a value of synchronous_standby_names, such as "ANY 2 (a, b)", to its list. Returns the
+ * number of standbys that a commit waits for. */
+int64_t patroni_standbys_take_count(struct slice *standbys);
+/* Returns true if the comma-separated list has `name` or "*". Ignores case, spaces and quotes. */
+bool patroni_standbys_match(struct slice standbys, struct slice name);
 /* Takes the first name from the comma-separated `*standbys`. Returns false if the list is empty. */
 bool patroni_standby_next(struct slice *standbys, struct slice *name);
 

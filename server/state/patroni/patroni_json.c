@@ -24,7 +24,9 @@ static size_t skip(struct slice *rest, const char *set)
 
 static void skip_space(struct slice *rest)
 {
-    (void)skip(rest, " \t\r\n");
+    if (rest->size > 0 && rest->data[0] <= ' ') {
+        (void)skip(rest, " \t\r\n");
+    }
 }
 
 static bool take_token(struct slice *rest, char c)
@@ -192,6 +194,26 @@ struct slice patroni_json_get_first(struct slice object, const char *name)
     return member_get(object, slice_from_text(name), slice_equal, true);
 }
 
+struct slice patroni_json_find(struct slice object, const char *name)
+{
+    const struct slice wanted = slice_from_text(name);
+    struct slice found;
+
+    /* Most names are absent, which a plain search shows much faster. */
+    if (object.size == 0 || memmem(object.data, object.size, wanted.data, wanted.size) == NULL) {
+        return SLICE_EMPTY;
+    }
+    for (char c = '{'; take_token(&object, c) && take_name(&object, &found); c = ',') {
+        skip_space(&object);
+        const struct slice from = object;
+
+        if (take_value(&object) && slice_equal(found, wanted) && from.data[0] != 'n') {
+            return slice_from(from.data, from.size - object.size);
+        }
+    }
+    return SLICE_EMPTY;
+}
+
 uint64_t patroni_json_number(struct slice value)
 {
     struct slice rest = value;
@@ -215,6 +237,29 @@ uint64_t patroni_json_number(struct slice value)
         number = 10 * number + digit;
     }
     return number;
+}
+
+int64_t patroni_json_integer(struct slice value, int64_t otherwise)
+{
+    if (slice_starts_with(value, SLICE_LITERAL("\""))) {
+        value = patroni_json_text(value);
+    }
+    const int64_t sign = take(&value, '-') ? -1 : 1;
+    const uint64_t number = patroni_json_number(value);
+
+    if (number == 0 && !patroni_json_is(value, "0 0.0")) {
+        return otherwise;
+    }
+    /* The limit leaves room for the caller's arithmetic. */
+    return sign * (number < INT64_MAX / 2 ? (int64_t)number : INT64_MAX / 2);
+}
+
+bool patroni_json_truthy(struct slice value)
+{
+    if (take(&value, '"')) {
+        return value.size > 1;
+    }
+    return value.size > 0 && !patroni_json_is(value, "false 0 0.0 [] {}");
 }
 
 bool patroni_json_next(struct slice *rest, struct slice *element)

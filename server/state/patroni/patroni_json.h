@@ -33,12 +33,19 @@ struct slice patroni_json_get_nocase(struct slice object, const char *name);
 /* Like patroni_json_get, but stops reading at the first member with this name. `object` may
  * therefore be cut off after that member. */
 struct slice patroni_json_get_first(struct slice object, const char *name);
+/* Like patroni_json_get_first, but skips the names that have an escape sequence, and returns an
+ * empty slice instead of PATRONI_JSON_UNCLEAR. Use it only for diagnostics. */
+struct slice patroni_json_find(struct slice object, const char *name);
 /* Takes the next element of the array `*rest`, which a lookup has returned, and advances `*rest`.
  * Returns false at the end, or if the value is not an array. */
 bool patroni_json_next(struct slice *rest, struct slice *element);
 /* Returns the whole part of a decimal number, with or without quotes. Returns 0 if `value` is
  * anything else, has a sign or an exponent, or exceeds 64 bits. */
 uint64_t patroni_json_number(struct slice value);
+/* Like patroni_json_number, but accepts a minus sign, and returns `otherwise` on an error. */
+int64_t patroni_json_integer(struct slice value, int64_t otherwise);
+/* Returns what Python's bool() makes of `value`. The string "false" is true. */
+bool patroni_json_truthy(struct slice value);
 /* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has
  * an escape sequence. */
 struct slice patroni_json_text(struct slice value);

@@ -1,0 +1,96 @@
+/* Remembers the recent values of a Patroni cluster's keys. */
+
+#include "server/diagnostics/patroni/patroni_history.h"
+
+#include "kv/util/hash.h"
+#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_json.h"
+
+enum { SPACING_MS = 3000 };
+
+void patroni_history_add_status(struct patroni_history *history, const struct kv_entry *entry,
+                                uint64_t now_ms)
+{
+    struct patroni_position *positions = history->positions;
+    const uint64_t bytes = patroni_json_number(patroni_json_get_first(entry->value, "optime"));
+
+    /* After a failover that has lost WAL, no replica needs to reach the earlier positions. */
+    if (bytes < positions[0].bytes) {
+        memset(positions, 0, sizeof(history->positions));
+    }
+    if (bytes == positions[0].bytes) {
+        return;
+    }
+    /* A burst of writes must not displace the old positions, which are the evidence of a stall. */
+    if (positions[1].seen_ms == 0 || now_ms - positions[1].seen_ms >= SPACING_MS) {
+        memmove(&positions[1], &positions[0], sizeof(history->positions) - sizeof(positions[0]));
+    }
+    positions[0] = (struct patroni_position){bytes, entry->modify_index, now_ms};
+}
+
+static uint32_t hash_of(struct slice text)
+{
+    return (uint32_t)hash_bytes(HASH_INITIAL, text.data, text.size);
+}
+
+/* Returns the position of the member with this hash, or else that of the member to replace. */
+static size_t history_find(const struct patroni_history *history, uint32_t name)
+{
+    size_t oldest = 0;
+
+    for (size_t i = 0; i < PATRONI_HISTORY_MEMBERS; i++) {
+        if (history->members[i].name == name) {
+            return i;
+        }
+        if (history->members[i].seen_ms < history->members[oldest].seen_ms) {
+            oldest = i;
+        }
+    }
+    return oldest;
+}
+
+void patroni_history_add_member(struct patroni_history *history, struct slice name,
+                                const struct kv_entry *entry, uint64_t now_ms)
+{
+    struct patroni_member_history *member = &history->members[history_find(history, hash_of(name))];
+    const uint32_t address = hash_of(patroni_json_get_first(entry->value, "conn_url"));
+    const uint32_t phase = hash_of(patroni_json_get_first(entry->value, "role")) ^
+                           hash_of(patroni_json_get_first(entry->value, "state")) ^
+                           (uint32_t)hash_bytes(HASH_INITIAL, entry->session.bytes, UUID_BYTES);
+
+    if (member->name != hash_of(name)) {
+        *member = (struct patroni_member_history){.name = hash_of(name), .phase = phase};
+        if (entry->create_index == entry->modify_index &&
+            patroni_member_replicates(FEATURE_LEVEL_MAX, entry->value)) {
+            member->changed_ms = now_ms;
+        }
+    }
+    member->seen_ms = now_ms;
+    if (member->phase != phase) {
+        member->phase = phase;
+        member->changed_ms = now_ms;
+    }
+    if (address == member->addresses[0]) {
+        return;
+    }
+    if (address == member->addresses[1] || address == member->addresses[2]) {
+        member->returned_ms[1] = member->returned_ms[0];
+        member->returned_ms[0] = now_ms;
+    }
+    member->addresses[2] = member->addresses[1];
+    member->addresses[1] = member->addresses[0];
+    member->addresses[0] = address;
+}
+
+struct patroni_member_history patroni_history_of(const struct patroni_history *history,
+                                                 struct slice name)
+{
+    if (history != NULL) {
+        const size_t position = history_find(history, hash_of(name));
+
+        if (history->members[position].name == hash_of(name)) {
+            return history->members[position];
+        }
+    }
+    return (struct patroni_member_history){0};
+}

@@ -1,0 +1,650 @@
+/* Applies Patroni's rules to what the servers know about a cluster. The first part decides whether
+ * each replica follows the leader. The second counts the standbys that commits wait for. The third
+ * runs the leader race as if the leader had died. Functions that comments name are in Patroni's
+ * ha.py. */
+
+#include "server/diagnostics/patroni/patroni_predict.h"
+
+#include "kv/util/units.h"
+#include "server/base/json.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_json.h"
+
+enum {
+    DEFAULT_LAG_BYTES_MAX = 1024 * 1024, /* Patroni's default for maximum_lag_on_failover */
+    DEFAULT_LOOP_WAIT_S = 10,
+    CYCLE_SLACK_MS = 5000, /* One of Patroni's cycles may take this much longer than loop_wait. */
+    /* The leader's check, which runs every 5 s, lists a new replica within this time. */
+    CONNECT_MS = 8000,
+    DUPLICATE_MS = 60000, /* Two returns of an address within this time are not a move. */
+};
+
+struct member {
+    const struct predict_report *report;
+    struct slice name, tags;
+    struct slice replication_state;
+    uint64_t version, timeline;
+    uint64_t position; /* its WAL position in a leader race, or 0 if that is unknown */
+    int64_t priority;
+    enum patroni_outcome follows; /* whether it receives the leader's WAL */
+    bool running;                 /* It runs as a replica, and its REST API responds. */
+    bool synchronous;             /* The key "sync" lists it. */
+    bool nofailover, watchdog_failed, old_timeline, lagging;
+};
+
+struct model {
+    const struct predict_facts *facts;
+    struct prediction *out;
+    struct member leader; /* Its `report` is NULL if there is none. */
+    struct member *replicas, *end;
+    enum patroni_sync_mode mode;
+    bool sync_active; /* The key "sync" restricts the leader race. */
+    bool standby_cluster, check_timeline, local_commit, paused;
+    bool requested, scheduled; /* whether the key "failover" has a request, and a time for it */
+    struct slice standbys, standby_names, candidate;
+    int64_t quorum, lag_bytes_max;
+    uint64_t position; /* the leader's position in the key "status" */
+    uint64_t cycle_ms; /* A member reports a change within this time. */
+    /* The rows of pg_stat_replication in the leader's check, and the leader's position at that
+     * time. The position is 0 if the rows are unknown. */
+    struct slice senders;
+    uint64_t senders_position;
+};
+
+static void note(const struct model *model, enum predict_reason reason, const struct member *member)
+{
+    if (!model->out->applies[reason]) {
+        model->out->applies[reason] = true;
+        model->out->member[reason] = member != NULL ? member->name : SLICE_EMPTY;
+    }
+}
+
+/* Returns true if less than `span_ms` has passed since `since_ms`, which is 0 for never. The
+ * prediction then expires at the end of that span. */
+static bool is_recent(const struct model *model, uint64_t since_ms, uint64_t span_ms)
+{
+    const uint64_t end_ms = since_ms + span_ms;
+
+    if (since_ms == 0 || end_ms <= model->facts->now_ms) {
+        return false;
+    }
+    if (model->out->expires_ms == 0 || end_ms < model->out->expires_ms) {
+        model->out->expires_ms = end_ms;
+    }
+    return true;
+}
+
+static struct slice setting(const struct model *model, const char *name)
+{
+    return patroni_json_find(model->facts->config, name);
+}
+
+static bool is_on(const struct model *model, const char *name)
+{
+    return patroni_json_is(setting(model, name), PATRONI_JSON_YES);
+}
+
+/* Returns true if the member is known to run a Patroni before `version`. */
+static bool predates(const struct member *member, uint64_t version)
+{
+    return member->version != 0 && member->version < version;
+}
+
+/* --- members --- */
+
+static struct member member_read(const struct predict_report *report)
+{
+    struct member member = {
+        .report = report,
+        .name = report->name,
+        .tags = patroni_json_find(report->value, "tags"),
+        .replication_state = patroni_json_find(report->value, "replication_state"),
+        .version = patroni_member_version(report->value),
+        .timeline = patroni_json_number(patroni_json_find(report->value, "timeline")),
+        .position = patroni_json_number(patroni_json_find(report->value, "xlog_location")),
+        .priority = 1,
+        .running = report->contact == PATRONI_RESPONDS &&
+                   patroni_member_replicates(FEATURE_LEVEL_MAX, report->value),
+        .watchdog_failed = patroni_json_truthy(patroni_json_find(report->body, "watchdog_failed"))};
+    const struct slice nofailover = patroni_json_find(member.tags, "nofailover");
+
+    if (!predates(&member, PATRONI_VERSION(3, 2, 0))) {
+        member.priority =
+            patroni_json_integer(patroni_json_find(member.tags, "failover_priority"), 1);
+    }
+    member.nofailover =
+        patroni_json_truthy(nofailover) || (nofailover.size == 0 && member.priority <= 0);
+    return member;
+}
+
+/* Returns whether the leader's check shows that it streams to the standby `name`. */
+static enum patroni_outcome leader_streams_to(const struct model *model, struct slice name)
+{
+    struct patroni_sender sender;
+
+    if (model->senders_position == 0) {
+        return PATRONI_UNKNOWN;
+    }
+    for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
+        if (slice_equal_nocase(sender.name, name)) {
+            return PATRONI_YES;
+        }
+        if (sender.garbled) {
+            return PATRONI_UNKNOWN;
+        }
+    }
+    return PATRONI_NO;
+}
+
+/* Returns true if the replica is more than `bytes` behind a position that the leader reported a
+ * whole cycle ago, or before the Raft index `index`. The members report at different times, so any
+ * later position of a busy leader would make a healthy replica appear to be behind. */
+static bool replica_is_behind(const struct model *model, const struct member *replica,
+                              uint64_t bytes, uint64_t index)
+{
+    const struct patroni_history *history = model->facts->history;
+
+    for (size_t i = 0; history != NULL && i < PATRONI_HISTORY_POSITIONS; i++) {
+        const struct patroni_position *one = &history->positions[i];
+
+        if (one->bytes > replica->position && one->bytes - replica->position > bytes &&
+            (one->index < index || !is_recent(model, one->seen_ms, model->cycle_ms))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns true if the replica's key or the leader's check says that replication is broken. If they
+ * disagree, the later one counts. */
+static bool replica_is_disconnected(const struct model *model, const struct member *replica)
+{
+    const enum patroni_outcome listed = leader_streams_to(model, replica->name);
+    const bool check_is_later = model->leader.report->body_index > replica->report->value_index;
+    const bool streaming = patroni_json_is(replica->replication_state, "streaming");
+
+    if (listed == PATRONI_YES && check_is_later) {
+        return false;
+    }
+    if (replica->timeline < model->leader.timeline ||
+        (!streaming && replica->version >= PATRONI_VERSION(3, 0, 4))) {
+        return true;
+    }
+    /* An older agent sends the check's output minutes late. A replica that has passed the position
+     * in that output has connected since. */
+    return listed == PATRONI_NO && (check_is_later || !streaming) &&
+           replica->position <= model->senders_position &&
+           patroni_json_find(replica->tags, "replicatefrom").size == 0;
+}
+
+static enum patroni_outcome replica_follows(const struct model *model, const struct member *replica)
+{
+    const struct patroni_history *history = model->facts->history;
+
+    if (model->leader.report == NULL || replica->position == 0) {
+        return PATRONI_UNKNOWN;
+    }
+    if (!replica_is_disconnected(model, replica) && !replica_is_behind(model, replica, 0, 0)) {
+        return PATRONI_YES;
+    }
+    if (is_recent(model, patroni_history_of(history, replica->name).changed_ms, CONNECT_MS) ||
+        is_recent(model, patroni_history_of(history, model->leader.name).changed_ms,
+                  model->cycle_ms)) {
+        return PATRONI_MAYBE;
+    }
+    return PATRONI_NO;
+}
+
+/* Completes a running replica with its place in the WAL. */
+static void replica_evaluate(const struct model *model, struct member *replica)
+{
+    const uint64_t limit = model->lag_bytes_max < 0 ? 0 : (uint64_t)model->lag_bytes_max;
+
+    replica->follows = replica_follows(model, replica);
+    if (replica->follows == PATRONI_YES || replica->follows == PATRONI_MAYBE) {
+        replica->lagging = replica->follows == PATRONI_YES &&
+                           replica_is_behind(model, replica, limit, replica->report->value_index);
+        if (!replica->lagging) {
+            replica->position = model->position;
+        }
+        return;
+    }
+    replica->lagging = replica->position > 0 && replica->position < model->position &&
+                       model->position - replica->position > limit;
+    if (replica->follows == PATRONI_UNKNOWN) {
+        return;
+    }
+    replica->old_timeline = replica->timeline < model->leader.timeline;
+    /* On the leader's timeline, it cannot be ahead of the replicas that still follow. */
+    if (!replica->old_timeline && replica->position > model->position) {
+        replica->position = model->position;
+    }
+    /* With the tag nostream, a replica is meant to read the WAL archive instead. */
+    if (replica->replication_state.size == 0 ||
+        !patroni_json_is(patroni_json_find(replica->tags, "nostream"), PATRONI_JSON_YES)) {
+        note(model, PREDICT_NOT_REPLICATING, replica);
+    }
+}
+
+static const struct member *replica_find(const struct model *model, struct slice name)
+{
+    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
+        if (slice_equal_nocase(replica->name, name)) {
+            return replica;
+        }
+    }
+    return NULL;
+}
+
+/* --- commits --- */
+
+static enum patroni_outcome replica_acknowledges(const struct model *model,
+                                                 const struct member *replica)
+{
+    const enum patroni_outcome listed = leader_streams_to(model, replica->name);
+
+    if (replica->follows == PATRONI_MAYBE) {
+        return PATRONI_UNKNOWN;
+    }
+    if (listed == PATRONI_NO && patroni_json_find(replica->tags, "replicatefrom").size > 0 &&
+        !replica->synchronous) {
+        return PATRONI_NO;
+    }
+    if (replica->running) {
+        return replica->follows;
+    }
+    /* PostgreSQL can stream without its Patroni, but the leader also lists a dead host until
+     * wal_sender_timeout has passed. */
+    if (listed == PATRONI_YES && replica->report->contact != PATRONI_SILENT) {
+        return PATRONI_YES;
+    }
+    if (listed == PATRONI_YES || (listed == PATRONI_UNKNOWN && replica->report->value.size > 0 &&
+                                  replica->report->contact != PATRONI_RESPONDS)) {
+        return PATRONI_MAYBE;
+    }
+    return PATRONI_NO;
+}
+
+/* Notes `reason` if fewer than `needed` of the standbys in `names` acknowledge commits. */
+static void require_standbys(const struct model *model, struct slice names, int64_t needed,
+                             enum predict_reason reason)
+{
+    int64_t counts[PATRONI_OUTCOMES] = {0};
+    struct patroni_sender sender;
+
+    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
+        counts[replica_acknowledges(model, replica)] +=
+            patroni_standbys_match(names, replica->name);
+    }
+    /* A standby such as pg_receivewal is not a member. */
+    for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
+        counts[PATRONI_YES] += sender.synchronous && replica_find(model, sender.name) == NULL &&
+                               patroni_standbys_match(names, sender.name);
+    }
+    needed -= counts[PATRONI_YES];
+    if (needed > counts[PATRONI_UNKNOWN] + counts[PATRONI_MAYBE]) {
+        note(model, reason, NULL);
+    } else if (needed > counts[PATRONI_UNKNOWN]) {
+        note(model, PREDICT_STANDBY_UNREACHABLE, NULL);
+    } else if (needed > 0) {
+        note(model, PREDICT_COMMITS_UNREPORTED, NULL);
+    }
+}
+
+static void predict_waiting(const struct model *model)
+{
+    struct slice names = model->standby_names, name;
+    int64_t needed = -model->quorum;
+
+    /* Patroni 3 takes the mode "quorum" for off, but still makes PostgreSQL wait in strict mode. */
+    if (is_on(model, "synchronous_mode_strict") &&
+        patroni_sync_mode(model->facts->config) != PATRONI_SYNC_OFF) {
+        require_standbys(model, SLICE_LITERAL("*"), 1, PREDICT_STRICT_MODE);
+    }
+    if (model->mode == PATRONI_SYNC_OFF) {
+        needed = patroni_standbys_take_count(&names);
+        require_standbys(model, names, needed, PREDICT_STANDBY_NAMES);
+        return;
+    }
+    for (names = model->standbys; patroni_standby_next(&names, &name);) {
+        needed++;
+    }
+    if (!model->out->applies[PREDICT_STRICT_MODE]) {
+        require_standbys(model, model->standbys, needed, PREDICT_STANDBY_LOST);
+    }
+}
+
+static void predict_commits(const struct model *model)
+{
+    const struct predict_report *leader = model->leader.report;
+    const struct slice value = leader != NULL ? leader->value : SLICE_EMPTY;
+    const struct slice role = patroni_json_find(value, "role");
+    const struct slice state = patroni_json_find(value, "state");
+
+    if (model->standby_cluster) {
+        note(model, PREDICT_STANDBY_CLUSTER, NULL);
+    } else if (model->facts->holder.size == 0) {
+        const bool may_run = model->paused || is_on(model, "failsafe_mode");
+
+        note(model, may_run ? PREDICT_UNLOCKED : PREDICT_NO_PRIMARY, NULL);
+    } else if (leader == NULL || state.size == 0) {
+        note(model, PREDICT_COMMITS_UNREPORTED, NULL);
+    } else if (!patroni_json_is(state, "running")) {
+        note(model, PREDICT_PRIMARY_DOWN, NULL);
+    } else if (patroni_json_is(role, "promoted") && !patroni_api_is_promoted(leader->body)) {
+        note(model, PREDICT_PROMOTING, NULL);
+    } else {
+        if (leader->contact != PATRONI_RESPONDS) {
+            note(model, PREDICT_PRIMARY_UNREACHABLE, NULL);
+        }
+        if (!patroni_json_is(role, "primary master") || model->facts->config.size == 0) {
+            note(model, PREDICT_COMMITS_UNREPORTED, NULL);
+        } else if (!model->local_commit) {
+            predict_waiting(model);
+        }
+        note(model, PREDICT_NO_OBSTACLE, NULL);
+    }
+}
+
+/* --- the leader race --- */
+
+/* Returns true if the other members take this one into account (failover_limitation). */
+static bool competes(const struct member *replica)
+{
+    return replica != NULL && replica->running && !replica->nofailover && !replica->watchdog_failed;
+}
+
+/* Compares a replica with the others (_is_healthiest_node). */
+static enum predict_reason race_compare(const struct model *model, const struct member *replica,
+                                        bool requested)
+{
+    const bool by_quorum = model->sync_active && model->mode == PATRONI_SYNC_QUORUM;
+    int64_t votes = replica->synchronous ? 0 : -1;
+
+    if (!requested && replica->lagging) {
+        return PREDICT_LAGGING;
+    }
+    if (model->check_timeline && replica->old_timeline) {
+        return PREDICT_OLD_TIMELINE;
+    }
+    for (const struct member *other = model->replicas; other < model->end; other++) {
+        const bool voter = by_quorum && other->synchronous;
+
+        if (other == replica || !competes(other) ||
+            (!requested && model->sync_active && !other->synchronous)) {
+            continue;
+        }
+        if (other->position > replica->position ||
+            (other->position == replica->position && other->priority > replica->priority &&
+             (!model->sync_active || voter))) {
+            return PREDICT_OUTRANKED;
+        }
+        votes += voter;
+    }
+    if (by_quorum && votes < model->quorum) {
+        return PREDICT_NO_QUORUM;
+    }
+    if (!requested && model->lag_bytes_max < 0 && replica->position <= model->position) {
+        return PREDICT_NEGATIVE_LAG_LIMIT;
+    }
+    return PREDICT_CANDIDATE;
+}
+
+/* Returns PREDICT_CANDIDATE if the replica would try to take the free lock, and otherwise why it
+ * would not (is_healthiest_node and manual_failover_process_no_leader). */
+static enum predict_reason race_enter(const struct model *model, const struct member *replica,
+                                      bool requested)
+{
+    const struct member *candidate = requested ? replica_find(model, model->candidate) : NULL;
+    const bool switchover =
+        requested && patroni_json_truthy(patroni_json_find(model->facts->failover, "leader"));
+
+    if (replica->report->value.size == 0) {
+        return PREDICT_NO_REPLICA;
+    }
+    if (!replica->running) {
+        return PREDICT_REPLICA_DOWN;
+    }
+    if (replica->nofailover) {
+        return PREDICT_NOFAILOVER;
+    }
+    if (model->sync_active && !replica->synchronous &&
+        (switchover || (model->mode == PATRONI_SYNC_ON && replica != candidate))) {
+        return PREDICT_NOT_SYNCHRONOUS;
+    }
+    if (replica == candidate) {
+        return PREDICT_CANDIDATE;
+    }
+    if (competes(candidate)) {
+        return PREDICT_SWITCHOVER_BLOCKS;
+    }
+    if (!requested && replica->watchdog_failed) {
+        return PREDICT_WATCHDOG;
+    }
+    return race_compare(model, replica, requested);
+}
+
+/* Notes what the promotion of `winner` would lose. */
+static void predict_loss(const struct model *model, const struct member *winner)
+{
+    const bool unchecked = model->scheduled && slice_equal(winner->name, model->candidate) &&
+                           (model->quorum > 0 || !winner->synchronous);
+
+    if (model->sync_active && unchecked) {
+        note(model, PREDICT_SWITCHOVER_IGNORES_SYNC, winner);
+    }
+    if (winner->old_timeline && winner->timeline > 0) {
+        note(model, PREDICT_DIVERGED, winner);
+    } else if (model->sync_active && !model->local_commit && !unchecked) {
+        note(model, PREDICT_SYNCHRONOUS, winner);
+    } else if (winner->lagging) {
+        note(model, PREDICT_SWITCHOVER_IGNORES_LAG, winner);
+    } else if (winner->follows == PATRONI_NO && winner->position < model->position) {
+        note(model, PREDICT_CANDIDATE_BEHIND, winner);
+    } else {
+        note(model, PREDICT_ASYNCHRONOUS, winner);
+    }
+}
+
+/* Returns true if the request in the key "failover" decides the race. It lets a member without its
+ * watchdog take the lock. That member deletes the request and steps down, and a normal race
+ * follows.
+ */
+static bool race_follows_request(const struct model *model)
+{
+    bool deleted = false;
+
+    for (const struct member *one = model->replicas; model->requested && one < model->end; one++) {
+        if (race_enter(model, one, true) == PREDICT_CANDIDATE) {
+            if (!one->watchdog_failed) {
+                return true;
+            }
+            deleted = true;
+        }
+    }
+    return model->requested && !deleted;
+}
+
+static void predict_failover(const struct model *model)
+{
+    const bool requested = race_follows_request(model);
+    enum predict_reason obstacle = PREDICT_NO_REPLICA;
+    const struct member *closest = NULL; /* the replica that comes closest to winning */
+
+    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
+        const enum predict_reason reason = race_enter(model, replica, requested);
+
+        if (replica->follows == PATRONI_MAYBE) {
+            note(model, PREDICT_CONNECTING, replica);
+        }
+        if (reason < obstacle) {
+            obstacle = reason;
+            closest = replica;
+        }
+        if (reason == PREDICT_NEGATIVE_LAG_LIMIT) {
+            predict_loss(model, replica);
+        } else if (reason == PREDICT_CANDIDATE && !replica->watchdog_failed) {
+            note(model, PREDICT_CANDIDATE, replica);
+            predict_loss(model, replica);
+            if (replica->follows == PATRONI_UNKNOWN || model->position == 0 ||
+                model->facts->config.size == 0) {
+                note(model, PREDICT_UNREPORTED, replica);
+            }
+        }
+    }
+    const bool blocked = !model->out->applies[PREDICT_CANDIDATE];
+
+    if (blocked && closest == NULL && !model->facts->replicated) {
+        const bool reported = model->leader.report != NULL && model->leader.report->value.size > 0;
+
+        note(model, reported ? PREDICT_SINGLE_MEMBER : PREDICT_UNREPORTED, NULL);
+    } else if (blocked) {
+        note(model, obstacle, closest);
+    }
+    if (model->paused) {
+        note(model, PREDICT_PAUSED, NULL);
+    }
+    if (model->paused || (blocked && obstacle != PREDICT_NEGATIVE_LAG_LIMIT)) {
+        note(model, PREDICT_NO_FAILOVER, NULL);
+    }
+}
+
+/* --- the whole cluster --- */
+
+static void predict_warnings(const struct model *model)
+{
+    const struct member *leader = &model->leader;
+
+    if (model->mode != PATRONI_SYNC_OFF && model->local_commit) {
+        note(model, PREDICT_LOCAL_COMMIT, NULL);
+    }
+    if (model->scheduled && model->candidate.size > 0 &&
+        !competes(replica_find(model, model->candidate))) {
+        note(model, PREDICT_CANDIDATE_GONE, NULL);
+    }
+    if (leader->nofailover && patroni_json_truthy(setting(model, "slots"))) {
+        note(model, PREDICT_SLOTS_DROPPED, NULL);
+    }
+    /* A standby cluster without a host reads only the WAL archive. */
+    if (leader->version >= PATRONI_VERSION(3, 0, 4) &&
+        patroni_json_truthy(patroni_json_find(setting(model, "standby_cluster"), "host")) &&
+        !patroni_json_is(leader->replication_state, "streaming") &&
+        !is_recent(model, patroni_history_of(model->facts->history, leader->name).changed_ms,
+                   model->cycle_ms)) {
+        note(model, PREDICT_SOURCE_LOST, NULL);
+    }
+}
+
+static void check_syntax(const struct model *model, struct slice value)
+{
+    if (value.size > 0 && !patroni_json_is_object(value)) {
+        note(model, PREDICT_MALFORMED, NULL);
+    }
+}
+
+static void model_read_members(struct model *model)
+{
+    const struct predict_facts *facts = model->facts;
+
+    for (size_t i = 0; i < facts->count; i++) {
+        struct member member = member_read(&facts->reports[i]);
+
+        check_syntax(model, member.report->value);
+        if (is_recent(model, patroni_history_of(facts->history, member.name).returned_ms[1],
+                      DUPLICATE_MS)) {
+            note(model, PREDICT_DUPLICATE_MEMBER, &member);
+        }
+        member.synchronous = patroni_standbys_match(model->standbys, member.name);
+        if (slice_equal(member.name, facts->holder)) {
+            model->leader = member;
+            model->senders = patroni_api_senders(member.report->body, &model->senders_position);
+        } else {
+            *model->end++ = member;
+        }
+    }
+}
+
+/* Reads the settings as the leader's version of Patroni does (global_config.py). */
+static void model_read_settings(struct model *model)
+{
+    const struct predict_facts *facts = model->facts;
+    const struct slice source = setting(model, "standby_cluster");
+    int64_t loop_wait_s = patroni_json_integer(setting(model, "loop_wait"), DEFAULT_LOOP_WAIT_S);
+
+    if (loop_wait_s < 1 || loop_wait_s > INT32_MAX) {
+        loop_wait_s = DEFAULT_LOOP_WAIT_S;
+    }
+    model->cycle_ms = (uint64_t)(loop_wait_s * MS_PER_S + CYCLE_SLACK_MS);
+    model->standby_cluster = patroni_json_truthy(patroni_json_find(source, "host")) ||
+                             patroni_json_truthy(patroni_json_find(source, "port")) ||
+                             patroni_json_truthy(patroni_json_find(source, "restore_command"));
+    model->mode = patroni_sync_mode(facts->config);
+    if ((model->standby_cluster && !predates(&model->leader, PATRONI_VERSION(3, 1, 0))) ||
+        (model->mode == PATRONI_SYNC_QUORUM &&
+         predates(&model->leader, PATRONI_VERSION(4, 0, 0)))) {
+        model->mode = PATRONI_SYNC_OFF;
+    }
+    model->sync_active = model->mode != PATRONI_SYNC_OFF &&
+                         patroni_json_truthy(patroni_json_find(facts->sync, "leader"));
+    model->quorum = patroni_json_integer(patroni_json_find(facts->sync, "quorum"), 0);
+    model->paused = is_on(model, "pause");
+    model->check_timeline = is_on(model, "check_timeline") && !model->standby_cluster;
+    model->lag_bytes_max =
+        patroni_json_integer(setting(model, "maximum_lag_on_failover"),
+                             facts->config.size > 0 ? DEFAULT_LAG_BYTES_MAX : INT64_MAX);
+    model->position = patroni_json_number(patroni_json_find(facts->status, "optime"));
+    model->requested = model->candidate.size > 0 ||
+                       patroni_json_truthy(patroni_json_find(facts->failover, "leader"));
+    model->scheduled = patroni_json_find(facts->failover, "scheduled_at").size > 0;
+}
+
+/* Returns the text of a JSON string. If it has escape sequences, the text borrows from `*owner`,
+ * which the caller releases. Patroni escapes quotes, and all characters that are not ASCII. */
+static struct slice decode(struct slice value, json_t **owner)
+{
+    if (value.size == 0 || memchr(value.data, '\\', value.size) == NULL) {
+        return patroni_json_text(value);
+    }
+    *owner = json_loadb(value.data, value.size, JSON_DECODE_ANY, NULL);
+    return json_slice(*owner);
+}
+
+void patroni_predict(const struct predict_facts *facts, struct prediction *out)
+{
+    struct member replicas[PREDICT_MEMBERS_MAX];
+    struct model model = {.facts = facts, .out = out, .replicas = replicas, .end = replicas};
+    const struct slice parameters = patroni_json_find(setting(&model, "postgresql"), "parameters");
+    json_t *standbys = NULL, *names = NULL, *candidate = NULL;
+
+    *out = (struct prediction){0};
+    if (facts->hidden || facts->too_large) {
+        note(&model, facts->hidden ? PREDICT_HIDDEN : PREDICT_MALFORMED, NULL);
+        return;
+    }
+    check_syntax(&model, facts->config);
+    check_syntax(&model, facts->sync);
+    check_syntax(&model, facts->status);
+    check_syntax(&model, facts->failover);
+    model.standbys = decode(patroni_json_find(facts->sync, "sync_standby"), &standbys);
+    model.candidate = decode(patroni_json_find(facts->failover, "member"), &candidate);
+    model.standby_names =
+        decode(patroni_json_get_nocase(parameters, "synchronous_standby_names"), &names);
+    model.local_commit = patroni_json_is(patroni_json_get_nocase(parameters, "synchronous_commit"),
+                                         PATRONI_JSON_NO " local");
+    model_read_members(&model);
+    if (!out->applies[PREDICT_MALFORMED] && !out->applies[PREDICT_DUPLICATE_MEMBER]) {
+        model_read_settings(&model);
+        for (struct member *replica = replicas; replica < model.end; replica++) {
+            if (replica->running) {
+                replica_evaluate(&model, replica);
+            }
+        }
+        predict_commits(&model);
+        predict_failover(&model);
+        predict_warnings(&model);
+    }
+    json_decref(standbys);
+    json_decref(names);
+    json_decref(candidate);
+}

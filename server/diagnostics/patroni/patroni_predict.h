@@ -1,0 +1,53 @@
+#ifndef SERVER_DIAGNOSTICS_PATRONI_PATRONI_PREDICT_H
+#define SERVER_DIAGNOSTICS_PATRONI_PATRONI_PREDICT_H
+
+/* Predicts whether a Patroni cluster commits, whether it would fail over, and whether that would
+ * lose commits (docs/reference/patroni-status.md#the-prediction). The prediction only informs. */
+
+#include "server/diagnostics/patroni/patroni_history.h"
+#include "server/state/patroni/patroni_api.h"
+
+enum { PREDICT_MEMBERS_MAX = 64 }; /* A larger cluster gets no prediction. */
+
+/* What the servers know about a member. */
+struct predict_report {
+    struct slice name;
+    struct slice node;  /* the node of its session */
+    struct slice value; /* The JSON in its key. Empty if only its service instance is left. */
+    struct slice body;  /* the last response of its REST API to a health check, or empty */
+    uint64_t value_index, body_index; /* the Raft indexes at which they were written */
+    enum patroni_contact contact;     /* what its checks have shown since it wrote its key */
+};
+
+/* What the servers know about a cluster. A missing key has an empty value. */
+struct predict_facts {
+    struct slice config, sync, status, failover;
+    struct slice holder; /* Empty if the lock is free. */
+    bool replicated;     /* The cluster has had a replica, and its loss has not been dismissed. */
+    bool hidden;         /* The caller may not read some of the facts. */
+    bool too_large;      /* Some of the facts were omitted. */
+    const struct patroni_history *history; /* or NULL */
+    uint64_t now_ms;                       /* on the history's clock */
+    size_t count;
+    struct predict_report reports[PREDICT_MEMBERS_MAX];
+};
+
+enum predict_reason {
+#define REASON(id, ...) PREDICT_##id,
+#include "server/diagnostics/patroni/patroni_reasons.h"
+#undef REASON
+    PREDICT_REASONS
+};
+
+/* The answer to a question is that of the first reason that applies and concerns the question. */
+struct prediction {
+    bool applies[PREDICT_REASONS];
+    struct slice member[PREDICT_REASONS]; /* the member that each reason is about, if any */
+    uint64_t expires_ms; /* when the same facts may give another result, or 0 for never */
+};
+
+/* Computes `*out`, which borrows from `facts` and depends on nothing else. Accepts any bytes, and
+ * cannot fail. The rules are those of patroni/ha.py in versions 3.0.2 and 4.0.7. */
+void patroni_predict(const struct predict_facts *facts, struct prediction *out);
+
+#endif

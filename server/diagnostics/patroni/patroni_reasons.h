@@ -1,0 +1,109 @@
+/* The reasons for the answers of a prediction, in their order of precedence. This file has no
+ * include guard, because each of its users defines
+ *
+ *     REASON(id, name, questions, outcome, problem, summary, advice)
+ *
+ * In the texts, %h stands for the holder of the lock, and %s for the member concerned. */
+
+REASON(HIDDEN, "hidden", ALL, UNKNOWN, HIDDEN,
+       "This token may not read all of the keys and instances.", "Use a token that may read them.")
+REASON(MALFORMED, "malformed", ALL, UNKNOWN, UNCLEAR,
+       "One of Patroni's keys is malformed or too large.",
+       "Inspect the keys with proconsul kv get -recurse.")
+REASON(DUPLICATE_MEMBER, "duplicate-member", ALL, UNKNOWN, DUPLICATE_MEMBER,
+       "Two addresses keep taking the key of %s in turn.",
+       "Both can become the primary at once. Stop one Patroni, and give it another name.")
+
+REASON(STANDBY_CLUSTER, "standby-cluster", COMMITS, NO, NONE, "A standby cluster is read-only.", "")
+REASON(UNLOCKED, "unlocked", COMMITS, MAYBE, NONE,
+       "The lock is free, but a primary can keep running during a pause or in failsafe_mode.", "")
+REASON(NO_PRIMARY, "no-primary", COMMITS, NO, NONE, "Nobody holds the leader lock.", "")
+REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "%h has not finished its promotion.",
+       "If this lasts, end the queries that block its replay of WAL.")
+REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS, "PostgreSQL is not running on %h.",
+       "Check its PostgreSQL log.")
+REASON(STRICT_MODE, "strict-mode", COMMITS, NO, NO_COMMITS,
+       "synchronous_mode_strict makes commits wait, because no replica is streaming.",
+       "Start or repair a replica, or turn that setting off.")
+REASON(STANDBY_NAMES, "standby-names", COMMITS, NO, NO_COMMITS,
+       "Commits wait for a standby in synchronous_standby_names that is not streaming.",
+       "Start that standby, or change the setting with patronictl edit-config.")
+REASON(STANDBY_LOST, "standby-lost", COMMITS, NO, DEGRADED,
+       "Commits wait until Patroni drops a synchronous standby that has stopped streaming.",
+       "Check the standby and its link to %h.")
+REASON(STANDBY_UNREACHABLE, "standby-unreachable", COMMITS, MAYBE, DEGRADED,
+       "Commits may be waiting for a synchronous standby that is unreachable.",
+       "Check the standby's host.")
+REASON(PRIMARY_UNREACHABLE, "primary-unreachable", COMMITS, UNKNOWN, NONE,
+       "%h does not respond to its checks.", "")
+REASON(COMMITS_UNREPORTED, "unreported", COMMITS, UNKNOWN, NONE, "Patroni has not reported enough.",
+       "")
+REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits is known.", "")
+
+REASON(PAUSED, "paused", FAILS_OVER, NO, NONE, "The cluster is paused.", "Run patronictl resume.")
+REASON(SINGLE_MEMBER, "single-member", FAILS_OVER, NO, NONE, "The cluster has one member.", "")
+REASON(SWITCHOVER_BLOCKS, "switchover-blocks", FAILS_OVER, NO, NO_REPLICA,
+       "%s would defer to a switchover's candidate, which may not lead.",
+       "Cancel the switchover with patronictl flush.")
+REASON(OUTRANKED, "outranked", FAILS_OVER, NO, NO_REPLICA,
+       "%s would defer to a member that is ahead of it, but may not lead.",
+       "Stop that member, or rebuild it with patronictl reinit.")
+REASON(NO_QUORUM, "no-quorum", FAILS_OVER, NO, NO_REPLICA,
+       "%s would lack the votes of other synchronous standbys.",
+       "Start those standbys, and check their tags and watchdogs.")
+REASON(NEGATIVE_LAG_LIMIT, "negative-lag-limit", FAILS_OVER, MAYBE, NO_REPLICA,
+       "maximum_lag_on_failover is negative, which excludes every replica of an idle primary.",
+       "Set it to a number of bytes.")
+REASON(OLD_TIMELINE, "old-timeline", FAILS_OVER, NO, NO_REPLICA,
+       "check_timeline excludes %s, which is not on the primary's timeline.",
+       "Check its PostgreSQL log.")
+REASON(LAGGING, "lagging", FAILS_OVER, NO, NO_REPLICA,
+       "%s is further behind than maximum_lag_on_failover.", "Check its PostgreSQL log.")
+REASON(WATCHDOG, "watchdog", FAILS_OVER, NO, NO_REPLICA, "%s cannot use its required watchdog.",
+       "Make the device writable, and restart its Patroni.")
+REASON(NOFAILOVER, "nofailover", FAILS_OVER, NO, NO_REPLICA,
+       "%s has the tag nofailover or a failover_priority of 0.",
+       "Remove the tag. Even the string \"false\" turns nofailover on.")
+REASON(REPLICA_DOWN, "replica-down", FAILS_OVER, NO, NO_REPLICA,
+       "%s is unreachable, or is not running as a replica.", "Check its host and its Patroni log.")
+REASON(NOT_SYNCHRONOUS, "not-synchronous", FAILS_OVER, NO, NO_REPLICA,
+       "%s is not a synchronous standby.",
+       "Check that it is streaming, and does not have the tag nosync.")
+REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica is left.",
+       "Start or rebuild a replica. If one member is intended, dismiss this warning.")
+REASON(CONNECTING, "connecting", FAILOVER, UNKNOWN, UNCLEAR,
+       "%s has not yet reported that it follows %h.", "Wait a few seconds.")
+REASON(UNREPORTED, "unreported", FAILOVER, UNKNOWN, NONE, "Patroni has not reported enough.", "")
+REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "%s could take over.", "")
+
+REASON(NO_FAILOVER, "no-failover", LOSES_COMMITS, NO, NONE, "Patroni would promote no member.", "")
+REASON(DIVERGED, "diverged", LOSES_COMMITS, YES, LOSSY_FAILOVER,
+       "Patroni could promote %s, which is still on an old timeline.",
+       "Rebuild it with patronictl reinit, and consider use_pg_rewind.")
+REASON(SWITCHOVER_IGNORES_LAG, "switchover-ignores-lag", LOSES_COMMITS, YES, LOSSY_FAILOVER,
+       "A requested switchover lets %s take over despite maximum_lag_on_failover.",
+       "Cancel the switchover with patronictl flush.")
+REASON(SWITCHOVER_IGNORES_SYNC, "switchover-ignores-sync", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
+       "A scheduled switchover lets %s take over even if another standby has later commits.",
+       "Cancel the switchover with patronictl flush.")
+REASON(CANDIDATE_BEHIND, "candidate-behind", LOSES_COMMITS, YES, NONE,
+       "Patroni could promote %s, which does not follow %h.", "Check its PostgreSQL log.")
+REASON(LOCAL_COMMIT, "local-commit", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
+       "synchronous_commit keeps commits from waiting for the synchronous standbys.",
+       "Set it to on, or turn synchronous_mode off.")
+REASON(ASYNCHRONOUS, "asynchronous", LOSES_COMMITS, MAYBE, NONE,
+       "Without synchronous_mode, a failover can lose the latest commits.", "")
+REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,
+       "The new primary would have every acknowledged commit.", "")
+
+REASON(NOT_REPLICATING, "not-replicating", NONE, UNKNOWN, DEGRADED,
+       "%s does not receive the current WAL of %h.", "Check its PostgreSQL log.")
+REASON(SOURCE_LOST, "source-lost", NONE, UNKNOWN, DEGRADED,
+       "The standby leader %h does not stream from its source.", "Check its PostgreSQL log.")
+REASON(CANDIDATE_GONE, "candidate-gone", NONE, UNKNOWN, DEGRADED,
+       "A scheduled switchover's candidate cannot take over, so %h would keep the lock if its "
+       "PostgreSQL did not start.",
+       "Cancel the switchover with patronictl flush.")
+REASON(SLOTS_DROPPED, "slots-dropped", NONE, UNKNOWN, DEGRADED,
+       "%h has the tag nofailover, so Patroni drops its permanent slots.",
+       "Remove the tag, and check the slots' consumers.")

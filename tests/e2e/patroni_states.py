@@ -1,0 +1,426 @@
+"""Builds real Patroni clusters in random states, and compares the prediction with what they do.
+
+    /usr/bin/python3 tests/e2e/patroni_states.py FIRST_SEED LAST_SEED >>states.jsonl
+
+prints a record of each state, and reports each wrong prediction. It runs the installed Patroni, or
+the one in PYTHONPATH. test_prediction.py replays the records in patroni_states.jsonl."""
+import base64
+import concurrent.futures
+import contextlib
+import json
+import random
+import re
+import select
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+
+import psycopg2
+
+from cluster import BINARY, Cluster, wait_for
+from patroni_host import EXPECTED, PASSWORD, pg_bin, run_as_owner, send_signal
+from patroni_site import Node
+
+PREFIX, PORT = "service/pg/", 15432
+QUIET_S = 10  # longer than any period for which the servers wait with a loop_wait of 2
+COMMIT_S = 8  # A commit that takes longer counts as waiting.
+RACES = 4  # A member that has lost this many leader races in a row counts as unable to win.
+# These fields take much space in a record, and the prediction does not use them.
+OMITTED = re.compile(
+    r'"(postmaster_start_time|replayed_timestamp|dcs_last_seen|database_system_identifier|api_url'
+    r'|server_version|usename|client_addr)":[^,]*, ?|"pending_restart".*?}}, ?'
+)
+
+MODES = {
+    "asynchronous": {},
+    "synchronous": {"synchronous_mode": True},
+    "strict": {"synchronous_mode": True, "synchronous_mode_strict": True},
+    "quorum": {"synchronous_mode": "quorum"},
+    "strict-quorum": {"synchronous_mode": "quorum", "synchronous_mode_strict": True},
+}
+TAGS = [
+    {"nofailover": True},
+    {"nofailover": "false"},
+    {"failover_priority": 0},
+    {"failover_priority": 2},
+    {"nosync": True},
+    {"noloadbalance": True},
+]
+FAULTS = "stopped killed patroni-killed frozen host-dead stalled refused password diverged".split()
+NEVER_STREAMING = ("password", "diverged")
+
+# Creates the data directories "current" on timeline 2, and "diverged" with more WAL on timeline 1.
+TEMPLATES = """
+run() {
+    pg_ctl -sD $1 -l log -o "-F -h '' -k $PWD" start
+    psql -Xqh $PWD -U postgres -c "$2"
+    pg_ctl -sD $1 stop
+}
+initdb -N -A trust -U postgres --wal-segsize 1 --no-locale current
+run current "CREATE TABLE t (n int); $ROLES"
+cp -a current diverged
+run diverged 'CREATE TABLE lost AS SELECT generate_series(1, 150000)'
+touch current/standby.signal
+run current 'SELECT pg_promote()'
+"""
+
+
+@contextlib.contextmanager
+def templates():
+    """Yields the directory of the data directories that a Database copies."""
+    role = "CREATE USER pg%d REPLICATION PASSWORD '%s';"
+    environment = {
+        "PATH": pg_bin() + ":/usr/bin:/bin",
+        "ROLES": "".join(role % (number, PASSWORD) for number in range(1, 5)),
+    }
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        owner = run_as_owner(directory)
+        subprocess.check_output(["sh", "-ec", TEMPLATES], cwd=directory, env=environment, **owner)
+        yield directory
+
+
+def eventually(what, condition, seconds=180):
+    def attempt():
+        with contextlib.suppress(*EXPECTED):
+            if value := condition():
+                return value
+        return time.sleep(0.9)  # Most conditions start a PostgreSQL backend.
+
+    return wait_for(what, attempt, seconds)
+
+
+class Database(Node):
+    """A member with a client agent and a replication user of its own."""
+
+    scope, port = "pg", PORT
+
+    def __init__(self, cluster, name):
+        agent = cluster.start_agent()
+        super().__init__(name, agent.address, agent)
+        self.watchdog = {"mode": "off"}
+        self.consul_settings["checks"] = []
+        self.replication = {"username": name, "password": PASSWORD}
+        self.rules = ["local all,replication all trust", "host all all all trust"]
+        self.rules.append("host replication all all password")
+        self.postgresql_settings.update(use_pg_rewind=False, pg_hba=self.rules)
+        self.postgresql_settings["authentication"]["replication"] = self.replication
+
+    def patroni_config(self):
+        return super().patroni_config() | {"watchdog": self.watchdog}
+
+    def copy(self, template, standby=True):
+        subprocess.run(["cp", "-a", template, self.directory + "/pg"], check=True)
+        if standby:
+            subprocess.run(["touch", self.directory + "/pg/standby.signal"], **self.owner)
+
+    def commits(self, statement):
+        """Returns whether the statement is acknowledged within COMMIT_S."""
+        connection = psycopg2.connect(host=self.address, port=PORT, user="postgres", async_=True)
+        with contextlib.closing(connection):
+            wait_for("a connection", lambda: not connection.poll(), 60)
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            with contextlib.suppress(psycopg2.errors.ReadOnlySqlTransaction):
+                while connection.poll():
+                    if not select.select([connection], [], [], COMMIT_S)[0]:
+                        return False
+                return True
+        return False
+
+
+class Databases(Cluster):
+    """One server, and a Patroni cluster with the members pg1, pg2 and so on."""
+
+    def __init__(self, template, members, config, binary=BINARY):
+        super().__init__(1, binary=binary, parent_dir="/dev/shm")
+        self.template, self.server, self.source = template, self.servers[0], None
+        self.nodes = [Database(self, "pg%d" % (number + 1)) for number in range(members)]
+        self.primary, *self.replicas = self.nodes
+        self.parameters = {"fsync": "off", "autovacuum": "off", "max_connections": 30}
+        self.parameters["dynamic_shared_memory_type"] = "mmap"
+        self.config = config | {"postgresql": {"parameters": self.parameters}}
+
+    def close(self, failed=False):
+        for node in filter(None, [*self.nodes, self.source]):
+            node.die()
+            if failed and "patroni" in node.started:
+                print(node.name, node.log("patroni")[-1500:], file=sys.stderr)
+        super().close()
+
+    def start_source(self):
+        """Starts a PostgreSQL without Patroni, which the cluster follows as a standby cluster."""
+        self.source = source = Database(self, "source")
+        source.copy(self.template + "/current", standby=False)
+        source.write("pg/pg_hba.conf", "\n".join(source.rules))
+        options = "-D pg -F -B 200 --wal-keep-size=64 --max-connections=30 --autovacuum=off -k ."
+        options += " --dynamic-shared-memory-type=mmap -h %s -p %d" % (source.address, PORT)
+        source.start("source", pg_bin() + "/postgres", *options.split())
+        self.config["standby_cluster"] = {"host": source.address, "port": PORT}
+
+    def start_members(self, faults=None):
+        faults = faults or {}
+        self.configure()
+        for node in self.nodes:
+            name = "/diverged" if faults.get(node.name) == "diverged" else "/current"
+            node.copy(self.template + name, node is not self.primary or self.source)
+            eventually(
+                "its node", lambda: node.server.get_json("/v1/catalog/node/" + node.server.name)
+            )
+            node.start_patroni()
+            eventually("a leader", lambda: self.key("status") and self.holder() is self.primary)
+        count = sum(faults.get(node.name) not in NEVER_STREAMING for node in self.replicas)
+        eventually("the instances", lambda: len(self.status()["Instances"]) == len(self.nodes))
+        eventually("replication", lambda: len(self.primary.streaming()) == count)
+
+    def configure(self, **change):
+        self.config.update(change)
+        self.server.store(PREFIX + "config", json.dumps(self.config))
+
+    def key(self, name):
+        return (self.server.get_json("/v1/kv/" + PREFIX + name) or [{}])[0]
+
+    def holder(self):
+        name = base64.b64decode(self.key("leader").get("Value", "")).decode()
+        return next((node for node in self.nodes if node.name == name), None)
+
+    def expire(self, node):
+        """Ends the member's session, as its TTL would."""
+        session = self.key("members/" + node.name)["Session"]
+        assert self.server.request("PUT", "/v1/session/destroy/" + session)[0] == 200
+
+    def status(self):
+        return self.server.get_json("/v1/operator/patroni")[0]
+
+    def records(self):
+        """Returns the keys and checks in the order of their last writes."""
+        found = []
+        for entry in self.server.get_json("/v1/kv/" + PREFIX + "?recurse"):
+            name = entry["Key"].removeprefix(PREFIX)
+            if name not in ("history", "initialize", "leader"):
+                found.append(
+                    (entry["ModifyIndex"], name, base64.b64decode(entry["Value"]).decode())
+                )
+        for instance in self.server.get_json("/v1/health/service/pg"):
+            member = instance["Service"]["ID"].removeprefix("pg/")
+            for check in instance["Checks"]:
+                if check["ServiceID"] or check["Status"] != "passing":
+                    kind = check["Status"] if check["ServiceID"] else "failed"
+                    found.append((check["ModifyIndex"], kind + "/" + member, check["Output"]))
+        text = json.dumps([record[1:] for record in sorted(found)])
+        for node in self.nodes:
+            text = text.replace(node.address, "10.0.0." + node.name[-1])
+        return [(name, OMITTED.sub("", value)) for name, value in json.loads(text)]
+
+    def settle(self, seconds=QUIET_S):
+        """Waits until no record has changed for `seconds`. Returns the status and the records."""
+        last, since = None, 0
+        for _ in range(300):
+            status, records = self.status(), self.records()
+            if records != last:
+                last, since = records, time.monotonic()
+            elif time.monotonic() - since >= seconds:
+                return status, records
+            time.sleep(1)
+        raise AssertionError("the cluster does not settle")
+
+
+def draw(seed):
+    """Returns the plan of a state. It omits the choices that have their default."""
+    rng = random.Random(seed)
+
+    def sometimes(**choices):
+        return {
+            name: rng.choice(values)
+            for name, (probability, *values) in choices.items()
+            if rng.random() < probability
+        }
+
+    names = ["pg2", "pg3", "pg4"][: rng.choice([1, 1, 1, 2, 2, 2, 2, 2, 3])]
+    mode = rng.choice(["asynchronous", "asynchronous", *MODES])
+    plan = sometimes(
+        switchover=(0.3, None, "gone", *names, *names),
+        standby=(0.06, "connected", "lost"),
+        lag=(0.6, True),
+        expire=(0.5, True),
+        pause=(0.06, True),
+        leader_nofailover=(0.04, True),
+    )
+    plan["config"] = MODES[mode] | sometimes(
+        check_timeline=(0.25, True),
+        maximum_lag_on_failover=(0.15, -1, 1 << 30),
+        synchronous_node_count=(0.15, 2),
+        failsafe_mode=(0.1, True),
+    )
+    plan["parameters"] = sometimes(
+        synchronous_commit=(0.1, "local"),
+        synchronous_standby_names=(
+            0.3 * (mode == "asynchronous"),
+            *["pg2", '"PG2", pg3', "ANY 2 (pg2, pg3)", "*"],
+        ),
+    )
+    plan["replicas"] = {
+        name: sometimes(tags=(0.25, *TAGS), watchdog=(0.1, True), fault=(0.5, *FAULTS, "diverged"))
+        for name in names
+    }
+    return plan
+
+
+def inject(cluster, node, fault, expire):
+    if fault == "stopped":
+        node.stop("patroni")
+    elif fault == "stalled":
+        send_signal(node.sql("SELECT pid FROM pg_stat_wal_receiver")[0], signal.SIGSTOP)
+    elif fault == "refused":
+        cluster.primary.rules.insert(0, "host replication %s all reject" % node.name)
+        cluster.primary.reload_patroni()
+        end = "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE usename = '%s'"
+        eventually(
+            "a refusal",
+            lambda: not cluster.primary.sql(end % node.name) and "rejects" in node.log("patroni"),
+        )
+    elif fault in ("killed", "patroni-killed", "frozen", "host-dead"):
+        programs = ["patroni"] if fault == "patroni-killed" else ["patroni", "postgres"]
+        # Like a dead host, a suspended process does not close its connections.
+        send_signal(node.processes(programs), signal.SIGSTOP)
+        if fault.endswith("killed"):
+            node.kill(*programs)
+        if fault == "host-dead":
+            node.server.kill()
+        record = ("failed/" if fault == "host-dead" else "critical/") + node.name
+        eventually("a failed check", lambda: record in dict(cluster.records()))
+        if expire:
+            cluster.expire(node)
+
+
+def build(cluster, plan):
+    """Brings the cluster into the planned state. Returns the rows that it has acknowledged."""
+    faults = {name: replica.get("fault") for name, replica in plan["replicas"].items()}
+    # No timeout may change the state between the prediction and the failure.
+    cluster.parameters.update(plan["parameters"], wal_sender_timeout=0)
+    if "standby" in plan:
+        cluster.start_source()
+    for node in cluster.replicas:
+        node.tags = plan["replicas"][node.name].get("tags", {})
+        if "watchdog" in plan["replicas"][node.name]:
+            node.watchdog = {"mode": "required", "device": node.directory + "/missing"}
+        if faults[node.name] == "password":
+            node.replication["password"] = "wrong"
+    cluster.start_members(faults)
+    cluster.settle(5)
+    cluster.configure(**plan["config"], pause="pause" in plan)
+    if "leader_nofailover" in plan:
+        cluster.configure(slots={"backup": {"type": "physical"}})
+        cluster.primary.set_tags(nofailover=True)
+    if "switchover" in plan:
+        request = {"leader": "pg1", "member": plan["switchover"]}
+        request["scheduled_at"] = "2099-01-01T00:00:00+00:00"
+        cluster.server.store(PREFIX + "failover", json.dumps(request))
+    for node in cluster.replicas:
+        inject(cluster, node, faults[node.name], "expire" in plan)
+    writer = cluster.source or cluster.primary
+    if "lag" in plan:
+        writer.sql("SELECT pg_logical_emit_message(false, '', repeat('x', 3000000))")
+    rows = {1} if writer.commits("INSERT INTO t VALUES (1)") else set()
+    if plan.get("standby") == "lost":
+        cluster.settle(3)
+        cluster.source.die()
+    return rows
+
+
+def fail_over(cluster, plan):
+    """Kills the leader. Returns its successor, or None if every member keeps losing the race."""
+    racing = [
+        node
+        for node in cluster.replicas
+        if plan["replicas"][node.name].get("fault")
+        in (None, "stalled", "refused", *NEVER_STREAMING)
+    ]
+    cluster.primary.die()
+    cluster.expire(cluster.primary)
+    offsets = {node: len(node.log("patroni")) for node in racing}
+
+    def keeps_losing(node):
+        log = node.log("patroni")[offsets[node] :]
+        return log.count("following a different leader") + log.count("PAUSE: ") >= RACES
+
+    def decided():
+        if (holder := cluster.holder()) is None:
+            return all(map(keeps_losing, racing)) and cluster.holder() is None and [None]
+        offsets.update({node: len(node.log("patroni")) for node in racing})
+        # A promotion waits for the WAL receiver, so the stall ends once the race is decided.
+        send_signal(holder.processes(["postgres"]), signal.SIGCONT)
+        role = holder.request_patroni("GET", "/patroni")["role"]
+        return role in ("primary", "master", "standby_leader") and [holder]
+
+    return eventually("the end of the leader race", decided)[0]
+
+
+def run_state(template, seed):
+    """Returns the record of a state, and the status that the server gave it."""
+    plan = draw(seed)
+    config = plan["config"] | {"ttl": 900, "loop_wait": 2, "retry_timeout": 30}
+    config.pop("maximum_lag_on_failover", None)  # A negative one would prevent the first election.
+    with Databases(template, 1 + len(plan["replicas"]), config) as cluster:
+        rows = build(cluster, plan)
+        status, records = cluster.settle()
+        commits = cluster.primary.commits("INSERT INTO t VALUES (2)")
+        if commits:
+            rows.add(2)
+        cluster.settle(4)
+        successor = fail_over(cluster, plan)
+        lost = rows - {n for (n,) in successor.sql("SELECT n FROM t")} if successor else set()
+    outcome = {"commits": commits, "successor": successor and successor.name}
+    outcome.update(acknowledged=len(rows), lost=len(lost))
+    return {"seed": seed, "plan": plan, "outcome": outcome, "records": records}, status
+
+
+def misses(state, status):
+    """Returns what is wrong with the status, given the state's real outcome."""
+    plan, outcome, found = state["plan"], state["outcome"], []
+    faults = {replica.get("fault") for replica in plan["replicas"].values()}
+    real = {
+        "Commits": outcome["commits"],
+        "FailsOver": outcome["successor"] is not None,
+        "LosesCommits": outcome["lost"] > 0,
+    }
+    # "maybe" is right only where the outcome depends on something that the servers cannot see.
+    uncertain = {
+        "Commits": faults & {"frozen", "host-dead"},
+        "FailsOver": plan["config"].get("maximum_lag_on_failover") == -1,
+        "LosesCommits": True,
+    }
+    for question, predicted in status["Prediction"].items():
+        right = {"yes" if real[question] else "no"}
+        if uncertain[question]:
+            right.add("maybe")
+        if question == "LosesCommits" and outcome["acknowledged"] == 0:
+            right.add("yes")  # No row was at stake.
+        if predicted["Answer"] not in right:
+            found.append("%s: %s (%s)" % (question, predicted["Answer"], predicted["Reason"]))
+    healthy = (
+        (real["Commits"] or "standby" in plan)
+        and (real["FailsOver"] or "pause" in plan)
+        and not real["LosesCommits"]
+    )
+    if not healthy and status["Status"] in ("ok", "unknown"):
+        found.append("Status: " + status["Status"])
+    return found
+
+
+def main(first, last, parallel=4):
+    failed = False
+    with templates() as template, concurrent.futures.ThreadPoolExecutor(parallel) as pool:
+        seeds = {pool.submit(run_state, template, seed): seed for seed in range(first, last + 1)}
+        for future in concurrent.futures.as_completed(seeds):
+            wrong = future.exception() or misses(*future.result())
+            if not future.exception():
+                print(json.dumps(future.result()[0], separators=(",", ":")), flush=True)
+            print("seed %d: %r" % (seeds[future], wrong or "right"), file=sys.stderr, flush=True)
+            failed = failed or bool(wrong)
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:])))

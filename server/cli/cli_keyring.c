@@ -11,6 +11,7 @@
 
 enum {
     KEYGEN_BYTES = 32,
+    SERF_STATUS_ALIVE = 1,
     KEYRING_RELAY_FACTOR_MAX = 5 /* maximum value of `keyring -relay-factor`, as in Consul */
 };
 
@@ -77,6 +78,28 @@ static void keyring_print(const json_t *pools, const char *member)
     }
 }
 
+/* As in Consul, an operation succeeds without the members that have failed or left. */
+static void keyring_warn_of_absent(const struct cli_call *call)
+{
+    struct errmsg err;
+    json_t *members = cli_fetch(call, "/v1/agent/members", &err);
+
+    if (json_array_size(members) == 0) {
+        (void)fprintf(stderr, "warning: cannot list the members; check that none is down\n");
+    }
+    for (size_t i = 0; i < json_array_size(members); i++) {
+        const json_t *member = json_array_get(members, i);
+
+        if (json_integer_value(json_object_get(member, "Status")) != SERF_STATUS_ALIVE) {
+            (void)fprintf(
+                stderr,
+                "warning: %s is down and was not reached; set `encrypt` there to the new key\n",
+                json_get_text(member, "Name"));
+        }
+    }
+    json_decref(members);
+}
+
 static int keyring_run(const struct cli_call *call, enum keyring_action action, const char *path)
 {
     const char *key = cli_option(call, keyring_actions[action].flag);
@@ -103,6 +126,8 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
     }
     if (rc != 0) {
         (void)fprintf(stderr, "error: %s\n", err.text);
+    } else if (action > KEYRING_LIST_PRIMARY) {
+        keyring_warn_of_absent(call);
     }
     json_decref(pools);
     buffer_deinit(&body);

@@ -393,7 +393,6 @@ void config_free(struct config *config)
     free(config->wan.bind_addr);
     free(config->wan.advertise_addr);
     config_free_strings(config->wan.join, config->wan.join_count);
-    free(config->encrypt);
     free(config->http_address);
     free(config->dns_address);
     config_free_strings(config->http_blocked_prefixes, config->http_blocked_count);

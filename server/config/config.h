@@ -22,6 +22,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
+#include "server/gossip/core/keyring.h"
 #include "server/state/tables/acl.h"
 #include "server/state/tables/autopilot.h"
 
@@ -163,7 +164,7 @@ struct config {
     struct config_wan wan;
     /* Whether responses about other datacenters contain WAN addresses in place of LAN addresses. */
     bool translate_wan_addrs;
-    char *encrypt; /* the gossip encryption key in base64, or NULL */
+    struct keyring_setting encrypt;
     bool encrypt_verify_incoming;
     bool encrypt_verify_outgoing;
     bool disable_coordinates;

@@ -243,8 +243,10 @@ static void build_join(struct config_builder *builder)
 
 static void build_gossip(struct config_builder *builder)
 {
+    static const char *const stages[] = {"", "install", "use", "finish"};
     struct config *config = builder->config;
     const char *encrypt = builder_text(builder, "encrypt", "");
+    const char *stage = builder_text(builder, "encrypt_rotation", "");
     struct buffer key = {0};
     struct errmsg reason;
 
@@ -259,13 +261,23 @@ static void build_gossip(struct config_builder *builder)
         }
     }
     if (encrypt[0] != '\0') {
-        config->encrypt = builder_copy(builder, encrypt);
         if (!json_base64_decode(&key, slice_from_text(encrypt), &reason)) {
             builder_fail(builder, "encrypt has invalid key: %s", reason.text);
         } else if (key.size != 16 && key.size != 24 && key.size != 32) {
             builder_fail(builder, "encrypt has invalid key: it must have 16, 24 or 32 bytes");
+        } else {
+            config->encrypt.key.size = (uint8_t)key.size;
+            memcpy(config->encrypt.key.bytes, key.data, key.size);
         }
         buffer_deinit(&key);
+    }
+    for (enum keyring_stage i = KEYRING_STAGE_INSTALL; i <= KEYRING_STAGE_FINISH; i++) {
+        if (strcmp(stage, stages[i]) == 0 && encrypt[0] != '\0') {
+            config->encrypt.stage = i;
+        }
+    }
+    if (stage[0] != '\0' && config->encrypt.stage == KEYRING_STAGE_NONE) {
+        builder_fail(builder, "encrypt_rotation must be install, use or finish, and needs encrypt");
     }
 }
 

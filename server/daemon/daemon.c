@@ -282,10 +282,17 @@ static void daemon_report_unapplied(struct daemon *daemon, const struct config *
 
     buffer_clear(keys);
     config_list_unapplied(daemon->config, config, keys);
+    /* A reload cannot turn encryption on or off. */
+    if ((daemon->config->encrypt.key.size == 0) != (config->encrypt.key.size == 0)) {
+        buffer_append_text(keys, " encrypt");
+    }
     if (keys->size > 0) {
         log_write(LOG_WARN, "agent",
                   "these changed config keys take effect only after a restart:%.*s",
                   (int)keys->size, keys->data);
+        process_notify("STATUS=Some settings need a restart");
+    } else {
+        process_notify("STATUS=All settings are applied"); /* The Ansible role reads this text. */
     }
 }
 
@@ -318,6 +325,9 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
     daemon->reload_failed = false;
     log_level_set(config->reloadable.log_level);
     daemon_security_reload(daemon, config, &certificates);
+    if (daemon->membership != NULL) {
+        membership_set_key(daemon->membership, &config->encrypt);
+    }
     daemon->role->reload(daemon->context, config);
     /* Other components hold pointers into daemon->config, so do not replace it. Move the reloadable
      * settings into it instead. The old services and checks are swapped into `config` below and

@@ -246,11 +246,8 @@ static void on_gossip(void *context, const struct gossip_event *event)
         membership->left = true;
         membership_save_now(membership);
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
-        if (membership->keeps_keys) {
-            serf_dir_write_keys(membership->dir, SERF_FILE_KEYS,
-                                gossip_keyring(pool_gossip(membership->pool)));
-            membership_confirm_keys(membership);
-        }
+        membership_save_keys(membership, gossip_keyring(pool_gossip(membership->pool)));
+        membership_confirm_keys(membership);
     } else if (event->member != NULL) {
         struct entry *entry = member_index_find(&membership->member_index, event->member->name);
 
@@ -463,8 +460,9 @@ static void on_back(void *context)
 
 static void on_tick(void *context)
 {
-    const struct membership *membership = context;
+    struct membership *membership = context;
 
+    membership_follow_key(membership);
     if (membership->on_tick != NULL) {
         membership->on_tick(membership->context);
     }
@@ -575,6 +573,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .on_peeked = on_peeked,
         .on_alone = on_alone,
         .on_back = on_back,
+        .on_join_failed = membership_note_key,
         .on_tick = on_tick,
         .context = membership,
     };
@@ -600,8 +599,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         rc = errmsg_set(err, -1, "failed to start gossip with advertise address %s",
                         identity->address);
     } else {
-        rc = membership_load_keys(membership, options->encrypt, options->self.server_port != 0,
-                                  &pool.gossip.keyring, err);
+        rc = membership_load_keys(membership, &pool.gossip.keyring, err);
     }
     if (rc == 0) {
         rc = pool_new(&pool, &membership->pool, err);
@@ -646,6 +644,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->on_tick = options->on_tick;
     membership->context = options->context;
     membership->identity = options->self;
+    membership->keys.setting = options->encrypt;
     membership->acls = options->acls;
     membership->takeover.hidden = options->hidden;
     membership->policy = options->policy;
@@ -660,7 +659,7 @@ int membership_new(const struct membership_options *options, struct membership *
     int rc = read_networks(membership, options, err);
     if (rc == 0 && options->data_dir != NULL) {
         rc = serf_dir_new(options->loop, options->data_dir, false, &membership->dir, err);
-        membership->keeps_keys = !options->forget_keys;
+        membership->keys.saved = !options->forget_keys;
     }
     if (rc == 0) {
         rc = membership_load_members(membership, options, &known, &known_count, &event_clock, err);
@@ -676,6 +675,7 @@ int membership_new(const struct membership_options *options, struct membership *
         membership_free(membership);
         return rc;
     }
+    membership_set_key(membership, &options->encrypt);
     *out = membership;
     return 0;
 }

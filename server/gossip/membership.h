@@ -130,8 +130,8 @@ struct membership_options {
     uint32_t forget_failed_s;
     /* The same time, as other members apply it to this one. 0 leaves it to them. */
     uint32_t advertised_reconnect_s;
-    /* Gossip key in base64, or NULL. See load_keys() for when saved keys override it. */
-    const char *encrypt;
+    /* The gossip key. See membership_load_keys() for when saved keys override it. */
+    struct keyring_setting encrypt;
     /* Do not save the gossip keys to disk or load them from there (disable_keyring_file is
      * true). */
     bool forget_keys;
@@ -217,6 +217,10 @@ void membership_join(struct membership *membership, const char *address,
  * this name. */
 bool membership_force_leave(struct membership *membership, struct slice name, bool prune);
 
+/* Replaces membership_options.encrypt with a copy of `setting`, and applies its stage. */
+void membership_set_key(struct membership *membership, const struct keyring_setting *setting);
+/* Returns that setting, which the membership owns. */
+const struct keyring_setting *membership_key_setting(const struct membership *membership);
 /* Returns the pool, which gives access to user events, queries, keys and coordinates. The
  * membership owns it. Call pool_wake() after each change to its gossip core. */
 struct pool *membership_pool(struct membership *membership);

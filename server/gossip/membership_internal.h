@@ -1,8 +1,8 @@
 #ifndef SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
 #define SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
 
-/* The state that membership.c shares with membership_saved.c, and with membership_client.c, which
- * keeps a client agent in its cluster. */
+/* The state that membership.c shares with membership_keys.c and membership_saved.c, and with
+ * membership_client.c, which keeps a client agent in its cluster. */
 
 #include "server/base/cidr.h"
 #include "server/gossip/binding.h"
@@ -30,13 +30,23 @@ struct membership_client {
     uint64_t scan_ms; /* the earliest time for the next scan */
 };
 
+struct membership_keys {
+    struct keyring_setting setting;
+    bool saved;                 /* The keys are saved in data_dir. */
+    bool untried;               /* serf/untried.keyring exists; see SERF_FILE_UNTRIED_KEYS */
+    struct gossip_keyring used; /* the SHA-256 digests of the latest primary keys */
+    /* The members that have refused a join, in a response encrypted with the configured key. */
+    struct gossip_address users[SAVED_SERVERS_MAX];
+    size_t user_count;
+    uint64_t decide_ms; /* when membership_follow_key evaluates them */
+};
+
 struct membership {
     uv_loop_t *loop;
     struct pool *pool;
     /* Handle for the files in data_dir/serf, or NULL if nothing is saved to disk. */
     struct serf_dir *dir;
-    bool keeps_keys;
-    bool keys_untried; /* serf/untried.keyring exists; see SERF_FILE_UNTRIED_KEYS */
+    struct membership_keys keys;
     struct metrics *metrics;
     void (*on_change)(void *context, const struct member *member);
     void (*on_event)(void *context, const struct gossip_event *event);
@@ -88,14 +98,23 @@ void membership_save_now(struct membership *membership);
 /* Advertises MEMBER_TAG_UNSYNCED and calls membership_options.on_back. */
 void membership_report_back(struct membership *membership);
 
-/* --- membership_saved.c --- */
+/* --- membership_keys.c --- */
 /* Records that another member has accepted the saved keys. */
 void membership_confirm_keys(struct membership *membership);
 /* Loads the gossip encryption keys. The keys in serf/local.keyring take precedence over the
  * `encrypt` setting, because they include any later key rotation. The exception is a saved key that
  * no other member has accepted yet, so that an operator can correct a wrong one. */
-int membership_load_keys(struct membership *membership, const char *encrypt, bool server,
-                         struct gossip_keyring *out, struct errmsg *err);
+int membership_load_keys(struct membership *membership, struct gossip_keyring *out,
+                         struct errmsg *err);
+/* Saves a keyring that has changed, and records that its primary key has been used. */
+void membership_save_keys(struct membership *membership, const struct gossip_keyring *keyring);
+/* Implements pool_options.on_join_failed. `context` is the membership. */
+void membership_note_key(void *context, const struct gossip_address *from, struct slice response);
+/* Switches to the configured key if this agent has missed the rotation to it. A key that the agent
+ * has used before never qualifies, because a removed host may still use it. */
+void membership_follow_key(struct membership *membership);
+
+/* --- membership_saved.c --- */
 /* Saves the members' addresses to serf/local.snapshot, so that this node can rejoin after a
  * restart. Failed members are included: they may only appear failed because this node is cut off
  * from the network. */

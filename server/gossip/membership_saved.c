@@ -1,86 +1,13 @@
-/* Saves the gossip keys and the known members in data_dir/serf, and loads them at the next
- * start. */
+/* Saves the known members in data_dir/serf, and loads them at the next start. */
 
 #include "server/gossip/membership.h"
 
 #include "kv/util/hash.h"
-#include "server/base/json.h"
-#include "server/base/log.h"
 #include "server/gossip/membership_internal.h"
 #include "server/gossip/serf_dir.h"
 #include "server/gossip/serf_snapshot.h"
 #include "server/net/address.h"
 #include "server/net/hello.h"
-
-/* --- keys --- */
-
-void membership_confirm_keys(struct membership *membership)
-{
-    if (membership->keys_untried) {
-        membership->keys_untried = false;
-        serf_dir_remove(membership->dir, SERF_FILE_UNTRIED_KEYS);
-    }
-}
-
-static bool holds_key(const struct gossip_keyring *keyring, const struct gossip_key *key)
-{
-    for (size_t i = 0; i < keyring->count; i++) {
-        if (slice_equal(slice_from(keyring->keys[i].bytes, keyring->keys[i].size),
-                        slice_from(key->bytes, key->size))) {
-            return true;
-        }
-    }
-    return false;
-}
-
-int membership_load_keys(struct membership *membership, const char *encrypt, bool server,
-                         struct gossip_keyring *out, struct errmsg *err)
-{
-    struct gossip_keyring configured = {0};
-    struct buffer key = {0};
-    struct errmsg reason;
-
-    *out = (struct gossip_keyring){0};
-    const bool damaged =
-        membership->keeps_keys && serf_dir_read_keys(membership->dir, out, err) != 0;
-
-    /* A client agent may fall back on its configured key, but never on plain text. */
-    if (damaged && (encrypt == NULL || server)) {
-        return -1;
-    }
-    membership->keys_untried = membership->keeps_keys && serf_dir_keys_are_untried(membership->dir);
-    if (encrypt == NULL) {
-        return 0;
-    }
-    const char *failure = json_base64_decode(&key, slice_from_text(encrypt), &reason)
-                              ? keyring_install(&configured, buffer_slice(&key))
-                              : reason.text;
-    buffer_deinit(&key);
-    if (failure != NULL) {
-        return errmsg_set(err, -1, "invalid `encrypt`: %s", failure);
-    }
-    if (damaged) {
-        *out = configured; /* The file stays, because it may become readable again. */
-    }
-    if (holds_key(out, &configured.keys[0])) {
-        return 0;
-    }
-    if (out->count > 0 && !membership->keys_untried) {
-        log_write(LOG_WARN, MEMBERSHIP_LOG,
-                  "ignoring `encrypt` because serf/local.keyring in data_dir holds other keys; "
-                  "update `encrypt` after a key rotation, or delete that file to use `encrypt`");
-        return 0;
-    }
-    *out = configured;
-    if (membership->keeps_keys) {
-        membership->keys_untried = true;
-        serf_dir_write_keys(membership->dir, SERF_FILE_KEYS, out);
-        serf_dir_write_keys(membership->dir, SERF_FILE_UNTRIED_KEYS, out);
-    }
-    return 0;
-}
-
-/* --- members --- */
 
 void membership_put_peer(struct buffer *out, const char *id, const char *name, const char *address,
                          uint16_t port)

@@ -124,6 +124,9 @@ static void exchange_end(struct exchange *exchange, const char *failure)
         if (failure != NULL) {
             (void)errmsg_set(&join->failure, 0, "%s", failure);
         }
+        if (failure != NULL && !pool->closing && pool->on_join_failed != NULL) {
+            pool->on_join_failed(pool->context, &exchange->peer, buffer_slice(&exchange->received));
+        }
         pool_join_finish(join);
     }
     stream_close(&exchange->stream);
@@ -499,6 +502,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->on_event = options->on_event;
     pool->on_alone = options->on_alone;
     pool->on_back = options->on_back;
+    pool->on_join_failed = options->on_join_failed;
     pool->on_tick = options->on_tick;
     pool->sleeps_alone = options->sleeps_alone;
     pool->heard_us = pool_now_us();

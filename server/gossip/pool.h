@@ -70,6 +70,8 @@ struct pool_options {
      * this member was cut off or stalled. The callback runs before the gossip core processes the
      * message, and may modify the core. May be NULL. */
     void (*on_back)(void *context);
+    /* Called with the raw response to each join or peek that has failed. May be NULL. */
+    void (*on_join_failed)(void *context, const struct gossip_address *from, struct slice response);
     /* Called after the pool's timer has fired, which is at least once per second. May be NULL. */
     void (*on_tick)(void *context);
     /* Decides whether a node that announces itself may be a member. Returns NULL to accept it, or

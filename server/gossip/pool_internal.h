@@ -63,6 +63,7 @@ struct pool {
     void (*on_event)(void *context, const struct gossip_event *event);
     void (*on_alone)(void *context);
     void (*on_back)(void *context);
+    void (*on_join_failed)(void *context, const struct gossip_address *from, struct slice response);
     void (*on_tick)(void *context);
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     bool (*is_outcast)(void *context, const struct gossip_member *node, bool joining);

@@ -20,7 +20,7 @@
 enum { PATH_BYTES_MAX = 4096 };
 
 static const char *const lan_names[SERF_FILES] = {"local.snapshot", "local.keyring",
-                                                  "untried.keyring"};
+                                                  "untried.keyring", "used.digests"};
 static const char *const wan_names[SERF_FILES] = {"remote.snapshot", "remote.keyring"};
 
 struct serf_dir {
@@ -110,13 +110,14 @@ static const char *keys_parse(struct slice text, struct gossip_keyring *out)
     return failure != NULL ? failure : out->count == 0 ? "the file contains no keys" : NULL;
 }
 
-int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, struct errmsg *err)
+int serf_dir_read_keys(const struct serf_dir *dir, enum serf_file file, struct gossip_keyring *out,
+                       struct errmsg *err)
 {
     struct buffer text = {0};
     char path[PATH_BYTES_MAX];
 
     *out = (struct gossip_keyring){0};
-    const int rc = file_load(dir, SERF_FILE_KEYS, SERF_DIR_KEYS_BYTES_MAX, &text);
+    const int rc = file_load(dir, file, SERF_DIR_KEYS_BYTES_MAX, &text);
     const char *failure = rc == ENOENT ? NULL
                           : rc != 0    ? strerror(rc)
                                        : keys_parse(buffer_slice(&text), out);
@@ -124,22 +125,11 @@ int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, s
     if (failure == NULL) {
         return 0;
     }
-    file_path(dir, SERF_FILE_KEYS, path);
-    file_queue_report(dir->queue, path, failure);
+    file_path(dir, file, path);
+    if (file == SERF_FILE_KEYS) {
+        file_queue_report(dir->queue, path, failure);
+    }
     return errmsg_set(err, -1, "cannot read the gossip keys in %s: %s", path, failure);
-}
-
-bool serf_dir_keys_are_untried(const struct serf_dir *dir)
-{
-    struct buffer untried = {0}, saved = {0};
-    const bool same =
-        file_load(dir, SERF_FILE_UNTRIED_KEYS, SERF_DIR_KEYS_BYTES_MAX, &untried) == 0 &&
-        file_load(dir, SERF_FILE_KEYS, SERF_DIR_KEYS_BYTES_MAX, &saved) == 0 &&
-        slice_equal(buffer_slice(&untried), buffer_slice(&saved));
-
-    buffer_deinit(&untried);
-    buffer_deinit(&saved);
-    return same;
 }
 
 /* --- writing --- */

@@ -26,6 +26,7 @@ enum serf_file {
     /* untried.keyring, a copy of local.keyring that exists while its key comes from `encrypt` and
      * the agent has not met another member. Consul and the WAN pool do not have this file. */
     SERF_FILE_UNTRIED_KEYS,
+    SERF_FILE_USED_KEYS, /* used.digests, which holds membership_keys.used */
     SERF_FILES
 };
 
@@ -50,13 +51,11 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
                              uint64_t *event_clock);
 /* Appends the content of local.snapshot to `out`. An unreadable file counts as empty. */
 void serf_dir_read_snapshot(const struct serf_dir *dir, struct buffer *out);
-/* Reads local.keyring into `out`. If the file does not exist, `out` is left empty. Returns 0 on
+/* Reads a file of keys into `out`. If the file does not exist, `out` is left empty. Returns 0 on
  * success. Returns -1 and fills `err` if the file is unreadable or invalid. That is an error
  * because the agent cannot reach any member without the right key. */
-int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, struct errmsg *err);
-/* Returns true if untried.keyring exists and has the same content as local.keyring. The files
- * differ if an operator has edited local.keyring. An unreadable file yields false. */
-bool serf_dir_keys_are_untried(const struct serf_dir *dir);
+int serf_dir_read_keys(const struct serf_dir *dir, enum serf_file file, struct gossip_keyring *out,
+                       struct errmsg *err);
 
 /* Replaces a file in the background. Takes over the memory of `content` and leaves the buffer
  * empty. If several writes to one file are pending, only the last is performed. A write error is

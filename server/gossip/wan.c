@@ -155,6 +155,9 @@ void wan_lan_keys_changed(struct wan *wan)
         gossip_set_keyring(pool_gossip(wan->pool), wan_lan_keys(wan));
         wan_save_keys(wan);
     }
+    if (wan->pool != NULL) {
+        gossip_rotate(pool_gossip(wan->pool), membership_key_setting(wan->options.lan));
+    }
 }
 
 /* --- remembered servers --- */
@@ -416,13 +419,19 @@ static int wan_start_pool(struct wan *wan, struct errmsg *err)
         0) {
         return errmsg_set(err, -1, "invalid advertise_addr_wan: %s", options->advertise_addr);
     }
-    if (wan_keeps_keys(wan) && serf_dir_read_keys(wan->dir, &pool.gossip.keyring, err) != 0) {
+    if (wan_keeps_keys(wan) &&
+        serf_dir_read_keys(wan->dir, SERF_FILE_KEYS, &pool.gossip.keyring, err) != 0) {
         return -1;
     }
     if (pool.gossip.keyring.count == 0) {
         pool.gossip.keyring = *wan_lan_keys(wan);
     }
-    return pool_new(&pool, &wan->pool, err);
+    const int rc = pool_new(&pool, &wan->pool, err);
+
+    if (rc == 0) {
+        gossip_rotate(pool_gossip(wan->pool), membership_key_setting(wan->options.lan));
+    }
+    return rc;
 }
 
 struct wan *wan_new(const struct wan_options *options)

@@ -58,7 +58,8 @@ void wan_free(struct wan *wan);
 /* Reports that the members of the LAN pool, or this server's own tags, have changed. */
 void wan_lan_changed(struct wan *wan);
 /* Reports that the keys of the LAN pool have changed. The WAN pool adopts them unless this server
- * is federated. In that case keyring operations reach the WAN pool directly. */
+ * is federated. In that case keyring operations reach the WAN pool directly. The WAN pool always
+ * follows membership_key_setting(). */
 void wan_lan_keys_changed(struct wan *wan);
 
 /* Returns whether this server is federated. */

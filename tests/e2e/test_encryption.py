@@ -1,12 +1,16 @@
 """Tests enabling gossip encryption and rotating the key in a running cluster. No member may be
 marked as failed in the process."""
+import json
 import os
+import pathlib
 import re
+import socket
 import subprocess
 
 from cluster import BINARY, Cluster, wait_for
 
 OLD = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
+NEW = "N" * 42 + "A="
 STEPS = (
     {"encrypt": OLD, "encrypt_verify_incoming": False, "encrypt_verify_outgoing": False},
     {"encrypt": OLD, "encrypt_verify_incoming": False},
@@ -114,3 +118,134 @@ def test_a_lone_server_takes_a_corrected_key_but_keeps_a_rotated_one():
         assert "ignoring `encrypt`" not in server.log()
         assert restart_with(corrected) == [rotated]
         assert "ignoring `encrypt`" in server.log()
+
+
+def saved_keys(member, name="local.keyring"):
+    return json.loads(pathlib.Path(member.data_dir, "serf", name).read_text())
+
+
+def is_alive(member, observer):
+    members = observer.get_json("/v1/agent/members")
+    return (member.name, 1) in [(one["Name"], one["Status"]) for one in members]
+
+
+def apply_stage(members, stage):
+    for member in members:
+        member.cluster.extra.update(encrypt=NEW, encrypt_rotation=stage)
+        assert member.reload()[0] == 200
+
+
+def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
+    with Cluster(3, {"encrypt": OLD}) as cluster:
+        agent = cluster.start_agent()
+        *servers, removed = cluster.servers
+        members = [*servers, agent]
+        wait_all_alive(cluster)
+        # The removed host fills all keyrings with keys of its own.
+        for letter in "abcdefghijklmno":
+            wait_for(
+                "another key",
+                lambda key=letter * 42 + "A=": not removed.cli(
+                    "keyring", "-install", key
+                ).returncode,
+                60,
+            )
+        apply_stage(members, "install")
+        agent.stop()
+        agent.start()
+        wait_all_alive(cluster)
+        refusal = wait_for(
+            "a refusal",
+            lambda: re.search(
+                "(?s).*encrypt_rotation is set.*", removed.cli("keyring", "-list").stderr
+            ),
+            60,
+        )
+        assert NEW not in refusal[0]
+        for stage in ("use", "finish", ""):
+            apply_stage(members, stage)
+        wait_for("one key", lambda: keys(servers[0]) == {NEW: "3/3"}, 90)
+        assert NEW not in saved_keys(removed)
+        wait_for("a refused join", lambda: removed.cli("join", agent.address).returncode, 90)
+        for member in members:
+            assert saved_keys(member) == [NEW]
+            assert "after a restart" not in member.log()
+            for other in servers:
+                assert "EventMemberFailed: " + other.name not in member.log()
+
+
+def test_a_rotation_through_the_configuration_includes_the_wan_pool():
+    settings = {"encrypt": OLD, "ports": {"serf_wan": 8302}}
+    with Cluster(1, dict(settings)) as first:
+        settings.update(datacenter="dc2", retry_join_wan=[first.servers[0].address])
+        with Cluster(1, settings) as second:
+            servers = first.servers + second.servers
+            wait_for(
+                "a federation",
+                lambda: all(saved_keys(one, "remote.keyring") for one in servers),
+                60,
+            )
+            apply_stage(servers, "install")
+            assert (
+                "server-1.dc1: encrypt_rotation is set" in servers[0].cli("keyring", "-list").stderr
+            )
+            for stage in ("use", "finish", ""):
+                apply_stage(servers, stage)
+            pools = wait_for("the keys", lambda: servers[0].get_json("/v1/operator/keyring"), 60)
+            assert [pool["Keys"] for pool in pools] == [{NEW: 2}, {NEW: 1}, {NEW: 1}]
+            first.extra["encrypt_rotation"] = "remove"
+            assert b"must be install, use or finish" in servers[0].reload()[1]
+
+
+def test_hosts_that_missed_a_rotation_are_named_and_follow_encrypt():
+    with Cluster(1, {"encrypt": OLD}) as cluster:
+        server, early, late = cluster.servers[0], cluster.start_agent(), cluster.start_agent()
+        wait_all_alive(cluster)
+        for agent, option in ((early, "-install="), (late, "-use=")):
+            wait_for(
+                "saved members", pathlib.Path(agent.data_dir, "serf/local.snapshot").exists, 60
+            )
+            agent.stop()
+            assert agent.name in server.cli("keyring", option + NEW).stderr
+            wait_for("the failure", lambda agent=agent: not is_alive(agent, server), 60)
+        done = server.cli("keyring", "-remove=" + OLD)
+        assert done.returncode == 0 and early.name in done.stderr and late.name in done.stderr
+
+        # The two hosts find each other with the old key, which must not satisfy them.
+        early.start()
+        late.extra["encrypt"] = NEW
+        late.start()
+        wait_for("the restarted host", lambda: is_alive(late, server), 60)
+        assert saved_keys(early) == [OLD]
+        early.extra["encrypt"] = NEW
+        assert early.reload()[0] == 200
+        wait_all_alive(cluster)
+        assert keys(server) == {NEW: "3/3"}
+
+
+def wait_refused_joins(member):
+    """Waits for so many attempts that the member would have changed its key."""
+    with socket.create_server((member.cluster.network + "200", 8301)) as listener:
+        listener.settimeout(60)
+        for _ in range(6):
+            listener.accept()[0].close()
+
+
+def test_another_host_cannot_bring_back_a_removed_key_or_force_a_premature_one():
+    with Cluster(1, {"encrypt": OLD}) as cluster, Cluster(1, {"encrypt": OLD}) as removed:
+        server, other = cluster.servers[0], removed.servers[0]
+        for option in ("-install=" + NEW, "-use=" + NEW, "-remove=" + OLD):
+            assert server.cli("keyring", option).returncode == 0
+        cluster.extra["retry_join"] = [other.address, cluster.network + "200"]
+        server.stop()
+        server.start()
+        wait_refused_joins(server)
+        assert saved_keys(server) == [NEW]
+
+        join = [other.address, server.address, removed.network + "200"]
+        agent = removed.start_agent({"retry_join": join})
+        wait_all_alive(removed)
+        agent.extra["encrypt"] = NEW
+        assert agent.reload()[0] == 200
+        wait_refused_joins(agent)
+        assert saved_keys(agent) == [OLD]

@@ -224,6 +224,7 @@ def probe(server, path):
 # The tests at the end of this file, test_acl_replication.py and test_renewal.py show the effect of
 # these keys.
 ELSEWHERE = (
+    "encrypt_rotation",  # test_encryption.py
     "auto_encrypt.ca_key_file",
     "consul_agent_cidrs",
     "enable_local_script_checks",

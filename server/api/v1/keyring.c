@@ -44,6 +44,7 @@ struct keyring_query {
     uint64_t ltime;
     size_t members; /* number of members alive when the query was sent; 0 if it was not sent */
     size_t responses;
+    json_t *silent; /* an object whose keys name those of them that have not responded */
     size_t failures;
     struct buffer errors; /* the members' errors, formatted as in Consul's response */
     size_t error_count;
@@ -126,6 +127,8 @@ static size_t keyring_put_errors(struct buffer *out, const struct keyring_query 
                                  const char *datacenter)
 {
     const bool failed = query->failures > 0;
+    const char *name;
+    json_t *unused;
 
     if (!failed && query->responses >= query->members) {
         return 0;
@@ -134,6 +137,12 @@ static size_t keyring_put_errors(struct buffer *out, const struct keyring_query 
                   datacenter == NULL ? "WAN" : datacenter, datacenter == NULL ? "" : " (LAN)",
                   failed ? query->failures : query->responses, query->members,
                   failed ? "failure" : "success");
+    json_object_foreach(query->silent, name, unused)
+    {
+        if (out->size < KEYRING_ERRORS_BYTES_MAX / 2) {
+            buffer_printf(out, "; no response from %s", name);
+        }
+    }
     buffer_append_slice(out, buffer_slice(&query->errors));
     return query->error_count + 1;
 }
@@ -299,6 +308,7 @@ void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event)
     struct keyring_query *query = wan ? &pending->wan : &pending->lan;
 
     query->responses++;
+    (void)json_object_deln(query->silent, event->name.data, event->name.size);
     if (reader_u8(&reader) != MESSAGE_KEY_RESPONSE - MESSAGE_SERF ||
         !message_read(&reader, &response)) {
         query->failures++;
@@ -327,6 +337,8 @@ static void keyring_on_closed(uv_handle_t *handle)
 
     buffer_deinit(&pending->lan.errors);
     buffer_deinit(&pending->wan.errors);
+    json_decref(pending->lan.silent);
+    json_decref(pending->wan.silent);
     for (size_t i = 0; i < pending->remote_count; i++) {
         buffer_deinit(&pending->remotes[i].text);
     }
@@ -369,6 +381,15 @@ static uint32_t keyring_submit_pool(struct keyring_query *query, struct pool *po
     uint32_t timeout_ms = 0;
 
     query->members = gossip_alive(pool_gossip(pool));
+    query->silent = json_object();
+    for (size_t i = 0; i < gossip_count(pool_gossip(pool)); i++) {
+        const struct gossip_member *member = gossip_at(pool_gossip(pool), i);
+
+        if (member != NULL && member->status == GOSSIP_ALIVE) {
+            (void)json_object_setn_new(query->silent, member->name.data, member->name.size,
+                                       json_null());
+        }
+    }
     for (size_t rest = query->members; rest > 0; rest /= 10) {
         timeout_ms += gossip_interval_ms * KEYRING_GOSSIP_INTERVALS;
     }

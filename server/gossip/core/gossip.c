@@ -303,6 +303,19 @@ const struct gossip_keyring *gossip_keyring(const struct gossip *gossip)
     return &gossip->keyring;
 }
 
+void gossip_rotate(struct gossip *gossip, const struct keyring_setting *setting)
+{
+    const bool was_rotating = gossip->rotating;
+
+    gossip->rotating = setting->stage != KEYRING_STAGE_NONE && gossip->keyring.count > 0;
+    if (gossip->rotating) {
+        keyring_rotate(&gossip->keyring, setting);
+    }
+    if (gossip->rotating || was_rotating) {
+        gossip_notify(gossip, GOSSIP_EVENT_KEYRING, NULL);
+    }
+}
+
 void gossip_set_keyring(struct gossip *gossip, const struct gossip_keyring *keyring)
 {
     gossip->keyring = *keyring;

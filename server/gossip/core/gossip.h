@@ -327,6 +327,12 @@ bool gossip_tag_next(const struct gossip_member *member, size_t *position, struc
 const struct gossip_keyring *gossip_keyring(const struct gossip *gossip);
 /* Replaces this member's keyring with a copy of `keyring`. No event is reported. */
 void gossip_set_keyring(struct gossip *gossip, const struct gossip_keyring *keyring);
+/* Applies keyring_rotate() and reports GOSSIP_EVENT_KEYRING. Until a call with KEYRING_STAGE_NONE,
+ * the core refuses key queries, with which a holder of the old key could read the new one. Does
+ * nothing if gossip is not encrypted. */
+void gossip_rotate(struct gossip *gossip, const struct keyring_setting *setting);
+/* Returns whether a message that was received over TCP is encrypted with `key`. */
+bool gossip_stream_has_key(struct slice received, const struct gossip_key *key);
 
 /* A member's Vivaldi network coordinate, in seconds. The round-trip time between two members is
  * approximately the distance between their vectors plus both heights. */

@@ -200,6 +200,7 @@ struct gossip {
     bool accept_plain;
     bool send_plain;
     struct gossip_keyring keyring;
+    bool rotating; /* See gossip_rotate. */
     uint8_t nonce[KEYRING_NONCE_BYTES];
     uint64_t random;
     uint64_t now_us;

@@ -144,6 +144,8 @@ static void respond_keys(struct gossip *gossip, const struct message *query, str
             /* Unencrypted packets are accepted while a pool is being switched to encryption.
              * However, an unencrypted request must never read or change the keys. */
             respond_failure("the request was not encrypted", out);
+        } else if (gossip->rotating) {
+            respond_failure("encrypt_rotation is set; finish that rotation first", out);
         } else if (queries[i].change == NULL) {
             respond_list_keys(&gossip->keyring, out);
         } else {
@@ -230,7 +232,8 @@ void gossip_hear_query(struct gossip *gossip, const struct message *query)
         !gossip_recent_add(&gossip->queries, query->ltime, query->id, (struct slice){0})) {
         return;
     }
-    if ((query->flags & FLAG_NO_SPREAD) == 0) {
+    /* A query that came with the old key must not reach the members that have only the new one. */
+    if ((query->flags & FLAG_NO_SPREAD) == 0 && !gossip->rotating) {
         gossip_spread_message(gossip, TOPIC_QUERY, MESSAGE_QUERY, query, NULL);
     }
     if (!is_selected(gossip, query->filters)) {

@@ -124,6 +124,24 @@ struct stream {
     struct slice message; /* points into one of the buffers above or into the received bytes */
 };
 
+static bool stream_decrypt(const struct gossip_keyring *keyring, struct slice received,
+                           struct buffer *out)
+{
+    struct reader reader = reader_from(received);
+    const struct slice head = reader_bytes(&reader, ENCRYPTED_HEAD_BYTES);
+
+    return keyring_decrypt(keyring, reader_bytes(&reader, received.size - head.size), head, out);
+}
+
+bool gossip_stream_has_key(struct slice received, const struct gossip_key *key)
+{
+    struct buffer plain = {0};
+    const bool fits = stream_decrypt(&(struct gossip_keyring){1, {*key}}, received, &plain);
+
+    buffer_deinit(&plain);
+    return fits;
+}
+
 /* Decrypts and unwraps a received message. Returns NULL on success, or the reason for rejecting
  * it. */
 static const char *stream_read(const struct gossip *gossip, struct slice received,
@@ -139,11 +157,7 @@ static const char *stream_read(const struct gossip *gossip, struct slice receive
         return "Encryption is configured but remote state is not encrypted";
     }
     if (encrypted) {
-        const struct slice head = slice_from(received.data, ENCRYPTED_HEAD_BYTES);
-        const struct slice body =
-            slice_from(received.data + ENCRYPTED_HEAD_BYTES, received.size - ENCRYPTED_HEAD_BYTES);
-
-        if (!keyring_decrypt(&gossip->keyring, body, head, &stream->opened)) {
+        if (!stream_decrypt(&gossip->keyring, received, &stream->opened)) {
             return "No installed keys could decrypt the message";
         }
         received = buffer_slice(&stream->opened);

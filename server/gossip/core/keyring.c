@@ -79,6 +79,26 @@ const char *keyring_remove(struct gossip_keyring *keyring, struct slice key)
     return NULL;
 }
 
+bool keyring_has(const struct gossip_keyring *keyring, const struct gossip_key *key)
+{
+    return keyring_position(keyring, slice_from(key->bytes, key->size)) < keyring->count;
+}
+
+void keyring_rotate(struct gossip_keyring *keyring, const struct keyring_setting *setting)
+{
+    const struct slice key = slice_from(setting->key.bytes, setting->key.size);
+
+    if (keyring_install(keyring, key) != NULL) {
+        keyring->keys[KEYRING_KEYS_MAX - 1] = setting->key;
+    }
+    if (setting->stage >= KEYRING_STAGE_USE) {
+        (void)keyring_use(keyring, key); /* The key is installed. */
+    }
+    if (setting->stage == KEYRING_STAGE_FINISH) {
+        keyring->count = 1;
+    }
+}
+
 void keyring_encrypt(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
                      struct slice plain, struct slice extra, struct buffer *out)
 {

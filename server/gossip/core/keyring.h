@@ -34,6 +34,22 @@ struct gossip_keyring {
     struct gossip_key keys[KEYRING_KEYS_MAX];
 };
 
+/* The settings `encrypt` and `encrypt_rotation`. */
+struct keyring_setting {
+    struct gossip_key key; /* Its size is 0 if no key is configured. */
+    enum keyring_stage {
+        KEYRING_STAGE_NONE,
+        KEYRING_STAGE_INSTALL, /* The keyring contains the key. */
+        KEYRING_STAGE_USE,     /* It is also the primary key. */
+        KEYRING_STAGE_FINISH,  /* It is the only key. */
+    } stage;
+};
+
+/* Returns whether `key` is installed. */
+bool keyring_has(const struct gossip_keyring *keyring, const struct gossip_key *key);
+/* Makes the keyring meet the condition of the setting's stage, which must not be NONE. The key must
+ * have a valid size. If the keyring is full, the key replaces the last one. */
+void keyring_rotate(struct gossip_keyring *keyring, const struct keyring_setting *setting);
 /* Adds a copy of `key`. Installing a key that is already present succeeds and changes nothing.
  * Returns NULL on success, or a static error text if the key has an invalid size or the keyring is
  * full. */

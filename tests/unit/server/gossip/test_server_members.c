@@ -24,8 +24,8 @@
 /* WAIT_MS_MAX is the longest that a test waits for a condition. */
 enum { MEMBERS = 4, PORT = 8301, WAIT_MS_MAX = 60 * 1000 };
 
-static const char KEY[] = "pUqJrVyVRj5jsiYEkM/tFQ==";
-static const char OTHER_KEY[] = "AAECAwQFBgcICQoLDA0ODw==";
+static const struct keyring_setting KEY = {.key = {16, "0123456789abcdef"}};
+static const struct keyring_setting OTHER_KEY = {.key = {16, "fedcba9876543210"}};
 
 /* One member of the test cluster. Members 0 and 1 are servers, and the others are client agents. */
 struct one {
@@ -485,7 +485,7 @@ static void persisted_keys_override_the_configured_key(void **state)
     start(one);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
     WAIT(pond, file_read(one, "local.keyring", text) == 0600);
-    assert_string_equal(text, "[\"pUqJrVyVRj5jsiYEkM/tFQ==\"]");
+    assert_string_equal(text, "[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]");
 
     /* A member with a different key sees no other members. */
     pond->ones[2].options.encrypt = OTHER_KEY;

@@ -33,6 +33,7 @@ struct hcl {
     /* receives the position of each key, for error messages; NULL if positions are not needed */
     json_t *positions;
     enum hcl_repeats repeats;
+    struct hcl_item *item; /* If not NULL, only one item is read, and its place is stored here. */
     bool failed;
     size_t depth;
     struct hcl_frame frames[HCL_DEPTH_MAX];
@@ -553,10 +554,10 @@ static void hcl_leave(struct hcl *hcl)
     } while (hcl->frames[hcl->depth - 1].end == ' ');
 }
 
-/* Reads the items of the open containers up to the end of the text. */
+/* Reads the items of the open containers up to the end of the text, or of hcl->item. */
 static void hcl_read_items(struct hcl *hcl)
 {
-    while (!hcl->failed) {
+    while (!hcl->failed && (hcl->item == NULL || hcl->depth > 1)) {
         const struct hcl_frame *frame = &hcl->frames[hcl->depth - 1];
 
         hcl_skip(hcl, true);
@@ -579,6 +580,27 @@ static void hcl_read_items(struct hcl *hcl)
         } else {
             hcl_read_item(hcl);
         }
+    }
+}
+
+static void hcl_read_first_item(struct hcl *hcl)
+{
+    struct hcl_item *item = hcl->item;
+
+    hcl_skip(hcl, true);
+    const char *begin = hcl->at;
+
+    if (begin < hcl->end) {
+        hcl_read_item(hcl);
+    }
+    const char *body = hcl->at;
+    const bool labeled = hcl->depth == 3; /* The document, the key and the label are open. */
+
+    hcl_read_items(hcl);
+    *item = (struct hcl_item){.text = slice_from(begin, (size_t)(hcl->at - begin))};
+    if (labeled && !hcl->failed) {
+        item->label = json_object_iter_key(json_object_iter(hcl->frames[1].value));
+        item->body = slice_from(body, (size_t)(hcl->at - 1 - body));
     }
 }
 
@@ -662,6 +684,25 @@ json_t *hcl_parse(struct slice text, struct errmsg *err)
 json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err)
 {
     return hcl_read((struct hcl){.err = err, .positions = positions}, text, hcl_read_items);
+}
+
+json_t *hcl_next_item(struct slice *rest, struct hcl_item *item)
+{
+    json_t *root = hcl_read((struct hcl){.item = item}, *rest, hcl_read_first_item);
+
+    if (root == NULL) {
+        return NULL;
+    }
+    const char *end = item->text.data + item->text.size;
+
+    *rest = slice_from(end, rest->size - (size_t)(end - rest->data));
+    item->key = json_object_iter_key(json_object_iter(root));
+    item->value = json_object_iter_value(json_object_iter(root));
+    if (item->key == NULL) {
+        json_decref(root);
+        return NULL;
+    }
+    return root;
 }
 
 json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err)

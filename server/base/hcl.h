@@ -22,6 +22,20 @@ json_t *hcl_parse(struct slice text, struct errmsg *err);
  * error message. */
 json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err);
 
+/* An assignment or a block, with its place in the text. */
+struct hcl_item {
+    struct slice text;
+    const char *key;
+    json_t *value;
+    const char *label; /* NULL unless the item has the form `key "label" { body }` */
+    struct slice body;
+};
+/* Parses the first item of `*rest`, and advances `*rest` past it. This lets a caller change a file
+ * and keep its comments. The caller releases the result with json_decref. `*item` borrows from the
+ * result and from the text. Returns NULL at the end, where `*rest` becomes empty, or on an error.
+ */
+json_t *hcl_next_item(struct slice *rest, struct hcl_item *item);
+
 /* The treatment of a name that is assigned twice in one object. */
 enum hcl_repeats {
     HCL_REPEATS_REPLACE, /* The later value replaces the earlier one. */

@@ -20,9 +20,8 @@ struct config *cli_load_config(int argc, char **argv, bool starts, const char *p
 /* The top-level commands, defined in cli_commands.c. */
 extern const struct cli_command cli_commands[];
 
-/* The subcommands of `acl`, `site` and `tls`, defined in cli_acl.c, cli_site.c and cli_tls.c. */
+/* The subcommands of `acl` and `tls`, defined in cli_acl.c and cli_tls.c. */
 extern const struct cli_command cli_acl_commands[];
-extern const struct cli_command cli_site_commands[];
 extern const struct cli_command cli_tls_commands[];
 
 /* --- command handlers ---

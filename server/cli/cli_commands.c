@@ -2,6 +2,7 @@
 
 #include "server/cli/cli.h"
 #include "server/cli/migrate/cli_migrate.h"
+#include "server/cli/site/cli_site.h"
 
 #define CLI_END {0}
 

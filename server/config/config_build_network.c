@@ -224,7 +224,7 @@ static void build_join_list(struct config_builder *builder, const char *path, ch
         if (strstr((*addresses)[i], "provider=") != NULL) {
             builder_fail(builder,
                          "%s: \"%.100s\": cloud auto-join is not supported; list the "
-                         "servers' addresses instead",
+                         "servers' addresses instead, or a DNS name that resolves to all of them",
                          path, (*addresses)[i]);
         }
     }

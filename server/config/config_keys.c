@@ -322,7 +322,7 @@ const struct config_key config_keys[] = {
     {"acl.tokens.master", CONFIG_STRING, CONFIG_HONOURED},
     {"acl.tokens.initial_management", CONFIG_STRING, CONFIG_HONOURED},
     {"acl.tokens.site_key", CONFIG_STRING, CONFIG_HONOURED},
-    {"revoked_tokens", CONFIG_STRINGS, CONFIG_HONOURED},
+    {"revoked_tokens", CONFIG_STRINGS, CONFIG_HONOURED, .reloads = true},
     {"acl.tokens.replication", CONFIG_STRING, CONFIG_HONOURED, .reloads = true},
     {"acl.tokens.agent_master", CONFIG_STRING, CONFIG_HONOURED, .reloads = true},
     {"acl.tokens.agent_recovery", CONFIG_STRING, CONFIG_HONOURED, .reloads = true},

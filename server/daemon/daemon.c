@@ -20,6 +20,7 @@
 #include "server/net/activation.h"
 #include "server/net/address.h"
 #include "server/net/reload_socket.h"
+#include "server/state/tables/site_token.h"
 
 enum {
     DAEMON_DRAIN_MS_MAX = 5000, /* longest wait for HTTP requests in progress during shutdown */
@@ -189,6 +190,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .data_dir = config->data_dir,
         .rejoin_after_leave = config->rejoin_after_leave,
         .acls = config->acl.enabled,
+        .token_id = site_token_accessor(acl_secret_for(&config->acl, ACL_USE_AGENT)),
         .hidden = config->takeover,
         .bootstrap = config->bootstrap,
         .bootstrap_expect = config->bootstrap_expect,

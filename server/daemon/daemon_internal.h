@@ -76,8 +76,8 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
                              struct errmsg *err);
 void daemon_certificates_free(struct daemon_certificates *certificates);
 /* Installs and takes ownership of the certificates, and applies the tokens and the verify_ settings
- * of `config`. */
-void daemon_security_reload(struct daemon *daemon, const struct config *config,
+ * of `config`. Exchanges revoked_tokens with it. */
+void daemon_security_reload(struct daemon *daemon, struct config *config,
                             const struct daemon_certificates *certificates);
 
 /* Sets the ACL token that this agent uses for the purpose `use`, and saves it to disk if token

@@ -8,6 +8,7 @@
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/process.h"
 #include "server/gossip/wan.h"
+#include "server/state/tables/site_token.h"
 
 #define TOKENS_FILE "acl-tokens.json"
 
@@ -198,6 +199,11 @@ static int tokens_keep(struct daemon *daemon, enum acl_use use, struct slice sec
 
 static void credentials_changed(struct daemon *daemon, bool redial)
 {
+    const struct slice token = acl_secret_for(&daemon->config->acl, ACL_USE_AGENT);
+
+    if (daemon->membership != NULL) {
+        membership_set_token_id(daemon->membership, site_token_accessor(token));
+    }
     daemon->role->on_credentials(daemon->context, redial);
     if (daemon->agent != NULL) {
         /* Retry the registrations that ACLs denied, because they may succeed with the new
@@ -265,19 +271,27 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
     return 0;
 }
 
-void daemon_security_reload(struct daemon *daemon, const struct config *config,
+void daemon_security_reload(struct daemon *daemon, struct config *config,
                             const struct daemon_certificates *certificates)
 {
     const bool redial =
         daemon->trust.verify_outgoing != config->tls_rpc.verify_outgoing ||
         (!daemon->trust.verify_server_hostname && config->tls_rpc.verify_server_hostname);
     const struct acl_settings before = daemon->config->acl;
+    char **revoked = daemon->config->revoked_tokens;
+    const size_t revoked_count = daemon->config->revoked_token_count;
 
+    /* The old list is freed with `config`. */
+    daemon->config->revoked_tokens = config->revoked_tokens;
+    daemon->config->revoked_token_count = config->revoked_token_count;
+    config->revoked_tokens = revoked;
+    config->revoked_token_count = revoked_count;
     secrets_guard(config);
     certificates_take(daemon, config, certificates);
     memcpy(daemon->config->acl.tokens, config->acl.tokens, sizeof(config->acl.tokens));
     tokens_apply_persisted(daemon);
-    if (redial || memcmp(before.tokens, daemon->config->acl.tokens, sizeof(before.tokens)) != 0) {
+    if (redial || daemon->config->revoked_token_count > 0 ||
+        memcmp(before.tokens, daemon->config->acl.tokens, sizeof(before.tokens)) != 0) {
         credentials_changed(daemon, redial);
     }
 }

@@ -22,7 +22,7 @@
 
 enum {
     /* Maximum number of gossip tags that this agent publishes. */
-    TAGS_MAX = 20,
+    TAGS_MAX = 24,
     /* As in Serf, a failed member that returns within this time counts as flapping. */
     FLAP_MS = 60 * 1000,
     /* If more client agents appear at once, as when this node joins, the rest are only counted. */
@@ -92,6 +92,9 @@ static void own_tags(const struct membership *membership, const struct member *s
     tag_add(out, "acls", membership->acls ? "1" : "0");
     if (!membership->synced) {
         tag_add(out, MEMBER_TAG_UNSYNCED, "1");
+    }
+    if (membership->token_id[0] != '\0') {
+        tag_add(out, MEMBER_TAG_TOKEN, membership->token_id);
     }
     if (membership->reconnect[0] != '\0') {
         tag_add(out, GOSSIP_TAG_RECONNECT, membership->reconnect);
@@ -431,6 +434,14 @@ static void self_set_synced(struct membership *membership, bool synced)
     }
 }
 
+void membership_set_token_id(struct membership *membership, struct slice id)
+{
+    if (!slice_equal(id, slice_from_text(membership->token_id)) &&
+        slice_copy_text(id, membership->token_id, sizeof(membership->token_id))) {
+        self_announce(membership);
+    }
+}
+
 void membership_synced(struct membership *membership)
 {
     self_set_synced(membership, true);
@@ -646,6 +657,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->identity = options->self;
     membership->keys.setting = options->encrypt;
     membership->acls = options->acls;
+    (void)slice_copy_text(options->token_id, membership->token_id, sizeof(membership->token_id));
     membership->takeover.hidden = options->hidden;
     membership->policy = options->policy;
     if (options->advertised_reconnect_s > 0) {

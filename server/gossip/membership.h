@@ -34,6 +34,8 @@ enum member_status {
  * server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
  * different protocol on the server port. */
 #define MEMBER_TAG_CLUSTER GOSSIP_TAG_CLUSTER
+/* The accessor ID of the member's agent token, if that is a site token. It is not secret. */
+#define MEMBER_TAG_TOKEN "token_id"
 /* The port on which a server listens for WAN gossip. */
 #define MEMBER_TAG_WAN_PORT "wan_join_port"
 /* A gossip tag of Proconsul servers: the phase of a migration from Consul. */
@@ -120,6 +122,7 @@ struct membership_options {
     const char *data_dir;
     bool rejoin_after_leave; /* Rejoin the saved members even after a graceful leave. */
     bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
+    struct slice token_id;   /* the initial value of MEMBER_TAG_TOKEN */
     bool hidden;             /* the initial value of membership_takeover.hidden */
     bool bootstrap;
     uint32_t bootstrap_expect;
@@ -233,6 +236,8 @@ void membership_synced(struct membership *membership);
  * date, by setting the gossip tag MEMBER_TAG_UNSYNCED on it. The tag stays until the next
  * membership_synced(). Cannot fail. */
 void membership_unsynced(struct membership *membership);
+/* Advertises a copy of `id` as MEMBER_TAG_TOKEN. It must be a UUID, or empty for no tag. */
+void membership_set_token_id(struct membership *membership, struct slice id);
 /* Sets and advertises this server's cluster id. The members of other clusters are forgotten, and
  * are refused from then on. */
 void membership_cluster_id(struct membership *membership, const struct uuid *id);

@@ -56,7 +56,8 @@ struct membership {
     void *context;
     struct link_identity identity;
     bool acls;
-    char reconnect[16]; /* The value of GOSSIP_TAG_RECONNECT, or empty. */
+    char reconnect[16];                 /* The value of GOSSIP_TAG_RECONNECT, or empty. */
+    char token_id[UUID_TEXT_BYTES + 1]; /* The value of MEMBER_TAG_TOKEN, or empty. */
     bool synced;
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
     struct membership_takeover takeover;

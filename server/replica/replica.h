@@ -95,6 +95,9 @@ int replica_open(const struct replica_options *options, struct replica **out, st
 int replica_start(struct replica *replica, struct membership *membership, struct errmsg *err);
 /* Returns the replica's store, which is valid until replica_free. */
 struct store *replica_store(const struct replica *replica);
+/* Returns true if this server's state says that `site remove` has removed the member. The leader
+ * does not add such a server. The caller must have no open transaction. */
+bool replica_member_is_removed(const struct replica *replica, const struct member *member);
 /* Returns the server port, so that other protocols can be served on it. The port is valid from
  * replica_start until replica_stop. */
 struct port *replica_port(const struct replica *replica);

@@ -232,8 +232,8 @@ def test_the_schedules_are_repeatable_and_use_every_kind_of_event():
 
 
 def test_the_site_has_the_generated_settings_for_dnsmasq_and_pgbouncer(tmp_path):
-    arguments = "site create -server a=10.0.0.1 -database a -scope db".split()
+    arguments = "site create -server a=10.0.0.1 -database a -scope db -app a".split()
     subprocess.run([BINARY, *arguments], cwd=tmp_path, check=True)
     assert (tmp_path / "site/dnsmasq.conf").read_text().endswith(DNSMASQ)
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())
-    assert (tmp_path / "site/pgbouncer-db.ini").read_text().endswith(settings)
+    assert (tmp_path / "site/hosts/a/pgbouncer.ini").read_text().endswith(settings)

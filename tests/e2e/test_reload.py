@@ -230,6 +230,7 @@ ELSEWHERE = (
     "enable_local_script_checks",
     "acl.tokens.replication",
     "acl_replication_token",
+    "revoked_tokens",
 )
 
 

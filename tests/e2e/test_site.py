@@ -30,6 +30,7 @@ def site(directory, *arguments):
 def succeed(directory, arguments):
     done = site(directory, *arguments.split())
     assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def tree(directory):
@@ -57,7 +58,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
     hosts = tmp_path / "site" / "hosts"
     common = {"site.hcl", "host.hcl", "ca.pem", "token-ids"}
-    assert set(tree(hosts / "app1")) == common
+    assert set(tree(hosts / "app1")) == common | {"pgbouncer.ini", "dnsmasq.conf"}
     assert set(tree(hosts / "db1")) == common | {"patroni-main.yml"}
     assert set(tree(hosts / "s1")) == common | {"patroni-main.yml", "server.hcl", "ca-key.pem"}
     secrets = re.findall(
@@ -90,7 +91,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
             "do not fit in a token",
         ),
         ("add", "Name at least one host"),
-        ("add -dir missing -app a", "Cannot read missing/site.hcl"),
+        ("add -dir missing -app a", "Cannot open missing"),
         ("add -app new,s1", "site/hosts/s1 already exists"),
         ("add -app ../a", "Invalid host name"),
         ("add -app a:b", "Invalid host name"),
@@ -107,20 +108,31 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
         ("add -server s4=10.0.0.4 -service web", "-service applies to"),
         ("add -app a=10.0.0.11", "db and a have the same address"),
         ("add -replace db=10.0.0.1", "s1 and db have the same address"),
-        ("add -app a -service pg-main", "belongs to the Patroni cluster pg_main on db"),
-        ("add -database a -scope pg-main", "belongs to the Patroni cluster pg_main on db"),
-        ("add -database a -scope PG_main", "belongs to the Patroni cluster pg_main on db"),
+        ("add -app a -service pg-main", "belongs to the Patroni cluster pg_main"),
+        ("add -database a -scope pg-main", "belongs to the Patroni cluster pg_main"),
+        ("add -database a -scope PG_main", "belongs to the Patroni cluster pg_main"),
         ("add -replace db -database db -scope pg.main", "belongs to the Patroni cluster pg_main"),
         ("add -app a -service pool", 'db already has the service "pool"'),
         ("add -database a -scope other -service pool", 'db already has the service "pool"'),
-        ("add -database a -scope Pool,pg_main", 'db already has the service "pool"'),
+        ("add -database a -scope Pool,pg_main", "belongs to the Patroni cluster Pool"),
         ("add -app a -service consul", "belongs to the servers"),
         ("add -database a -scope Consul", "belongs to the servers"),
-        ("add -replace s1,missing", "Cannot read site/hosts/missing"),
-        ("add -replace s1,s3", "run `site revoke`"),
+        ("add -replace s1,missing", "has no host"),
+        ("add -database a -scope x -database b -scope y", "ambiguous"),
+        ("add -database a -database b -scope x,y", "ambiguous"),
+        ("add -database a -scope x,y -port 5433", "exactly one -scope"),
+        ("add -database a -scope x -port 65536", "between 1 and 65535"),
+        ("add -database a -scope pg_main -port 5433", "has another port"),
+        ("add -replace db -database db -scope x -port 5432", "need different ports"),
+        ("add -app a -uses x", "has no cluster"),
+        ("add -database a -scope x -dbname *", "Invalid database name"),
+        ("rotate tokens db missing", "has no host"),
+        ("rotate", "Name what to rotate"),
+        ("revoke -offline db", "no old tokens"),
+        ("create", "site already exists"),
         ("add -replace s1 -app a,s2", "name it in -replace"),
         ("create -dir new -server s=10.0.0.1 -database s -scope a.b,a_b", "belongs to the Patroni"),
-        ("create -dir new -server s=10.0.0.1 -database s -scope a -service a", "already has"),
+        ("create -dir new -server s=10.0.0.1 -database s -scope a -service a", "belongs to the"),
         ("create -dir new -server s=10.0.0.1 -namespace /", "Invalid namespace"),
         ("create -dir new -server s=10.0.0.1 -namespace a:b", "Invalid namespace"),
         ("create -dir new -server s=10.0.0.1 -namespace a//b", "Invalid namespace"),
@@ -162,17 +174,6 @@ def test_a_host_keeps_its_roles_when_it_gets_new_tokens_and_another_cluster(tmp_
     assert set(new) == {*old, "patroni-second.yml"}
     for name, text in old.items():
         assert unsigned(new[name]) == unsigned(text)
-    assert "host=master.main.service" in (tmp_path / "site/pgbouncer-Main.ini").read_text()
-    assert "host=master.second.service" in (tmp_path / "site/pgbouncer-second.ini").read_text()
-
-
-@pytest.mark.parametrize("host", ["s1=10.0.0.1", "s1=fd00::1"])
-def test_a_server_whose_directory_is_gone_does_not_become_a_client(tmp_path, host):
-    succeed(tmp_path, "create -server " + host)
-    (tmp_path / "site/hosts/s1").rename(tmp_path / "s1.old")
-    assert "as a server" in site(tmp_path, "add", "-database", host, "-scope", "main").stderr
-    (tmp_path / "site/namespace").unlink()  # Version 0.5.0 did not write this file.
-    succeed(tmp_path, f"add -server {host} -database s1 -scope main")
 
 
 class SiteServer(Server):
@@ -298,7 +299,9 @@ def test_a_hosts_tokens_change_only_its_node_and_its_cluster(server):
 def test_patronis_token_covers_its_scope_in_the_sites_namespace(server):
     directory = pathlib.Path(server.cluster.dir)
     succeed(directory, f"create -dir nested -server {SERVERS} -namespace /pg/Prod/")
-    (directory / "nested/server.hcl").write_text((directory / "site/server.hcl").read_text())
+    secrets = json.loads((directory / "nested/secrets.json").read_text())
+    secrets["site_key"] = json.loads((directory / "site/secrets.json").read_text())["site_key"]
+    (directory / "nested/secrets.json").write_text(json.dumps(secrets))
     _, token, _ = add_database(server, "db5", "Main", directory="nested")
     for prefix in ("pg/Prod/Main", "pg/Prod/main", "pg/Prod", "service/Main"):
         status = server.request("PUT", f"/v1/kv/{prefix}/config", "{}", token=token)[0]

@@ -130,8 +130,8 @@ class Site(Cluster):
         return re.search(r'site_key = "(.*)"', self.read("server.hcl"))[1]
 
     def substitute(self, old, new):
-        for path in self.path.rglob("server.hcl"):
-            path.write_text(path.read_text().replace(old, new))
+        (self.path / "secrets.json").write_text(self.read("secrets.json").replace(old, new))
+        self.run("site generate")
 
 
 @pytest.fixture(name="site")
@@ -439,8 +439,9 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
 
         # The client agents still run the former version, and must understand the new permissions.
         site.replace_tokens(name)
-        assert "service/patroni" in site.run("site revoke " + name, 1)
+        assert "still uses the token" in site.run("site revoke " + name, 1)
         assert primary.server.reload()[0] == 200
+        assert "service/patroni" in site.run("site revoke " + name, 1)
         primary.reload_patroni()
         wait_for(
             "the revocation", lambda: site.server.cli("site", "revoke", name).returncode == 0, 60

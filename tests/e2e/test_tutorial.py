@@ -58,11 +58,11 @@ def test_the_page_counts_its_commands_and_files_correctly():
 
 @pytest.mark.default
 def test_the_only_recipe_for_pgbouncer_is_the_generated_one(tmp_path):
-    succeed(tmp_path, "create -server s=10.0.0.1 -database s -scope pg")
-    generated = (tmp_path / "site/pgbouncer-pg.ini").read_text()
+    succeed(tmp_path, "create -server s=10.0.0.1 -database s -scope pg -dbname postgres -app a")
+    generated = (tmp_path / "site/hosts/a/pgbouncer.ini").read_text()
     pages = "".join(page.read_text() for page in pathlib.Path(ROOT, "docs").rglob("*.md"))
     ((databases, settings),) = re.findall(r"(?s)(\[databases\].*?)\[pgbouncer\]\n(.*?)```", pages)
-    assert generated.startswith(databases) and generated.endswith("an hour.\n" + settings)
+    assert databases in generated and generated.endswith("an hour.\n" + settings)
 
 
 @pytest.fixture(name="image", scope="module")

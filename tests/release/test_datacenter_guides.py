@@ -110,8 +110,7 @@ def create_global_tokens(site):
 
 
 def set_dns_token(directory, token):
-    path = directory / "host.hcl"
-    path.write_text(re.sub("(?m)^( *dns += ).*", r'\1"%s"' % token, path.read_text()))
+    (directory / "user-3-host.hcl").write_text('acl { tokens { dns = "%s" } }' % token)
 
 
 def wait_replication(site, state):

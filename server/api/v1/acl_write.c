@@ -200,7 +200,7 @@ static int deletion_inspect(const struct http_request *request, struct store_txn
         out->final = true;
         return STORE_OK;
     }
-    out->site_token = site_token_id_is_issued(txn, id);
+    out->site_token = site_token_id_is_issued(txn, id) || site_token_id_is_removal(id);
     out->configured_key = out->stored && slice_equal(record.name, key);
     out->final =
         site_token_id_is_reserved(id) ||
@@ -209,7 +209,10 @@ static int deletion_inspect(const struct http_request *request, struct store_txn
     if (!out->final && !http_has_param(request, "careful")) {
         return STORE_OK;
     }
-    return site_token_put_dependents(&out->dependents, txn, id);
+    const bool members =
+        slice_equal(http_param_value(request, "careful"), SLICE_LITERAL("members"));
+
+    return site_token_put_dependents(&out->dependents, txn, id, members);
 }
 
 static void deletion_start(struct http_request *request, const struct deletion *deletion)
@@ -223,7 +226,8 @@ static void deletion_start(struct http_request *request, const struct deletion *
         http_reply_error(request, 404, "Cannot find %s to delete", acl_kind_name(record.kind));
     } else if (deletion->dependents.size > 0 && !forced) {
         http_reply_error(request, 409,
-                         "This may demote the primaries of these Patroni clusters: %.*s. Give "
+                         "This may demote the primaries or cut off the members of these Patroni "
+                         "clusters: %.*s. Give "
                          "Patroni another token and wait for its next cycle, or use -force",
                          (int)deletion->dependents.size, deletion->dependents.data);
     } else if (deletion->configured_key && !forced) {

@@ -511,6 +511,21 @@ static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
     return !reconcile->again;
 }
 
+/* A removed host that stops has left, and must not raise an alert as a failed member. */
+static void reconcile_dismiss_removed(const struct reconcile *reconcile)
+{
+    struct membership *membership = reconcile->options.membership;
+
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->status == MEMBER_FAILED &&
+            replica_member_is_removed(reconcile->options.replica, member)) {
+            (void)membership_force_leave(membership, slice_from_text(member->name), false);
+        }
+    }
+}
+
 static void reconcile_all(struct reconcile *reconcile)
 {
     const uint64_t now_ms = uv_now(reconcile->options.loop);
@@ -526,6 +541,7 @@ static void reconcile_all(struct reconcile *reconcile)
     }
     reconcile->again = !reconcile_with(reconcile, &txn, now_ms);
     store_read_end(&txn);
+    reconcile_dismiss_removed(reconcile);
     const uint64_t spent_ns = uv_hrtime() - start_ns;
 
     reconcile->rest_ms = now_ms + RECONCILE_SHARE * spent_ns / NS_PER_MS;

@@ -28,6 +28,7 @@ struct result {
     struct audit_findings findings;
     uint64_t settle_ms;
     size_t host_count, cluster_count;
+    char *tokens;     /* audit_round.tokens as JSON text, or NULL */
     uint64_t time_ms; /* Unix time */
 };
 
@@ -79,6 +80,7 @@ static void round_deinit(struct audit_round *round)
     json_decref(round->roles);
     json_decref(round->switching);
     json_decref(round->names);
+    json_decref(round->tokens);
     *round = (struct audit_round){0};
 }
 
@@ -90,6 +92,7 @@ static void round_begin(struct audit *audit)
     *round = (struct audit_round){.options = &audit->options,
                                   .current = replica_fitness(replica) == REPLICA_FIT,
                                   .roles = json_object(),
+                                  .tokens = json_object(),
                                   .names = json_object()};
     audit->round_ms = uv_now(audit->options.loop);
     audit->full = audit->phase == PHASE_IDLE || (round->current && !audit->was_current);
@@ -143,6 +146,8 @@ static void round_conclude(struct audit *audit)
     if (audit->full) {
         audit_hosts_compare(round);
         audit->full_ms = audit->round_ms;
+        free(audit->running.tokens);
+        audit->running.tokens = json_dumps(round->tokens, JSON_COMPACT);
         audit->running.host_count = round->report_count;
         audit->running.cluster_count = round->cluster_count;
     }
@@ -206,6 +211,7 @@ static void audit_finish(struct audit *audit)
     struct audit_waiter *waiter;
 
     audit_findings_deinit(&audit->last.findings);
+    free(audit->last.tokens);
     audit->last = audit->running;
     audit->last.time_ms = wall_now_ms();
     audit->last_ms = uv_now(audit->options.loop);
@@ -323,6 +329,10 @@ static void put_result(const struct audit *audit, const struct result *result,
     json_member_text(out, "Time", wall_format(result->time_ms, time));
     json_member_u64(out, "Hosts", result->host_count);
     json_member_u64(out, "Clusters", result->cluster_count);
+    if (result->tokens != NULL && !caller->unrestricted &&
+        caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_READ)) {
+        json_member_json(out, "Tokens", result->tokens);
+    }
     audit_put_findings(&result->findings, caller, out);
     buffer_append_char(out, '}');
 }
@@ -381,6 +391,8 @@ void audit_free(struct audit *audit)
     }
     audit_abandon(audit);
     audit_findings_deinit(&audit->last.findings);
+    free(audit->last.tokens);
+    free(audit->running.tokens);
     while ((waiter = TAILQ_FIRST(&audit->waiters)) != NULL) {
         audit_cancel(audit, waiter);
         waiter->done(waiter, false);

@@ -104,6 +104,11 @@ static const struct kind {
     [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
                              "Start the agent or fix its network. If the host is permanently lost, "
                              "remove it with proconsul force-leave."},
+    [AUDIT_HOST_REMOVED] =
+        {"host-removed", WARNING, 0,
+         "The agent on %n still runs, although its host was removed from the site.",
+         "Stop it with systemctl disable --now proconsul.socket proconsul.service. If you cannot, "
+         "change the gossip key to shut it out."},
     [AUDIT_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on %n did not report.",
                            "Check that the agent is running and is not overloaded, and that UDP on "
                            "the gossip port is open between it and %s."},

@@ -77,7 +77,10 @@ void audit_hosts_begin(struct audit_round *round, const json_t *only)
             (only != NULL && json_object_get(only, member->name) == NULL)) {
             continue;
         }
-        if (!member_can_report(member)) {
+        if (replica_member_is_removed(round->options->replica, member)) {
+            audit_add(&round->findings, AUDIT_HOST_REMOVED,
+                      (struct audit_subject){.node = member->name}, "%s", "");
+        } else if (!member_can_report(member)) {
             audit_add(&round->findings, AUDIT_NOT_AUDITED,
                       (struct audit_subject){.node = member->name}, "%s", "");
         } else if (round->hosts == NULL || round->host_count == HOSTS_MAX) {
@@ -210,6 +213,18 @@ static void host_check_token(struct audit_round *round, const struct audit_host 
     }
 }
 
+static void host_record_token(struct audit_host *host, const struct caller *caller)
+{
+    if (host->token_ids == NULL) {
+        host->token_ids = json_array();
+    }
+    if (caller->permissions != NULL) {
+        const struct slice id = caller->permissions->accessor;
+
+        (void)json_array_append_new(host->token_ids, json_stringn(id.data, id.size));
+    }
+}
+
 bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticket, enum acl_use use,
                              const struct caller *caller, struct buffer *out)
 {
@@ -226,6 +241,7 @@ bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticke
     /* An outdated store may lack a valid token. A host cannot make this server repeat the work. */
     if (round->current && (host->checked_uses & 1U << use) == 0) {
         host_check_token(round, host, use, caller, out);
+        host_record_token(host, caller);
     }
     host->checked_uses |= 1U << use;
     buffer_append_char(out, ']');
@@ -274,6 +290,7 @@ bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticke
     }
     host->state = AUDIT_HOST_DONE;
     round->report_count++;
+    (void)json_object_set(round->tokens, host->name, host->token_ids);
     json_decref(root);
     return true;
 }
@@ -363,6 +380,7 @@ void audit_hosts_deinit(struct audit_round *round)
 {
     for (size_t i = 0; i < round->host_count; i++) {
         json_decref(round->hosts[i].settings);
+        json_decref(round->hosts[i].token_ids);
     }
     free(round->hosts);
     round->hosts = NULL;

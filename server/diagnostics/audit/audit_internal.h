@@ -23,8 +23,9 @@ struct audit_host {
     uint64_t deadline_ms;   /* 0 until the host has been asked */
     uint64_t asked_wall_ms; /* the wall clock when the host was first asked */
     char version[32];
-    char keyring[40]; /* a digest of the gossip keys */
-    json_t *settings; /* NULL unless a server has reported them */
+    char keyring[40];  /* a digest of the gossip keys */
+    json_t *token_ids; /* the accessor IDs of the valid tokens that it has presented, or NULL */
+    json_t *settings;  /* NULL unless a server has reported them */
 };
 
 struct audit_round {
@@ -52,6 +53,7 @@ struct audit_round {
     size_t host_count;
     size_t called_count; /* The hosts before this position have been asked for a report. */
     size_t report_count;
+    json_t *tokens; /* maps each host that has presented all its tokens to their accessor IDs */
 };
 
 /* Adds the findings that follow from this server's knowledge of the servers and members. */

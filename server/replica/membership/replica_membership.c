@@ -13,6 +13,7 @@
 #include "server/replica/membership/replica_bootstrap.h"
 #include "server/replica/membership/replica_peer_status.h"
 #include "server/replica/replica_internal.h"
+#include "server/state/tables/site_token.h"
 
 #define MEMBERSHIP_LOG "agent.leader"
 
@@ -138,6 +139,20 @@ static bool membership_is_banned(const struct replica *replica, raft_id id, uint
         }
     }
     return false;
+}
+
+bool replica_member_is_removed(const struct replica *replica, const struct member *member)
+{
+    struct store_txn txn;
+
+    if (store_read_begin(replica->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool removed = site_token_host_is_removed(&txn, slice_from_text(member->name),
+                                                    member_tag(member, MEMBER_TAG_TOKEN));
+
+    store_read_end(&txn);
+    return removed;
 }
 
 /* --- changes that follow from gossip --- */
@@ -321,6 +336,21 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
     return true;
 }
 
+static bool membership_refuses_removed(struct replica *replica, const struct member *member,
+                                       uint64_t now_ms)
+{
+    const bool removed = replica_member_is_removed(replica, member);
+
+    if (removed && now_ms >= replica->admission.removed_log_ms) {
+        log_write(LOG_WARN, MEMBERSHIP_LOG,
+                  "refusing to add a server that was removed from the site; stop it, or give it "
+                  "new files with `proconsul site add`: name=%s address=%s",
+                  member->name, member->address);
+        replica->admission.removed_log_ms = now_ms + MEMBERSHIP_REPEAT_MS;
+    }
+    return removed;
+}
+
 static bool membership_add(struct replica *replica, const struct member *member,
                            const char *endpoint)
 {
@@ -362,6 +392,7 @@ static bool membership_alive(struct replica *replica, const struct member *membe
         return membership_update(replica, member, endpoint);
     }
     if (member->self || membership_is_banned(replica, id, now_ms) ||
+        membership_refuses_removed(replica, member, now_ms) ||
         membership_is_foreign(replica, member, now_ms)) {
         return false;
     }

@@ -22,7 +22,8 @@ struct replica_admission {
     /* Servers that left and that gossip has already forgotten, as after `force-leave -prune`. All
      * servers keep this list, because the leader may change. Unused elements are 0. */
     raft_id pruned[RAFT_SERVERS_MAX];
-    bool too_many_logged; /* the warning about too many servers was logged */
+    uint64_t removed_log_ms; /* when the refusal of a removed host may be logged again */
+    bool too_many_logged;    /* the warning about too many servers was logged */
     /* when the refusal to add a server of another cluster was last logged */
     uint64_t foreign_logged_ms;
 };

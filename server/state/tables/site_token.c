@@ -133,25 +133,31 @@ struct acl_record site_token_revocation(struct slice accessor, uint64_t now_ms)
                                .created_ms = now_ms};
 }
 
-static bool session_may_use(const struct session *session, struct slice accessor)
+bool site_token_id_covers(struct slice revoked, struct slice used)
 {
-    struct uuid revoked, used;
+    struct uuid revoked_id, key_id;
 
-    if (slice_equal_nocase(session->accessor, accessor)) {
+    if (slice_equal_nocase(revoked, used)) {
         return true;
     }
-    if (!id_parse(accessor, &revoked)) {
+    if (!id_parse(revoked, &revoked_id) || !id_parse(used, &key_id)) {
         return false;
     }
-    if (!id_parse(session->accessor, &used)) {
-        return session->accessor.size == 0; /* The session's token is not known yet. */
-    }
-    memset(used.bytes + ID_NONCE_AT, 0,
-           UUID_BYTES - ID_NONCE_AT); /* This gives the ID of its key. */
-    return uuid_equal(&used, &revoked);
+    memset(key_id.bytes + ID_NONCE_AT, 0, UUID_BYTES - ID_NONCE_AT);
+    return uuid_equal(&key_id, &revoked_id);
 }
 
-int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor)
+static bool session_may_use(const struct session *session, struct slice accessor, bool leads)
+{
+    if (session->accessor.size == 0) {
+        /* The session's token is not known yet. */
+        return leads && site_token_id_is_reserved(accessor);
+    }
+    return site_token_id_covers(accessor, session->accessor);
+}
+
+int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor,
+                              bool members)
 {
     struct store_scan scan = {0};
     struct slice key, value, prefix;
@@ -160,19 +166,64 @@ int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct 
     int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY, SLICE_EMPTY);
 
     while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+        const struct slice locked = slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES);
+        const bool leads = patroni_leader_key(locked, &prefix);
+
         memcpy(id.bytes, key.data, UUID_BYTES);
-        if (patroni_leader_key(slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), &prefix) &&
-            (rc = session_get(txn, &id, &session)) == STORE_OK &&
-            session_may_use(&session, accessor)) {
+        if ((leads || members) && (rc = session_get(txn, &id, &session)) == STORE_OK &&
+            session_may_use(&session, accessor, leads)) {
             buffer_append_text(out, out->size > 0 ? ", " : "");
-            buffer_append_slice(out, prefix);
+            buffer_append_slice(out, leads ? prefix : locked);
         }
     }
     store_scan_end(&scan);
     return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
 }
 
+/* --- removed hosts --- */
+
+/* The ID of the key is zero, and a hash of the name takes the place of the nonce and checksum. */
+bool site_token_removal_id(struct slice node, char out[UUID_TEXT_BYTES + 1])
+{
+    struct uuid id = {0};
+
+    memcpy(id.bytes, id_marker, sizeof(id_marker));
+    const bool good = authenticate(SLICE_LITERAL("removed"), node, id.bytes + ID_NONCE_AT,
+                                   UUID_BYTES - ID_NONCE_AT);
+
+    uuid_format(&id, out);
+    return good;
+}
+
+bool site_token_id_is_removal(struct slice accessor)
+{
+    static const uint8_t no_key[ID_NONCE_AT - ID_KEY_AT];
+    struct uuid id;
+
+    return id_parse(accessor, &id) && memcmp(id.bytes + ID_KEY_AT, no_key, sizeof(no_key)) == 0;
+}
+
+bool site_token_host_is_removed(struct store_txn *txn, struct slice node, struct slice accessor)
+{
+    char id[UUID_TEXT_BYTES + 1];
+
+    return site_token_removal_id(node, id) && acl_is_revoked(txn, slice_from_text(id)) &&
+           (!site_token_id_is_issued(txn, accessor) || acl_is_revoked(txn, accessor));
+}
+
 /* --- secrets --- */
+
+struct slice site_token_accessor(struct slice secret)
+{
+    const size_t tail_size = UUID_TEXT_BYTES + 1 + SIGNATURE_DIGITS;
+
+    if (!slice_take_prefix(&secret, SLICE_LITERAL(SITE_PREFIX)) || secret.size < tail_size) {
+        return SLICE_EMPTY;
+    }
+    const struct slice id = slice_from(secret.data + secret.size - tail_size, UUID_TEXT_BYTES);
+
+    return site_token_id_is_reserved(id) ? id : SLICE_EMPTY;
+}
 
 bool site_token_sign(struct slice key, const struct site_grant *grant,
                      const uint8_t nonce[SITE_TOKEN_NONCE_BYTES], struct site_token *out)

@@ -57,6 +57,8 @@ int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_rec
  * out->failed if memory runs out. */
 void site_token_put_rules(struct buffer *out, const struct site_grant *grant);
 
+/* Returns the accessor ID within the unverified `secret`, or an empty slice if it has none. */
+struct slice site_token_accessor(struct slice secret);
 /* Returns true if `accessor` has the form of the accessor ID of a site token or a site key. */
 bool site_token_id_is_reserved(struct slice accessor);
 /* Returns true if a stored key has issued a token with this accessor ID. The ID contains a
@@ -67,8 +69,22 @@ bool site_token_id_is_issued(struct store_txn *txn, struct slice accessor);
  * 6, ACL_CREATE with this record revokes a site token. `now_ms` is Unix time. */
 struct acl_record site_token_revocation(struct slice accessor, uint64_t now_ms);
 /* Lists the Patroni clusters whose lock holders may depend on the token or site key `accessor`.
- * Appends their key prefixes to the empty `out`, separated by commas. Returns 0 or a store error.
- */
-int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor);
+ * Appends their key prefixes to the empty `out`, separated by commas. With `members`, also appends
+ * the other keys that are locked with that token. Returns 0 or a store error. */
+int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor,
+                              bool members);
+/* Returns true if `revoked` is the accessor ID `used`, or that of the key that has signed it. */
+bool site_token_id_covers(struct slice revoked, struct slice used);
+
+/* `site remove` records the removal of a host by revoking an ID that is derived from its name. Like
+ * any revocation, that record outlasts a restore and a rebuild. */
+
+/* Writes the ID that records the removal of `node`. Returns false if memory runs out. */
+bool site_token_removal_id(struct slice node, char out[UUID_TEXT_BYTES + 1]);
+/* Returns true if `accessor` has the form of such an ID. */
+bool site_token_id_is_removal(struct slice accessor);
+/* Returns true if `node` has been removed, and has not returned with a new site token. `accessor`
+ * is the ID of its agent's token, or is empty if that is unknown. */
+bool site_token_host_is_removed(struct store_txn *txn, struct slice node, struct slice accessor);
 
 #endif

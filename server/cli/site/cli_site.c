@@ -1,0 +1,408 @@
+/* The table of the `site` commands, and the commands that need no running cluster. */
+
+#include "server/cli/site/cli_site.h"
+
+#include "server/cli/site/site_internal.h"
+
+enum { SITE_SERVERS_MAX = 7 }; /* maximum number of servers of a new site */
+
+/* --- applying options to the description --- */
+
+/* Returns an object with a list of the comma-separated values of each option. */
+static json_t *options_collect(struct site *site)
+{
+    json_t *options = site_keep(site, json_object());
+
+    for (size_t i = 0; i < site->call->given_count; i++) {
+        const struct cli_given *given = &site->call->given[i];
+
+        site_list_split(site, options, given->option->name, given->value);
+    }
+    return options;
+}
+
+static size_t option_size(const json_t *options, const char *name)
+{
+    return json_array_size(json_object_get(options, name));
+}
+
+static bool option_is_repeated(const struct cli_call *call, const char *name)
+{
+    size_t position = 0;
+
+    (void)cli_option_next(call, name, &position);
+    return cli_option_next(call, name, &position) != NULL;
+}
+
+static bool options_check(struct site *site, const json_t *options)
+{
+    const struct cli_call *call = site->call;
+    const size_t scopes = option_size(options, "scope"), apps = option_size(options, "app");
+
+    if ((option_size(options, "database") > 0) != (scopes > 0)) {
+        return site_error(site,
+                          "Use -database together with -scope, the name of its Patroni cluster");
+    }
+    if ((scopes > 1 && option_is_repeated(call, "database")) ||
+        (option_size(options, "uses") > 1 && option_is_repeated(call, "app"))) {
+        return site_error(site, "It is ambiguous which hosts belong to which scope. Use one "
+                                "command for each cluster, or edit " SITE_DESCRIPTION);
+    }
+    if (option_size(options, "port") + option_size(options, "dbname") > 0 &&
+        (scopes != 1 || option_size(options, "port") > 1)) {
+        return site_error(site, "-port and -dbname describe one cluster. Give exactly one -scope, "
+                                "and at most one -port");
+    }
+    if (option_size(options, "service") > 0 && scopes + apps == 0) {
+        return site_error(
+            site, "-service applies to the hosts of -database and -app, but there are none");
+    }
+    return option_size(options, "uses") == 0 || apps > 0 ||
+           site_error(site, "-uses applies to the hosts of -app, but there are none");
+}
+
+/* Adds the values of an option to the list `key` of `block`. */
+static void option_apply(const json_t *options, const char *option, json_t *block, const char *key)
+{
+    const char *item;
+
+    for (size_t i = 0; (item = site_item(options, option, i)) != NULL; i++) {
+        site_list_add(block, key, item);
+    }
+}
+
+/* Gives a host new tokens, and keeps a copy of its files in replaced/NAME. */
+static bool host_replace(struct site *site, const char *name)
+{
+    const struct slice prefix = slice_from_text(site_format(site, "hosts/%s/", name));
+    json_t *checksum, *content;
+    const char *file;
+
+    if (json_object_get(site->hosts, name) == NULL) {
+        return site_error(site, "The site has no host \"%s\"", name);
+    }
+    site_retire_tokens(site, name);
+    json_object_foreach(site->checksums, file, checksum)
+    {
+        if (slice_starts_with(slice_from_text(file), prefix) &&
+            site_read(site, file, true, &content)) {
+            (void)json_object_set(site->extras,
+                                  site_format(site, "replaced/%s/%s", name, file + prefix.size),
+                                  content);
+        }
+    }
+    return true;
+}
+
+/* Adds the hosts of an option, and reduces its values from "NAME[=ADDRESS]" to "NAME". `named` has
+ * a list of the given addresses for each host that the command has named. */
+static bool hosts_add(struct site *site, json_t *options, const char *option, json_t *named)
+{
+    const char *item;
+
+    for (size_t i = 0; (item = site_item(options, option, i)) != NULL; i++) {
+        const char *name = site_format(site, "%.*s", (int)strcspn(item, "="), item);
+        const char *equals = strchr(item, '=');
+
+        if (strcmp(option, "replace") == 0) {
+            if (!host_replace(site, name)) {
+                return false;
+            }
+        } else if (json_object_get(site->hosts, name) != NULL &&
+                   json_object_get(named, name) == NULL) {
+            return site_error(
+                site,
+                "%s/hosts/%s already exists. To give that host more roles, edit " SITE_DESCRIPTION
+                " or name it in -replace",
+                site->dir, name);
+        }
+        json_t *host = site_child(site->hosts, name), *given = site_child(named, name);
+
+        if (equals != NULL) {
+            site_set(host, "address", equals + 1);
+            site_list_add(given, "addresses", equals + 1);
+        }
+        if (site_item(given, "addresses", 1) != NULL) {
+            return site_error(site, "%s has two addresses: %s", name,
+                              site_list_join(site, given, "addresses", " and "));
+        }
+        if (strcmp(option, "server") == 0) {
+            (void)json_object_set(host, "server", json_true());
+        }
+        (void)json_string_set_nocheck(json_array_get(json_object_get(options, option), i), name);
+    }
+    return true;
+}
+
+static bool clusters_add(struct site *site, const json_t *options)
+{
+    json_t *port =
+        site_keep(site, json_integer((json_int_t)cli_option_uint(site->call, "port", 0)));
+    const json_t *before = site_keep(site, json_copy(site->clusters));
+    const char *scope;
+
+    for (size_t i = 0; (scope = site_item(options, "scope", i)) != NULL; i++) {
+        json_t *cluster = site_child(site->clusters, scope);
+        const json_t *known = json_object_get(cluster, "port");
+
+        option_apply(options, "database", cluster, "hosts");
+        option_apply(options, "dbname", cluster, "databases");
+        if (option_size(options, "port") > 0) {
+            if (known != NULL && !json_equal(known, port)) {
+                return site_error_at(site, cluster, "port", "The cluster %s has another port",
+                                     scope);
+            }
+            (void)json_object_set(cluster, "port", port);
+        }
+    }
+    for (size_t i = 0; (scope = site_item(options, "scope", i)) != NULL; i++) {
+        if (json_object_get(before, scope) == NULL) {
+            site_complete_cluster(site, scope);
+        }
+    }
+    return true;
+}
+
+static bool options_apply(struct site *site)
+{
+    json_t *options = options_collect(site), *named = site_keep(site, json_object());
+    const char *name;
+
+    if (!options_check(site, options) || !hosts_add(site, options, "replace", named) ||
+        !hosts_add(site, options, "server", named) ||
+        !hosts_add(site, options, "database", named) || !hosts_add(site, options, "app", named) ||
+        !clusters_add(site, options)) {
+        return false;
+    }
+    /* Beside database hosts, an application host with the service could pose as a replica. */
+    const char *providers = option_size(options, "database") > 0 ? "database" : "app";
+
+    for (size_t i = 0; (name = site_item(options, providers, i)) != NULL; i++) {
+        option_apply(options, "service", json_object_get(site->hosts, name), "services");
+    }
+    for (size_t i = 0; (name = site_item(options, "app", i)) != NULL; i++) {
+        json_t *host = json_object_get(site->hosts, name);
+
+        option_apply(options, option_size(options, "uses") > 0 ? "uses" : "scope", host, "uses");
+        if (json_object_get(host, "uses") == NULL) {
+            site_use_all_clusters(site, host);
+        }
+    }
+    return json_object_size(named) > 0 ||
+           site_error(site, "Name at least one host with -server, -database or -app");
+}
+
+/* --- commands --- */
+
+static void setting_apply(struct site *site, const char *option, const char *key)
+{
+    const char *value = cli_option(site->call, option);
+
+    site_set(site->settings, key, value != NULL ? value : site_setting(site, key));
+}
+
+/* Reads the description that the operator has written for a new site. */
+static bool create_from_description(struct site *site)
+{
+    json_t *options = options_collect(site);
+
+    (void)json_object_del(options, "dir");
+    (void)json_object_del(options, "dry-run");
+    if (!site_open(site)) {
+        return false;
+    }
+    if (json_object_size(options) > 0 || !site_has_file(site, SITE_DESCRIPTION) ||
+        site_has_file(site, SITE_SECRETS) || site_has_file(site, "site.hcl")) {
+        return site_error(site,
+                          "%s already exists. Use `site add` to add a host to that site, or choose "
+                          "another directory with -dir",
+                          site->dir);
+    }
+    return true;
+}
+
+static bool create_from_options(struct site *site)
+{
+    setting_apply(site, "datacenter", "datacenter");
+    setting_apply(site, "namespace", "namespace");
+    setting_apply(site, "config-dir", "config_dir");
+    setting_apply(site, "data-dir", "data_dir");
+    return options_apply(site);
+}
+
+static bool create(struct site *site)
+{
+    const bool described =
+        site_has_file(site, ".") ? create_from_description(site) : create_from_options(site);
+    const size_t count = site_server_count(site);
+
+    if (described && (count % 2 == 0 || count > SITE_SERVERS_MAX)) {
+        return site_error(site, "A new site needs 3, 5 or 7 servers, or 1 for a trial, but has %zu",
+                          count);
+    }
+    return described && site_secrets_create(site) && site_commit(site);
+}
+
+static bool add(struct site *site)
+{
+    return options_apply(site) && site_commit(site);
+}
+
+static bool rotate(struct site *site)
+{
+    const struct cli_call *call = site->call;
+    const char *name;
+    bool good = true;
+    json_t *host;
+
+    if (call->argc == 1 && strcmp(call->argv[0], "gossip-key") == 0) {
+        site_new_gossip_key(site);
+    } else if (call->argc == 0 || strcmp(call->argv[0], "tokens") != 0) {
+        return site_error(site, "Name what to rotate: gossip-key, or tokens [HOST...]");
+    } else if (call->argc == 1) {
+        json_object_foreach(site->hosts, name, host)
+        {
+            good = good && host_replace(site, name);
+        }
+    }
+    for (int i = 1; good && i < call->argc; i++) {
+        good = host_replace(site, call->argv[i]);
+    }
+    return good && site_commit(site);
+}
+
+static int run(const struct cli_call *call)
+{
+    static const struct {
+        const char *name;
+        bool (*run)(struct site *site);
+    } actions[] = {{"add", add},
+                   {"create", create},
+                   {"generate", site_commit},
+                   {"reissue", site_reissue},
+                   {"remove", site_remove},
+                   {"revoke", site_revoke},
+                   {"rotate", rotate}};
+    const char *dir = cli_option(call, "dir");
+    struct site site;
+    size_t i = 0;
+
+    if (dir != NULL && dir[0] == '\0') {
+        return cli_fail("-dir cannot be empty");
+    }
+    while (strcmp(actions[i].name, call->command->name) != 0) {
+        i++;
+    }
+    site_init(&site, dir != NULL ? dir : "site");
+    site.call = call;
+    const bool good = (actions[i].run == create || site_load(&site)) && actions[i].run(&site);
+
+    site_deinit(&site);
+    return good ? 0 : cli_fail("%s", site.err.text);
+}
+
+/* clang-format off */
+#define COMMON_OPTIONS \
+    {"dir", CLI_TEXT, "path", "Directory of the site. Default: site."}, \
+    {"dry-run", CLI_SWITCH, NULL, "Show what would change, and change nothing."}, \
+    {"overwrite", CLI_SWITCH, NULL, "Replace generated files that were edited, and save copies of them."}
+#define REVOKE_OPTIONS \
+    COMMON_OPTIONS, \
+    {"force", CLI_SWITCH, NULL, "Revoke tokens that are in use, even if that demotes a Patroni primary."}, \
+    {"offline", CLI_SWITCH, NULL, "Change only the site directory, and do not check what is in use."}
+#define HOST_OPTIONS \
+    COMMON_OPTIONS, \
+    {"server", CLI_TEXT, "name=ip,...", "Servers."}, \
+    {"database", CLI_TEXT, "name[=ip],...", "Hosts that run Patroni. A server can also be one."}, \
+    {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
+    {"port", CLI_UINT, NULL, "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
+    {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
+    {"app", CLI_TEXT, "name[=ip],...", "Application hosts, which only look up names."}, \
+    {"uses", CLI_TEXT, "scope,...", "Clusters that the application hosts use. Default: those of -scope, or else all."}, \
+    {"service", CLI_TEXT, "name,...", "Services that the database hosts of this command, or else its application hosts, may define in files."}
+/* clang-format on */
+
+static const struct cli_option add_options[] = {
+    HOST_OPTIONS,
+    {"replace", CLI_TEXT, "name[=ip],...",
+     "Existing hosts that get new files and tokens. They keep their roles."},
+    {0}};
+static const struct cli_option create_options[] = {
+    HOST_OPTIONS,
+    {"datacenter", CLI_TEXT, "name", "Name of the datacenter. Default: dc1."},
+    {"namespace", CLI_TEXT, "path", "Patroni's namespace. Default: /service/."},
+    {"config-dir", CLI_TEXT, "path",
+     "Where the files will be installed on the hosts. Default: /etc/proconsul.d."},
+    {"data-dir", CLI_TEXT, "path", "Data directory on the hosts. Default: /var/lib/proconsul."},
+    {0}};
+static const struct cli_option common_options[] = {COMMON_OPTIONS, {0}};
+static const struct cli_option remove_options[] = {REVOKE_OPTIONS, {0}};
+static const struct cli_option revoke_options[] = {
+    REVOKE_OPTIONS,
+    {"unused", CLI_SWITCH, NULL, "Revoke the old tokens of all hosts of the description."},
+    {0}};
+
+const struct cli_command cli_site_commands[] = {
+    {.name = "add",
+     .synopsis = "Writes the files for more hosts of a site",
+     .arguments = "[options]",
+     .about = "The command adds the hosts to description.hcl, and generates the files again.\n"
+              "The new tokens work at once.",
+     .examples = "site add -database db3=10.0.0.13 -scope main",
+     .options = add_options,
+     .local = true,
+     .run = run},
+    {.name = "create",
+     .synopsis = "Writes the files for a new site with TLS, ACLs and backups",
+     .arguments = "[options]",
+     .about = "The command writes description.hcl, the secrets, and a directory for each host.\n"
+              "Without options, it reads a description.hcl that you have written.",
+     .examples = "site create -server s1=10.0.0.1,s2=10.0.0.2,s3=10.0.0.3",
+     .options = create_options,
+     .local = true,
+     .run = run},
+    {.name = "generate",
+     .synopsis = "Updates the files of a site from its description",
+     .arguments = "[options]",
+     .about = "The command lists the hosts whose files have changed, and what each one needs.",
+     .examples = "site generate -dry-run",
+     .options = common_options,
+     .local = true,
+     .run = run},
+    {.name = "reissue",
+     .synopsis = "Replaces the operator's or the monitoring token",
+     .arguments = "[options] operator|monitoring",
+     .about = "The command revokes the old token, and needs the management token for that.",
+     .examples = "site reissue -token-file site/management.token operator",
+     .options = remove_options,
+     .arguments_max = 1,
+     .run = run},
+    {.name = "remove",
+     .synopsis = "Removes a host from a site permanently",
+     .arguments = "[options] NAME",
+     .about = "The command revokes the host's tokens, and removes it from the voters, the\n"
+              "catalog and the description. It needs the management token.",
+     .examples = "site remove -token-file site/management.token db3",
+     .options = remove_options,
+     .arguments_max = 1,
+     .run = run},
+    {.name = "revoke",
+     .synopsis = "Revokes a token or a site key permanently",
+     .arguments = "[options] NAME|ACCESSOR_ID",
+     .about = "With the name of a host, the command revokes its old tokens. It refuses a token\n"
+              "that is still in use, and needs the management token.",
+     .examples = "site revoke -token-file site/management.token db3",
+     .options = revoke_options,
+     .arguments_max = 1,
+     .run = run},
+    {.name = "rotate",
+     .synopsis = "Writes new tokens for hosts, or a new gossip key",
+     .arguments = "[options] tokens [NAME...] | gossip-key",
+     .about = "Without a name, all hosts get new tokens. The old ones work until `site revoke`.",
+     .examples = "site rotate tokens db3",
+     .options = common_options,
+     .local = true,
+     .arguments_max = CLI_ARGUMENTS_ANY,
+     .run = run},
+    {0},
+};

@@ -1,0 +1,269 @@
+/* Reads description.hcl, and writes changes back into its text. */
+
+#include "kv/util/macros.h"
+#include "server/base/hcl.h"
+#include "server/cli/site/site_internal.h"
+
+static const struct attribute {
+    const char *block; /* empty at the top level */
+    const char *key;
+    json_type type;
+    const char *example; /* At the top level, this is the default. */
+} attributes[] = {
+    {"", "datacenter", JSON_STRING, "dc1"},
+    {"", "namespace", JSON_STRING, SITE_DEFAULT_NAMESPACE},
+    {"", "config_dir", JSON_STRING, "/etc/proconsul.d"},
+    {"", "data_dir", JSON_STRING, "/var/lib/proconsul"},
+    {"host", "address", JSON_STRING, "10.0.0.1"},
+    {"host", "server", JSON_TRUE, "true"},
+    {"host", "services", JSON_ARRAY, "[\"web\"]"},
+    {"host", "uses", JSON_ARRAY, "[\"shop\"]"},
+    {"cluster", "hosts", JSON_ARRAY, "[\"db-1\", \"db-2\"]"},
+    {"cluster", "port", JSON_INTEGER, "5432"},
+    {"cluster", "databases", JSON_ARRAY, "[\"shop\"]"},
+};
+
+static const struct attribute *attribute_find(const char *block, const char *key)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(attributes); i++) {
+        if (strcmp(attributes[i].block, block) == 0 && strcmp(attributes[i].key, key) == 0) {
+            return &attributes[i];
+        }
+    }
+    return NULL;
+}
+
+const char *site_setting(struct site *site, const char *key)
+{
+    struct slice value = json_get_slice(site->settings, key);
+
+    if (json_object_get(site->settings, key) == NULL) {
+        return attribute_find("", key)->example;
+    }
+    if (strcmp(key, "namespace") == 0) {
+        (void)slice_take_prefix(&value, SLICE_LITERAL("/"));
+        while (slice_take_suffix(&value, SLICE_LITERAL("/"))) {
+        }
+    }
+    return site_format(site, "%.*s", (int)value.size, value.data);
+}
+
+bool site_is_server(const json_t *host)
+{
+    return json_is_true(json_object_get(host, "server"));
+}
+
+size_t site_server_count(const struct site *site)
+{
+    size_t count = 0;
+    const char *name;
+    json_t *host;
+
+    json_object_foreach(site->hosts, name, host)
+    {
+        count += site_is_server(host);
+    }
+    return count;
+}
+
+/* Returns the blocks of a type, or NULL if there is no such type. */
+static json_t *blocks_of(const struct site *site, const char *type)
+{
+    if (strcmp(type, "host") == 0) {
+        return site->hosts;
+    }
+    return strcmp(type, "cluster") == 0 ? site->clusters : NULL;
+}
+
+/* --- positions --- */
+
+static const char *position_key(struct site *site, const json_t *block, const char *key)
+{
+    return site_format(site, "%p %s", (const void *)block, key);
+}
+
+/* Returns the offset of an attribute in the text, or NULL if it is not in the text. */
+static const json_t *position_get(struct site *site, const json_t *block, const char *key)
+{
+    return json_object_get(site->positions, position_key(site, block, key));
+}
+
+static void position_set(struct site *site, const json_t *block, const char *key, const char *at)
+{
+    (void)json_object_set_new_nocheck(site->positions, position_key(site, block, key),
+                                      json_integer(at - site->description.data));
+}
+
+bool site_error_at(struct site *site, const json_t *block, const char *key, const char *format, ...)
+{
+    const json_t *offset = position_get(site, block, key);
+    char text[ERRMSG_BYTES_MAX];
+    va_list arguments;
+    size_t line = 1;
+
+    va_start(arguments, format);
+    (void)vsnprintf(text, sizeof(text), format, arguments);
+    va_end(arguments);
+    if (offset == NULL) {
+        return site_error(site, "%s", text);
+    }
+    for (json_int_t i = 0; i < json_integer_value(offset); i++) {
+        line += site->description.data[i] == '\n';
+    }
+    return site_error(site, "%s:%zu: %s", site_path(site, SITE_DESCRIPTION), line, text);
+}
+
+/* --- reading --- */
+
+static bool read_attribute(struct site *site, const char *type, json_t *block,
+                           const struct hcl_item *item)
+{
+    const char *key = item->key;
+    const struct attribute *attribute = attribute_find(type, key);
+    const json_type given = json_is_boolean(item->value) ? JSON_TRUE : json_typeof(item->value);
+    json_t *seen = site_keep(site, json_object());
+
+    position_set(site, block, key, item->text.data);
+    if (attribute == NULL) {
+        return site_error_at(site, block, key, "\"%s\" is not valid here. See %s", key,
+                             "docs/reference/site.md");
+    }
+    if (json_object_get(block, key) != NULL) {
+        return site_error_at(site, block, key, "%s is set twice", key);
+    }
+    if (given != attribute->type) {
+        const char *quote = attribute->type == JSON_STRING ? "\"" : "";
+
+        return site_error_at(site, block, key, "%s needs a value such as %s%s%s", key, quote,
+                             attribute->example, quote);
+    }
+    for (size_t i = 0; i < json_array_size(item->value); i++) {
+        const char *name = json_string_value(json_array_get(item->value, i));
+
+        if (name == NULL || json_object_get(seen, name) != NULL) {
+            return site_error_at(site, block, key, "%s must list quoted names, each once", key);
+        }
+        site_set(seen, name, "");
+    }
+    return json_object_set(block, key, item->value) == 0;
+}
+
+static bool read_block(struct site *site, const struct hcl_item *outer)
+{
+    json_t *blocks = blocks_of(site, outer->key);
+    const bool repeated = json_object_get(blocks, outer->label) != NULL;
+    json_t *block = site_child(blocks, outer->label);
+    struct slice rest = outer->body;
+    struct hcl_item item;
+
+    position_set(site, block, "", outer->text.data);
+    if (repeated) {
+        return site_error_at(site, block, "", "The %s %s is described twice", outer->key,
+                             outer->label);
+    }
+    while (site_keep(site, hcl_next_item(&rest, &item)) != NULL) {
+        if (!read_attribute(site, outer->key, block, &item)) {
+            return false;
+        }
+    }
+    return rest.size == 0 || site_error_at(site, block, "", "Cannot parse this block");
+}
+
+bool site_description_read(struct site *site)
+{
+    struct slice rest = site->description;
+    struct hcl_item item;
+    struct errmsg err;
+    bool good = true;
+
+    if (site_keep(site, hcl_parse(rest, &err)) == NULL) {
+        return site_error(site, "%s:%s", site_path(site, SITE_DESCRIPTION), err.text);
+    }
+    position_set(site, site->settings, "", rest.data);
+    while (good && site_keep(site, hcl_next_item(&rest, &item)) != NULL) {
+        if (item.label != NULL && blocks_of(site, item.key) != NULL) {
+            good = read_block(site, &item);
+        } else {
+            good = read_attribute(site, "", site->settings, &item);
+        }
+    }
+    return good && (rest.size == 0 || site_error(site, "Out of memory"));
+}
+
+/* --- writing --- */
+
+static int put_bytes(const char *bytes, size_t size, void *out)
+{
+    buffer_append(out, bytes, size);
+    return 0;
+}
+
+static void put_attribute(struct buffer *out, const char *key, const json_t *value)
+{
+    buffer_printf(out, "%s = ", key);
+    out->failed |= json_dump_callback(value, put_bytes, out, JSON_ENCODE_ANY) != 0;
+}
+
+/* Appends `text`, the former contents of `block`, with the changes that were made to the block. */
+static void put_contents(struct site *site, struct buffer *out, struct slice text, json_t *block)
+{
+    const char *copied = text.data, *end = text.data + text.size, *key;
+    struct hcl_item item;
+    json_t *value;
+
+    for (; site_keep(site, hcl_next_item(&text, &item)) != NULL; copied = text.data) {
+        buffer_append(out, copied, (size_t)(item.text.data - copied));
+        if (item.label == NULL && json_equal(item.value, json_object_get(block, item.key))) {
+            buffer_append_slice(out, item.text);
+        } else if (item.label == NULL) {
+            put_attribute(out, item.key, json_object_get(block, item.key));
+        } else if ((value = json_object_get(blocks_of(site, item.key), item.label)) != NULL) {
+            buffer_append(out, item.text.data, (size_t)(item.body.data - item.text.data));
+            put_contents(site, out, item.body, value);
+            buffer_append_char(out, '}');
+        } else {
+            /* The block has been removed, and the empty lines after it go with it. */
+            while (slice_take_prefix(&text, SLICE_LITERAL("\n"))) {
+            }
+        }
+    }
+    buffer_append(out, copied, (size_t)(end - copied));
+    json_object_foreach(block, key, value)
+    {
+        if (position_get(site, block, key) == NULL) {
+            buffer_append_text(out, block == site->settings ? "" : "  ");
+            put_attribute(out, key, value);
+            buffer_append_char(out, '\n');
+        }
+    }
+}
+
+static void put_new_blocks(struct site *site, struct buffer *out, const char *type)
+{
+    const char *name;
+    json_t *block;
+
+    json_object_foreach(blocks_of(site, type), name, block)
+    {
+        if (position_get(site, block, "") == NULL) {
+            buffer_printf(out, "\n%s \"%s\" {\n", type, name);
+            put_contents(site, out, SLICE_EMPTY, block);
+            buffer_append_text(out, "}\n");
+        }
+    }
+}
+
+json_t *site_description_write(struct site *site)
+{
+    struct buffer out = {0};
+
+    if (site->description.size == 0) {
+        buffer_append_text(&out,
+                           "# The hosts and clusters of this site. This file has no secrets.\n"
+                           "# Run `proconsul site generate` after you have changed it.\n");
+    }
+    put_contents(site, &out, site->description, site->settings);
+    put_new_blocks(site, &out, "host");
+    put_new_blocks(site, &out, "cluster");
+    return site_keep_buffer(site, &out);
+}

@@ -1,0 +1,182 @@
+/* Tells the operator what a command has changed, and what remains to be done. */
+
+#include <fnmatch.h>
+
+#include "kv/util/macros.h"
+#include "server/base/hcl.h"
+#include "server/cli/site/site_internal.h"
+
+#define RELOAD "reload the agent"
+#define RESTART "restart the agent"
+
+struct effect {
+    const char *subject, *action;
+};
+
+static const struct effect file_effects[] = {
+    {"*.pem", RELOAD},
+    {"patroni-*", "update Patroni's settings and reload it"},
+    {"pgbouncer.ini", "reload PgBouncer"},
+    {"dnsmasq.conf", "restart dnsmasq"},
+};
+
+/* The settings, at the top level or in acl.tokens, that can change without a restart. */
+static const struct effect setting_effects[] = {
+    {"agent", RELOAD},
+    {"dns", RELOAD},
+    {"config_file_service_registration", RELOAD},
+    {"encrypt", "change the gossip key as docs/how-to/security.md describes"},
+    {"revoked_tokens", RELOAD},
+};
+
+/* Removes a setting from a parsed file, and returns its value or JSON's null. */
+static json_t *setting_take(struct site *site, json_t *root, const char *key)
+{
+    json_t *tokens = json_object_get(json_object_get(root, "acl"), "tokens");
+    json_t *parent = json_object_get(tokens, key) != NULL ? tokens : root;
+    json_t *value = site_keep(site, json_incref(json_object_get(parent, key)));
+
+    return json_object_del(parent, key) == 0 ? value : json_null();
+}
+
+static void add_agent_actions(struct site *site, json_t *host, const char *name)
+{
+    json_t *old = site_keep(site, hcl_parse(json_get_slice(site->changes, name), NULL));
+    json_t *new = site_keep(site, hcl_parse(json_get_slice(site->files, name), NULL));
+
+    for (size_t i = 0; i < ARRAY_COUNT(setting_effects); i++) {
+        const struct effect *effect = &setting_effects[i];
+        const json_t *before = setting_take(site, old, effect->subject);
+
+        if (!json_equal(before, setting_take(site, new, effect->subject))) {
+            site_list_add(host, "actions", effect->action);
+        }
+    }
+    if (!json_equal(old, new)) {
+        site_list_add(host, "actions", RESTART);
+    }
+}
+
+static void print_host(struct site *site, const char *name, json_t *host)
+{
+    const char *directory = site_format(site, "hosts/%s", name), *file;
+    const char *action = "no reload or restart is needed";
+
+    for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
+        if (fnmatch("*.hcl", file, 0) == 0) {
+            add_agent_actions(site, host, site_format(site, "%s/%s", directory, file));
+        }
+        for (size_t k = 0; k < ARRAY_COUNT(file_effects); k++) {
+            if (fnmatch(file_effects[k].subject, file, 0) == 0) {
+                site_list_add(host, "actions", file_effects[k].action);
+            }
+        }
+    }
+    if (json_object_get(site->hosts, name) == NULL) {
+        (void)printf("==> %s: no longer in the site, so stop its agent\n", name);
+        return;
+    }
+    if (json_object_get(site->checksums, site_format(site, "%s/host.hcl", directory)) == NULL) {
+        action = "start the agent";
+    } else if (site_item(host, "actions", 0) != NULL) {
+        action = site_list_join(site, host, "actions", "; ");
+    }
+    (void)printf("==> %s: install these files; %s\n", name, action);
+    for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
+        const char *path = site_format(site, "%s/%s", directory, file);
+
+        (void)printf("    %s%s\n", site_path(site, path),
+                     json_object_get(site->files, path) == NULL ? " (delete it on the host)" : "");
+    }
+}
+
+static void print_changes(struct site *site)
+{
+    json_t *hosts = site_keep(site, json_object()), *value;
+    char host[64], file[128];
+    const char *name;
+
+    json_object_foreach(site->changes, name, value)
+    {
+        if (sscanf(name, "hosts/%63[^/]/%127s", host, file) != 2) {
+            (void)printf("==> %s %s\n", json_object_get(site->files, name) ? "Wrote" : "Deleted",
+                         site_path(site, name));
+        } else if (strcmp(file, "token-ids") != 0) {
+            site_list_add(site_child(hosts, host), "files", file);
+        }
+    }
+    json_object_foreach(hosts, name, value)
+    {
+        print_host(site, name, value);
+    }
+    if (json_object_size(hosts) == 0) {
+        (void)printf("==> No host has changed files.\n");
+    }
+}
+
+/* Prints the command that cleans up after `owner`. */
+static void print_command(struct site *site, const char *owner)
+{
+    const char *verb = "revoke";
+
+    if (owner[0] == '\0') {
+        owner = "-unused";
+    } else if (json_object_get(site->hosts, owner) == NULL) {
+        verb = "remove";
+    }
+    (void)printf("    proconsul site %s -dir %s -token-file %s %s\n", verb, site->dir,
+                 site_path(site, "management.token"), owner);
+}
+
+static void print_leftovers(struct site *site)
+{
+    json_t *owners = site_keep(site, json_object()), *value;
+    const char *key;
+
+    json_object_foreach(site->unused, key, value)
+    {
+        site_list_add(owners, json_string_value(value), key);
+    }
+    json_object_foreach(owners, key, value)
+    {
+        (void)printf("==> These old tokens still work. Revoke them after the rollout:\n    %s\n",
+                     site_list_join(site, owners, key, "\n    "));
+        print_command(site, key);
+    }
+    json_object_foreach(site->servers, key, value)
+    {
+        if (site_is_former_server(site, key)) {
+            (void)printf(
+                "==> The servers keep the former address %s in retry_join until you run:\n", key);
+            print_command(site, json_string_value(value));
+        }
+    }
+}
+
+void site_report(struct site *site, const char *saved)
+{
+    const char *name;
+    json_t *value;
+
+    if (site->converted) {
+        (void)printf("==> Converted %s, and saved its former files in %s.\n    Check the ports and "
+                     "databases in " SITE_DESCRIPTION " before you install a pgbouncer.ini.\n",
+                     site->dir, saved);
+    } else if (json_object_size(site->checksums) == 0) {
+        (void)printf("==> %s holds all secrets of the site. Keep it in a safe place.\n", site->dir);
+    }
+    json_object_foreach(site->edited, name, value)
+    {
+        (void)printf("==> %s had been edited. Saved it as %s/%s\n", name, saved, name);
+    }
+    print_changes(site);
+    json_object_foreach(site->clusters, name, value)
+    {
+        if (json_object_get(value, "port") == NULL || site_item(value, "databases", 0) == NULL) {
+            (void)printf(
+                "==> PgBouncer omits the cluster %s until %s has its port and databases.\n", name,
+                site_path(site, SITE_DESCRIPTION));
+        }
+    }
+    print_leftovers(site);
+}

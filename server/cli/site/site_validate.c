@@ -1,0 +1,321 @@
+/* Checks the description. Its names become file names, permissions and unescaped parts of
+ * configuration files, so nothing is generated from a description that has not passed. */
+
+#include <arpa/inet.h>
+#include <ctype.h>
+
+#include "raft/raft.h"
+#include "server/cli/site/site_internal.h"
+#include "server/state/patroni/patroni.h"
+
+enum { NAME_BYTES_MAX = 63 };
+
+/* A name begins with a letter or digit, and otherwise has only these and `punctuation`. */
+struct name_rule {
+    const char *what, *punctuation;
+    bool capitals;
+};
+
+static const struct name_rule host_rule = {"host name", "-.", false};
+static const struct name_rule scope_rule = {"scope", "-_.", true};
+static const struct name_rule service_rule = {"service name", "-_.", false};
+static const struct name_rule database_rule = {"database name", "-_.", true};
+static const struct name_rule datacenter_rule = {"datacenter", "-_", false};
+static const struct name_rule namespace_rule = {"namespace", "-_./", true};
+
+static bool check_name(struct site *site, const json_t *block, const char *key,
+                       const struct name_rule *rule, const char *name)
+{
+    bool good = name[0] != '\0' && strlen(name) <= NAME_BYTES_MAX;
+
+    for (size_t i = 0; good && name[i] != '\0'; i++) {
+        const unsigned char c = (unsigned char)name[i];
+
+        good = islower(c) || isdigit(c) || (rule->capitals && isupper(c)) ||
+               (i > 0 && strchr(rule->punctuation, c) != NULL);
+    }
+    return good || site_error_at(site, block, key,
+                                 "Invalid %s \"%s\": use 1 to %d %sletters, digits or the "
+                                 "characters \"%s\", and begin with a letter or digit",
+                                 rule->what, name, NAME_BYTES_MAX,
+                                 rule->capitals ? "" : "lower-case ", rule->punctuation);
+}
+
+/* Records that `name` belongs to `owner`. Returns its previous owner, or NULL if it had none. */
+static const char *claim(json_t *owners, const char *name, const char *owner)
+{
+    const char *previous = json_string_value(json_object_get(owners, name));
+
+    if (previous == NULL) {
+        site_set(owners, name, owner);
+    }
+    return previous;
+}
+
+/* --- settings --- */
+
+static bool check_path(struct site *site, const char *key, const char *option)
+{
+    const char *path = site_setting(site, key);
+    bool good = path[0] == '/' && path[strlen(path) - 1] != '/' &&
+                site_keep(site, json_string(path)) != NULL; /* It must be valid UTF-8. */
+
+    for (; good && *path != '\0'; path++) {
+        good = (unsigned char)*path >= ' ' && strchr("\"\\$", *path) == NULL;
+    }
+    return good || site_error_at(site, site->settings, key,
+                                 "%s or %s must be an absolute path without a final slash, and "
+                                 "without the characters \", \\ and $",
+                                 key, option);
+}
+
+static bool check_settings(struct site *site)
+{
+    const char *namespace = site_setting(site, "namespace");
+    const json_t *settings = site->settings;
+
+    if (strstr(namespace, "//") != NULL) {
+        return site_error_at(site, settings, "namespace",
+                             "Invalid namespace: it has a double slash");
+    }
+    if (site_server_count(site) == 0 || site_server_count(site) > RAFT_SERVERS_MAX) {
+        return site_error_at(site, settings, "", "A site needs 1 to %d servers", RAFT_SERVERS_MAX);
+    }
+    return check_name(site, settings, "namespace", &namespace_rule, namespace) &&
+           check_name(site, settings, "datacenter", &datacenter_rule,
+                      site_setting(site, "datacenter")) &&
+           check_path(site, "config_dir", "-config-dir") &&
+           check_path(site, "data_dir", "-data-dir");
+}
+
+/* --- clusters --- */
+
+const char *site_service_of(struct site *site, const char *scope)
+{
+    struct buffer name = {0};
+
+    patroni_service_name(&name, slice_from_text(scope));
+    return json_string_value(site_keep_buffer(site, &name));
+}
+
+const char *site_database_name(struct site *site, const char *item)
+{
+    return site_format(site, "%.*s", (int)strcspn(item, "="), item);
+}
+
+/* Returns another cluster that has `port` on a host of `cluster`, or NULL. The port 0 stands for an
+ * unknown one. */
+static const char *port_rival(const struct site *site, const json_t *cluster, json_int_t port)
+{
+    const char *scope, *host;
+    json_t *other;
+
+    json_object_foreach(site->clusters, scope, other)
+    {
+        if (other == cluster || json_integer_value(json_object_get(other, "port")) != port) {
+            continue;
+        }
+        for (size_t i = 0; (host = site_item(cluster, "hosts", i)) != NULL; i++) {
+            if (site_list_has(other, "hosts", host)) {
+                return scope;
+            }
+        }
+    }
+    return NULL;
+}
+
+void site_use_all_clusters(struct site *site, json_t *host)
+{
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        site_list_add(host, "uses", scope);
+    }
+}
+
+void site_complete_cluster(struct site *site, const char *scope)
+{
+    json_t *cluster = json_object_get(site->clusters, scope);
+
+    if (json_object_get(cluster, "databases") == NULL) {
+        site_list_add(cluster, "databases", scope);
+    }
+    if (json_object_get(cluster, "port") == NULL && port_rival(site, cluster, 0) == NULL &&
+        port_rival(site, cluster, SITE_DEFAULT_PORT) == NULL) {
+        (void)json_object_set_new(cluster, "port", json_integer(SITE_DEFAULT_PORT));
+    }
+}
+
+static bool check_port(struct site *site, const char *scope, const json_t *cluster)
+{
+    const json_int_t port = json_integer_value(json_object_get(cluster, "port"));
+    const char *rival = port_rival(site, cluster, port);
+
+    if (port < 1 || port > UINT16_MAX) {
+        return site_error_at(site, cluster, "port", "The port must be between 1 and 65535");
+    }
+    return rival == NULL ||
+           site_error_at(site, cluster, "port",
+                         "The clusters %s and %s share a host, so they need different ports", scope,
+                         rival);
+}
+
+/* `reserved` maps the services of the servers and of the clusters to their owners. */
+static bool check_unreserved(struct site *site, const json_t *block, const char *key,
+                             const json_t *reserved, const char *service)
+{
+    return json_object_get(reserved, service) == NULL ||
+           site_error_at(site, block, key, "The service \"%s\" belongs to %s. Choose another name",
+                         service, json_get_text(reserved, service));
+}
+
+static bool check_cluster(struct site *site, const char *scope, const json_t *cluster,
+                          json_t *reserved)
+{
+    const char *item, *service = site_service_of(site, scope);
+
+    if (!check_name(site, cluster, "", &scope_rule, scope) ||
+        !check_unreserved(site, cluster, "", reserved, service)) {
+        return false;
+    }
+    site_set(reserved, service, site_format(site, "the Patroni cluster %s", scope));
+    for (size_t i = 0; (item = site_item(cluster, "hosts", i)) != NULL; i++) {
+        if (json_object_get(site->hosts, item) == NULL) {
+            return site_error_at(site, cluster, "hosts", "The site has no host \"%s\"", item);
+        }
+    }
+    for (size_t i = 0; (item = site_item(cluster, "databases", i)) != NULL; i++) {
+        const char *equals = strchr(item, '=');
+
+        if (!check_name(site, cluster, "databases", &database_rule,
+                        site_database_name(site, item)) ||
+            (equals != NULL &&
+             !check_name(site, cluster, "databases", &database_rule, equals + 1))) {
+            return false;
+        }
+    }
+    return json_object_get(cluster, "port") == NULL || check_port(site, scope, cluster);
+}
+
+/* --- hosts --- */
+
+static bool check_address(struct site *site, const char *name, const json_t *host, json_t *owners)
+{
+    const char *given = json_get_text(host, "address");
+    const int family = strchr(given, ':') != NULL ? AF_INET6 : AF_INET;
+    struct in6_addr address = IN6ADDR_ANY_INIT;
+    char text[INET6_ADDRSTRLEN];
+
+    if (json_object_get(host, "address") == NULL) {
+        return !site_is_server(host) ||
+               site_error_at(site, host, "server", "The server %s needs an address", name);
+    }
+    if (inet_pton(family, given, &address) != 1 || IN6_IS_ADDR_UNSPECIFIED(&address) ||
+        inet_ntop(family, &address, text, sizeof(text)) == NULL) {
+        return site_error_at(site, host, "address",
+                             "Invalid address \"%s\" for %s: give the IP address at which the "
+                             "other hosts reach it",
+                             given, name);
+    }
+    const char *other = claim(owners, text, name);
+
+    return other == NULL || site_error_at(site, host, "address",
+                                          "%s and %s have the same address, %s", other, name, text);
+}
+
+/* Returns true if two hosts have a cluster in common, or if neither has any. */
+static bool hosts_are_peers(const struct site *site, const char *first, const char *second)
+{
+    bool any = false;
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        const bool has_first = site_list_has(cluster, "hosts", first);
+        const bool has_second = site_list_has(cluster, "hosts", second);
+
+        if (has_first && has_second) {
+            return true;
+        }
+        any = any || has_first || has_second;
+    }
+    return !any;
+}
+
+/* Only peers may share a service, because any other host could pose as a replica. `providers` has a
+ * list of the hosts that were checked before for each service. */
+static bool check_services(struct site *site, const char *name, const json_t *host,
+                           const json_t *reserved, json_t *providers)
+{
+    const char *service, *other;
+
+    for (size_t i = 0; (service = site_item(host, "services", i)) != NULL; i++) {
+        if (!check_name(site, host, "services", &service_rule, service) ||
+            !check_unreserved(site, host, "services", reserved, service)) {
+            return false;
+        }
+        for (size_t k = 0; (other = site_item(providers, service, k)) != NULL; k++) {
+            if (!hosts_are_peers(site, name, other)) {
+                return site_error_at(site, host, "services",
+                                     "%s already has the service \"%s\", and %s would use it for "
+                                     "another purpose or Patroni cluster. Choose another name",
+                                     other, service, name);
+            }
+        }
+        site_list_add(providers, service, name);
+    }
+    return true;
+}
+
+/* Checks that each database name on an application host leads to one cluster. */
+static bool check_uses(struct site *site, const char *name, const json_t *host)
+{
+    json_t *owners = site_keep(site, json_pack("{ss}", "pgbouncer", "PgBouncer's console"));
+    const char *scope, *item;
+
+    for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
+        const json_t *cluster = json_object_get(site->clusters, scope);
+
+        if (cluster == NULL) {
+            return site_error_at(site, host, "uses", "The site has no cluster \"%s\"", scope);
+        }
+        for (size_t k = 0; (item = site_item(cluster, "databases", k)) != NULL; k++) {
+            const char *database = site_database_name(site, item);
+            const char *other = claim(owners, database, scope);
+
+            if (other != NULL) {
+                return site_error_at(site, cluster, "databases",
+                                     "On %s, the name \"%s\" would lead to both %s and %s. Give "
+                                     "the new database another name, as in \"%s_%s=%s\"",
+                                     name, database, other, scope, scope, database, database);
+            }
+        }
+    }
+    return true;
+}
+
+bool site_validate(struct site *site)
+{
+    json_t *reserved = site_keep(site, json_pack("{ss}", "consul", "the servers"));
+    json_t *addresses = site_keep(site, json_object());
+    json_t *providers = site_keep(site, json_object());
+    bool good = check_settings(site);
+    const char *name;
+    json_t *block;
+
+    json_object_foreach(site->clusters, name, block)
+    {
+        good = good && check_cluster(site, name, block, reserved);
+    }
+    json_object_foreach(site->hosts, name, block)
+    {
+        good = good && check_name(site, block, "", &host_rule, name) &&
+               check_address(site, name, block, addresses) &&
+               check_services(site, name, block, reserved, providers) &&
+               check_uses(site, name, block);
+    }
+    return good;
+}

@@ -1,0 +1,146 @@
+/* The memory of a `site` command, and helpers for the JSON values that hold the site. */
+
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "server/cli/site/site_internal.h"
+
+static void require_memory(bool available)
+{
+    if (!available) {
+        exit(cli_fail("Out of memory"));
+    }
+}
+
+static void *allocate(size_t size)
+{
+    void *memory = malloc(size);
+
+    require_memory(memory != NULL);
+    return memory;
+}
+
+void site_init(struct site *site, const char *dir)
+{
+    json_set_alloc_funcs(allocate, free);
+    *site =
+        (struct site){.dir = dir, .lock_fd = -1, .pool = json_array(), .description = SLICE_EMPTY};
+    site->settings = site_keep(site, json_object());
+    site->hosts = site_keep(site, json_object());
+    site->clusters = site_keep(site, json_object());
+    site->positions = site_keep(site, json_object());
+    site->secrets = site_keep(site, json_object());
+    site->checksums = site_keep(site, json_object());
+    site->extras = site_keep(site, json_object());
+}
+
+void site_deinit(struct site *site)
+{
+    if (site->lock_fd >= 0) {
+        (void)close(site->lock_fd); /* Nothing was written through it. */
+    }
+    json_decref(site->pool);
+}
+
+bool site_error(struct site *site, const char *format, ...)
+{
+    va_list arguments;
+
+    va_start(arguments, format);
+    (void)vsnprintf(site->err.text, sizeof(site->err.text), format, arguments);
+    va_end(arguments);
+    return false;
+}
+
+json_t *site_keep(struct site *site, json_t *value)
+{
+    (void)json_array_append_new(site->pool, value); /* It fails only for NULL. */
+    return value;
+}
+
+json_t *site_keep_buffer(struct site *site, struct buffer *text)
+{
+    require_memory(!text->failed);
+    json_t *value = json_stringn_nocheck(buffer_slice(text).data, text->size);
+
+    buffer_deinit(text);
+    return site_keep(site, value);
+}
+
+const char *site_format(struct site *site, const char *format, ...)
+{
+    va_list arguments;
+    char *text;
+
+    va_start(arguments, format);
+    require_memory(vasprintf(&text, format, arguments) >= 0);
+    va_end(arguments);
+    const json_t *value = site_keep(site, json_string_nocheck(text));
+
+    free(text);
+    return json_string_value(value);
+}
+
+void site_set(json_t *object, const char *key, const char *text)
+{
+    (void)json_object_set_new_nocheck(object, key, json_string_nocheck(text));
+}
+
+json_t *site_child(json_t *object, const char *key)
+{
+    if (json_object_get(object, key) == NULL) {
+        (void)json_object_set_new_nocheck(object, key, json_object());
+    }
+    return json_object_get(object, key);
+}
+
+/* --- lists --- */
+
+const char *site_item(const json_t *object, const char *key, size_t index)
+{
+    return json_string_value(json_array_get(json_object_get(object, key), index));
+}
+
+bool site_list_has(const json_t *object, const char *key, const char *item)
+{
+    const char *other;
+
+    for (size_t i = 0; (other = site_item(object, key, i)) != NULL; i++) {
+        if (strcmp(other, item) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void site_list_add(json_t *object, const char *key, const char *item)
+{
+    if (json_object_get(object, key) == NULL) {
+        (void)json_object_set_new_nocheck(object, key, json_array());
+    }
+    if (!site_list_has(object, key, item)) {
+        (void)json_array_append_new(json_object_get(object, key), json_string_nocheck(item));
+    }
+}
+
+void site_list_split(struct site *site, json_t *object, const char *key, const char *text)
+{
+    do {
+        const size_t size = strcspn(text, ",");
+
+        site_list_add(object, key, site_format(site, "%.*s", (int)size, text));
+        text += size;
+    } while (*text++ == ',');
+}
+
+const char *site_list_join(struct site *site, const json_t *object, const char *key,
+                           const char *separator)
+{
+    struct buffer text = {0};
+    const char *item;
+
+    for (size_t i = 0; (item = site_item(object, key, i)) != NULL; i++) {
+        buffer_printf(&text, "%s%s", i > 0 ? separator : "", item);
+    }
+    return json_string_value(site_keep_buffer(site, &text));
+}

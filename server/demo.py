@@ -320,7 +320,7 @@ The site keeps running, and its web UI is at http://{self.server}:8500/ui/
 Try these commands in another terminal, in {os.getcwd()}:
 
    {self.patronictl} list
-   {self.proconsul("operator patroni status")}
+   {self.proconsul("status")}
    psql -h $({self.dig} {PRIMARY_NAME}) -p {POSTGRES_PORT} -U postgres
    kill -9 $(cat {self.options.run}/server-{number}.pid)   # the leading server; the primary stays
    {self.patronictl} switchover   # choose the Sync Standby

@@ -30,47 +30,82 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} had no leader for more than 5 s of the last minute. Patroni demotes its primary if this lasts."
           page: docs/how-to/troubleshooting.md#the-cluster-has-no-leader
+      # The range bridges a change of the Raft leader, during which no server reports the series.
+      - alert: ProconsulPatroniFailover
+        expr: time() - max by (job, scope) (max_over_time(consul_patroni_change_time_seconds{kind="failover"}[15m])) < 900
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} had an unplanned failover. Run proconsul explain {{ $labels.scope }}."
+          page: docs/how-to/explain-failover.md#understand-the-cause
       - alert: ProconsulPatroniFormerPrimary
-        expr: max by (job) (consul_patroni_former_primary) > 0
+        expr: max by (job, scope) (consul_patroni_status{status="former-primary"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "In {{ $value }} Patroni clusters, a former primary has not reported its demotion and may still accept writes. The web UI shows which ones."
+          summary: "Cluster {{ $labels.scope }} has a former primary that may still accept writes. Run proconsul status {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#a-former-primary-has-not-reported-its-demotion
       - alert: ProconsulPatroniNoPrimary
-        expr: max by (job) (consul_patroni_no_primary) > 0
+        expr: max by (job, scope) (consul_patroni_status{status="no-primary"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Nobody holds the leader lock of {{ $value }} Patroni clusters. The web UI shows which ones."
+          summary: "Cluster {{ $labels.scope }} has no primary. Run proconsul status {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#a-patroni-cluster-has-no-primary
       - alert: ProconsulPatroniNameMismatch
-        expr: max by (job) (consul_patroni_name_mismatch) > 0
+        expr: max by (job, scope) (consul_patroni_status{status=~"wrong-name|shared-name|not-in-dns|stale-claim"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The primary's name and the leader lock disagree in {{ $value }} Patroni clusters. The web UI shows which ones."
+          summary: "Cluster {{ $labels.scope }} has a DNS name that disagrees with its leader lock. Run proconsul status {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#the-name-and-the-lock-disagree
       - alert: ProconsulPatroniUnprotected
-        expr: max by (job) (consul_patroni_unprotected) > 0
+        expr: max by (job, scope) (consul_patroni_status{status="unprotected"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "In {{ $value }} Patroni clusters, DNS can name a former primary. The web UI gives the reason."
+          summary: "Cluster {{ $labels.scope }} has a DNS name that can lead to a former primary. Run proconsul status {{ $labels.scope }}."
           page: docs/reference/patroni-status.md#unprotected-clusters
+      - alert: ProconsulPatroniDuplicateMember
+        expr: max by (job, scope) (consul_patroni_status{status="duplicate-member"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has two members with the same name. Run proconsul status {{ $labels.scope }}."
+          page: docs/reference/patroni-status.md#statuses
+      - alert: ProconsulPatroniNoCommits
+        expr: max by (job, scope) (consul_patroni_status{status="no-commits"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} does not commit. Run proconsul status {{ $labels.scope }}."
+          page: docs/reference/patroni-status.md#statuses
       - alert: ProconsulPatroniNoReplica
-        expr: max by (job) (consul_patroni_no_replica) > 0
+        expr: max by (job, scope) (consul_patroni_status{status="no-replica"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} Patroni clusters have no replica that could take over. The web UI shows which ones."
-          page: docs/reference/patroni-status.md#replicas
+          summary: "Cluster {{ $labels.scope }} would not fail over. Run proconsul status {{ $labels.scope }}."
+          page: docs/reference/patroni-status.md#statuses
+      - alert: ProconsulPatroniLossyFailover
+        expr: max by (job, scope) (consul_patroni_status{status="lossy-failover"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} would lose commits in a failover. Run proconsul status {{ $labels.scope }}."
+          page: docs/reference/patroni-status.md#statuses
+      - alert: ProconsulPatroniDegraded
+        expr: max by (job, scope) (consul_patroni_status{status="degraded"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} is degraded. Run proconsul status {{ $labels.scope }}."
+          page: docs/reference/patroni-status.md#statuses
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "One more server failure would stop the cluster."
+          summary: "One more server failure would lose quorum."
           page: docs/how-to/servers.md#replace-a-server
       - alert: ProconsulServerUnhealthy
         expr: consul_autopilot_healthy == 0

@@ -244,3 +244,18 @@ void duration_format(int64_t ns, char *out, size_t out_bytes)
     }
     (void)snprintf(out, out_bytes, "%s%s", ns < 0 ? "-" : "", text);
 }
+
+struct duration_text duration_round(uint64_t ms)
+{
+    static const char *const names[] = {"d", "h", "min", "s"};
+    static const double lengths_ms[] = {86400e3, 3600e3, 60e3, 1e3};
+    struct duration_text out;
+    size_t unit = 0;
+
+    while (unit + 1 < ARRAY_COUNT(names) && (double)ms < 3 * lengths_ms[unit]) {
+        unit++;
+    }
+    (void)snprintf(out.text, sizeof(out.text), "%.*f %s", ms < 950, (double)ms / lengths_ms[unit],
+                   names[unit]);
+    return out;
+}

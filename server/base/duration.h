@@ -34,6 +34,12 @@ static inline uint64_t duration_until_ms(uint64_t due_ms, uint64_t now_ms)
     return due_ms > now_ms ? due_ms - now_ms : 0;
 }
 
+struct duration_text {
+    char text[24];
+};
+/* Rounds a duration for people to read, as in "34 s", "4 min", "5 h" or "41 d". */
+struct duration_text duration_round(uint64_t ms);
+
 /* Returns the most jitter that a server adds to the ?wait of a blocking query. Proconsul uses
  * Consul's fraction (JitterFraction). */
 static inline uint64_t duration_wait_jitter_ms(uint64_t wait_ms)

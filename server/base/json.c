@@ -225,6 +225,17 @@ void json_open(struct buffer *out, char bracket)
     buffer_append_char(out, bracket);
 }
 
+void json_member_format(struct buffer *out, const char *name, const char *format, ...)
+{
+    char text[1024];
+    va_list arguments;
+
+    va_start(arguments, format);
+    (void)vsnprintf(text, sizeof(text), format, arguments);
+    va_end(arguments);
+    json_member_text(out, name, text);
+}
+
 void json_member_named(struct buffer *out, struct slice name)
 {
     json_next(out);

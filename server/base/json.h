@@ -77,6 +77,9 @@ JSON_MEMBER(bool, bool)
 JSON_MEMBER(strings, struct strings)
 JSON_MEMBER(map, struct strings)
 #undef JSON_MEMBER
+/* Appends a member whose value is a formatted string, which is truncated to 1,023 bytes. */
+void json_member_format(struct buffer *out, const char *name, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
 
 /* Appends a member whose value is the C string `value`, quoted and escaped. */
 static inline void json_member_text(struct buffer *out, const char *name, const char *value)
@@ -121,6 +124,11 @@ static inline struct slice json_get_slice(const json_t *object, const char *name
 static inline const char *json_get_text(const json_t *object, const char *name)
 {
     return json_get_slice(object, name).data;
+}
+/* Returns the integer in the member `name`, or 0 if there is none. */
+static inline uint64_t json_get_u64(const json_t *object, const char *name)
+{
+    return (uint64_t)json_integer_value(json_object_get(object, name));
 }
 
 /* Returns the member `name`, borrowed from `object`, or NULL if it is missing or `object` is not an

@@ -48,6 +48,7 @@ struct metrics_entry {
     /* METRICS_BUCKETS histogram buckets; NULL unless the kind is METRIC_SAMPLE */
     _Atomic uint32_t *buckets;
     uint32_t *buckets_last;
+    struct buffer series;     /* as in metrics_set_series */
     struct metrics_sum last;  /* the last complete interval */
     struct metrics_sum total; /* the sum of all complete intervals */
     uint64_t seen;            /* the total most recently passed to metrics_count_total */
@@ -111,6 +112,7 @@ static void metrics_entry_free(struct metrics_entry *entry)
         free(entry->label);
         free(entry->buckets);
         free(entry->buckets_last);
+        buffer_deinit(&entry->series);
         free(entry);
     }
 }
@@ -296,6 +298,18 @@ void metrics_gauge_end(struct metrics *metrics, int metric)
         assert(entry->kind == METRIC_GAUGE);
         atomic_store_explicit(&entry->set, false, memory_order_relaxed);
     }
+}
+
+void metrics_set_series(struct metrics *metrics, int metric, struct buffer *series)
+{
+    struct metrics_entry *entry = metrics_entry(metrics, metric);
+
+    if (entry != NULL && !series->failed) {
+        buffer_deinit(&entry->series);
+        entry->series = *series;
+        *series = (struct buffer){0};
+    }
+    buffer_deinit(series);
 }
 
 /* Returns the histogram bucket for `value`. The first and last buckets collect values that are out
@@ -716,6 +730,11 @@ static void metrics_put_exposed(const struct metrics *metrics, struct metrics_en
         }
         if (entry->kind == METRIC_SAMPLE) {
             metrics_put_summary(out, name.data, pair.data, entry, &sum);
+        } else if (entry->series.size > 0) {
+            for (size_t at = 0; at < entry->series.size;
+                 at += strlen(entry->series.data + at) + 1) {
+                buffer_printf(out, "%s%s\n", name.data, entry->series.data + at);
+            }
         } else if (pair.data[0] == '\0') {
             buffer_printf(out, "%s %.17g\n", name.data, sum.sum);
         } else {
@@ -763,7 +782,7 @@ void metrics_put_prometheus(struct metrics *metrics, struct buffer *out)
     const char *name = "";
 
     for (size_t i = 0; i < count; i++) {
-        if (entries[i]->kind != METRIC_GAUGE ||
+        if (entries[i]->kind != METRIC_GAUGE || entries[i]->series.size > 0 ||
             atomic_load_explicit(&entries[i]->set, memory_order_relaxed)) {
             metrics_put_exposed(metrics, entries[i], strcmp(entries[i]->name, name) != 0, out);
             name = entries[i]->name;

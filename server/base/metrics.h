@@ -91,6 +91,10 @@ bool metrics_is_due(const struct metrics *metrics, uint64_t now_ms);
  * time and `wall_s` is Unix time. */
 void metrics_rotate(struct metrics *metrics, uint64_t now_ms, int64_t wall_s);
 
+/* Replaces the series of a gauge with several labels, which only the Prometheus output includes.
+ * Takes the contents of `series`: for each one, the text `{LABELS} VALUE` and a NUL. */
+void metrics_set_series(struct metrics *metrics, int metric, struct buffer *series);
+
 /* Appends the last complete interval in Consul's JSON format, or the current interval if none is
  * complete yet. It includes the gauges that have a value, and the counters and samples that had
  * events. */

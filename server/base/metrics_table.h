@@ -106,8 +106,17 @@ METRIC(LOOP_STALL, SAMPLE, "loop.stall", "", "Milliseconds by which the event lo
 METRIC(LOOP_STALL_MAX, GAUGE, "loop.stall_max", "",
        "Longest delay of the event loop since startup, in milliseconds")
 METRIC(MEMBERS_ALIVE, GAUGE, "members.alive", "", "Members that this agent considers alive")
+METRIC(MEMBERS_CLIENTS, GAUGE, "members.clients", "", "Client agents that are alive")
 METRIC(MEMBERS_FAILED, GAUGE, "members.failed", "", "Members that this agent considers failed")
+METRIC(MEMBERS_SERVERS, GAUGE, "members.servers", "", "Servers that are alive")
 METRIC(MONITOR_CLIENTS, GAUGE, "monitor.clients", "", "Clients that are streaming the agent's log")
+METRIC(PATRONI_CHANGE_OUTAGE, GAUGE, "patroni.change_outage_seconds", "",
+       "Estimated time without a primary in each cluster's last change of primary")
+METRIC(PATRONI_CHANGE_TIME, GAUGE, "patroni.change_time_seconds", "",
+       "Unix time of each cluster's last change of primary, with its kind and cause")
+METRIC(PATRONI_PREDICTION, GAUGE, "patroni.prediction", "",
+       "1 for each cluster, with the answers of its prediction")
+METRIC(PATRONI_STATUS, GAUGE, "patroni.status", "", "1 for each status that a cluster has")
 METRIC(PATRONI_CLUSTERS, GAUGE, "patroni.clusters", "",
        "Patroni clusters, as counted by the leader")
 METRIC(PATRONI_FORMER_PRIMARY, GAUGE, "patroni.former_primary", "",
@@ -227,10 +236,14 @@ METRIC(STATE_DISK_RESERVE, GAUGE, "state.disk_reserve_bytes", "",
 METRIC(STATE_BYTES_MAX, GAUGE, "state.bytes_max", "", "Size limit of the state, in bytes")
 METRIC(STATE_LOGICAL_BYTES, GAUGE, "state.logical_bytes", "",
        "Bytes that count against the size limit of the state")
+METRIC(SERVER_IS_LEADER, GAUGE, "server.isLeader", "", "1 on the Raft leader, 0 on other servers")
 METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
-       "The cluster's feature level; servers can be downgraded in place until it rises")
+       "The servers' feature level; servers can be downgraded in place until it rises")
 METRIC(SERVER_FIT, GAUGE, "server.fit", "",
        "1 while this server has a leader, is up to date and can write to its disk")
+METRIC(STATE_NODES, GAUGE, "state.nodes", "", "Nodes in the catalog")
+METRIC(STATE_SERVICES, GAUGE, "state.services", "", "Service names in the catalog")
+METRIC(STATE_SERVICE_INSTANCES, GAUGE, "state.service_instances", "", "Instances in the catalog")
 METRIC(STATE_DAMAGE, GAUGE, "state.damage", "",
        "1 for an hour after this server has found a damaged snapshot or Raft log")
 METRIC(STATE_MISMATCH, GAUGE, "state.mismatch", "",

@@ -4,7 +4,7 @@
 /* The command-line interface. Commands are described by a tree of tables, which drives option
  * parsing, the -h output, the manual page and shell completion. */
 
-#include "server/cli/core/cli_call.h"
+#include "server/cli/core/cli_client.h"
 
 /* Acts as an init process if this is process 1 of a PID namespace, and otherwise does nothing. As
  * init, the function forks and returns only in the child. The parent forwards signals, reaps
@@ -113,9 +113,14 @@ int cli_members(const struct cli_call *call);
 /* `monitor`: streams the agent's log. SIGINT or SIGTERM exits the process with status 0. Returns 1
  * if the stream fails or ends. */
 int cli_monitor(const struct cli_call *call);
-/* `operator patroni status`: prints the problems of the Patroni clusters. Returns 2 if a cluster
- * has a problem, and 1 if the request fails. */
-int cli_patroni_status(const struct cli_call *call);
+/* `status`: prints the site or one cluster. Returns the same exit statuses as `doctor`. */
+int cli_status(const struct cli_call *call);
+/* Requests the status of the clusters with this name, or of all for "", like cli_fetch_next(). */
+json_t *cli_fetch_status(const struct cli_call *call, const char *cluster,
+                         struct cli_response *response, struct errmsg *err);
+/* Reports that `doctor` or `status` has failed with this HTTP status. Returns their exit status. */
+int cli_fail_diagnosis(const struct cli_call *call, const char *action, int status,
+                       const char *reason);
 /* `operator patroni dismiss`: ends a warning. Returns 1 if there is none or the request fails. */
 int cli_patroni_dismiss(const struct cli_call *call);
 /* `operator raft list-peers`: prints the Raft configuration. Returns 1 if the request fails. */

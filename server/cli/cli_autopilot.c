@@ -217,8 +217,7 @@ int cli_autopilot_state(const struct cli_call *call)
         return cli_fail("Error querying Autopilot state: %s", err.text);
     }
     if (cli_wants_json(call)) {
-        (void)json_dumpf(state, stdout, JSON_INDENT(4));
-        (void)putchar('\n');
+        cli_print_json(state);
     } else {
         state_print(state);
     }

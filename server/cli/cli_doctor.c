@@ -12,7 +12,6 @@ enum {
     DOCTOR_UNKNOWN = 3, /* The exit statuses are those of Nagios plugins. */
     /* An audit of a large site can take a minute, and the request may wait for another one. */
     DOCTOR_TIMEOUT_S = 300,
-    DOCTOR_INDENT = 10,
 };
 
 /* The values of Status, by exit status. The last two are also severities. */
@@ -54,15 +53,12 @@ static int doctor_filter(const struct cli_call *call, json_t *findings)
 
 static void print_finding(const json_t *finding)
 {
-    const char *severity = json_get_text(finding, "Severity");
-    const char *label = strcmp(severity, "warning") == 0 ? "WARNING: " : "NOTE: ";
-    struct buffer text = {0};
+    struct buffer text = {0}, out = {0};
 
     buffer_printf(&text, "%s [%s]", json_get_text(finding, "Summary"),
                   json_get_text(finding, "Code"));
-    cli_print_paragraph(strcmp(severity, "critical") == 0 ? "CRITICAL: " : label, DOCTOR_INDENT,
-                        buffer_slice(&text));
-    cli_print_paragraph("To do: ", DOCTOR_INDENT, json_get_slice(finding, "Advice"));
+    (void)cli_put_finding(&out, finding, buffer_slice(&text));
+    cli_flush(&out);
     (void)putchar('\n');
     buffer_deinit(&text);
 }
@@ -95,16 +91,19 @@ static void print_audit(const json_t *audit)
     (void)printf(".\n");
 }
 
-static int doctor_fail(const struct cli_call *call, int status, const char *reason)
+int cli_fail_diagnosis(const struct cli_call *call, const char *action, int status,
+                       const char *reason)
 {
     const char *advice = "Check that the agent is running and can reach a server. If the servers "
                          "are lost, see docs/how-to/recovery.md.";
 
     if (status == 404) {
-        reason = "the agent or server that responded runs Consul";
+        reason = "the agent or server that responded runs Consul or an older version";
         advice = "Use -http-addr to ask a server that has been upgraded.";
     } else if (status == 403) {
-        advice = "The audit needs a token with operator:read.";
+        advice = "This command needs a token with operator:read.";
+    } else if (status == 200) {
+        advice = "Run `proconsul status` to list the clusters.";
     }
     if (cli_wants_json(call)) {
         struct buffer json = {0};
@@ -115,7 +114,7 @@ static int doctor_fail(const struct cli_call *call, int status, const char *reas
         (void)printf("%.*s}\n", (int)json.size, buffer_slice(&json).data);
         buffer_deinit(&json);
     }
-    (void)cli_fail("Error auditing the site: %s\n%s", reason, advice);
+    (void)cli_fail("Error %s: %s\n%s", action, reason, advice);
     return DOCTOR_UNKNOWN;
 }
 
@@ -134,14 +133,13 @@ int cli_doctor(const struct cli_call *call)
 
     if (!json_is_array(findings)) {
         json_decref(audit);
-        return doctor_fail(call, response.status, err.text);
+        return cli_fail_diagnosis(call, "auditing the site", response.status, err.text);
     }
     const int status = doctor_filter(call, findings);
 
     if (cli_wants_json(call)) {
         (void)json_object_set_new(audit, "Status", json_string(statuses[status]));
-        (void)json_dumpf(audit, stdout, JSON_INDENT(4));
-        (void)putchar('\n');
+        cli_print_json(audit);
     } else {
         print_audit(audit);
     }

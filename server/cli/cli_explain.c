@@ -1,6 +1,5 @@
-/* The commands that show the conclusions of server/diagnostics/explain. `explain` prints the
- * history of a key, node or service, and `operator patroni` concerns the present state of the
- * Patroni clusters. */
+/* The commands `explain`, which prints the history of a cluster, key, node or service, and
+ * `operator patroni dismiss`. */
 
 #include <stdio.h>
 #include <string.h>
@@ -11,7 +10,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
-enum { EXPLAIN_INDENT = 12 };
+enum { EXPLAIN_INDENT = 12, INCIDENT_INDENT = 10 };
 
 /* Formats the timestamp in the member `name` in the local time zone, so that it can be compared
  * with local logs. Returns `out`, or "?" if the timestamp is missing. */
@@ -72,8 +71,42 @@ static void print_events(const json_t *events)
     }
 }
 
-/* Prints the explanation oldest first, so that the newest lines stay visible in a terminal. */
-static void print_response(const json_t *response, const char *target, const char *name)
+/* Prints the changes of a cluster's primary and the outages of the servers, the newest first. */
+static void print_incidents(const json_t *events)
+{
+    char text[WALL_TEXT_BYTES];
+    size_t count = 0;
+
+    for (size_t i = json_array_size(events); i-- > 0;) {
+        const json_t *event = json_array_get(events, i);
+        const json_t *step;
+        const json_t *incident = json_object_get(event, "Incident");
+        size_t k;
+
+        if (incident == NULL) {
+            continue;
+        }
+        count++;
+        cli_print_paragraph(local_time(incident, "Time", "%F %T  ", text), 21,
+                            json_get_slice(incident, "Summary"));
+        cli_print_paragraph("Cause: ", INCIDENT_INDENT, json_get_slice(incident, "Reason"));
+        json_array_foreach(json_object_get(incident, "Steps"), k, step)
+        {
+            (void)snprintf(text, sizeof(text), "+%.0f s  ",
+                           json_number_value(json_object_get(step, "Seconds")));
+            cli_print_paragraph(text, INCIDENT_INDENT, json_get_slice(step, "Text"));
+        }
+        cli_print_paragraph("To do: ", INCIDENT_INDENT, json_get_slice(event, "Advice"));
+        (void)putchar('\n');
+    }
+    if (count == 0) {
+        (void)printf("The journal has no change of the primary in this time range.\n");
+    }
+}
+
+/* Prints the explanation. Events are listed oldest first. */
+static void print_response(const json_t *response, const char *target, const char *name,
+                           bool verbose)
 {
     const json_t *spans = json_object_get(response, "Spans");
     const json_t *events = json_object_get(response, "Events");
@@ -91,6 +124,18 @@ static void print_response(const json_t *response, const char *target, const cha
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
             "name, and check that the token can read sessions and nodes.\n",
             local_time(response, "JournalBegins", "%F %T", begins), target, name);
+    } else if (json_is_true(json_object_get(response, "Filtered"))) {
+        (void)printf("This token may not see the whole history. Use monitoring.token, or run the "
+                     "command as root.\n");
+    } else if (json_is_true(json_object_get(response, "Cluster"))) {
+        const json_t *last = json_array_get(spans, json_array_size(spans) - 1);
+
+        print_incidents(events);
+        if (!verbose) {
+            cli_print_paragraph("Lock holder: ", 13, json_get_slice(last, "Holder"));
+            (void)printf("Use -verbose to see all events and their evidence.\n");
+            return;
+        }
     }
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {
@@ -131,14 +176,22 @@ static bool has_spans(const json_t *history)
 }
 
 /* Returns the owned history of the leader key of the Patroni cluster `scope`, or NULL if there is
- * none. A scope without a namespace is in Patroni's default one. */
+ * none. Unless the status knows the scope, it is in Patroni's default namespace. */
 static json_t *explain_fetch_scope(const struct cli_call *call, const char *scope)
 {
     struct buffer key = {0};
     struct errmsg ignored;
     int status;
+    json_t *site = cli_fetch_status(call, scope, &(struct cli_response){0}, &ignored);
+    const json_t *clusters = json_object_get(site, "Clusters");
 
-    buffer_printf(&key, "%s%s/leader%c", strchr(scope, '/') == NULL ? "service/" : "", scope, 0);
+    if (json_array_size(clusters) == 1) {
+        buffer_printf(&key, "%s%c", json_get_text(json_array_get(clusters, 0), "LeaderKey"), 0);
+    } else {
+        buffer_printf(&key, "%s%s/leader%c", strchr(scope, '/') == NULL ? "service/" : "", scope,
+                      0);
+    }
+    json_decref(site);
     json_t *history = key.failed ? NULL : explain_fetch(call, "key", key.data, &status, &ignored);
 
     buffer_deinit(&key);
@@ -174,10 +227,9 @@ int cli_explain(const struct cli_call *call)
         return cli_fail("Error reading the journal: %s", err.text);
     }
     if (cli_wants_json(call)) {
-        (void)json_dumpf(response, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
-        (void)putchar('\n');
+        cli_print_json(response);
     } else {
-        print_response(response, target, name);
+        print_response(response, target, name, cli_option_on(call, "verbose"));
     }
     if (json_is_false(json_object_get(response, "KnownLeader"))) {
         (void)fprintf(stderr, "\nThe server that responded has NO LEADER. Events since it lost the "
@@ -189,64 +241,6 @@ int cli_explain(const struct cli_call *call)
 }
 
 /* --- operator patroni --- */
-
-static bool is_ok(const json_t *cluster)
-{
-    return slice_equal(json_get_slice(cluster, "Status"), SLICE_LITERAL("ok"));
-}
-
-static void print_cluster(const json_t *cluster)
-{
-    const json_t *problems = json_object_get(cluster, "Problems");
-    const json_t *formers = json_object_get(cluster, "FormerPrimaries");
-    const struct slice holder = json_get_slice(cluster, "Holder");
-
-    cli_print_harmless(json_get_slice(cluster, "LeaderKey"));
-    (void)printf(": ");
-    cli_print_harmless(json_get_slice(cluster, "Status"));
-    (void)printf("%s, held by ",
-                 json_is_true(json_object_get(cluster, "Paused")) ? ", paused" : "");
-    cli_print_harmless(holder.size > 0 ? holder : SLICE_LITERAL("nobody"));
-    (void)putchar('\n');
-    for (size_t i = 0; i < json_array_size(formers); i++) {
-        cli_print_paragraph("Former primary: ", EXPLAIN_INDENT + 6,
-                            json_get_slice(json_array_get(formers, i), "Name"));
-    }
-    for (size_t i = 0; i < json_array_size(problems); i++) {
-        cli_print_paragraph("- ", 4, json_get_slice(json_array_get(problems, i), "Summary"));
-        cli_print_paragraph("To do: ", 11, json_get_slice(json_array_get(problems, i), "Advice"));
-    }
-}
-
-int cli_patroni_status(const struct cli_call *call)
-{
-    struct errmsg err = {""};
-    json_t *clusters = cli_fetch(call, "/v1/operator/patroni?sort=status", &err);
-    bool healthy = true;
-
-    if (clusters == NULL) {
-        return cli_fail("Error reading the status of the Patroni clusters: %s", err.text);
-    }
-    /* The first pass prints the clusters that have problems, and the second prints the others. */
-    for (int pass = 0; pass < 2; pass++) {
-        for (size_t i = 0; i < json_array_size(clusters); i++) {
-            const json_t *cluster = json_array_get(clusters, i);
-
-            healthy = healthy && is_ok(cluster);
-            if (is_ok(cluster) == (pass == 1) && !cli_wants_json(call)) {
-                print_cluster(cluster);
-            }
-        }
-    }
-    if (cli_wants_json(call)) {
-        (void)json_dumpf(clusters, stdout, JSON_INDENT(4));
-        (void)putchar('\n');
-    } else if (json_array_size(clusters) == 0) {
-        (void)printf("No Patroni cluster was found, or the token may not read its keys.\n");
-    }
-    json_decref(clusters);
-    return healthy ? 0 : 2;
-}
 
 int cli_patroni_dismiss(const struct cli_call *call)
 {

@@ -458,7 +458,7 @@ int cli_snapshot_restore(const struct cli_call *call)
         }
     }
     if (response.status == 403) {
-        (void)fprintf(stderr, "A restore needs a token with acl = \"write\". A new cluster has no "
+        (void)fprintf(stderr, "A restore needs a token with acl = \"write\". A new site has no "
                               "tokens yet, so run\n`proconsul acl bootstrap` first. See "
                               "docs/how-to/recovery.md#rebuild-the-cluster-from-a-backup.\n");
     }

@@ -215,9 +215,9 @@ static int tls_cert_create(const struct cli_call *call)
 static const struct cli_option ca_options[] = {
     {"common-name", CLI_TEXT, "name", "Common name of the CA. Default: Consul Agent CA."},
     {"days", CLI_UINT, NULL, "Number of days that the CA is valid. Default: 1825."},
-    {"domain", CLI_TEXT, NULL, "DNS domain of the cluster. Default: consul."},
+    {"domain", CLI_TEXT, NULL, "DNS domain of the site. Default: consul."},
     {"name-constraint", CLI_SWITCH, NULL,
-     "Restricts the CA to names in the cluster's domain and localhost."},
+     "Restricts the CA to names in the site's domain and localhost."},
     {"additional-name-constraint", CLI_TEXT, "name",
      "Additional name to allow with -name-constraint. Can be repeated."},
     {0}};
@@ -234,7 +234,7 @@ static const struct cli_option cert_options[] = {
     {"key", CLI_TEXT, "file", "Private key of the CA. Default: consul-agent-ca-key.pem."},
     {"days", CLI_UINT, NULL, "Number of days that the certificate is valid. Default: 365."},
     {"dc", CLI_TEXT, NULL, "Name of the datacenter. Default: dc1."},
-    {"domain", CLI_TEXT, NULL, "DNS domain of the cluster. Default: consul."},
+    {"domain", CLI_TEXT, NULL, "DNS domain of the site. Default: consul."},
     {0}};
 static const struct cli_command ca_commands[] = {
     {.name = "create",

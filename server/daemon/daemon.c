@@ -387,7 +387,7 @@ static void daemon_stop_signalled(void *context)
          * shutdown continue. */
         life->leave_requested = false;
         log_write(LOG_INFO, "agent",
-                  "already leaving the cluster; send another signal to exit immediately");
+                  "already leaving the site; send another signal to exit immediately");
         return;
     }
     log_write(LOG_WARN, "agent", "caught a second signal, exiting immediately");

@@ -63,16 +63,21 @@ static void metrics_read_runtime(struct metrics *metrics)
 
 static void metrics_read_members(const struct daemon *daemon)
 {
-    size_t alive = 0, failed = 0;
+    size_t alive = 0, failed = 0, servers = 0;
 
     for (size_t i = 0; i < membership_count(daemon->membership); i++) {
         const enum member_status status = membership_at(daemon->membership, i)->status;
 
         alive += status == MEMBER_ALIVE ? 1 : 0;
+        servers += status == MEMBER_ALIVE &&
+                   slice_equal(member_tag(membership_at(daemon->membership, i), "role"),
+                               SLICE_LITERAL("consul"));
         failed += status == MEMBER_FAILED ? 1 : 0;
     }
     metrics_gauge(daemon->metrics, METRIC_MEMBERS_ALIVE, (double)alive);
     metrics_gauge(daemon->metrics, METRIC_MEMBERS_FAILED, (double)failed);
+    metrics_gauge(daemon->metrics, METRIC_MEMBERS_SERVERS, (double)servers);
+    metrics_gauge(daemon->metrics, METRIC_MEMBERS_CLIENTS, (double)(alive - servers));
 }
 
 void daemon_metrics_read(struct daemon *daemon)

@@ -6,8 +6,10 @@
 #include "server/replica/replica_journal.h"
 
 #include <assert.h>
+#include <dirent.h>
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/stat.h>
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"
@@ -163,6 +165,24 @@ void replica_journal_submit(struct replica *replica)
 
 /* --- events that this server observes --- */
 
+void replica_journal_open(struct replica *replica, const char *directory)
+{
+    DIR *files = directory != NULL ? opendir(directory) : NULL;
+    struct stat status;
+
+    if (files == NULL) {
+        return;
+    }
+    for (const struct dirent *file; (file = readdir(files)) != NULL;) {
+        if (strstr(file->d_name, ".wal") != NULL &&
+            fstatat(dirfd(files), file->d_name, &status, 0) == 0 &&
+            (uint64_t)status.st_mtime * 1000 > replica->journal.stopped_ms) {
+            replica->journal.stopped_ms = (uint64_t)status.st_mtime * 1000;
+        }
+    }
+    (void)closedir(files);
+}
+
 void replica_journal_peer_lost(struct replica *replica, raft_id id)
 {
     char name[GOSSIP_NAME_BYTES_MAX + 1];
@@ -229,7 +249,7 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
 {
     struct replica_journal *journal = &replica->journal;
     const uint64_t now_ms = replica_now_ms(replica);
-    char name[GOSSIP_NAME_BYTES_MAX + 1], refused[24];
+    char name[GOSSIP_NAME_BYTES_MAX + 1], refused[24], stopped[WALL_TEXT_BYTES];
 
     assert(leader != replica->leader);
     if (replica->leader != 0) {
@@ -262,6 +282,9 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
             metrics_count(replica->options.metrics, METRIC_RAFT_UNPLANNED_ELECTIONS, 1);
         }
         note.kind = JOURNAL_LEADER_ELECTED;
+        if (journal->former == 0 && journal->stopped_ms != 0) {
+            note.text[JOURNAL_STATUS] = slice_from_text(wall_format(journal->stopped_ms, stopped));
+        }
         if (journal->former != 0 && journal->former != leader) {
             note.cause = journal->cause;
             note.text[JOURNAL_DETAIL] =

@@ -41,9 +41,13 @@ struct replica_journal {
     /* If there has been no leader for REPLICA_OUTAGE_MS and no majority is reachable, this text
      * says how many voters were reachable, such as "1 of 3". Otherwise it is empty. */
     struct buffer heard;
-    uint64_t refused; /* requests that have failed for lack of a leader since lost_ms */
+    uint64_t stopped_ms; /* Unix time of the last write to the Raft log before this start, or 0 */
+    uint64_t refused;    /* requests that have failed for lack of a leader since lost_ms */
 };
 
+/* Remembers when the Raft log in `directory`, which may be NULL, was last written. If all servers
+ * were down, nothing else shows when that began. Call it before the log is opened. */
+void replica_journal_open(struct replica *replica, const char *directory);
 /* Remembers that the leader is transferring leadership to this server, so that the journal gives
  * the transfer as the cause of the leader change. */
 void replica_journal_handed_over(struct replica *replica);

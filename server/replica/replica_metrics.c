@@ -59,6 +59,38 @@ static void replica_metrics_contact(struct replica *replica, struct metrics *met
     }
 }
 
+static void replica_metrics_catalog(struct store *store, struct metrics *metrics)
+{
+    struct store_txn txn;
+    struct catalog_scan scan;
+    struct buffer last = {0};
+    struct slice name;
+    uint64_t nodes, instances, services = 0;
+
+    if (store_read_begin(store, &txn) != STORE_OK) {
+        return;
+    }
+    if (catalog_nodes_count(&txn, &nodes) == STORE_OK &&
+        store_table_count(&txn, STORE_SERVICE, &instances) == STORE_OK &&
+        catalog_names_begin(&scan, &txn) == STORE_OK) {
+        while (catalog_names_next(&scan, &name) == STORE_OK) {
+            /* Skip the other instances, whose keys continue with a NUL. */
+            buffer_clear(&last);
+            buffer_printf(&last, "%.*s\1", (int)name.size, name.data);
+            services++;
+            if (last.failed || catalog_scan_seek(&scan, buffer_slice(&last)) != STORE_OK) {
+                break;
+            }
+        }
+        buffer_deinit(&last);
+        catalog_scan_end(&scan);
+        metrics_gauge(metrics, METRIC_STATE_NODES, (double)nodes);
+        metrics_gauge(metrics, METRIC_STATE_SERVICES, (double)services);
+        metrics_gauge(metrics, METRIC_STATE_SERVICE_INSTANCES, (double)instances);
+    }
+    store_read_end(&txn);
+}
+
 void replica_metrics(struct replica *replica)
 {
     struct metrics *metrics = replica->options.metrics;
@@ -68,6 +100,7 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_RAFT_APPLIED_INDEX, (double)replica->apply.index);
     metrics_gauge(metrics, METRIC_RAFT_COMMIT_INDEX, (double)raft_commit_index(replica->raft));
     metrics_gauge(metrics, METRIC_RAFT_LAST_INDEX, (double)raft_last_index(replica->raft));
+    metrics_gauge(metrics, METRIC_SERVER_IS_LEADER, replica->role == RAFT_LEADER);
     metrics_gauge(metrics, METRIC_RAFT_TERM, (double)raft_term_now(replica->raft));
     metrics_gauge(metrics, METRIC_RAFT_PEERS, (double)raft_configuration(replica->raft)->count);
     if (replica->role == RAFT_LEADER) {
@@ -91,6 +124,7 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
                   (double)replica->snapshots.load_waits.bytes);
     replica_metrics_wal(replica, metrics);
+    replica_metrics_catalog(replica->store, metrics);
     metrics_gauge(replica->options.metrics, METRIC_SERVER_FEATURE_LEVEL,
                   replica->feature_level.cluster);
     replica_primary_metrics(replica);

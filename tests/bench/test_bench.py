@@ -180,7 +180,10 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
     assert naming.figures(list(naming.spans(timelines, 10, 100))) == expected
 
 
-@pytest.mark.parametrize("script, word", [("soak", "level off"), ("joins", "large gossip pool")])
+@pytest.mark.parametrize(
+    "script, word",
+    [("soak", "level off"), ("joins", "large gossip pool"), ("status", "longest pause")],
+)
 def test_the_benchmarks_of_large_sites_load(script, word):
     assert word in subprocess.check_output(
         [sys.executable, os.path.join(HERE, script), "--help"], text=True, timeout=120

@@ -7,10 +7,14 @@ import subprocess
 import urllib.parse
 import urllib.request
 
+import pytest
+
 from cluster import ROOT, Cluster, blocks, wait_for
 from patroni_records import Member
+from patroni_site import SCOPE, Group, require
 from test_damage import TEXT, flip, flip_in_memory
 from test_disk import SmallDisk, build_shim, shimmed  # noqa: F401, a fixture
+from test_prediction import healthy
 from test_tls import CertificateAuthority
 
 DOCS = pathlib.Path(ROOT, "docs", "how-to")
@@ -82,12 +86,6 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         one.store("a", "b")
         old, new = Member(one, "pg", 1, "primary"), Member(one, "pg", 2)
         old.lead()
-        for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
-            wait_for(
-                panel["title"],
-                lambda: send_query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")),
-                60,
-            )
         wait_for("several scrapes", lambda: send_query("count_over_time(up[1m]) > 3"), 60)
         wait_for("the Patroni cluster", lambda: send_query("consul_patroni_clusters == 1"), 60)
         wait_for("no firing alerts", lambda: not firing(), 120)
@@ -99,6 +97,33 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         unprotected = Member(one, "bare", 1, register=False)
         unprotected.lead()
         fire("PatroniFormerPrimary PatroniNameMismatch PatroniNoReplica PatroniUnprotected")
+        fire("PatroniFailover")
+        for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
+            if panel["type"] == "row":
+                continue
+            wait_for(
+                panel["title"],
+                lambda: send_query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")),
+                60,
+            )
+        primary, replica = healthy(one, "risky")
+        primary.write("kv/service/risky/sync", leader="pg1", sync_standby="pg2")
+        local = {"parameters": {"synchronous_commit": "local"}}
+        primary.write("kv/service/risky/config", synchronous_mode=True, postgresql=local)
+        fire("PatroniLossyFailover")
+        primary.write("kv/service/risky/config", synchronous_mode=True)
+        replica.report("replica", "stopped")
+        fire("PatroniDegraded")
+        primary.report("primary", "stopped")
+        fire("PatroniNoCommits")
+        for number in 3, 4, 3, 4:
+            replica.expire()
+            replica.address = "10.0.0.%d" % number
+            replica.start("replica")
+        fire("PatroniDuplicateMember")
+        for member in primary, replica:
+            member.write("catalog/deregister", Node=member.node)
+        one.request("DELETE", "/v1/kv/service/risky/?recurse")
         unprotected.register("primary")
         old.start("replica")
         old.register("replica")
@@ -188,3 +213,32 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
             },
             120,
         )
+
+
+@pytest.mark.deep
+def test_a_real_failover_raises_one_alert_and_a_switchover_none(tmp_path):
+    telemetry = json.loads(blocks("how-to/monitoring.md")["telemetry.json"])
+    alert = 'ALERTS_FOR_STATE{alertname="ProconsulPatroniFailover",scope="%s"}' % SCOPE
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(Cluster(3, telemetry))
+        group = stack.enter_context(Group(cluster, cluster.servers[:2], pgbouncer=False))
+        send_query = stack.enter_context(prometheus(cluster, tmp_path))
+
+        def wait_scrapes(labels):
+            query = "count_over_time(consul_patroni_change_time_seconds{%s}[5m]) > 5" % labels
+            require(labels, lambda: send_query(query))
+
+        group.start()
+        first = group.wait_primary(300)
+        group.wait_replicas(1, 300)
+        first.request_patroni("POST", "/switchover", {"leader": first.name}, timeout=120)
+        second = group.wait_primary(180, first)
+        wait_scrapes('kind="switchover"')
+        assert not send_query(alert)
+
+        group.wait_replicas(1, 300)
+        second.die()
+        since = require("the alert", lambda: send_query(alert))[0]["value"][1]
+        cluster.wait_leader().kill()
+        wait_scrapes('kind="failover",instance="%s:8500"' % cluster.wait_leader().address)
+        assert [one["value"][1] for one in send_query(alert)] == [since]

@@ -133,7 +133,7 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
 
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     assert b"Proconsul" in opener.open(re.search(r"http://\S+/ui/", output)[0], timeout=30).read()
-    assert "service/patroni/leader: ok" in demo.try_suggestion("patroni status")
+    assert "Every cluster has a primary" in demo.try_suggestion(" status")
     demo.try_suggestion("kill -9")
     demo.wait_output("restarting it")
     assert demo.try_suggestion("psql", "-Atc 'SELECT inet_server_addr()'").strip() == named[-1]

@@ -387,7 +387,7 @@ def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
             "sessionStorage.setItem('token', arguments[0]); location.reload()", ROOT_TOKEN
         )
         page.sees("DNS on agent-100 does not resolve primary.main.service.consul.")
-        assert "The cluster is healthy" not in page.texts("main")[0]
+        assert "The site is healthy" not in page.texts("main")[0]
         first = audit(server, "max_age=1h")["Time"]
         page.click("Nodes")
         page.click("Overview")

@@ -235,7 +235,7 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
         dead.agents[0].address,
     )
     assert lost["Detail"] in " ".join(
-        dead.server.cli("explain", "service/dead/leader").stdout.split()
+        dead.server.cli("explain", "-verbose", "service/dead/leader").stdout.split()
     )
 
     # The standby may still be acting on the free lock when the old primary takes it again.

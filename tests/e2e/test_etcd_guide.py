@@ -187,7 +187,7 @@ def move_and_go_back(**settings):
             site.move("etcd", "proconsul")
             site.wait_dns(site.primary, 60)
             status = GUIDE["status"].strip() + " || true"
-            wait_for("the status", lambda: "service/patroni/leader: ok" in site.shell(status), 60)
+            wait_for("the status", lambda: "patroni (ok)" in site.shell(status), 60)
 
             # The old keys in etcd lack this change, and the switchover.
             site.shell("patronictl edit-config --force --pg work_mem=5MB")

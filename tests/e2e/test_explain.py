@@ -107,7 +107,7 @@ def explained(site, cause, *subject):
     try:
         event = wait_for(cause, found, 120)
     finally:
-        printed = site.live()[0].cli("explain", *subject).stdout
+        printed = site.live()[0].cli("explain", "-verbose", *subject).stdout
         print(printed)
     assert event["Advice"] and event["Summary"] in " ".join(printed.split())
     return " ".join([event["Summary"], *event["Evidence"]])
@@ -151,7 +151,7 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         "pg2",
     ]
     with Browser(first.server) as page:
-        page.sees("can lose 2 servers")
+        page.sees("2 may fail")
         page.click("Locks")
         page.click(first.key)
         page.sees("replica", "aside")
@@ -213,7 +213,6 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         page.sees(first.key)
         page.sees("pg1 at 10.213.77.11 port 5432", "dd")
         page.sees("may have two primaries: pg2 has not reported its demotion")
-        page.picture("now")
         page.click("Locks")
         page.sees("pg-ha-cluster-pg2", ".band span")
         page.picture("locks")

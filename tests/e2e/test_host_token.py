@@ -49,6 +49,7 @@ def build_site():
 
 def test_the_everyday_commands_need_no_options(site):
     for host in site.agents[0], site.server:
+        assert "shop ok pg1" in run(host, "status")
         assert "pg1" in run(host, "explain shop")
         assert "1 Patroni cluster" in run(host, "doctor")
         run(host, "reload")
@@ -57,6 +58,7 @@ def test_the_everyday_commands_need_no_options(site):
 
 def test_an_agent_without_servers_accepts_its_own_token(site):
     site.server.kill()
+    assert "Servers in gossip: server-1 is" in run(site.agents[0], "status", 3)
     run(site.agents[0], "reload")
     assert "403" in run(site.agents[0], "reload -token=" + site.secret("db2"), 1)
 
@@ -83,11 +85,19 @@ def test_the_token_gains_nothing_else(site):
         (site.server, "PUT", "agent/leave"),
     ):
         assert host.request(method, "/v1/" + path, token=token)[0] == 403, path
-    for path in "explain/key/service/shop/leader", "explain/node/shop-1", "journal", "patroni":
+    for path in (
+        "explain/key/service/shop/leader",
+        "explain/node/shop-1",
+        "journal",
+        "patroni",
+        "status",
+    ):
         status, _, body = own.request("GET", "/v1/operator/" + path, token=token)
         assert status == 200 and b"shop" in body
         assert session.encode() not in body and b"Accessor" not in body and b"app/" not in body
     assert own.request("PUT", "/v1/agent/leave", token=site.secret(own.name, "pg"))[0] == 403
+    assert own.request("PUT", "/v1/agent/token/default", json.dumps({"Token": token}))[0] == 200
+    assert "403" in run(own, "leave", 1, "/nonexistent")
 
 
 def test_doctor_only_counts_the_reports_of_other_hosts(site):

@@ -43,7 +43,9 @@ def primary(*arguments, **options):
 
 
 def history(member):
-    return " ".join(member.server.cli("explain", member.prefix + "/leader").stdout.split())
+    return " ".join(
+        member.server.cli("explain", "-verbose", member.prefix + "/leader").stdout.split()
+    )
 
 
 def wait_ties(server):
@@ -215,8 +217,8 @@ def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
     assert "pg1 on frozen-1 has NOT reported" in history(
         old
     ) and "no longer omitted" not in history(old)
-    status = one.cli("operator", "patroni", "status")
-    assert status.returncode == 2 and status.stdout.startswith(key + ": former-primary")
+    status = one.cli("operator", "patroni", "status", key)
+    assert status.returncode == 2 and "(former-primary)" in status.stdout
     # Nothing else is left of the cluster.
     put(one, "catalog/deregister", {"Node": new.node})
     (former,) = clusters(one)[key]["FormerPrimaries"]
@@ -456,13 +458,13 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
                 Tags=[],
             )
             page.sees("1 critical check")
-            assert "The cluster is healthy" not in page.texts("main")[0]
+            assert "The site is healthy" not in page.texts("main")[0]
             old.expire()
             new.lead()
             third.register("replica", "dial tcp 10.0.0.3:8008: connect: connection refused")
             page.sees("the catalog still lists pg1 as primary")
             assert (
-                "billing may have two primaries: pg1 has not reported" in page.texts("section p")[0]
+                "billing may have two primaries: pg1 has not reported" in page.texts("p strong")[0]
             )
             third.report("replica", xlog_location=1 << 20)
             third.write("kv/service/billing/status", optime=4 << 20)

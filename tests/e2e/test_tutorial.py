@@ -181,7 +181,7 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site, image):
     second.kill()
     databases.remove(second)
     wait_primary()
-    app.wait_output(TUTORIAL["explain"], "(?s)db-%d.*leader: former-primary" % second.number)
+    app.wait_output(TUTORIAL["explain"], "(?s)db-%d -> .*[(]former-primary" % second.number)
 
 
 @pytest.mark.deep
@@ -202,8 +202,8 @@ def test_patronis_settings_are_valid_and_work_with_debians_template(site, image)
     host.wait_output("dig +short -p 8600 @127.0.0.1 master.15-main.service.consul", host.address)
     for token in ("operator", "monitoring"):
         host.wait_output(
-            "proconsul operator patroni status -token-file site/%s.token" % token,
-            localize("postgresql-common/15-Main/leader: "),
+            "proconsul status 15-Main -token-file site/%s.token" % token,
+            localize("postgresql-common/15-Main "),
         )
 
 

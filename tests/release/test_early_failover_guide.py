@@ -81,7 +81,9 @@ def test_power_off_the_primary(site):
     site.lose(old)
     new = site.wait_successor(old)
     assert new.sql("TABLE committed") == "1"
-    explanation = " ".join(site.app.run("proconsul explain service/patroni/leader").split())
+    explanation = " ".join(
+        site.app.run("proconsul explain -verbose service/patroni/leader").split()
+    )
     assert re.search(
         r"turned on early failover\. - The probes from [^.]*" + new.name, explanation
     ), explanation

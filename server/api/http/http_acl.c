@@ -362,7 +362,9 @@ static bool route_is_granted(const struct http_request *request)
     const struct http_route *route = request->private->route;
     const struct slice node = slice_from_text(request->conn->http->options.node_name);
 
-    if (route->admits_hosts && caller_is_host(&request->caller)) {
+    /* A host's token in acl.tokens.default must not let every local user stop the agent. */
+    if (route->admits_hosts && caller_is_host(&request->caller) &&
+        http_token_sent(request).size > 0) {
         return route->resource != RESOURCE_AGENT || caller_reaches(&request->caller, node);
     }
     return caller_may(

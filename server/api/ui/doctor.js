@@ -1,11 +1,8 @@
-// The first card of the Overview page: the findings of `proconsul doctor`.
+// The second card of the Overview page: the findings of `proconsul doctor`.
 // An audit asks every host, so the page does not poll it. It polls only the findings that a server
 // has without asking anyone.
 
 import { callApi, card, clock, count, h } from "./parts.js";
-
-/** The API path of the findings that are cheap to get. */
-export const QUICK = "operator/doctor?quick";
 
 const SHOWN = 20; // findings that the card lists
 const AUDIT_MINUTES = 10; // All open pages together cause one audit per server in this time.
@@ -52,19 +49,17 @@ function footer(view) {
   );
 }
 
-/** Draws the card. `quick` is the response for QUICK, or null if it was denied. `patroni` holds
- * [severity, summary, advice] for the current problems of the Patroni clusters, and `failing` the
- * unexpected critical checks. */
-export function findingsCard(view, quick, patroni, failing, ...more) {
-  const available = Boolean(quick?.Findings);
+/** Draws the card. `site` is the site's status, or null if it was denied. `current` holds
+ * [severity, summary, advice] for its problems, and `failing` the unexpected critical checks. */
+export function findingsCard(view, site, current, failing) {
+  const available = Boolean(site?.Problems);
   const token = sessionStorage.getItem("token");
   if (audit.token !== token) audit = { token, dueMs: 0 };
   if (available && !audit.running && Date.now() >= audit.dueMs)
     run(view, audit.result ? `${AUDIT_MINUTES}m` : "1m");
   const asRow = (one) => [one.Severity, one.Summary, one.Advice];
   const rows = [
-    ...(quick?.Findings ?? []).map(asRow),
-    ...patroni,
+    ...current,
     ...(audit.result?.Findings ?? []).filter((one) => !isFollowed(one)).map(asRow),
   ];
   if (failing.length)
@@ -82,21 +77,21 @@ export function findingsCard(view, quick, patroni, failing, ...more) {
     rows.length > SHOWN &&
       h(
         "p",
-        `There are ${count(rows.length, "problem")} in total. ` +
+        `There are at least ${count(rows.length, "problem")}. ` +
           "Run proconsul doctor to list all of them.",
       ),
     available &&
+      site.Status === "ok" &&
       Boolean(audit.result?.Findings) &&
       rows.every(([severity]) => severity === "info") &&
-      h("p", h("strong.passing", "The cluster is healthy.")),
+      h("p", h("strong.passing", "The site is healthy.")),
     !available &&
       h(
         "p",
-        quick
-          ? "The server that responded runs an older version, and cannot audit the site."
+        site
+          ? "The server that responded runs an older version, and cannot show the status."
           : "This token does not have permission to view the servers.",
       ),
-    more,
     available && footer(view),
   );
 }

@@ -233,6 +233,21 @@ export function locks(view) {
   view.tick();
 }
 
+const incident = ({ Time, Summary, Reason, Steps = [] }) =>
+  h(
+    "div.event",
+    clock(Time),
+    h(
+      "div",
+      h("p", h("strong", Summary)),
+      Reason && h("p", "Cause: ", Reason),
+      h(
+        "ul",
+        Steps.map((step) => h("li", `+${step.Seconds.toFixed(0)} s: ${step.Text}`)),
+      ),
+    ),
+  );
+
 /** Draws the events of an explanation, newest first. */
 export function story(view, response) {
   const address = (id) =>
@@ -258,9 +273,11 @@ export function story(view, response) {
       ),
     );
   const events = response?.Events ?? [];
+  const incidents = events.flatMap((event) => event.Incident ?? []);
   const chosen = events.find((event) => String(event.Entry.ID) === view.query.get("at"));
   return [
     chosen && card("Selected event", draw(chosen)),
+    incidents.length > 0 && card("Outages", incidents.map(incident).reverse()),
     card(
       "History",
       events.length ? events.map(draw).reverse() : table([], []),

@@ -2,7 +2,7 @@
 // Overview page.
 
 import { checkTable, node, nodes, service, services } from "./catalog.js";
-import { QUICK, findingsCard } from "./doctor.js";
+import { findingsCard } from "./doctor.js";
 import { key, keys, session, sessions } from "./keys.js";
 import { lock, locks } from "./locks.js";
 import { CLUSTER_SOURCES, clusterCards, mergeClusters, problemsOf, unexpected } from "./patroni.js";
@@ -11,7 +11,6 @@ import {
   callApi,
   card,
   clock,
-  count,
   datacenter,
   h,
   href,
@@ -21,36 +20,28 @@ import {
   state,
   table,
 } from "./parts.js";
+import { STATUS, siteProblems, statusCard } from "./status.js";
 
 function overview(view) {
   view.search();
   view.live(
     [
-      QUICK,
+      STATUS,
       "operator/vitals",
       "health/state/critical",
       "operator/journal?kind=lock-lost&since=24h",
       ...CLUSTER_SOURCES,
     ],
-    (quick, servers, critical, lost, worst, all) => {
+    (site, servers, critical, lost, worst, all) => {
       const clusters = mergeClusters(worst, all);
       const failing = unexpected(critical ?? [], clusters);
-      const voters = (servers ?? []).filter((server) => server.Voter);
-      const spare =
-        voters.filter((server) => server.Heard).length - Math.floor(voters.length / 2) - 1;
       return [
+        site?.Clusters && !view.query.get("q") && statusCard(site),
         findingsCard(
           view,
-          quick,
-          problemsOf(clusters),
+          site,
+          site?.Clusters ? siteProblems(site) : problemsOf(clusters),
           failing,
-          spare >= 0 &&
-            h(
-              "p",
-              spare
-                ? `The cluster can lose ${count(spare, "server")} and keep quorum.`
-                : "The cluster will lose quorum if a voting server fails.",
-            ),
         ),
         clusterCards(view, clusters),
         card(

@@ -202,7 +202,7 @@ export class View {
         this.#report(
           source,
           response.leaderless &&
-            "The cluster has no leader. This page shows the last state known to one server.",
+            "The servers have no leader. This page shows the last state known to one server.",
         );
         take(response.data);
       } catch (error) {
@@ -211,7 +211,8 @@ export class View {
         if (error.status === 403) {
           this.#report(
             source,
-            `${error.message} for /v1/${path.split("?")[0]}. Enter a token with read permission.`,
+            `${error.message} for /v1/${path.split("?")[0]}. Enter a token with read permission, ` +
+              "such as monitoring.token from the site directory.",
           );
           return take(null);
         }

@@ -188,6 +188,17 @@ function earlyFailover({ State, DelayMillis, Description }) {
   ];
 }
 
+const QUESTIONS = {
+  Commits: "Commits",
+  FailsOver: "Would fail over",
+  LosesCommits: "Would lose commits",
+};
+const prediction = (answers = {}) =>
+  Object.entries(answers).map(([question, { Answer, Summary, Advice }]) => [
+    h("dt", QUESTIONS[question]),
+    h("dd", h("strong", Answer), `. ${Summary} ${Advice}`),
+  ]);
+
 function clusterCard(cluster) {
   const {
     LeaderKey,
@@ -220,7 +231,7 @@ function clusterCard(cluster) {
   return card(
     ["Patroni cluster ", link("locks", LeaderKey, nameOf(cluster))],
     FormerPrimaries.slice(0, 10).map((former) => formerPrimary(cluster, former)),
-    has("no-replica") &&
+    Problems.some((problem) => problem.Reason === "no-replica") &&
       h(
         "p",
         h("strong.warning", "No replica is running."),
@@ -254,6 +265,7 @@ function clusterCard(cluster) {
                 ? state("critical", "nobody")
                 : h("small", "Unknown. No service is tied to this cluster.")),
       ),
+      prediction(cluster.Prediction),
       unprotected && [
         h("dt", "Protection"),
         h(

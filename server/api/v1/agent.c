@@ -438,7 +438,7 @@ static void agent_leave(struct http_request *request)
     struct v1 *v1 = request->context;
 
     if (!v1->leave(v1->context)) {
-        http_reply_error(request, 500, "agent: already shutting down without leaving the cluster");
+        http_reply_error(request, 500, "agent: already shutting down without leaving the site");
     } else if (http_is_draining(request)) {
         http_reply_empty(request, 200);
     } else {

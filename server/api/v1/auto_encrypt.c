@@ -131,7 +131,7 @@ static int put_signed(struct buffer *out, const struct v1 *v1, const struct agen
 
     if (signer == NULL) {
         return errmsg_set(err, -1,
-                          "the cluster has no CA for agents yet; the leader creates one when it "
+                          "the servers have no CA for agents yet; the leader creates one when it "
                           "has auto_encrypt.allow_tls and all servers support it");
     }
     if (bare) {

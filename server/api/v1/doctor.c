@@ -157,6 +157,8 @@ static uint64_t doctor_report_bytes_max(const struct http_request *request)
 const struct http_route v1_routes_doctor[] = {
     {"/v1/operator/doctor", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_OPERATOR,
      .handler = doctor_get, .admits_hosts = true},
+    {"/v1/operator/status", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_OPERATOR,
+     .handler = v1_site_status, .admits_hosts = true},
     {AUDIT_CHECK_PATH, HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_ALL,
      .handler = doctor_check, .agents_only = true, .ignores_dc = true},
     {AUDIT_REPORT_PATH, HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_PUBLIC, .handler = doctor_report,

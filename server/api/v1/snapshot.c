@@ -517,17 +517,17 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
         return false;
     }
     if (!here->enabled && (has_tokens || (lost & ACL_RESTRICTS_DEFAULT) != 0)) {
-        loss = "the snapshot comes from a cluster with ACLs, but ACLs are disabled here, so its "
+        loss = "the snapshot comes from a site with ACLs, but ACLs are disabled here, so its "
                "data would be unprotected: set acl.enabled, or";
     } else if (here->enabled && (lost & (ACL_RESTRICTS_DEFAULT | ACL_RESTRICTS_LISTING)) != 0) {
-        loss = "the snapshot comes from a cluster with stricter ACL settings, so its data would be "
+        loss = "the snapshot comes from a site with stricter ACL settings, so its data would be "
                "less protected here: set acl.default_policy and acl.enable_key_list_policy as in "
-               "that cluster, or";
+               "that site, or";
     } else if (here->enabled && snapshot->keeps_bootstrap && !acls->records.has_tokens &&
                !refetches) {
         loss =
             "the snapshot has no ACL tokens, so the restore would delete all tokens and policies "
-            "of this cluster: choose a later snapshot, or";
+            "of this site: choose a later snapshot, or";
     }
     if (loss == NULL || snapshot->may_open) {
         return true;

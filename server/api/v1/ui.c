@@ -14,6 +14,7 @@
     FILE(parts, js, "javascript")                                                                  \
     FILE(locks, js, "javascript")                                                                  \
     FILE(patroni, js, "javascript")                                                                \
+    FILE(status, js, "javascript")                                                                 \
     FILE(doctor, js, "javascript")                                                                 \
     FILE(catalog, js, "javascript")                                                                \
     FILE(keys, js, "javascript")

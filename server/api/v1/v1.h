@@ -26,6 +26,7 @@ struct certificate_report;
 struct coordinate_batch;
 struct events;
 struct gossip_event;
+struct history;
 struct keyring_request;
 struct listing;
 struct membership;
@@ -66,6 +67,7 @@ struct v1 {
     LIST_HEAD(, keyring_request) keyring_requests;
     struct acl_lookups *acl_lookups;     /* NULL on a client agent */
     struct patroni_index *patroni;       /* NULL on a client agent */
+    struct history *history;             /* NULL on a client agent */
     struct subscriptions *subscriptions; /* those of DNS mirrors; NULL on a client agent */
     struct restore_history restores;
     bool standby; /* This server waits for a migration from Consul to complete. */
@@ -95,6 +97,9 @@ static inline struct v1 *v1_of(const struct http_request *request)
 {
     return request->context;
 }
+
+/* Handles GET /v1/operator/status. */
+void v1_site_status(struct http_request *request);
 
 /* Returns the borrowed node name of the agent that the client is connected to. That is either this
  * agent or the client agent that forwarded the request. */

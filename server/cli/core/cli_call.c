@@ -17,8 +17,7 @@
 #include "server/cli/core/cli_client.h"
 
 enum {
-    CLI_HELP_COLUMN = 28, /* column at which an option's description starts */
-    CLI_HELP_WIDTH = 96,
+    CLI_HELP_COLUMN = 28,   /* column at which an option's description starts */
     CLI_TYPO_EDITS_MAX = 2, /* largest edit distance at which a command is suggested */
 };
 
@@ -281,20 +280,12 @@ const char *cli_option_next(const struct cli_call *call, const char *name, size_
  * it. */
 static void help_wrap(FILE *out, const char *text, int column)
 {
-    int at = column;
+    struct buffer lines = {0};
 
-    while (*text != 0) {
-        const int word = (int)strcspn(text, " ");
-
-        if (at > column && at + 1 + word > CLI_HELP_WIDTH) {
-            (void)fprintf(out, "\n%*s", column, "");
-            at = column;
-        }
-        at += fprintf(out, "%s%.*s", at > column ? " " : "", word, text);
-        text += word;
-        text += strspn(text, " ");
+    if (cli_put_paragraph(&lines, "", column, slice_from_text(text)) > 0 && !lines.failed) {
+        (void)fprintf(out, "%.*s", (int)lines.size - column, lines.data + column);
     }
-    (void)fputc('\n', out);
+    buffer_deinit(&lines);
 }
 
 static void help_options(FILE *out, const char *title, const struct cli_option *options)

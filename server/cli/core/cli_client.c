@@ -521,11 +521,12 @@ void cli_print_table(const struct cli_call *call, const struct buffer *table, si
     }
     for (const char *cell = table->data; cell < end; cell += strlen(cell) + 1) {
         column = (column + 1) % columns;
+        cli_print_harmless(slice_from_text(cell));
         if (column == 0) {
-            (void)printf("%s\n", cell);
+            (void)putchar('\n');
         } else {
-            (void)printf("%s%*s", cell,
-                         widths[column - 1] - (int)rune_count(slice_from_text(cell)) + 2, "");
+            (void)printf("%*s", widths[column - 1] - (int)rune_count(slice_from_text(cell)) + 2,
+                         "");
         }
     }
 }

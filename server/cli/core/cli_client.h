@@ -19,7 +19,8 @@ enum {
     CLI_TOKEN_BYTES_MAX = 4096,
     /* default time without any data transfer after which a command's HTTP request fails */
     CLI_TIMEOUT_S = 120,
-    CLI_COLUMNS_MAX = 8, /* maximum number of columns in a table that a command prints */
+    CLI_SCREEN_COLUMNS = 100, /* width at which paragraphs are wrapped */
+    CLI_COLUMNS_MAX = 8,      /* maximum number of columns in a table that a command prints */
 };
 
 /* The connection options, which every command that contacts an agent accepts. */
@@ -99,9 +100,18 @@ void cli_put_cell(struct buffer *table, const char *text);
 void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns);
 
 /* Prints text to stdout with control characters replaced by spaces. Names and check output come
- * from untrusted clients and could contain terminal escape sequences. */
+ * from untrusted clients and could contain terminal escape sequences. A status such as "ok" is
+ * coloured on a terminal. */
 void cli_print_harmless(struct slice text);
 /* Prints `label` right-aligned in `indent` columns, followed by the word-wrapped, harmless text. */
 void cli_print_paragraph(const char *label, int indent, struct slice text);
+/* Like cli_print_paragraph(), but appends to `out`. Returns the number of lines. */
+size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, struct slice text);
+/* Appends a finding's severity, `summary` and the finding's advice. Returns the number of lines. */
+size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice summary);
+/* Prints the text to stdout, and frees it. */
+void cli_flush(struct buffer *text);
+/* Prints indented JSON to stdout. */
+void cli_print_json(const json_t *value);
 
 #endif

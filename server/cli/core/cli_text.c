@@ -1,35 +1,100 @@
 /* Prints untrusted text for a person to read. */
 
+#include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
+#include "kv/util/macros.h"
+#include "server/base/json.h"
 #include "server/cli/core/cli_client.h"
 
-enum { PARAGRAPH_COLUMNS = 100 };
+enum { FINDING_INDENT = 10 };
 
-void cli_print_harmless(struct slice text)
+static void put_harmless(struct buffer *out, struct slice text)
 {
     const unsigned char *bytes = (const unsigned char *)text.data;
 
     for (size_t i = 0; i < text.size; i++) {
         const bool c1 = bytes[i] == 0xc2 && i + 1 < text.size && bytes[i + 1] < 0xa0;
 
-        (void)putchar(c1 || bytes[i] < ' ' || bytes[i] == 0x7f ? ' ' : bytes[i]);
+        buffer_append_char(out, c1 || bytes[i] < ' ' || bytes[i] == 0x7f ? ' ' : text.data[i]);
         i += c1;
     }
 }
 
-void cli_print_paragraph(const char *label, int indent, struct slice text)
+/* Appends the text. On a terminal, it is coloured if it is a status (see no-color.org). */
+static void put_coloured(struct buffer *out, struct slice text)
 {
-    const size_t width = (size_t)(PARAGRAPH_COLUMNS - indent);
+    static const char *const words[] = {"critical", "ok", "warning"}; /* red, green and yellow */
+    const char *no_color = getenv("NO_COLOR"), *terminal = getenv("TERM");
+    struct slice word = text;
 
-    for (; text.size > 0; label = "") {
+    (void)slice_take_suffix(&word, SLICE_LITERAL(": "));
+    for (size_t i = 0; i < ARRAY_COUNT(words); i++) {
+        if (slice_equal_nocase(word, slice_from_text(words[i])) && isatty(STDOUT_FILENO) &&
+            (no_color == NULL || no_color[0] == 0) && terminal != NULL &&
+            strcmp(terminal, "dumb") != 0) {
+            buffer_printf(out, "\033[1;3%zum%.*s\033[0m", i + 1, (int)text.size, text.data);
+            return;
+        }
+    }
+    put_harmless(out, text);
+}
+
+void cli_flush(struct buffer *text)
+{
+    (void)fwrite(buffer_slice(text).data, 1, text->size, stdout);
+    buffer_deinit(text);
+}
+
+void cli_print_harmless(struct slice text)
+{
+    struct buffer out = {0};
+
+    put_coloured(&out, text);
+    cli_flush(&out);
+}
+
+size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, struct slice text)
+{
+    const size_t width = (size_t)(CLI_SCREEN_COLUMNS - indent);
+    size_t lines = 0;
+
+    for (; text.size > 0; label = "", lines++) {
         const char *blank = text.size <= width ? NULL : memrchr(text.data, ' ', width);
         const size_t size = blank == NULL ? text.size : (size_t)(blank - text.data);
         const size_t taken = size + (blank != NULL);
 
-        (void)printf("%*s", indent, label);
-        cli_print_harmless(slice_from(text.data, size));
-        (void)putchar('\n');
+        buffer_printf(out, "%*s", indent - (int)strlen(label), "");
+        put_coloured(out, slice_from_text(label));
+        put_harmless(out, slice_from(text.data, size));
+        buffer_append_char(out, '\n');
         text = slice_from(text.data + taken, text.size - taken);
     }
+    return lines;
+}
+
+void cli_print_paragraph(const char *label, int indent, struct slice text)
+{
+    struct buffer out = {0};
+
+    (void)cli_put_paragraph(&out, label, indent, text);
+    cli_flush(&out);
+}
+
+size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice summary)
+{
+    const char *severity = json_get_text(finding, "Severity");
+    const char *label = strcmp(severity, "warning") == 0 ? "WARNING: " : "NOTE: ";
+    const size_t lines = cli_put_paragraph(
+        out, strcmp(severity, "critical") == 0 ? "CRITICAL: " : label, FINDING_INDENT, summary);
+
+    return lines +
+           cli_put_paragraph(out, "To do: ", FINDING_INDENT, json_get_slice(finding, "Advice"));
+}
+
+void cli_print_json(const json_t *value)
+{
+    (void)json_dumpf(value, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
+    (void)putchar('\n');
 }

@@ -374,6 +374,7 @@ static int server_start(void *context, struct errmsg *err)
     if (daemon->v1.patroni == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
+    daemon->v1.history = &server->report.history;
     server->report = (struct server_report){.config = daemon->config,
                                             .patroni = daemon->v1.patroni,
                                             .store = server->store,

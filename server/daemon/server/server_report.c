@@ -6,7 +6,9 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "kv/util/percent.h"
 #include "raft/raft.h"
+#include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "session/session.h"
@@ -35,7 +37,7 @@ static void server_log_leaderless(const struct server_report *report)
     }
     log_write(LOG_ERROR, "agent.server",
               "No cluster leader, %s: since=%s voters=%zu missing=\"%.*s\" see=%s",
-              voters == 0         ? "this server has not joined a cluster yet"
+              voters == 0         ? "this server has not joined other servers yet"
               : here > voters / 2 ? "no server has won an election"
                                   : "a majority of the voters is unreachable",
               wall_format(wall_now_ms() - report->leaderless_ms, since), voters, (int)missing.size,
@@ -45,10 +47,60 @@ static void server_log_leaderless(const struct server_report *report)
     buffer_deinit(&missing);
 }
 
-/* Sets the patroni.* gauges to `counts`, or ends them if the counts are not `known`. */
-static void server_publish_patroni(struct metrics *metrics, const struct patroni_counts *counts,
-                                   bool known)
+/* Begins a series of this cluster, and returns its buffer. A key can contain any bytes, but
+ * Prometheus rejects the whole response for one invalid label. */
+static struct buffer *series_begin(struct server_report *report, int kind, struct slice leader_key)
 {
+    struct buffer *out = &report->series[kind];
+
+    buffer_append_text(out, "{scope=\"");
+    /* The slash distinguishes "a/leader" from "service/a/leader". */
+    buffer_append_text(out, slice_starts_with(leader_key, SLICE_LITERAL("service/")) ? "" : "/");
+    percent_encode(out, patroni_name_of(leader_key), PERCENT_UNRESERVED "/");
+    buffer_append_char(out, '"');
+    return out;
+}
+
+static bool server_see_cluster(void *context, struct slice key, const struct patroni_health *health)
+{
+    struct server_report *report = context;
+    const json_t *record = history_find(&report->history, key);
+    const json_t *change = json_object_get(record, "LastChange");
+    struct patroni_health rest = *health;
+
+    for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (rest.has[problem]) {
+            buffer_printf(series_begin(report, SERIES_STATUS, key), ",status=\"%s\"} 1%c",
+                          patroni_status(&rest), 0);
+            rest.has[problem] = false;
+        }
+    }
+    if (strcmp(patroni_status(health), "ok") == 0) {
+        buffer_printf(series_begin(report, SERIES_STATUS, key), ",status=\"ok\"} 1%c", 0);
+    }
+    buffer_printf(series_begin(report, SERIES_PREDICTION, key),
+                  ",commits=\"%s\",fails_over=\"%s\",loses_commits=\"%s\"} 1%c",
+                  patroni_outcome_names[health->outcomes[PATRONI_COMMITS]],
+                  patroni_outcome_names[health->outcomes[PATRONI_FAILS_OVER]],
+                  patroni_outcome_names[health->outcomes[PATRONI_LOSES_COMMITS]], 0);
+    if (json_object_get(change, "To") != NULL) {
+        buffer_printf(series_begin(report, SERIES_TIME, key), ",kind=\"%s\",cause=\"%s\"} %.3f%c",
+                      json_get_text(change, "Kind"), json_get_text(change, "Cause"),
+                      (double)json_get_u64(record, "Acquired") / 1000, 0);
+        buffer_printf(series_begin(report, SERIES_OUTAGE, key), "} %.1f%c",
+                      json_number_value(json_object_get(change, "OutageSeconds")), 0);
+    }
+    return true;
+}
+
+/* Sets the patroni.* gauges to the result of the scan, or ends them if that is not `known`. */
+static void server_publish_patroni(struct server_report *report, bool known)
+{
+    static const int labelled[SERIES_COUNT] = {METRIC_PATRONI_STATUS, METRIC_PATRONI_PREDICTION,
+                                               METRIC_PATRONI_CHANGE_TIME,
+                                               METRIC_PATRONI_CHANGE_OUTAGE};
+    struct metrics *metrics = report->metrics;
+    const struct patroni_counts *counts = &report->scan.counts;
     const struct {
         int metric;
         unsigned count;
@@ -60,6 +112,12 @@ static void server_publish_patroni(struct metrics *metrics, const struct patroni
                   {METRIC_PATRONI_NO_REPLICA, counts->no_replica},
                   {METRIC_PATRONI_PAUSED, counts->paused}};
 
+    for (size_t i = 0; i < SERIES_COUNT; i++) {
+        if (!known) {
+            buffer_deinit(&report->series[i]);
+        }
+        metrics_set_series(metrics, labelled[i], &report->series[i]);
+    }
     for (size_t i = 0; i < ARRAY_COUNT(gauges); i++) {
         if (known) {
             metrics_gauge(metrics, gauges[i].metric, gauges[i].count);
@@ -86,18 +144,21 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
             return;
         }
         rc = patroni_index_version(report->patroni, &version);
+        version += report->history.version;
         if (rc == STORE_OK && version == report->scan_version) {
             return;
         }
         report->scan_version = version;
         *scan = (struct patroni_scan){.index = report->patroni,
+                                      .selects = server_see_cluster,
+                                      .context = report,
                                       .view = {.caller = &anyone, .key_access = ACCESS_READ}};
     }
     for (int i = 0; i < SERVER_PATRONI_STEPS && rc == STORE_OK && !done; i++) {
         rc = patroni_scan_step(scan, NULL, &done);
     }
     if (rc != STORE_OK || done) {
-        server_publish_patroni(report->metrics, &scan->counts, done);
+        server_publish_patroni(report, done);
         patroni_scan_deinit(scan);
     }
     if (done) {
@@ -112,6 +173,7 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     struct replica_freshness freshness;
 
     server_scan_patroni(report, elapsed_ms);
+    history_update(&report->history, report->store);
     replica_freshness(report->replica, &freshness);
     if (freshness.known_leader) {
         patroni_index_configure(report->patroni, report->config->dns.only_passing);
@@ -172,4 +234,8 @@ bool server_report_loss(struct server_report *report, const char *ip, double rat
 void server_report_deinit(struct server_report *report)
 {
     patroni_scan_deinit(&report->scan);
+    for (size_t i = 0; i < SERIES_COUNT; i++) {
+        buffer_deinit(&report->series[i]);
+    }
+    history_deinit(&report->history);
 }

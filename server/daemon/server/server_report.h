@@ -4,9 +4,12 @@
 /* What a server reports to the log, the metrics and the journal without being asked. */
 
 #include "server/config/config.h"
+#include "server/diagnostics/explain/history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
+
+enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_COUNT };
 
 /* Set the first six members, which are borrowed, and zero the rest. */
 struct server_report {
@@ -16,13 +19,16 @@ struct server_report {
     struct replica *replica;
     const struct membership *membership;
     struct metrics *metrics;
+    struct history history;
     uint64_t leaderless_ms; /* how long this server has been without a leader */
     /* Controls how often the lack of a leader is logged. The next log line is due when
      * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
     uint64_t leaderless_log_ms;
     /* counts the Patroni clusters for the patroni.* metrics; its index is NULL between scans */
     struct patroni_scan scan;
-    uint64_t scan_version; /* patroni_index_version at the last scan's start, or 0 */
+    struct buffer series[SERIES_COUNT]; /* what that scan has found, for metrics_set_series */
+    uint64_t scan_version; /* the sum of the versions of `patroni` and `history` at the last scan's
+                              start, or 0 */
     uint64_t scan_age_ms;  /* time since the last such scan ended */
 };
 

@@ -37,6 +37,7 @@ struct config;
 struct membership;
 struct patroni_index;
 struct replica;
+struct replica_vitals;
 struct router;
 
 /* All pointers are borrowed until audit_free. */
@@ -78,6 +79,8 @@ void audit_put_result(const struct audit *audit, const struct caller *caller, st
 /* Like audit_put_result, but with the findings that this server has now from its own knowledge of
  * the servers and members. It asks no host, and does not read the store. */
 void audit_put_quick(const struct audit *audit, const struct caller *caller, struct buffer *out);
+/* Returns how many more of these servers can fail without a loss of quorum. It can be negative. */
+int audit_spare_servers(const struct replica_vitals *servers, size_t count);
 
 /* --- the requests of hosts; `ticket` is untrusted --- */
 

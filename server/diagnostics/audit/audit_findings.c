@@ -36,11 +36,11 @@ static const struct kind {
     const char *summary, *advice;
 } kinds[AUDIT_KINDS] = {
     [AUDIT_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF,
-                          "No cluster has formed yet.",
+                          "The servers have not bootstrapped yet.",
                           "Start the number of servers set in bootstrap_expect, and check their "
                           "retry_join."},
     [AUDIT_NO_LEADER] =
-        {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The cluster has no leader.",
+        {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The servers have no leader.",
          "All writes fail, and Patroni will demote its primaries. Make sure that "
          "more than half of the servers are running and can reach each other. If they are "
          "permanently lost, follow docs/how-to/recovery.md#recover-from-a-lost-majority."},
@@ -57,13 +57,13 @@ static const struct kind {
                            "It relays its requests through another server. Check the network and "
                            "the firewall between it and the leader."},
     [AUDIT_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
-                            "One more server failure would stop the cluster.",
+                            "One more server failure would lose quorum.",
                             "Restart or replace the missing servers, or add a server. Do not stop "
                             "any server until then."},
     [AUDIT_SERVERS_MISSING] = {"servers-missing", WARNING, QUICK | PUBLIC | BRIEF,
-                               "The cluster has %s.",
+                               "The site has %s.",
                                "Start or replace the servers that were removed. If the smaller "
-                               "cluster is intended, lower bootstrap_expect."},
+                               "number is intended, lower bootstrap_expect."},
     [AUDIT_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
                             "Disk writes on %n are stalled.",
                             "Check the kernel log and the storage of data_dir."},
@@ -95,7 +95,7 @@ static const struct kind {
                               "The agent on %n runs another version than the servers.",
                               "Finish the upgrade. The agent's version is %s."},
     [AUDIT_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC, "The servers disagree on %s.",
-                               "The cluster's behavior depends on which server leads or responds. "
+                               "The behavior depends on which server leads or responds. "
                                "Correct the configuration of %n."},
     [AUDIT_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
                                       "Datacenter %s is unreachable.",

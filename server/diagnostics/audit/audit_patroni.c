@@ -186,7 +186,7 @@ static bool cluster_check_status(const struct cluster *cluster)
             (void)json_object_set_new(
                 subject.problem, "Advice",
                 json_string("Writes may reach the wrong database. Give one of the clusters another "
-                            "scope or service name. Run proconsul operator patroni status to find "
+                            "scope or service name. Run proconsul status to find "
                             "the other cluster."));
         }
         /* A failing cluster passes through several critical statuses. They count as one finding, so

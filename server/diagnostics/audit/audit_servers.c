@@ -76,21 +76,31 @@ static void check_versions(struct audit_findings *findings, const struct replica
     buffer_deinit(&list);
 }
 
-static void check_quorum(const struct audit_options *options, struct audit_findings *findings,
-                         const struct replica_vitals *servers, size_t count)
+int audit_spare_servers(const struct replica_vitals *servers, size_t count)
 {
-    size_t voters = 0, working = 0;
-    bool led = false;
+    int voters = 0, working = 0;
 
     for (const struct replica_vitals *server = servers; server < servers + count; server++) {
         voters += server->peer.voter;
         working += server->peer.voter && server->heard && !server->cut_off &&
                    !server->catching_up && !server->condition.disk_stalled;
+    }
+    return working - (voters / 2 + 1);
+}
+
+static void check_quorum(const struct audit_options *options, struct audit_findings *findings,
+                         const struct replica_vitals *servers, size_t count)
+{
+    size_t voters = 0;
+    bool led = false;
+
+    for (const struct replica_vitals *server = servers; server < servers + count; server++) {
+        voters += server->peer.voter;
         led = led || server->peer.leader;
     }
     if (!led) {
         audit_add(findings, count == 0 ? AUDIT_NO_CLUSTER : AUDIT_NO_LEADER, site, "%s", "");
-    } else if (voters > 1 && working <= voters / 2 + 1) {
+    } else if (voters > 1 && audit_spare_servers(servers, count) <= 0) {
         /* A cluster with a single server has no tolerance by design. */
         audit_add(findings, AUDIT_NO_TOLERANCE, site, "%s", "");
     }

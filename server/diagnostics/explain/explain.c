@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "kv/kv.h"
+#include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
@@ -42,12 +43,13 @@ struct inquiry {
      * ones. Afterwards it is sorted. */
     struct event events[EXPLAIN_EVENTS_MAX];
     size_t count;       /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
+    bool filtered;      /* The caller may not see a change of the lock. */
     uint64_t begins_ms; /* time of the oldest journal entry */
     /* scratch space for the clues about the node of the event that is being explained */
     const struct clue *of_node[2 * CLUES_REACH];
 };
 
-static void put_time(struct buffer *out, const char *name, uint64_t ms)
+void explain_put_time(struct buffer *out, const char *name, uint64_t ms)
 {
     char text[WALL_TEXT_BYTES];
 
@@ -61,12 +63,12 @@ void explain_put_entry(struct buffer *out, const struct journal_entry *entry)
     json_open(out, '{');
     json_member_u64(out, "ID", entry->id);
     json_member_u64(out, "Index", entry->index);
-    put_time(out, "Time", entry->time_ms);
+    explain_put_time(out, "Time", entry->time_ms);
     json_member_text(out, "Kind", journal_kind_names[entry->kind]);
     if (entry->cause != JOURNAL_NO_CAUSE) {
         json_member_text(out, "Cause", journal_cause_names[entry->cause]);
     }
-    put_time(out, "Since", entry->since_ms);
+    explain_put_time(out, "Since", entry->since_ms);
     for (int field = 0; field < JOURNAL_FIELDS; field++) {
         if (entry->text[field].size > 0) {
             json_member_string(out, journal_field_names[field], entry->text[field]);
@@ -133,6 +135,19 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
                : entry->kind == JOURNAL_SENDER_MUTED;
 }
 
+static bool entry_publishes(const struct journal_entry *entry)
+{
+    static const char *const tags[] = {"primary", "master", "standby-leader"};
+    const struct slice detail = entry->text[JOURNAL_DETAIL];
+
+    for (size_t i = 0; i < ARRAY_COUNT(tags) && entry->kind == JOURNAL_SERVICE_REGISTERED; i++) {
+        if (detail.size > 0 && memmem(detail.data, detail.size, tags[i], strlen(tags[i])) != NULL) {
+            return true;
+        }
+    }
+    return slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("passing"));
+}
+
 /* Like journal_redact, but shows a host the history of a cluster, without sessions and tokens. */
 static bool inquiry_redact(const struct inquiry *inquiry, struct journal_entry *entry)
 {
@@ -156,8 +171,10 @@ static int inquiry_collect(struct inquiry *inquiry)
 {
     struct journal_scan scan;
     struct journal_entry entry;
+    const struct explain_question *question = &inquiry->question;
     int rc = journal_scan_begin(&scan, inquiry->txn, inquiry->after,
-                                journal_horizon_ms(inquiry->question.now_ms));
+                                question->until_ms != 0 ? question->since_ms - EXPLAIN_BEFORE_MS
+                                                        : journal_horizon_ms(question->now_ms));
 
     if (rc != STORE_OK) {
         return rc;
@@ -166,9 +183,14 @@ static int inquiry_collect(struct inquiry *inquiry)
         const bool is_clue = entry.text[JOURNAL_SESSION].size == 0;
         const bool wanted = inquiry_wants(inquiry, &entry);
 
+        if (question->until_ms != 0 && entry.time_ms > question->until_ms) {
+            rc = STORE_ENOTFOUND;
+            break;
+        }
         inquiry->after = entry.id;
         inquiry->begins_ms = inquiry->begins_ms != 0 ? inquiry->begins_ms : entry.time_ms;
         if (!(is_clue || wanted) || !inquiry_redact(inquiry, &entry)) {
+            inquiry->filtered |= wanted && explain_moves_lock(&entry);
             continue;
         }
         inquiry->index = entry.index > inquiry->index ? entry.index : inquiry->index;
@@ -181,6 +203,8 @@ static int inquiry_collect(struct inquiry *inquiry)
                 .since_ms = entry.since_ms,
                 .node = text[JOURNAL_NODE],
                 .check = text[JOURNAL_CHECK],
+                .service = text[JOURNAL_SERVICE],
+                .publishes = entry_publishes(&entry),
                 .kind = entry.kind,
                 .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
                 .from_agent = text[JOURNAL_AGENT].size > 0 &&
@@ -289,9 +313,32 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
         found->findings.blame == BLAME_SERVER && inquiry_is_remote(inquiry, event, entry);
     /* The winner had not seen a leader since its start, although the cluster is not new. */
     found->restarted =
-        found->election.since_ms == 0 && found->election.time_ms > inquiry->begins_ms + SLACK_MS;
+        found->election.text[JOURNAL_STATUS].size > 0 ||
+        (found->election.since_ms == 0 && found->election.time_ms > inquiry->begins_ms + SLACK_MS);
     found->sees_node =
         caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY);
+}
+
+/* Finds the entries that follow the end of a cluster's leader lock. */
+static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *found)
+{
+    found->clues = (const void *)inquiry->clues.data;
+    found->clue_count = inquiry->clues.size / sizeof(struct clue);
+    found->next_end_id = UINT64_MAX;
+    for (size_t i = 0; i < inquiry->count && found->next_end_id == UINT64_MAX; i++) {
+        const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (next.id <= found->entry.id) {
+            continue;
+        }
+        if (next.kind == JOURNAL_PRIMARY_OMITTED || next.kind == JOURNAL_PRIMARY_ADMITTED) {
+            found->tied_service = next.text[JOURNAL_SERVICE];
+        } else if (explain_moves_lock(&next) && found->acquired.id != 0) {
+            found->next_end_id = next.id;
+        } else if (next.kind == JOURNAL_LOCK_ACQUIRED) {
+            found->acquired = next;
+        }
+    }
 }
 
 static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
@@ -301,8 +348,13 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
 
     inquiry_match(inquiry, event, &found);
     json_open(out, '{');
-    put_time(out, "Time", found.entry.time_ms);
+    explain_put_time(out, "Time", found.entry.time_ms);
     explain_put_words(out, &found);
+    if (inquiry->question.of_cluster && !inquiry->filtered &&
+        (found.entry.kind == JOURNAL_LOCK_RELEASED || found.entry.kind == JOURNAL_LOCK_LOST)) {
+        inquiry_follow(inquiry, &found);
+        explain_put_change(out, &found, inquiry->question.now_ms);
+    }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);
     buffer_append_char(out, '}');
@@ -325,8 +377,8 @@ static void inquiry_put_span(const struct inquiry *inquiry, const struct journal
         json_member_string(out, "Node", holder->text[JOURNAL_NODE]);
         json_member_string(out, "Session", holder->text[JOURNAL_SESSION]);
     }
-    put_time(out, "From", from_ms);
-    put_time(out, "To", open ? 0 : to_ms);
+    explain_put_time(out, "From", from_ms);
+    explain_put_time(out, "To", open ? 0 : to_ms);
     json_member_bool(out, "Current", open);
     if (from_ms != 0 && to_ms != 0) {
         json_member_double(out, "Seconds", explain_seconds(from_ms, to_ms));
@@ -367,7 +419,7 @@ static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
     for (size_t i = 0; i < inquiry->count; i++) {
         const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
 
-        if (next.kind >= JOURNAL_LOCK_ACQUIRED && next.kind <= JOURNAL_LOCK_LOST) {
+        if (explain_moves_lock(&next)) {
             inquiry_put_between(inquiry, &last, &next, false, out);
             last = next;
         }
@@ -414,10 +466,12 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
     inquiry->count = more ? EXPLAIN_EVENTS_MAX : inquiry->count;
     qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_ids);
     json_open(out, '{');
-    put_time(out, "Now", question->now_ms);
+    explain_put_time(out, "Now", question->now_ms);
     json_member_bool(out, "KnownLeader", question->known_leader);
-    put_time(out, "JournalBegins", inquiry->begins_ms);
+    explain_put_time(out, "JournalBegins", inquiry->begins_ms);
     json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
+    json_member_bool(out, "Cluster", question->of_cluster);
+    json_member_bool(out, "Filtered", question->of_cluster && inquiry->filtered);
     json_member_open(out, "Spans", '[');
     if (question->target == JOURNAL_KEY) {
         inquiry_put_spans(inquiry, out);

@@ -21,6 +21,8 @@ struct explain_question {
     /* Whether this server knows a Raft leader, reported as KnownLeader. Without a leader, the
      * journal may be out of date. */
     bool known_leader;
+    /* If not 0, only the journal from shortly before `since_ms` up to this time is read. */
+    uint64_t until_ms;
     bool of_cluster; /* `name` is the leader key of a Patroni cluster. */
 };
 

@@ -9,6 +9,9 @@
 enum {
     /* maximum number of journal entries about a node that are shown as evidence for one event */
     EXPLAIN_EVIDENCE_MAX = 10,
+    /* A change of primary is described from the entries this long before and after it. */
+    EXPLAIN_BEFORE_MS = 10 * 60 * 1000,
+    EXPLAIN_AFTER_MS = 2 * 60 * 1000,
     SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
 };
 
@@ -16,13 +19,14 @@ enum {
  * check. It holds only the fields that are needed to decide whether the two are related. */
 struct clue {
     uint64_t id, index, time_ms, since_ms;
-    struct slice node, check;
+    struct slice node, check, service;
     enum journal_kind kind;
     bool critical; /* The entry's status is critical. */
     /* The write behind the entry came from the node's own agent, which proves that the agent could
      * reach a server at that time. */
     bool from_agent;
     bool of_server; /* The member that the entry is about is a server, not a client agent. */
+    bool publishes; /* A check has passed, or an instance was registered with a primary's tag. */
     bool loss;      /* The entry reports packet loss from the node. */
 };
 
@@ -71,10 +75,30 @@ struct explain_case {
     bool remote;    /* The session's client is known to run on another host than its node. */
     bool restarted; /* `election` ended a period in which the servers were not running. */
     bool sees_node; /* The caller may read the node, so no related entry was hidden by ACLs. */
+    /* The remaining fields are for explain_put_change. */
+    struct journal_entry acquired; /* the next acquisition of the lock */
+    uint64_t next_end_id;      /* the ID of the entry that ends that acquisition, or UINT64_MAX */
+    struct slice tied_service; /* a service that follows the lock, or empty */
+    const struct clue *clues;
+    size_t clue_count;
 };
 
 /* Appends the JSON members Cause, Summary, Evidence and Advice to an open object. */
 void explain_put_words(struct buffer *out, const struct explain_case *found);
+/* Appends the members Cause and Reason. With `site`, they blame an outage of the whole site. */
+void explain_put_reason(struct buffer *out, const struct explain_case *found, bool site);
+/* These two append the member Incident, for the end of a leader lock and for an election. */
+void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
+void explain_put_outage(struct buffer *out, const struct explain_case *found);
+/* Appends a member with the Unix time `ms`, unless that is 0. */
+void explain_put_time(struct buffer *out, const char *name, uint64_t ms);
+/* Returns when the timer of an expired session was last started. */
+uint64_t explain_renewed_ms(const struct journal_entry *entry);
+
+static inline bool explain_moves_lock(const struct journal_entry *entry)
+{
+    return entry->kind >= JOURNAL_LOCK_ACQUIRED && entry->kind <= JOURNAL_LOCK_LOST;
+}
 
 static inline double explain_seconds(uint64_t from_ms, uint64_t to_ms)
 {

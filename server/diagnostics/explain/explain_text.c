@@ -33,9 +33,9 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_SERVICE_REGISTERED] =
         "Service {Service} was registered on {Node}[ with tags {Detail}]",
     [JOURNAL_SERVICE_REMOVED] = "Service {Service} was deregistered from {Node}",
-    [JOURNAL_MEMBER_ALIVE] = "{Node} joined the cluster or became reachable again",
+    [JOURNAL_MEMBER_ALIVE] = "{Node} joined the site or became reachable again",
     [JOURNAL_MEMBER_FAILED] = "{Node} was marked as failed, and its services were removed from DNS",
-    [JOURNAL_MEMBER_LEFT] = "{Node} left the cluster",
+    [JOURNAL_MEMBER_LEFT] = "{Node} left the site",
     [JOURNAL_NODE_PAUSED] = "{Node} resumed after a pause of {Span}",
     [JOURNAL_AGENT_STOPPED] = "The agent on {Node} received a shutdown request",
     [JOURNAL_LEADER_ELECTED] = "{Node} became the Raft leader[ after {Span} without a leader]",
@@ -81,7 +81,7 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
     [JOURNAL_DELETED] = {NULL, "a client deleted the key",
                          "Find out who sent the request[ from {Address}]. Use `patronictl "
                          "switchover` to move a primary safely, and use ACLs to protect the key."},
-    [JOURNAL_STEPPED_DOWN] = {NULL, "it stepped down voluntarily",
+    [JOURNAL_STEPPED_DOWN] = {NULL, "Patroni gave up the lock, and no switchover was due",
                               "Check the Patroni log on {Node}. Patroni steps down when it is "
                               "stopped or cannot run PostgreSQL."},
     [JOURNAL_SWITCHOVER] = {NULL, "a switchover was requested",
@@ -113,7 +113,7 @@ static const struct diagnosis paused = {
     "Find out what paused the machine. Common causes are a migration or snapshot of the virtual "
     "machine, swapping, and CPU throttling."};
 static const struct diagnosis stopped = {
-    "agent-stopped", "the agent on {Node} was stopped or left the cluster",
+    "agent-stopped", "the agent on {Node} was stopped or left the site",
     "Start the agent. Next time, run `patronictl switchover` or "
     "`patronictl pause` before you stop it."};
 static const struct diagnosis server_gone = {
@@ -324,7 +324,7 @@ static const char *evidence_sentence(const struct journal_entry *entry)
         return is_restart(entry) ? "The agent on {Node} was running again[ {When}]."
                                  : "{Node} became reachable[ {When}].";
     case JOURNAL_MEMBER_LEFT:
-        return "{Node} left the cluster[ {When}].";
+        return "{Node} left the site[ {When}].";
     case JOURNAL_MEMBER_FAILED:
         return "The Raft leader {Server} marked {Node} as failed[ {When}][: {Witnesses} could not "
                "reach it].";
@@ -427,14 +427,35 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
     }
 }
 
+static void put_cause(struct buffer *out, const struct explain_case *found, const char *name)
+{
+    json_member_text(out, "Cause", name != NULL ? name : journal_cause_names[found->entry.cause]);
+}
+
+void explain_put_reason(struct buffer *out, const struct explain_case *found, bool site)
+{
+    const struct diagnosis *diagnosis = site ? &site_down : diagnose(found);
+    const char *reason = diagnosis->reason;
+    struct buffer text = {0};
+
+    put_cause(out, found, diagnosis->name);
+    say(&text, reason != NULL ? reason : "a client released the lock", &found->entry, 0);
+    buffer_append_char(&text, '.');
+    json_member_string(out, "Reason", buffer_slice(&text));
+    buffer_deinit(&text);
+}
+
 void explain_put_words(struct buffer *out, const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
     const struct diagnosis *diagnosis = diagnose(found);
     struct buffer text = {0};
 
-    json_member_text(out, "Cause",
-                     diagnosis->name != NULL ? diagnosis->name : journal_cause_names[entry->cause]);
+    put_cause(out, found, diagnosis->name);
+    if (entry->kind == JOURNAL_LEADER_ELECTED &&
+        (diagnosis == &outage || diagnosis == &site_down)) {
+        explain_put_outage(out, found);
+    }
     say(&text, summary_sentence(entry), entry, 0);
     if (diagnosis->reason != NULL) {
         buffer_append_text(&text, ": ");

@@ -74,6 +74,14 @@ static struct window window_of(const struct journal_entry *entry)
                            earlier(end_ms, ttl_ms), end_ms};
 }
 
+uint64_t explain_renewed_ms(const struct journal_entry *entry)
+{
+    const struct window window = window_of(entry);
+
+    return entry->since_ms != 0 ? entry->since_ms
+                                : earlier(window.due_ms, window.end_ms - window.due_ms);
+}
+
 /* Returns the time by which the outage had certainly begun. */
 static uint64_t outage_begun_ms(const struct outage *outage)
 {

@@ -90,8 +90,6 @@ int patroni_check_name(struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
  * caller must be allowed to see the key "config". Returns 0 or a store error. */
 int patroni_put_early(const struct patroni_cluster *cluster);
-/* Returns the static name of the cluster's first problem, or "ok". */
-const char *patroni_status(const struct patroni_health *health);
 /* Appends the JSON members Prediction, Problems and Status to the cluster's open object. */
 void patroni_put_problems(const struct patroni_cluster *cluster);
 

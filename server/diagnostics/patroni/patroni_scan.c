@@ -69,6 +69,9 @@ static void scan_count(struct patroni_counts *counts, const struct patroni_healt
                              has[PATRONI_NOT_IN_DNS] || has[PATRONI_STALE_CLAIM];
     counts->unprotected += has[PATRONI_UNPROTECTED];
     counts->no_replica += has[PATRONI_NO_REPLICA];
+    counts->healthy += strcmp(patroni_status(health), "ok") == 0;
+    counts->unserved += has[PATRONI_NO_PRIMARY] || has[PATRONI_NOT_IN_DNS];
+    counts->hidden += has[PATRONI_HIDDEN];
     counts->paused += health->paused;
 }
 
@@ -105,16 +108,19 @@ static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t p
 {
     const struct slice key = patroni_entry_key(scan->index->entries[position]);
     /* Once the page is full, the JSON is needed only for a cluster that displaces another. */
-    const bool render = out != NULL && !scan_is_full(scan, PATRONI_RANK_OK);
+    const bool render =
+        out != NULL && scan->selects == NULL && !scan_is_full(scan, PATRONI_RANK_OK);
     struct row row;
 
     if (!patroni_may(&scan->view, RESOURCE_KEY, key)) {
+        scan->counts.hidden += scan->selects != NULL && scan->selects(scan->context, key, NULL);
         /* While any entry is outdated, the change of any service wakes blocking queries. */
         return patroni_index_refresh(scan->index, txn, position, false, &scan->records);
     }
     int rc = scan_read(scan, txn, position, render, &row);
 
-    if (rc != STORE_OK) {
+    if (rc != STORE_OK ||
+        (scan->selects != NULL && !scan->selects(scan->context, key, &row.health))) {
         return rc;
     }
     const size_t rank = rank_of(&row.health);
@@ -148,7 +154,7 @@ static int scan_advance(struct patroni_scan *scan, struct store_txn *txn, size_t
     size_t position =
         patroni_index_after(index, scan->last.size > 0 ? buffer_slice(&scan->last) : scan->after);
 
-    while (position < index->count && !scan_is_full(scan, 0)) {
+    while (position < index->count && (scan->selects != NULL || !scan_is_full(scan, 0))) {
         if (scan->records++ >= until) {
             return STORE_OK;
         }

@@ -51,6 +51,7 @@ enum patroni_question {
     PATRONI_QUESTIONS
 };
 enum patroni_outcome { PATRONI_UNKNOWN, PATRONI_YES, PATRONI_NO, PATRONI_MAYBE, PATRONI_OUTCOMES };
+extern const char *const patroni_outcome_names[PATRONI_OUTCOMES];
 
 /* --- one cluster --- */
 
@@ -91,6 +92,11 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
  * `*records`. */
 int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records);
 
+/* Returns the static name of the cluster's first problem, or "ok". */
+const char *patroni_status(const struct patroni_health *health);
+/* Returns the name that people use for a cluster. It borrows from `leader_key`. */
+struct slice patroni_name_of(struct slice leader_key);
+
 /* --- the index --- */
 
 struct patroni_index;
@@ -117,6 +123,10 @@ int patroni_index_version(struct patroni_index *index, uint64_t *version);
 /* Numbers of clusters, for the patroni.* gauges of the same names. */
 struct patroni_counts {
     unsigned clusters, former_primary, no_primary, name_mismatch, unprotected, no_replica, paused;
+    /* These are for `proconsul status`. */
+    unsigned healthy;
+    unsigned unserved; /* The lock is free, or DNS does not name its holder. */
+    unsigned hidden;   /* The caller may not read the cluster, or some of its instances. */
 };
 
 /* With patroni_scan.by_status, clusters are ordered by their first problem. Paused clusters follow,
@@ -132,6 +142,9 @@ struct patroni_scan {
     bool by_status;           /* The most severe status comes first. Equal ones are in key order. */
     /* If set, decides whether a cluster is listed. The arguments are valid during the call. */
     bool (*matches)(void *context, struct slice leader_key, struct slice status, struct slice json);
+    /* Like `matches`, but also decides whether a cluster is counted, and needs no JSON. `health` is
+     * NULL if the cluster is hidden from the caller. */
+    bool (*selects)(void *context, struct slice leader_key, const struct patroni_health *health);
     void *context;
 
     struct patroni_counts counts; /* the result */

@@ -5,6 +5,8 @@
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 
+const char *const patroni_outcome_names[PATRONI_OUTCOMES] = {"unknown", "yes", "no", "maybe"};
+
 struct words {
     const char *name; /* the value of Status or Reason */
     const char *severity;
@@ -128,8 +130,7 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
                                   "exists, delete it with patronictl remove.";
 }
 
-/* Returns the short name of the cluster with this leader key. */
-static struct slice name_of(struct slice leader_key)
+struct slice patroni_name_of(struct slice leader_key)
 {
     (void)slice_take_suffix(&leader_key, PATRONI_LEADER);
     (void)slice_take_prefix(&leader_key, SLICE_LITERAL("service/"));
@@ -145,7 +146,7 @@ static void put_text(const struct patroni_cluster *cluster, const char *name, co
         if (*at != '%') {
             buffer_append_char(&text, *at);
         } else if (*++at == 'c') {
-            buffer_append_slice(&text, name_of(cluster->leader_key));
+            buffer_append_slice(&text, patroni_name_of(cluster->leader_key));
         } else {
             buffer_append_slice(&text, *at == 'h' ? cluster->holder : subject);
         }
@@ -178,7 +179,7 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
         words.advice = "%h holds the lock, but its instance fails a check: %s";
     } else if (problem == PATRONI_SHARED_NAME) {
-        subject = subject.size > 0 ? name_of(subject) : SLICE_LITERAL("that cluster");
+        subject = subject.size > 0 ? patroni_name_of(subject) : SLICE_LITERAL("that cluster");
     }
     put_text(cluster, "Summary", words.summary, subject);
     put_text(cluster, "Advice", words.advice, subject);
@@ -225,7 +226,6 @@ void patroni_flag_prediction(struct patroni_cluster *cluster)
 static void put_prediction(const struct patroni_cluster *cluster)
 {
     static const char *const questions[] = {"Commits", "FailsOver", "LosesCommits"};
-    static const char *const outcomes[] = {"unknown", "yes", "no", "maybe"};
 
     json_member_open(cluster->out, "Prediction", '{');
     for (int question = 0; question < PATRONI_QUESTIONS; question++) {
@@ -233,7 +233,8 @@ static void put_prediction(const struct patroni_cluster *cluster)
         const struct slice member = cluster->prediction.member[reason];
 
         json_member_open(cluster->out, questions[question], '{');
-        json_member_text(cluster->out, "Answer", outcomes[predictions[reason].outcome]);
+        json_member_text(cluster->out, "Answer",
+                         patroni_outcome_names[predictions[reason].outcome]);
         json_member_text(cluster->out, "Reason", predictions[reason].name);
         put_text(cluster, "Summary", predictions[reason].summary, member);
         put_text(cluster, "Advice", predictions[reason].advice, member);

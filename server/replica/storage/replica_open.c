@@ -18,6 +18,7 @@
 #include "server/replica/membership/replica_feature_level.h"
 #include "server/replica/replica_acl.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/replica_journal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/storage/replica_disk.h"
 #include "server/replica/storage/replica_rebuild.h"
@@ -77,6 +78,7 @@ static int open_log(struct replica *replica, struct raft_state *state, struct er
     const struct wal_options options = open_log_options(replica, path);
 
     assert(replica->wal == NULL);
+    replica_journal_open(replica, options.dir);
     if (wal_open(&options, &replica->wal, state, message) != WAL_OK) {
         return errmsg_set(err, STORE_EIO, "cannot open the Raft log: %s", message);
     }

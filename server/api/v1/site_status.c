@@ -1,0 +1,329 @@
+/* Implements /v1/operator/status, which `proconsul status` and the web UI display. It combines
+ * what this server already knows, and asks no other host. See docs/reference/status.md. */
+
+#include <stdlib.h>
+
+#include "server/api/v1/v1.h"
+#include "server/base/duration.h"
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/diagnostics/audit/audit.h"
+#include "server/diagnostics/explain/history.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/gossip/membership.h"
+
+enum { STATUS_CLUSTERS_MAX = 50 }; /* The worst clusters are listed, and the rest are counted. */
+
+struct report {
+    const struct http_request *request;
+    struct patroni_scan scan;
+    struct buffer listed; /* the JSON array from the scan */
+    json_t *problems;
+    json_t *hosts; /* maps each unreachable host to its element of `problems` */
+};
+
+/* --- problems --- */
+
+static bool has_text(const json_t *object, const char *name, const char *text)
+{
+    return strcmp(json_get_text(object, name), text) == 0;
+}
+
+/* Raises the member `name` of `object` to the severity of `problem`. */
+static void raise_severity(json_t *object, const char *name, const json_t *problem)
+{
+    if (!has_text(object, name, "critical") && !has_text(problem, "Severity", "info")) {
+        (void)json_object_set(object, name, json_object_get(problem, "Severity"));
+    }
+}
+
+/* Adds a problem. If `host` is not NULL, it becomes a part of that host's problem. */
+static void report_add(struct report *report, json_t *host, json_t *problem)
+{
+    if (host == NULL) {
+        (void)json_array_append(report->problems, problem);
+        return;
+    }
+    (void)json_array_append(json_object_get(host, "Related"), problem);
+    raise_severity(host, "Severity", problem);
+    if (has_text(problem, "Status", "former-primary")) {
+        (void)json_object_set_new(host, "Advice",
+                                  json_string("Make sure that the former primary's PostgreSQL is "
+                                              "stopped. Then start or replace the host."));
+    }
+}
+
+/* Adds the problem of one host that `finding` reports as unreachable, and returns it. */
+static json_t *report_add_host(struct report *report, json_t *finding, const char *name)
+{
+    const struct v1 *v1 = v1_of(report->request);
+    const struct member *member = membership_find_name(v1->membership, slice_from_text(name));
+    json_t *host = json_pack("{s:[s],s:[]}", "Nodes", name, "Related");
+
+    if (member != NULL && member->status == MEMBER_FAILED) {
+        (void)json_object_set_new(
+            host, "Summary",
+            json_sprintf(
+                "%s has been unreachable for at least %s.", name,
+                duration_round(duration_since_ms(member->changed_ms, uv_now(v1->loop))).text));
+    }
+    (void)json_object_update_missing(host, finding);
+    (void)json_array_append(report->problems, host);
+    (void)json_object_set_new(report->hosts, name, host);
+    return json_object_get(report->hosts, name);
+}
+
+/* Adds the findings for which `doctor` needs no audit. */
+static void report_add_findings(struct report *report)
+{
+    struct buffer json = {0};
+    json_t *finding, *server = NULL;
+    size_t i;
+
+    audit_put_quick(v1_of(report->request)->audit, &report->request->caller, &json);
+    json_t *quick = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+
+    report->listed.failed |= quick == NULL;
+    json_array_foreach(json_object_get(quick, "Findings"), i, finding)
+    {
+        const json_t *nodes = json_object_get(finding, "Nodes");
+
+        if (has_text(finding, "Code", "server-down")) {
+            server = report_add_host(report, finding, json_slice(json_array_get(nodes, 0)).data);
+        } else if (has_text(finding, "Code", "member-failed")) {
+            for (size_t k = 0; k < json_array_size(nodes); k++) {
+                (void)report_add_host(report, finding, json_slice(json_array_get(nodes, k)).data);
+            }
+        } else {
+            report_add(report, has_text(finding, "Code", "no-tolerance") ? server : NULL, finding);
+        }
+    }
+    json_decref(quick);
+    buffer_deinit(&json);
+}
+
+/* Returns the problem of the first unreachable host in one of the cluster's lists, or NULL. */
+static json_t *report_find_host(const struct report *report, const json_t *cluster,
+                                const char *list)
+{
+    const json_t *items = json_object_get(cluster, list);
+    json_t *host = NULL;
+
+    for (size_t i = 0; i < json_array_size(items) && host == NULL; i++) {
+        host = json_object_get(report->hosts, json_get_text(json_array_get(items, i), "Node"));
+    }
+    return host;
+}
+
+/* Adds the cluster's problems to the report, and its name, severity and history to the cluster. */
+static void report_add_cluster(struct report *report, json_t *cluster)
+{
+    const struct caller *caller = &report->request->caller;
+    const struct slice key = json_get_slice(cluster, "LeaderKey");
+    const struct slice name = patroni_name_of(key);
+    const json_t *record = history_find(v1_of(report->request)->history, key);
+    json_t *change = json_object_get(record, "LastChange");
+    json_t *problem;
+    const struct slice node = json_get_slice(change, "Node");
+    char since[WALL_TEXT_BYTES];
+    size_t i;
+
+    (void)json_object_set_new(cluster, "Name", json_stringn(name.data, name.size));
+    (void)json_object_set_new(cluster, "Severity",
+                              json_string(has_text(cluster, "Status", "ok") ? "ok" : "unknown"));
+    if (json_get_u64(record, "Acquired") != 0) {
+        (void)json_object_set_new(
+            cluster, "Since", json_string(wall_format(json_get_u64(record, "Acquired"), since)));
+    }
+    if (record != NULL && json_get_u64(record, "Ended") == 0) {
+        (void)json_object_set_new(cluster, "LastChange", json_null());
+    } else if (caller_is_host(caller) || (caller_may(caller, RESOURCE_SESSION, node, ACCESS_READ) &&
+                                          caller_sees(caller, node, SLICE_EMPTY))) {
+        (void)json_object_set(cluster, "LastChange", change);
+    }
+    json_array_foreach(json_object_get(cluster, "Problems"), i, problem)
+    {
+        json_t *host = report_find_host(report, cluster, "FormerPrimaries");
+
+        if (host == NULL && !has_text(problem, "Status", "former-primary")) {
+            host = report_find_host(report, cluster, "Instances");
+        }
+        raise_severity(cluster, "Severity", problem);
+        report_add(report, host, problem);
+    }
+}
+
+/* --- the response --- */
+
+static json_t *servers_summary(const struct replica *replica)
+{
+    struct replica_vitals servers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_vitals(replica, servers, REPLICA_HEALTH_MAX);
+    const int spare = audit_spare_servers(servers, count);
+    const char *leader = NULL;
+    size_t up = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        up += servers[i].heard;
+        leader = servers[i].peer.leader ? servers[i].peer.name : leader;
+    }
+    if (leader == NULL) {
+        return json_sprintf("%zu of %zu up, no leader.", up, count);
+    }
+    if (spare <= 0) {
+        return json_sprintf("%zu of %zu up, leader %s. No further server may fail.", up, count,
+                            leader);
+    }
+    return json_sprintf("%zu of %zu up, leader %s. %d may fail.", up, count, leader, spare);
+}
+
+static void report_put_summary(const struct report *report, struct buffer *text)
+{
+    const struct v1 *v1 = v1_of(report->request);
+    const struct patroni_counts *counts = &report->scan.counts;
+    const size_t down = json_object_size(report->hosts);
+    struct replica_freshness freshness;
+
+    replica_freshness(v1->replica, &freshness);
+    if (replica_fitness(v1->replica) != REPLICA_FIT) {
+        buffer_printf(text, "This is the last state known to %s (age: %s). ", v1->config->node_name,
+                      freshness.last_contact_ms != 0
+                          ? duration_round(freshness.last_contact_ms).text
+                          : "unknown");
+    }
+    if (counts->clusters == 0) {
+        buffer_append_text(text, "No cluster is known.");
+    } else if (counts->unserved == 0) {
+        buffer_append_text(text, "Every cluster has a primary.");
+    } else {
+        buffer_printf(text, "No primary is available in %u of %u clusters.", counts->unserved,
+                      counts->clusters);
+    }
+    if (down > 0) {
+        buffer_printf(text, " %zu %s unreachable.", down, down == 1 ? "host is" : "hosts are");
+    }
+    if (counts->hidden > 0) {
+        buffer_printf(text, " This token may not see all of %u %s. Use monitoring.token.",
+                      counts->hidden, counts->hidden == 1 ? "cluster" : "clusters");
+    }
+}
+
+static int report_put(struct report *report, struct buffer *out)
+{
+    const struct v1 *v1 = v1_of(report->request);
+    const struct patroni_counts *counts = &report->scan.counts;
+    bool complete = counts->hidden == 0 && replica_fitness(v1->replica) == REPLICA_FIT;
+    json_t *clusters = json_loadb(report->listed.data, report->listed.size, JSON_ALLOW_NUL, NULL);
+    struct buffer summary = {0};
+
+    if (http_param_value(report->request, "cluster").size == 0) {
+        report_add_findings(report);
+    }
+    for (size_t i = 0; i < json_array_size(clusters); i++) {
+        report_add_cluster(report, json_array_get(clusters, i));
+        complete = complete && !has_text(json_array_get(clusters, i), "Severity", "unknown");
+    }
+    report_put_summary(report, &summary);
+    json_t *root =
+        json_pack("{s:s,s:s,s:s%,s:b,s:o,s:i,s:i,s:O,s:o}", "Datacenter", v1->config->datacenter,
+                  "Status", complete ? "ok" : "unknown", "Summary", summary.data, summary.size,
+                  "Current", replica_fitness(v1->replica) == REPLICA_FIT, "Servers",
+                  servers_summary(v1->replica), "ClusterCount", counts->clusters, "HealthyCount",
+                  counts->healthy, "Problems", report->problems, "Clusters", clusters);
+
+    for (size_t i = 0; i < json_array_size(report->problems); i++) {
+        raise_severity(root, "Status", json_array_get(report->problems, i));
+    }
+    char *text = json_dumps(root, JSON_COMPACT | JSON_REAL_PRECISION(12));
+    const bool failed = text == NULL || report->listed.failed;
+
+    buffer_append_text(out, failed ? "" : text);
+    free(text);
+    json_decref(root);
+    buffer_deinit(&summary);
+    return failed ? STORE_ENOMEM : STORE_OK;
+}
+
+/* Selects the clusters that ?cluster names by their leader key, their name or their scope. */
+static bool report_selects(void *context, struct slice leader_key,
+                           const struct patroni_health *health)
+{
+    const struct report *report = context;
+    struct slice wanted = http_param_value(report->request, "cluster");
+    struct slice name = patroni_name_of(leader_key);
+
+    (void)health;
+    (void)slice_take_prefix(&wanted, SLICE_LITERAL("/"));
+    return wanted.size == 0 || slice_equal(leader_key, wanted) ||
+           (slice_take_suffix(&name, wanted) &&
+            (name.size == 0 || name.data[name.size - 1] == '/'));
+}
+
+static void report_free(void *state)
+{
+    struct report *report = state;
+
+    patroni_scan_deinit(&report->scan);
+    buffer_deinit(&report->listed);
+    json_decref(report->problems);
+    json_decref(report->hosts);
+    free(report);
+}
+
+/* Without `txn`, the clusters are omitted. */
+static int status_chunk(struct http_request *request, struct store_txn *txn,
+                        struct http_chunk *chunk)
+{
+    const struct v1 *v1 = v1_of(request);
+    struct report *report = chunk->state;
+
+    if (v1->audit == NULL) {
+        return STORE_EIO; /* The server is stopping. */
+    }
+    if (report == NULL) {
+        if ((chunk->state = report = malloc(sizeof(*report))) == NULL) {
+            return STORE_ENOMEM;
+        }
+        chunk->on_free = report_free;
+        *report =
+            (struct report){.request = request, .problems = json_array(), .hosts = json_object()};
+        report->scan = (struct patroni_scan){
+            .index = v1->patroni,
+            .view = {.caller = &request->caller,
+                     .key_access = request->caller.key_list ? ACCESS_LIST : ACCESS_READ},
+            .limit = STATUS_CLUSTERS_MAX,
+            .by_status = true,
+            .selects = report_selects,
+            .context = report};
+        patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
+        history_update(v1->history, v1->store);
+    }
+    if (txn == NULL) {
+        buffer_append_text(&report->listed, "[]");
+        return report_put(report, chunk->out);
+    }
+    const int rc = patroni_scan_step(&report->scan, &report->listed, &chunk->done);
+
+    return rc == STORE_OK && chunk->done ? report_put(report, chunk->out) : rc;
+}
+
+void v1_site_status(struct http_request *request)
+{
+    struct buffer out = {0};
+    struct http_chunk chunk = {.out = &out};
+
+    if (replica_has_state(v1_of(request)->replica)) {
+        http_read_start(request, &(struct http_read_spec){.chunk = status_chunk});
+        return;
+    }
+    /* A restarted server has no data until there is a leader, but it can describe the servers. */
+    const int rc = status_chunk(request, NULL, &chunk);
+
+    if (rc == STORE_OK) {
+        http_reply_json(request, buffer_slice(&out));
+    } else {
+        http_reply_failure(request, 0, store_strerror(rc));
+    }
+    http_chunk_deinit(&chunk);
+    buffer_deinit(&out);
+}

@@ -1,0 +1,217 @@
+/* Summarizes a change of a cluster's primary, or an outage of the servers.
+ *
+ * The servers cannot see commits, so the time without a primary is an estimate. It begins between
+ * the old primary's last sign of life and the first symptom of its failure. It ends when the new
+ * primary is published in the catalog. `tests/bench/status` compares it with a writer's pause. */
+
+#include "server/base/duration.h"
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/diagnostics/explain/explain_internal.h"
+#include "server/state/patroni/patroni.h"
+
+enum {
+    /* The typical delays between a failure and its symptom. */
+    CHECK_DELAY_MS = 1000,
+    MEMBER_DELAY_MS = 6000,
+    RENEWAL_INTERVAL_MS = 10 * 1000, /* Patroni's default loop_wait */
+    LOCK_TTL_MS = 30 * 1000,         /* Patroni's default ttl */
+    SHUTDOWN_MS = 1000, /* In a switchover, Patroni stops PostgreSQL before it releases the lock. */
+};
+
+/* Unix times in milliseconds. A time is 0 if the journal has no such entry. */
+struct timeline {
+    uint64_t critical_ms;  /* The old primary's check became critical, and stayed so. */
+    uint64_t failed_ms;    /* Its node was marked as failed, and stayed so. */
+    uint64_t published_ms; /* The new primary registered its role, or passed its check. */
+};
+
+/* Splits Patroni's session name SCOPE-MEMBER. Returns the member, or else the session's node. */
+static struct slice member_of(const struct journal_entry *entry, struct slice *scope)
+{
+    const struct slice name = entry->text[JOURNAL_SESSION_NAME];
+    struct slice prefix;
+
+    for (size_t i = 1; i < name.size && patroni_leader_key(entry->text[JOURNAL_KEY], &prefix);
+         i++) {
+        const struct slice member = slice_from(name.data + i, name.size - i);
+
+        if (patroni_session_matches(name, prefix, member, scope)) {
+            return member;
+        }
+    }
+    return entry->text[JOURNAL_NODE];
+}
+
+static void timeline_see_old(struct timeline *line, const struct clue *clue, bool of_service)
+{
+    if (clue->kind == JOURNAL_CHECK_CHANGED && of_service) {
+        line->critical_ms = clue->critical ? clue->time_ms : 0;
+    } else if (clue->kind == JOURNAL_MEMBER_FAILED) {
+        line->failed_ms = clue->time_ms;
+    } else if (clue->kind == JOURNAL_MEMBER_ALIVE) {
+        line->failed_ms = 0;
+    }
+}
+
+static struct timeline timeline_of(const struct explain_case *found, struct slice scope)
+{
+    const struct journal_entry *end = &found->entry, *next = &found->acquired;
+    struct timeline line = {0};
+    struct buffer service = {0};
+
+    patroni_service_name(&service, scope);
+    for (size_t i = 0; i < found->clue_count && line.published_ms == 0; i++) {
+        const struct clue *clue = &found->clues[i];
+        const bool of_service =
+            clue->service.size > 0 && (slice_equal_nocase(clue->service, buffer_slice(&service)) ||
+                                       slice_equal_nocase(clue->service, found->tied_service));
+
+        if (clue->index <= end->index && clue->time_ms + EXPLAIN_BEFORE_MS > end->time_ms &&
+            slice_equal_nocase(clue->node, end->text[JOURNAL_NODE])) {
+            timeline_see_old(&line, clue, of_service);
+        } else if (of_service && clue->publishes && clue->id > next->id &&
+                   clue->id < found->next_end_id &&
+                   clue->time_ms < next->time_ms + EXPLAIN_AFTER_MS &&
+                   slice_equal_nocase(clue->node, next->text[JOURNAL_NODE])) {
+            line.published_ms = clue->time_ms;
+        }
+    }
+    buffer_deinit(&service);
+    return line;
+}
+
+/* Returns when the servers last worked before this election, or 0 if that is unknown. */
+static uint64_t servers_last_ms(const struct journal_entry *election)
+{
+    uint64_t ms;
+
+    return wall_parse(election->text[JOURNAL_STATUS], &ms) ? ms : election->since_ms;
+}
+
+/* Returns true if the primary went down together with all servers. When its host returns, Patroni
+ * finds the lock of its former session and gives it up, although nothing new has failed. */
+static bool fell_with_site(const struct explain_case *found, const struct timeline *line)
+{
+    const struct journal_entry *end = &found->entry;
+
+    return found->restarted && end->cause == JOURNAL_STEPPED_DOWN &&
+           end->time_ms < found->election.time_ms + LOCK_TTL_MS &&
+           (line->critical_ms != 0 ||
+            slice_equal(end->text[JOURNAL_NODE], found->acquired.text[JOURNAL_NODE]));
+}
+
+/* Estimates when the old primary stopped serving. */
+static uint64_t estimate_start_ms(const struct explain_case *found, const struct timeline *line)
+{
+    const struct journal_entry *end = &found->entry;
+    const bool expired = end->cause == JOURNAL_TTL_EXPIRED;
+    const uint64_t servers_ms = servers_last_ms(&found->election);
+    uint64_t start_ms = end->time_ms;
+
+    if (line->critical_ms != 0) {
+        start_ms = line->critical_ms - CHECK_DELAY_MS;
+    } else if (line->failed_ms != 0 && end->kind == JOURNAL_LOCK_LOST) {
+        start_ms = line->failed_ms - MEMBER_DELAY_MS;
+    } else if (expired || end->since_ms != 0) {
+        start_ms = explain_renewed_ms(end);
+    } else if (end->cause == JOURNAL_SWITCHOVER) {
+        start_ms -= SHUTDOWN_MS;
+    }
+    if (end->since_ms != 0 && (line->critical_ms == 0 || line->critical_ms > end->since_ms)) {
+        const uint64_t lived_ms = duration_since_ms(end->since_ms, start_ms);
+
+        return end->since_ms + (lived_ms < RENEWAL_INTERVAL_MS ? lived_ms : RENEWAL_INTERVAL_MS);
+    }
+    /* A primary that no leader has heard from since the election failed along with the servers. */
+    if (servers_ms != 0 && servers_ms < start_ms &&
+        ((expired && end->since_ms == 0) || fell_with_site(found, line))) {
+        return servers_ms;
+    }
+    return start_ms;
+}
+
+static void put_step(struct buffer *out, uint64_t start_ms, uint64_t ms, struct slice member,
+                     const char *text)
+{
+    if (ms != 0) {
+        json_open(out, '{');
+        json_member_double(out, "Seconds", explain_seconds(start_ms, ms));
+        json_member_format(out, "Text", "%.*s %s", (int)member.size, member.data, text);
+        buffer_append_char(out, '}');
+    }
+}
+
+static const char *kind_of(const struct explain_case *found, struct slice from, struct slice to)
+{
+    if (found->acquired.id == 0) {
+        return "ongoing";
+    }
+    if (slice_equal(from, to)) {
+        return "restart";
+    }
+    return found->entry.cause == JOURNAL_SWITCHOVER ? "switchover" : "failover";
+}
+
+void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms)
+{
+    const struct journal_entry *end = &found->entry, *next = &found->acquired;
+    struct slice scope = SLICE_EMPTY;
+    const struct slice from = member_of(end, &scope);
+    const struct slice to = next->id != 0 ? member_of(next, &scope) : SLICE_LITERAL("nobody");
+    const struct timeline line = timeline_of(found, scope);
+    const uint64_t start_ms = estimate_start_ms(found, &line);
+    /* Patroni's check keeps passing after a crash of PostgreSQL, until Patroni's next cycle. */
+    const bool at_least = end->cause == JOURNAL_STEPPED_DOWN && start_ms == end->time_ms;
+    uint64_t over_ms = now_ms;
+
+    json_member_open(out, "Incident", '{');
+    json_member_text(out, "Kind", kind_of(found, from, to));
+    explain_put_time(out, "Time", start_ms);
+    json_member_bool(out, "AtLeast", at_least);
+    json_member_string(out, "From", from);
+    json_member_string(out, "Node", end->text[JOURNAL_NODE]);
+    if (next->id != 0) {
+        over_ms = line.published_ms != 0 ? line.published_ms : next->time_ms;
+        json_member_string(out, "To", to);
+        explain_put_time(out, "Acquired", next->time_ms);
+        explain_put_time(out, "Published", line.published_ms);
+        json_member_double(out, "OutageSeconds", explain_seconds(start_ms, over_ms));
+    }
+    json_member_format(out, "Summary", "%.*s -> %.*s: %s %s without a primary%s", (int)from.size,
+                       from.data, (int)to.size, to.data, at_least ? "at least" : "about",
+                       duration_round(duration_since_ms(start_ms, over_ms)).text,
+                       next->id != 0 ? "" : " so far");
+    explain_put_reason(out, found, fell_with_site(found, &line));
+    json_member_open(out, "Steps", '[');
+    put_step(out, start_ms, start_ms, from, "stopped serving (estimated)");
+    if (line.critical_ms != 0) {
+        put_step(out, start_ms, line.critical_ms, from, "failed its health check");
+    } else {
+        put_step(out, start_ms, line.failed_ms, end->text[JOURNAL_NODE], "was marked as failed");
+    }
+    put_step(out, start_ms, end->time_ms, from,
+             end->kind == JOURNAL_LOCK_LOST ? "lost the lock" : "gave up the lock");
+    put_step(out, start_ms, next->time_ms, to, "took the lock");
+    put_step(out, start_ms, line.published_ms, to, "was published as the primary");
+    buffer_append_text(out, "]}");
+}
+
+void explain_put_outage(struct buffer *out, const struct explain_case *found)
+{
+    const struct journal_entry *election = &found->entry;
+    const uint64_t start_ms = servers_last_ms(election);
+    const char *what =
+        found->missed.id != 0 ? "The servers had no quorum" : "All servers were down";
+
+    json_member_open(out, "Incident", '{');
+    json_member_text(out, "Kind", "servers");
+    explain_put_time(out, "Time", start_ms != 0 ? start_ms : election->time_ms);
+    if (start_ms != 0) {
+        json_member_format(out, "Summary", "%s for up to %s", what,
+                           duration_round(duration_since_ms(start_ms, election->time_ms)).text);
+    } else {
+        json_member_format(out, "Summary", "%s until this time", what);
+    }
+    buffer_append_char(out, '}');
+}

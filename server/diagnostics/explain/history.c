@@ -1,0 +1,149 @@
+/* Notes which leader locks have changed, and explains the part of the journal around each change.
+ */
+
+#include "server/diagnostics/explain/history.h"
+
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/diagnostics/explain/explain_internal.h"
+#include "server/state/patroni/patroni.h"
+
+enum {
+    HISTORY_KEYS_MAX = 16384, /* Beyond this, the least recently changed key is forgotten. */
+    UPDATE_ENTRIES = 32768,
+    UPDATE_MS = 10, /* An update begins no further explanation after this time. */
+};
+
+static void history_see_lock(struct history *history, const struct journal_entry *entry)
+{
+    const struct slice key = entry->text[JOURNAL_KEY];
+    const json_t *old = history_find(history, key);
+    json_t *record = json_pack("{s:I}", entry->kind == JOURNAL_LOCK_ACQUIRED ? "Acquired" : "Ended",
+                               (json_int_t)entry->time_ms);
+
+    if (entry->kind == JOURNAL_LOCK_ACQUIRED) {
+        (void)json_object_set(record, "Ended", json_object_get(old, "Ended"));
+    }
+    if (json_object_get(record, "Ended") != NULL) {
+        (void)json_object_setn_nocheck(history->pending, key.data, key.size, record);
+    }
+    (void)json_object_deln(history->clusters, key.data, key.size);
+    (void)json_object_setn_new_nocheck(history->clusters, key.data, key.size, record);
+    if (json_object_size(history->clusters) > HISTORY_KEYS_MAX) {
+        const char *oldest = json_object_iter_key(json_object_iter(history->clusters));
+
+        (void)json_object_del(history->pending, oldest);
+        (void)json_object_del(history->clusters, oldest);
+    }
+}
+
+static void history_read(struct history *history, struct store_txn *txn)
+{
+    struct journal_scan scan;
+    struct journal_entry entry;
+
+    if (journal_scan_begin(&scan, txn, history->after, 0) != STORE_OK) {
+        return;
+    }
+    for (int i = 0; i < UPDATE_ENTRIES && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
+        const struct slice key = entry.text[JOURNAL_KEY];
+
+        history->after = entry.id;
+        /* A restore inserts older entries, so the journal must be read again. */
+        if (entry.kind == JOURNAL_STATE_RESTORED && entry.id > history->restored) {
+            history_deinit(history);
+            history->restored = entry.id;
+            break;
+        }
+        if (explain_moves_lock(&entry) && patroni_leader_key(key, &(struct slice){0}) &&
+            memchr(key.data, '\0', key.size) == NULL) {
+            history_see_lock(history, &entry);
+        }
+    }
+    store_scan_end(&scan.scan);
+}
+
+/* Sets the record's LastChange. Returns true if later entries can no longer affect it. */
+static bool history_describe(struct store_txn *txn, struct slice key, json_t *record)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    const uint64_t ended_ms = json_get_u64(record, "Ended");
+    const uint64_t acquired_ms = json_get_u64(record, "Acquired");
+    const struct explain_question question = {
+        .target = JOURNAL_KEY,
+        .name = key,
+        .caller = &anyone,
+        .of_cluster = true,
+        .since_ms = ended_ms,
+        .now_ms = wall_now_ms(),
+        .until_ms = (acquired_ms != 0 ? acquired_ms : ended_ms) + EXPLAIN_AFTER_MS};
+    struct inquiry *inquiry = explain_begin(&question);
+    struct buffer json = {0};
+    bool done = false;
+
+    if (inquiry == NULL) {
+        return false;
+    }
+    while (!done && explain_step(inquiry, txn, &json, &(uint64_t){0}, &done) == STORE_OK) {
+    }
+    json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+    const json_t *events = json_object_get(response, "Events");
+
+    for (size_t i = 0; i < json_array_size(events); i++) {
+        json_t *incident = json_object_get(json_array_get(events, i), "Incident");
+
+        /* The steps are dropped to save memory, and the summary because it can go out of date. */
+        if (json_object_del(incident, "Steps") == 0) {
+            (void)json_object_del(incident, "Summary");
+            (void)json_object_set(record, "LastChange", incident);
+        }
+    }
+    json_decref(response);
+    buffer_deinit(&json);
+    explain_free(inquiry);
+    return done && (acquired_ms == 0 || question.now_ms > question.until_ms ||
+                    json_object_get(json_object_get(record, "LastChange"), "Published") != NULL);
+}
+
+void history_update(struct history *history, struct store *store)
+{
+    const uint64_t begun_ms = wall_now_ms();
+    char key[JOURNAL_TEXT_BYTES_MAX + 1];
+    struct store_txn txn;
+
+    if (store_read_begin(store, &txn) != STORE_OK) {
+        return;
+    }
+    if (history->clusters == NULL) {
+        history->clusters = json_object();
+        history->pending = json_object();
+    }
+    history_read(history, &txn);
+    const size_t count = json_object_size(history->pending);
+
+    /* A record that stays pending moves to the end, so that it does not hold up the others. */
+    for (size_t i = 0; i < count && (i == 0 || wall_now_ms() - begun_ms < UPDATE_MS); i++) {
+        (void)snprintf(key, sizeof(key), "%s",
+                       json_object_iter_key(json_object_iter(history->pending)));
+        json_t *record = json_object_get(history->clusters, key);
+
+        (void)json_object_del(history->pending, key);
+        if (!history_describe(&txn, slice_from_text(key), record)) {
+            (void)json_object_set_nocheck(history->pending, key, record);
+        }
+    }
+    store_read_end(&txn);
+    history->version += count;
+}
+
+const json_t *history_find(const struct history *history, struct slice leader_key)
+{
+    return json_object_getn(history->clusters, leader_key.data, leader_key.size);
+}
+
+void history_deinit(struct history *history)
+{
+    json_decref(history->clusters);
+    json_decref(history->pending);
+    *history = (struct history){.version = history->version};
+}

@@ -1,0 +1,31 @@
+#ifndef SERVER_DIAGNOSTICS_EXPLAIN_HISTORY_H
+#define SERVER_DIAGNOSTICS_EXPLAIN_HISTORY_H
+
+/* Follows the journal, and keeps the last change of each cluster's primary for `proconsul status`
+ * and the metrics. Every server derives the same result, so a new Raft leader loses nothing. */
+
+#include <jansson.h>
+
+#include "kv/store.h"
+
+/* A zeroed struct is empty. */
+struct history {
+    uint64_t version;  /* Grows when a LastChange is set. The other members are private. */
+    json_t *clusters;  /* maps leader keys to records, the least recently changed one first */
+    json_t *pending;   /* the records whose description is missing or may still change */
+    uint64_t after;    /* the ID of the last journal entry that was read */
+    uint64_t restored; /* the ID of the last entry about a restore */
+};
+
+/* Catches up with the journal for a few milliseconds. After an error, the next call tries again. */
+void history_update(struct history *history, struct store *store);
+/* Returns the record of a cluster, which is valid until the next update, or NULL. It has these
+ * optional members:
+ * - Ended: when the lock last ended, in Unix milliseconds.
+ * - Acquired: when the current holder took it.
+ * - LastChange: the Incident of that change, as in an explanation without ACLs. */
+const json_t *history_find(const struct history *history, struct slice leader_key);
+/* Frees the records, and leaves the history empty. */
+void history_deinit(struct history *history);
+
+#endif

@@ -289,7 +289,7 @@ bool replica_is_caught_up(const struct replica *replica);
 
 /* Whether this server can serve client agents and, if not, what it knows about the others. */
 enum replica_fitness {
-    /* It reaches a leader, applies what is committed, and can write its log and its state. */
+    /* It reaches a leader, and applies what is committed. */
     REPLICA_FIT,
     REPLICA_UNFIT,            /* It has a leader, and knows of no server that is fit. */
     REPLICA_UNFIT_LEADERLESS, /* It may be cut off, so servers that it cannot reach may be fit. */
@@ -299,7 +299,7 @@ enum replica_fitness {
  * evaluations, so call this function several times a second. */
 enum replica_fitness replica_fitness(struct replica *replica);
 /* Returns the milliseconds since the store was last known to hold everything that the leader had
- * committed. Returns UINT64_MAX if that has not been the case since the start, or if the log or the
+ * committed. Returns UINT64_MAX if that has not been the case since the start, or if the
  * store cannot be written. Like replica_fitness, it must be called several times a second. */
 uint64_t replica_lag_ms(struct replica *replica);
 /* Sets whether another server has proved to be current while this one is behind. This server is

@@ -307,6 +307,7 @@ void replica_on_log_full(void *context, bool full)
     atomic_store(&replica->log.full, full);
     log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
               full ? "the disk of the Raft log is full, or this process has too many open files: "
-                     "writes are refused until you free disk space or raise the open file limit"
+                     "this server refuses writes while it is the leader; free disk space or raise "
+                     "the open file limit"
                    : "the Raft log can be written again");
 }

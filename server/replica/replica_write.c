@@ -155,7 +155,7 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
         return REPLICA_ENOLEADER;
     }
     replica_space_check(replica, command.size);
-    if (atomic_load(&replica->log.full)) {
+    if (atomic_load(&replica->log.full) && replica->role == RAFT_LEADER) {
         return REPLICA_ELOGFULL;
     }
     if (replica->disk.commits_stalled && replica->role == RAFT_LEADER) {

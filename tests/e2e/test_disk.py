@@ -9,9 +9,11 @@ import re
 import subprocess
 import threading
 
+import dns.message
+import dns.query
 import pytest
 
-from cluster import PATIENT, Cluster, Server, wait_for
+from cluster import DNS_PORT, PATIENT, Cluster, Server, wait_for
 from wire import Caller, Refused
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -578,7 +580,7 @@ def logs_that_fill_their_disks(cluster):
 
 def test_a_leader_with_a_full_log_disk_hands_over(three):
     """The leader cannot allocate its spare log segment while the followers have space. It transfers
-    leadership, and relays its own clients' requests until it has space again."""
+    leadership, and then passes its own clients' writes to the new leader."""
     value = os.urandom(500 * 1024)
     with logs_that_fill_their_disks(three) as disks:
         three.start()
@@ -590,7 +592,7 @@ def test_a_leader_with_a_full_log_disk_hands_over(three):
         follower = leader
         leader = another_leads(three, follower)
         assert leader.put("more", "1", timeout=60)
-        wait_for("a relayed write", lambda: follower.put("more", "2"), 60)
+        wait_for("a forwarded write", lambda: follower.put("more", "2"), 60)
         assert follower.get_json("/v1/kv/fill/0?consistent") is not None
         disks[follower].resize(500)
         wait_for("its writes", lambda: follower.put("more", "3"), 60)
@@ -614,6 +616,43 @@ def test_the_leader_stays_if_every_log_disk_is_full(three):
         )
         assert "transferring leadership" not in leader.log()
         assert leader.get_json("/v1/kv/fill/0") is not None
+        for server in three.servers:
+            wait_for("fitness", lambda: is_full_but_fit(server), 60)
+            query = dns.message.make_query(leader.name + ".node.consul", "A")
+            assert dns.query.udp(query, server.address, 30, DNS_PORT).answer
+
+
+def is_full_but_fit(server):
+    return gauge_of(server, "wal.full") == gauge_of(server, "server.fit") == 1
+
+
+def test_a_member_takes_the_lock_through_a_follower_with_a_full_log(three):
+    """The first write uses the follower's reserve, and the last ones come long after its end."""
+    follower = three.servers[0]
+    with SmallDisk(follower, ".", 64) as disk:
+        three.start()
+        leader = leader_besides(three, follower)
+        disk.fill()
+        wait_for(
+            "a full log",
+            lambda: leader.put("bulk", os.urandom(100 * 1024))
+            and "disk of the Raft log is full" in follower.log(),
+            60,
+        )
+        wait_for("fitness", lambda: is_full_but_fit(follower), 60)
+        for number in range(10):
+            assert follower.put("leader/%d" % number, "me", "?acquire=" + create_session(follower))
+            assert leader.put("bulk", os.urandom(400 * 1024))
+        # The leader sends only a few MiB of entries that the follower cannot store.
+        relays = follower.log().count("so it relays")
+        wait_for(
+            "the follower to fall behind",
+            lambda: leader.put("bulk", os.urandom(400 * 1024))
+            and follower.log().count("so it relays") > relays,
+            60,
+        )
+        assert follower.put("leader/last", "me", "?acquire=" + create_session(follower))
+        follower.kill()  # Stop it before its disk is unmounted.
 
 
 def gauge_of(server, name):

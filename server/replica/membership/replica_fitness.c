@@ -3,8 +3,8 @@
  * The server is "current as of" the last time at which it was in contact with the leader, provided
  * that it has applied everything that the leader had committed by then. A lost leader, a partition
  * and a long catch-up all show in the same way: that time stops advancing. A server is fit if it is
- * current and has space for its log and its state. A slow disk matters only if it keeps the server
- * from being current. Otherwise equally slow servers would keep sending agents to each other. */
+ * current and its state is usable. A slow or full disk matters only if it keeps the server from
+ * being current, because a follower passes its writes to the leader. */
 
 #include "server/replica/membership/replica_fitness.h"
 
@@ -114,8 +114,8 @@ static const char *fitness_problem(struct replica *replica, uint64_t now_ms)
     /* Recovery takes a wider margin, so that a server at the limit does not keep changing. */
     limit_ms /= state->fit ? 1 : 2;
     fitness_advance(replica, now_ms, silent_ms);
-    if (atomic_load(&replica->log.full) || replica->apply.failed) {
-        return "it cannot write its Raft log or its state";
+    if (replica->apply.failed) {
+        return "it cannot write its state";
     }
     if (replica->compare.differs) {
         return "its state differs from that of the majority";
@@ -167,9 +167,6 @@ uint64_t replica_lag_ms(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
 
-    if (atomic_load(&replica->log.full)) {
-        return UINT64_MAX;
-    }
     fitness_advance(replica, now_ms, fitness_silent_ms(replica, now_ms));
     return replica->fitness.current_ms == 0 || replica->apply.failed || !replica_has_state(replica)
                ? UINT64_MAX

@@ -319,6 +319,25 @@ def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
         pg.expect("forbidden").die()
 
 
+@pytest.mark.system
+def test_a_new_leader_ends_a_lock_early_only_on_a_recent_observation():
+    with Cluster(3, PATIENT) as cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        hosts = sorted(cluster.servers, key=lambda server: server is not leader)
+        old, recent = (Patroni(cluster, scope, agents=hosts) for scope in ("old", "recent"))
+        old.server = recent.server = hosts[1]
+        recent.expect()
+        old.expect().die()
+        # Only the leader knows of these signs of life.
+        renewal = "/v1/session/renew/" + old.sessions[0]
+        wait_for("disarming", lambda: put(leader, renewal) and old.state() == "not-fenced", 60)
+        recent.die()
+        leader.kill()
+        recent.wait_end()
+        assert old.is_locked() and old.state() == "not-fenced"
+
+
 def test_an_open_port_does_not_keep_the_name_of_a_primary_without_an_agent(cluster):
     """Patroni restarts PostgreSQL read-only in this situation, so the port proves nothing."""
     server, agent = cluster.servers[0], cluster.agents[0]

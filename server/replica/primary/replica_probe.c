@@ -336,6 +336,24 @@ static void probe_receive(struct replica *replica, struct reader *it, uint64_t s
     }
 }
 
+/* Records that this server sends or receives a poll. Only a leader knows of renewals and of its own
+ * connections, so its successor must assume that every primary was alive for as long as it led. A
+ * decision needs the reports of a majority, and one of those voters has upheld the last lease. */
+static void probe_note_poll(struct replica *replica)
+{
+    struct replica_probes *probes = &replica->probes;
+    const uint64_t now_ms = replica_now_ms(replica);
+
+    if (probes->polled_term != replica->term && probes->polled_ms != 0) {
+        probes->former_leader_ms = probes->polled_ms + REPLICA_SWEEP_MS + REPLICA_LEASE_MS;
+        if (probes->former_leader_ms > now_ms) {
+            probes->former_leader_ms = now_ms;
+        }
+    }
+    probes->polled_term = replica->term;
+    probes->polled_ms = now_ms;
+}
+
 struct early_report replica_probe_view(const struct replica *replica,
                                        const struct replica_probed *cluster, uint64_t prober)
 {
@@ -346,6 +364,9 @@ struct early_report replica_probe_view(const struct replica *replica,
         report = early_probe_report(cluster->probe, prober);
         if (early_ago_ms(cluster->alive_ms, now_ms) < report.alive_ago_ms) {
             report.alive_ago_ms = early_ago_ms(cluster->alive_ms, now_ms);
+        }
+        if (early_ago_ms(replica->probes.former_leader_ms, now_ms) < report.alive_ago_ms) {
+            report.alive_ago_ms = early_ago_ms(replica->probes.former_leader_ms, now_ms);
         }
         return report;
     }
@@ -391,6 +412,7 @@ void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice p
         return;
     }
     (void)replica_clock_ms(replica); /* The ages must include a pause of this process. */
+    probe_note_poll(replica);
     buffer_clear(&replica->scratch);
     buffer_put_u64(&replica->scratch, stamp);
     buffer_put_u8(&replica->scratch, replica->options.allow_early_failover);
@@ -555,6 +577,7 @@ void replica_probe_sweep(struct replica *replica, uint64_t now_ms)
         cluster_tick(replica, cluster, &replica->scratch);
     }
     if (polls && replica->role == RAFT_LEADER) {
+        probe_note_poll(replica);
         peers_send_all(replica->peers, MESSAGE_PROBE_POLL, buffer_slice(&replica->scratch));
     }
 }

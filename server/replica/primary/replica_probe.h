@@ -56,6 +56,10 @@ struct replica_probes {
     struct watch_observer observer;
     raft_term searched_term;
     bool changed;
+    /* When this server last sent or received a poll, and its term at that time. */
+    uint64_t polled_ms;
+    raft_term polled_term;
+    uint64_t former_leader_ms; /* A former leader may have seen signs of life until then, or 0. */
     struct replica_probe_setting settings[RAFT_SERVERS_MAX];
 };
 
@@ -70,8 +74,8 @@ void replica_on_probe_poll(struct replica *replica, raft_id from, struct slice p
 /* Handles a MESSAGE_PROBE_REPORT. */
 void replica_on_probe_report(struct replica *replica, raft_id from, struct slice payload);
 /* Returns the latest report of `prober` on the cluster's primary. `prober` may be this server or
- * its agent. Their report includes the signs of life that others have reported. cluster->probe must
- * be set. */
+ * its agent. Their report includes the signs of life that others have reported, or that a former
+ * leader may have seen. cluster->probe must be set. */
 struct early_report replica_probe_view(const struct replica *replica,
                                        const struct replica_probed *cluster, uint64_t prober);
 /* Returns what server `id` has said about its setting within EARLY_ABSENT_MS, or NULL. */

@@ -54,6 +54,7 @@
 #include "server/replica/storage/replica_rebuild.h"
 #include "server/replica/storage/replica_recover.h"
 #include "server/replica/storage/replica_snapshot.h"
+#include "server/replica/storage/replica_snapshot_send.h"
 #include "server/replica/storage/replica_space.h"
 #include "server/replica/storage/replica_volume.h"
 
@@ -154,6 +155,7 @@ struct replica {
     struct replica_sessions sessions;               /* replica_session.c */
     struct replica_succession succession;           /* replica_succession.c */
     struct replica_snapshots snapshots;             /* replica_snapshot.c */
+    struct replica_sends sends;                     /* replica_snapshot_send.c */
     struct replica_pace pace;                       /* replica_pace.c */
     struct replica_disk disk;                       /* replica_disk.c */
     struct replica_fitness_state fitness;           /* replica_fitness.c */

@@ -22,6 +22,7 @@
 #include "server/replica/replica_succession.h"
 #include "server/replica/replica_write.h"
 #include "server/replica/storage/replica_snapshot.h"
+#include "server/replica/storage/replica_snapshot_send.h"
 #include "server/replica/storage/replica_space.h"
 
 static void replica_on_raft(struct replica *replica, raft_id from, struct slice payload)

@@ -1,5 +1,8 @@
 """Tests hosts whose network works only in part."""
+import contextlib
 import json
+import os
+import pathlib
 import subprocess
 
 import pytest
@@ -10,6 +13,7 @@ from network import SUBNET, NetworkCluster, NetworkServer, run
 from test_behind import DELEGATES, RETURNS
 from test_pause import create_session
 from test_primary_name import MASTER, grant
+from test_rebuild import take_snapshot
 from test_site import site
 
 
@@ -128,3 +132,51 @@ def test_the_files_of_a_site_work_without_ipv4(tmp_path, prefix):
     """
     command = ["unshare", "-np", "--mount-proc", "--kill-child", "sh", "-ec", script, BINARY]
     subprocess.run(command, cwd=tmp_path, timeout=90, check=True)
+
+
+@contextlib.contextmanager
+def slow_transfer():
+    """Yields a leader, and a follower that has begun to fetch its snapshot over a slow link."""
+    cluster = NetworkCluster(3)
+    cluster.extra = {
+        **PATIENT,
+        "raft_snapshot_threshold": 5,
+        "raft_snapshot_interval": "200ms",
+        "raft_trailing_logs": 1,
+    }
+    with cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        far = next(one for one in cluster.servers if one is not leader)
+        far.stop()
+        for number in range(10):
+            leader.store("large/%d" % number, os.urandom(300 * 1024))
+        take_snapshot(leader)
+        limit = "root tbf rate 4mbit burst 16k latency 100ms"
+        run("tc", "-n", cluster.hub, "qdisc", "add", "dev", cluster.link(far), *limit.split())
+        far.start()
+        wait_for("the transfer", lambda: "fetching a snapshot" in far.log(), 60)
+        yield leader, far
+
+
+def test_a_snapshot_transfer_outlasts_newer_snapshots():
+    with slow_transfer() as (leader, far):
+        wait_for("the end", lambda: take_snapshot(leader) or "snapshot installed" in far.log(), 60)
+        leader.cluster.wait_equal()
+        assert far.log().count("snapshot installed") == 1  # The log has supplied the rest.
+
+
+@pytest.mark.deep
+def test_a_stalled_snapshot_transfer_releases_its_file():
+    with slow_transfer() as (leader, far):
+
+        def holds_a_removed_file():
+            descriptors = pathlib.Path("/proc/%d/fd" % leader.process.pid).iterdir()
+            return any(os.readlink(one).endswith(".snapshot (deleted)") for one in descriptors)
+
+        far.pause()
+        wait_for("the pruning", lambda: take_snapshot(leader) or holds_a_removed_file(), 50)
+        wait_for("the timeout", lambda: "the transfer has stalled" in leader.log(), 120)
+        wait_for("the file to be closed", lambda: not holds_a_removed_file(), 60)
+        far.resume()
+        leader.cluster.wait_equal(120)

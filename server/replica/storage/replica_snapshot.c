@@ -1,6 +1,5 @@
-/* Takes snapshots to keep the Raft log short, and sends them to servers that need one. Also fetches
- * and installs snapshots from the leader. server/state/snapshot manages the files. Slow steps run
- * in libuv's thread pool. */
+/* Takes snapshots to keep the Raft log short, and fetches and installs those of other servers.
+ * server/state/snapshot manages the files. Slow steps run in libuv's thread pool. */
 
 #include "server/replica/storage/replica_snapshot.h"
 
@@ -10,7 +9,6 @@
 
 #include "kv/watch.h"
 #include "server/base/duration.h"
-#include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/replica/membership/replica_bootstrap.h"
 #include "server/replica/membership/replica_peer_status.h"
@@ -20,10 +18,9 @@
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_write.h"
 #include "server/replica/storage/replica_compare.h"
+#include "server/replica/storage/replica_snapshot_send.h"
 #include "server/replica/storage/replica_volume.h"
 #include "server/state/snapshot/archive.h"
-
-#define SNAPSHOT_LOG "agent.server.snapshot"
 
 enum snapshot_step {
     SNAPSHOT_TAKE,
@@ -58,8 +55,7 @@ struct replica_snapshot_work {
     struct errmsg err;
 };
 
-/* Returns false if the newest snapshot is damaged, or may have been taken from a wrong state. */
-static bool snapshot_is_usable(const struct replica *replica)
+bool replica_snapshot_is_usable(const struct replica *replica)
 {
     return !replica->snapshots.damaged && !replica->compare.differs;
 }
@@ -215,7 +211,8 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     if (meta != NULL) {
         work->meta = *meta;
     }
-    if ((step == SNAPSHOT_TAKE || step == SNAPSHOT_FINISH) && !snapshot_is_usable(replica)) {
+    if ((step == SNAPSHOT_TAKE || step == SNAPSHOT_FINISH) &&
+        !replica_snapshot_is_usable(replica)) {
         work->unusable = replica->snapshots.newest;
     }
     if (message != NULL) {
@@ -292,15 +289,18 @@ static raft_index snapshot_trim_index(struct replica *replica, raft_index low)
 }
 
 /* Returns how many of the entries that the newest snapshot contains should stay in the log. This is
- * trailing_logs, unless a follower with a stalled disk needs more. Such a follower serves reads
- * from entries that it has not stored. If those were trimmed, it would receive no further entries.
- */
+ * trailing_logs, unless a follower needs more because it is fetching an older snapshot or has a
+ * stalled disk. The latter serves reads from entries that it has not stored. If those were trimmed,
+ * it would receive no further entries. */
 static raft_index snapshot_trailing_entries(const struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     const raft_index newest = replica->snapshots.newest.index;
-    raft_index trailing = replica->options.limits.trailing_logs;
+    raft_index trailing = newest - replica_snapshot_send_floor(replica);
 
+    if (trailing < replica->options.limits.trailing_logs) {
+        trailing = replica->options.limits.trailing_logs;
+    }
     for (size_t i = 0; i < configuration->count && replica->role == RAFT_LEADER; i++) {
         const raft_id id = configuration->servers[i].id;
         const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
@@ -399,9 +399,9 @@ static bool snapshot_is_urgent(struct replica *replica, uint64_t now_ms)
     const struct replica_snapshots *snapshots = &replica->snapshots;
     uint64_t bytes = replica_volume_share_bytes(replica);
 
-    /* A new snapshot would make a follower that is fetching this one start over. */
-    if (snapshots->sent_ms != 0 &&
-        duration_since_ms(snapshots->sent_ms, now_ms) < REPLICA_SNAPSHOT_REQUEST_MS) {
+    /* The trim after a new snapshot would drop the entries that a transfer needs. */
+    if (replica->sends.sent_ms != 0 &&
+        duration_since_ms(replica->sends.sent_ms, now_ms) < REPLICA_SNAPSHOT_REQUEST_MS) {
         bytes *= 2;
     }
     /* A large state is rewritten for a small log only if the log cannot grow any more. */
@@ -554,100 +554,6 @@ static void snapshot_compacted(struct replica *replica, const struct replica_sna
     }
 }
 
-/* --- sending --- */
-
-/* Returns whether `message` refers to the snapshot `meta`. */
-static bool snapshot_is_named(const struct snapshot_meta *meta,
-                              const struct message_snapshot *message)
-{
-    return message->index == meta->index && message->term == meta->term &&
-           message->bytes == meta->bytes && message->checksum == meta->checksum;
-}
-
-/* A job that reads a chunk of a snapshot, which is then sent to the server `to`. */
-struct snapshot_send {
-    struct file_job job;
-    struct replica *replica;
-    struct snapshot_dir *dir;
-    struct snapshot_meta meta;
-    raft_id to;
-    uint64_t offset;
-    int rc;
-    struct errmsg err;
-    size_t size;
-    char data[REPLICA_SNAPSHOT_CHUNK_BYTES];
-};
-
-static void snapshot_send_run(struct file_job *job)
-{
-    struct snapshot_send *send = (struct snapshot_send *)job;
-    struct snapshot_file file;
-
-    send->rc = snapshot_file_open(send->dir, &send->meta, &file, &send->err);
-    if (send->rc == SNAPSHOT_OK) {
-        send->rc = snapshot_file_read(&file, send->offset, send->data, sizeof(send->data),
-                                      &send->size, &send->err);
-        snapshot_file_close(&file);
-    }
-}
-
-static void snapshot_send_done(struct file_job *job)
-{
-    struct snapshot_send *send = (struct snapshot_send *)job;
-    struct replica *replica = send->replica;
-    const struct message_snapshot message = {.index = send->meta.index,
-                                             .term = send->meta.term,
-                                             .bytes = send->meta.bytes,
-                                             .checksum = send->meta.checksum,
-                                             .offset = send->offset,
-                                             .data = slice_from(send->data, send->size)};
-
-    replica->snapshots.send_count--;
-    if (send->rc != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot send the snapshot: %s", send->err.text);
-    } else if (!replica->stopping) {
-        buffer_clear(&replica->scratch);
-        message_put_snapshot(&replica->scratch, &message);
-        /* If the chunk is lost, the peer requests it again. */
-        (void)peers_send(replica->peers, send->to, MESSAGE_SNAPSHOT_CHUNK,
-                         buffer_slice(&replica->scratch));
-        replica_wake(replica);
-    }
-    free(send);
-}
-
-/* Responds with a chunk of the newest snapshot. If the peer requested a different snapshot, the
- * peer notices this from the response's header and starts over. */
-void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload)
-{
-    const struct snapshot_meta *newest = &replica->snapshots.newest;
-    struct message_snapshot wanted;
-
-    if (!message_get_snapshot(payload, &wanted)) {
-        log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot request");
-        return;
-    }
-    /* The peer repeats a request that gets no response. */
-    if (newest->index == 0 || !snapshot_is_usable(replica) ||
-        replica->snapshots.send_count == RAFT_SERVERS_MAX) {
-        return;
-    }
-    struct snapshot_send *send = calloc(1, sizeof(*send));
-
-    if (send == NULL) {
-        return;
-    }
-    send->job = (struct file_job){.run = snapshot_send_run, .done = snapshot_send_done};
-    send->replica = replica;
-    send->dir = replica->snapshots.dir;
-    send->meta = *newest;
-    send->to = from;
-    send->offset = snapshot_is_named(newest, &wanted) ? wanted.offset : 0;
-    replica->snapshots.sent_ms = replica_now_ms(replica);
-    replica->snapshots.send_count++;
-    file_queue_submit(replica->files, &send->job);
-}
-
 /* --- fetching --- */
 
 static void snapshot_request(struct replica *replica, uint64_t now_ms)
@@ -725,7 +631,7 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
         return;
     }
     assert(replica->snapshots.load_waits.index == 0);
-    if (!snapshot_is_named(&replica->snapshots.fetch.meta, &chunk)) {
+    if (!replica_snapshot_is_named(&replica->snapshots.fetch.meta, &chunk)) {
         /* Switch to the snapshot that the sender has now. */
         snapshot_receive_free(receive);
         receive = NULL;
@@ -886,13 +792,14 @@ void replica_snapshot_tick(struct replica *replica, uint64_t now_ms)
         replica->snapshots.work == NULL) {
         snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->snapshots.load_waits, NULL);
     }
-    if (!replica->apply.held && snapshot_is_usable(replica)) {
+    if (!replica->apply.held && replica_snapshot_is_usable(replica)) {
         snapshot_trim_for_space(replica);
     }
     if (replica->snapshots.work == NULL && !replica->apply.held && !replica->compare.differs) {
         snapshot_consider(replica, now_ms);
     }
     snapshot_consider_verifying(replica, now_ms);
+    replica_snapshot_send_tick(replica);
 }
 
 /* Cancels the snapshot job and waits for all worker threads. The workers use the store, and the
@@ -941,5 +848,6 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err)
 
 void replica_snapshot_deinit(struct replica *replica)
 {
+    replica_snapshot_send_deinit(replica);
     snapshot_dir_close(replica->snapshots.dir);
 }

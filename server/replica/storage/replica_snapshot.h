@@ -1,11 +1,13 @@
 #ifndef SERVER_REPLICA_STORAGE_REPLICA_SNAPSHOT_H
 #define SERVER_REPLICA_STORAGE_REPLICA_SNAPSHOT_H
 
-/* Takes, sends, fetches and installs snapshots. */
+/* Takes, fetches and installs snapshots. */
 
 #include "raft/raft.h"
 #include "server/replica/replica.h"
 #include "server/state/snapshot/snapshot.h"
+
+#define SNAPSHOT_LOG "agent.server.snapshot"
 
 enum {
     /* A snapshot is transferred in chunks of this size, one at a time. */
@@ -13,7 +15,8 @@ enum {
     REPLICA_SNAPSHOT_REQUEST_MS =
         2000,                         /* how long to wait for a chunk before requesting it again */
     REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed fetch or snapshot */
-    REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
+    REPLICA_SNAPSHOT_STALL_MS = 60 * 1000, /* A transfer without progress ends after this long. */
+    REPLICA_SNAPSHOT_LOG_MS = 60 * 1000,   /* shortest interval between logged fetch failures */
     /* A new snapshot is postponed while the previous snapshot is more than this many times as large
      * as the Raft log. This avoids rewriting a large state to trim a small log. */
     REPLICA_SNAPSHOT_PER_LOG = 4,
@@ -46,7 +49,6 @@ struct replica_snapshots {
      * waiting. */
     struct snapshot_meta load_waits;
     unsigned store_holds; /* number of other modules' worker jobs that replica_stop must wait for */
-    unsigned send_count;  /* number of chunks that are being read for other servers */
     struct {
         raft_id from; /* the server from which a snapshot is being fetched, or 0 */
         raft_index index;
@@ -60,7 +62,6 @@ struct replica_snapshots {
     uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
     uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
-    uint64_t sent_ms;        /* when a chunk was last sent to another server, or 0 */
     uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
 };
@@ -71,7 +72,8 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);
-void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct slice payload);
+/* Returns false if the newest snapshot is damaged, or may have been taken from a wrong state. */
+bool replica_snapshot_is_usable(const struct replica *replica);
 
 #endif

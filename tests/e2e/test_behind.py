@@ -169,15 +169,19 @@ def test_a_relaying_server_that_loses_its_source_does_not_return_to_its_old_stor
         pg.expire(1)
         pg.lead(2)
         wait_for("the new primary", lambda: pg.listed(follower, STALE_PATHS[0]) == [2], 10)
+        # The mirror receives changes in order, so it has the new primary once it has this node.
+        pg.register(3)
+        wait_for("the mirror", lambda: records(follower, "lost-n3.node.consul", "A"), 60)
         for server in others:
             server.kill()
-        # Nobody has queried the name, so it is not in the mirror.
-        assert records(follower, "master.lost.service.consul", "A") == []
+        # Nobody has queried these names, and only those of Patroni clusters are prefetched.
+        assert records(follower, "lost-n1.node.consul", "A") == []
+        assert records(follower, "master.lost.service.consul", "A") == ["10.0.0.2"]
         assert follower.request("GET", STALE_PATHS[0] % pg.scope, timeout=60)[0] == 500
         assert records(follower, "consul", "SOA")  # PgBouncer polls this record.
     for server in others:
         server.start()
-    name = "master.lost.service.consul"
+    name = "lost-n1.node.consul"
     wait_for("the name", lambda: records(follower, name, "A"), 60)
     wait_for("the DNS port", lambda: accepts(pg.server.address, DNS_PORT), 60)
     wait_for("the name on the former leader", lambda: records(pg.server, name, "A"), 60)

@@ -8,6 +8,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/catalog_key.h"
+#include "kv/catalog/primary.h"
 #include "server/agent/mirror/mirror.h"
 #include "server/agent/mirror/mirror_queue.h"
 #include "server/base/json.h"
@@ -17,6 +19,8 @@ enum {
     /* How long a DNS query waits for a name of another datacenter before it gets SERVFAIL. A stub
      * resolver gives up after five seconds. */
     REMOTE_WAIT_MS = 4000,
+    /* The mirror takes few new names at a time and drops idle ones, so a prefetch is repeated. */
+    REMOTE_PREFETCH_MS = 1000,
 };
 
 static_assert((int)MIRROR_WITHHOLD_MS < (int)REMOTE_WAIT_MS, "a query must outlast the wait");
@@ -39,6 +43,7 @@ struct remote_dns {
     struct mirror_queue *queue;
     struct upstream_call *listing; /* a client agent's request for the datacenters, or NULL */
     struct buffer unlisted;        /* the wanted names that wait for that list */
+    uint64_t prefetch_ms;          /* when the next prefetch is due */
 };
 
 static struct remote *remote_at(const struct remote_dns *remotes, size_t index)
@@ -360,10 +365,36 @@ void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own)
 
     if (was_known && !known && remote->feed != NULL) {
         dns_feed_clear(remote->feed);
+        remotes->prefetch_ms = 0;
     }
     if (known != was_known || unreachable != was_unreachable) {
         remotes_wake(remotes);
     }
+}
+
+void remote_dns_prefetch_own(struct remote_dns *remotes)
+{
+    struct mirror_request request = {.datacenter = DNS_OWN_DATACENTER, .kind = DNS_MIRROR_SERVICE};
+    struct catalog_key lower;
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct store_txn txn;
+
+    if (remotes == NULL || dns_feed_now_ms() < remotes->prefetch_ms ||
+        store_read_begin(remotes->agent.store, &txn) != STORE_OK) {
+        return;
+    }
+    remotes->prefetch_ms = dns_feed_now_ms() + REMOTE_PREFETCH_MS;
+    if (primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
+        while (primary_scan_next(&scan, &tie) == STORE_OK &&
+               catalog_key_begin(&lower, tie.service)) {
+            request.name = catalog_key_slice(&lower);
+            (void)remotes_fetch(remotes, &request);
+        }
+        primary_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    remotes_tick(remotes);
 }
 
 void remote_dns_refresh_own(struct remote_dns *remotes)

@@ -30,6 +30,9 @@ bool remote_dns_add_own(struct remote_dns *remotes, struct upstream *upstream);
 /* Sets where DNS finds the names of the own datacenter. REMOTE_DNS_OWN_STORE empties the mirror.
  * REMOTE_DNS_OWN_UNREACHABLE must be repeated at least once a second. Accepts NULL. */
 void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own);
+/* Fetches the services of the Patroni clusters that the server's store lists into the mirror, so
+ * that their names outlast the loss of the other servers. Call it repeatedly. Accepts NULL. */
+void remote_dns_prefetch_own(struct remote_dns *remotes);
 /* Like remote_dns_refresh, for the mirror of the own datacenter alone. Accepts NULL. */
 void remote_dns_refresh_own(struct remote_dns *remotes);
 /* Returns the interface for daemon_dns_source.remotes. */

@@ -147,6 +147,9 @@ static void delegate_publish(struct server_delegate *delegate)
         own = REMOTE_DNS_OWN_UNREACHABLE;
     }
     remote_dns_set_own(delegate->dns, own);
+    if (delegate_has_source(delegate)) {
+        remote_dns_prefetch_own(delegate->dns);
+    }
     replica_set_outpaced(delegate->replica, fit && delegate->state == DELEGATE_ON);
     delegate_set_relays(delegate, delegate_has_source(delegate));
 }

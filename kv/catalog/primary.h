@@ -71,6 +71,9 @@ enum primary_flag {
     /* The node's agent is to ask for primaries to probe. This flag is sent but never stored.
      * Agents of version 0.5.0 react to the value 4096 instead, and use another encoding. */
     PRIMARY_PROBES = 8192,
+    /* The member key does not report a running member in the instance's role. This flag is never
+     * stored either, and its changes wake no blocking query. */
+    PRIMARY_CONTRADICTED = 16384,
 };
 
 /* A tie: the link between a service instance and the leader key of its Patroni cluster. Its slices

@@ -124,6 +124,12 @@ bool agent_is_synced(const struct agent *agent);
  *
  * The agent then applies rules B and D of docs/reference/primary-name.md to these services. */
 bool agent_set_ties(struct agent *agent, struct slice ties);
+/* Announces a call of agent_set_ties. Until then, the agent removes no instance that may be tied.
+ */
+void agent_await_ties(struct agent *agent);
+/* Returns a borrowed instance that the agent leaves in the catalog although it has lost the
+ * registration, or NULL if there is none. */
+const struct catalog_service *agent_first_inherited(const struct agent *agent);
 
 /* Returns the TLS context of HTTPS checks, which is valid until agent_free. Returns NULL while the
  * context is being loaded, which the first call starts, and if loading has failed. */

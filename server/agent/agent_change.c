@@ -136,6 +136,7 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
     }
     agent_promotion_stop(service);
     service->deleted = true;
+    service->inherited = false;
     service->role = 0;
     agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
     agent_sync_kick(agent);
@@ -155,6 +156,7 @@ void agent_service_note_foreign(struct agent *agent, struct slice id)
               "service=%s",
               service->id);
     service->deleted = true;
+    service->inherited = false;
     service->sync.seen = true;
     agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
 }

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/catalog/primary.h"
 #include "server/agent/agent_internal.h"
 
 /* The next three functions compare a local record with the catalog's record of the same key. Each
@@ -13,8 +14,6 @@ static bool agent_node_equal(const struct catalog_node *local, const struct cata
 {
     struct catalog_node other = *theirs;
 
-    other.name = local->name;
-    other.datacenter = local->datacenter;
     other.locality = local->locality; /* Only the catalog API sets it. */
     return catalog_record_equal(&catalog_node_schema, local, &other);
 }
@@ -46,6 +45,11 @@ static bool agent_check_equal(const struct catalog_check *local, const struct ca
 }
 
 /* --- the full comparison --- */
+
+struct agent_fetch {
+    struct agent *agent; /* NULL once the agent has been freed */
+    const char *failure; /* why the comparison must be repeated, or NULL */
+};
 
 /* Returns true if the comparison with the catalog must skip a record, because a write of that
  * record overlapped with the catalog read, which may therefore show an old version. Another
@@ -86,8 +90,12 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
 {
     struct agent_service *service = agent_service_find_any(agent, theirs->id);
 
-    if (service == NULL) {
-        if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID))) {
+    if (service == NULL || service->inherited) {
+        if (agent->awaits_ties && primary_concerns(theirs)) {
+            agent->fetch->failure =
+                "the servers have not yet reported which services are Patroni's";
+        } else if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID)) &&
+                   !agent_primary_inherit(agent, theirs)) {
             agent_service_note_foreign(agent, theirs->id);
             agent_compare_count_repair(agent);
         }
@@ -129,7 +137,9 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
          * the service. */
         const struct agent_service *service = agent_service_find_any(agent, theirs->service_id);
         if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
-            (theirs->service_id.size == 0 || (service != NULL && !service->deleted))) {
+            (theirs->service_id.size == 0 || (service != NULL && !service->deleted) ||
+             (service != NULL && service->inherited &&
+              !agent_primary_keeps_check(agent, theirs)))) {
             agent_check_note_foreign(agent, theirs->id);
             agent_compare_count_repair(agent);
         }
@@ -186,7 +196,7 @@ static void agent_compare_rest(struct agent *agent)
             /* Forget the remembered ModifyIndex. The catalog lacks the service, so this may be a
              * new cluster whose indexes have started again from the beginning. */
             service->catalog_index = 0;
-            if (service->deleted && !agent->config->acl.enabled) {
+            if (service->inherited || (service->deleted && !agent->config->acl.enabled)) {
                 agent_service_drop(agent, service);
             } else {
                 service->sync.state = AGENT_SYNC_DIRTY;
@@ -222,10 +232,6 @@ static void agent_compare_node(struct agent *agent, const struct catalog_node *t
 
 /* --- reading the catalog --- */
 
-struct agent_fetch {
-    struct agent *agent; /* NULL once the agent has been freed */
-};
-
 static void agent_fetch_on_node(void *context, const struct catalog_node *node)
 {
     const struct agent_fetch *fetch = context;
@@ -258,6 +264,9 @@ static void agent_fetch_on_done(void *context, const char *failure)
     struct agent_fetch *fetch = context;
     struct agent *agent = fetch->agent;
 
+    if (failure == NULL) {
+        failure = fetch->failure;
+    }
     free(fetch);
     if (agent == NULL) {
         return;

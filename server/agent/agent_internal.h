@@ -148,6 +148,9 @@ struct agent_service {
     uint64_t stray_until_ms;
 
     /* agent_primary.c */
+    /* Patroni registered the service with an earlier agent of this node. It counts as `deleted`,
+     * but stays in the catalog. */
+    bool inherited;
     /* Hash of the service's last tag, which is where Patroni puts the member's role. It is 0 once
      * the service is deregistered. */
     uint64_t role;
@@ -237,6 +240,7 @@ struct agent {
     size_t alias_count; /* number of running alias checks */
     /* the local services that are linked to a Patroni cluster, encoded as for agent_set_ties() */
     struct buffer ties;
+    bool awaits_ties; /* see agent_await_ties() */
 
     uv_timer_t sync_timer;
     uv_timer_t reap_timer;
@@ -498,6 +502,11 @@ void agent_primary_registered(struct agent *agent, struct agent_service *service
 /* Returns whether the service belongs to a Patroni member that is still running, that is, whose
  * member key is locked. Such a service is not deregistered for being critical. */
 bool agent_primary_keeps(const struct agent *agent, struct slice service_id);
+/* Takes an instance in the catalog that is not registered with this agent. If its member key
+ * confirms it, records it as `inherited` and returns true. */
+bool agent_primary_inherit(struct agent *agent, const struct catalog_service *theirs);
+/* Returns whether a check of an inherited service must stay in the catalog. */
+bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_check *theirs);
 /* Returns whether a run of `check` that has passed with this output must leave its status as it is,
  * because it would name a PostgreSQL server as the primary that may still be read-only. */
 bool agent_primary_is_early(const struct agent_check *check, struct slice output);

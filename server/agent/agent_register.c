@@ -329,6 +329,7 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     service->from_config = input->from_config;
     service->stale = false;
     service->deleted = false;
+    service->inherited = false;
     /* A definition that was loaded from data_dir is compared with the catalog before it is sent
      * (AGENT_SYNC_UNKNOWN), because with EnableTagOverride the catalog may have newer tags. Any
      * other definition is sent at once. */
@@ -422,7 +423,11 @@ int agent_service_register(struct agent *agent, const struct agent_client *clien
 int agent_service_deregister(struct agent *agent, const struct agent_client *client,
                              struct slice id, struct errmsg *err)
 {
-    const int authorization = agent_authorize_service(agent, client, id, err);
+    struct agent_service *service = agent_service_find_any(agent, id);
+    const bool listed = service != NULL && (!service->deleted || service->inherited);
+    const int authorization = listed
+                                  ? agent_authorize_name(agent, client, service->record.name, err)
+                                  : agent_authorize_service(agent, client, id, err);
 
     if (authorization != AGENT_OK) {
         return authorization;
@@ -430,8 +435,7 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
     if (id.size == 0) {
         return errmsg_set(err, AGENT_EINTERNAL, "ServiceID missing");
     }
-    struct agent_service *service = agent_service_find(agent, id);
-    if (service == NULL) {
+    if (!listed) {
         log_write(LOG_WARN, "agent",
                   "Failed to deregister service: error=\"Service does not exist\"");
         return AGENT_OK;

@@ -81,19 +81,30 @@ static void inspect_loss(const struct daemon *daemon, struct audit_findings *fin
     }
 }
 
+/* Adds a finding about the registration `id`, which belongs to `service` unless that is empty. */
+static void add_registration(struct audit_findings *findings, enum audit_kind kind, struct slice id,
+                             struct slice service)
+{
+    const struct audit_subject subject = {.needs = json_array()};
+
+    if (service.size > 0) {
+        audit_need(subject.needs, RESOURCE_SERVICE, service);
+    }
+    audit_add(findings, kind, subject, "%.*s", (int)id.size, id.data);
+    json_decref(subject.needs);
+}
+
 static void inspect_registrations(const struct agent *agent, struct audit_findings *findings)
 {
     struct slice service;
     const char *id = agent_first_rejected(agent, &service);
+    const struct catalog_service *inherited = agent_first_inherited(agent);
 
     if (id != NULL) {
-        const struct audit_subject subject = {.needs = json_array()};
-
-        if (service.size > 0) {
-            audit_need(subject.needs, RESOURCE_SERVICE, service);
-        }
-        audit_add(findings, AUDIT_REGISTRATION_REJECTED, subject, "%s", id);
-        json_decref(subject.needs);
+        add_registration(findings, AUDIT_REGISTRATION_REJECTED, slice_from_text(id), service);
+    }
+    if (inherited != NULL) {
+        add_registration(findings, AUDIT_REGISTRATION_LOST, inherited->id, inherited->name);
     }
 }
 

@@ -111,3 +111,26 @@ def test_a_backup_of_the_former_cluster_keeps_the_live_nodes():
         # The timeout is shorter than the one-minute periodic sync, so that sync cannot be what
         # passes the test.
         wait_for("everybody in the catalog again", all_are_registered, 20)
+
+
+def test_an_agent_corrects_each_field_of_its_node():
+    with Cluster(size=1) as cluster:
+        server, agent = cluster.servers[0], cluster.start_agent()
+
+        def node():
+            return (server.get_json("/v1/catalog/node/" + agent.name) or {}).get("Node", {})
+
+        wait_for("the node", lambda: node().get("Meta"), 60)
+        for key, value, corrected in (
+            ("node_meta", {"rack": "r2"}, lambda: node()["Meta"].get("rack") == "r2"),
+            ("node_meta", {}, lambda: "rack" not in node()["Meta"]),
+            ("advertise_addr_wan", "192.0.2.7", lambda: "192.0.2.7" in json.dumps(node())),
+            ("bind_addr", cluster.network + "77", lambda: node()["Address"].endswith(".77")),
+            ("node_name", agent.name.upper(), lambda: node()["Node"] == agent.name.upper()),
+        ):
+            agent.stop()
+            agent.extra[key] = value
+            agent.start()
+            wait_for(key, corrected, 60)
+        register(agent, "db")
+        wait_for("the service", lambda: named(server, "db") == {agent.name.upper()}, 60)

@@ -1,6 +1,7 @@
 /* Adapts the checks of this node's services that are "tied", that is, linked to the leader key of a
  * Patroni cluster (kv/catalog/primary.h). When a member takes a new role, its checks run at once.
- * The service of a member that is still running is not deregistered for being critical. */
+ * The service of a member that is still running is not deregistered for being critical or unknown.
+ */
 
 #include "kv/catalog/primary.h"
 #include "kv/util/hash.h"
@@ -122,6 +123,51 @@ bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
     return (tie_flags(agent, service_id) & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
 }
 
+bool agent_primary_inherit(struct agent *agent, const struct catalog_service *theirs)
+{
+    struct buffer encoded = {0};
+
+    if (!agent_primary_keeps(agent, theirs->id) ||
+        (tie_flags(agent, theirs->id) & (PRIMARY_DECLARED | PRIMARY_CONTRADICTED)) != 0) {
+        return false;
+    }
+    catalog_service_encode(&encoded, theirs);
+    struct agent_service *service = encoded.failed ? NULL : agent_service_obtain(agent, theirs->id);
+
+    /* If memory runs out, the next comparison finds the instance again. */
+    if (service != NULL) {
+        service->inherited = service->deleted = service->sync.seen = true;
+        service->sync.state = AGENT_SYNC_DONE;
+        agent_service_set_record(agent, service, &encoded);
+    }
+    buffer_deinit(&encoded);
+    return true;
+}
+
+/* Nobody runs the check, so it must not claim to pass. As on a substitute node, the instance stays
+ * out of DNS if it is in maintenance mode or is a replica whose check has failed. */
+bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_check *theirs)
+{
+    return slice_starts_with(theirs->id, SLICE_LITERAL(AGENT_SERVICE_MAINTENANCE_PREFIX)) ||
+           (catalog_check_is_critical(theirs) &&
+            (tie_flags(agent, theirs->service_id) & PRIMARY_LEADING) == 0);
+}
+
+const struct catalog_service *agent_first_inherited(const struct agent *agent)
+{
+    for (size_t i = 0; i < agent->service_count; i++) {
+        if (agent->services[i]->inherited) {
+            return &agent->services[i]->record;
+        }
+    }
+    return NULL;
+}
+
+void agent_await_ties(struct agent *agent)
+{
+    agent->awaits_ties = true;
+}
+
 bool agent_primary_is_early(const struct agent_check *check, struct slice output)
 {
     const unsigned flags = tie_flags(check->agent, check->spec.service_id);
@@ -160,6 +206,10 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
         return false;
     }
     agent->ties = after;
+    agent->awaits_ties = false;
+    if (!slice_equal(ties, buffer_slice(&before)) && agent_first_inherited(agent) != NULL) {
+        agent_catalog_changed(agent);
+    }
     for (size_t i = 0; i < agent->service_count; i++) {
         struct agent_service *service = agent->services[i];
 

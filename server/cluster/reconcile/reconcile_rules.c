@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/primary.h"
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/base/version.h"
@@ -199,6 +200,30 @@ static bool reconcile_admits(const struct reconcile_comparison *comparison,
            (rc == STORE_OK && node.id.size == 0 && slice_equal(node.address, member->address));
 }
 
+/* Returns the ID with which a live member is registered. A node loses its services when its ID is
+ * replaced, but a Patroni that has outlived its agent does not register again. Such a node
+ * therefore first loses its ID, and the new agent removes the other services. */
+static struct slice reconcile_next_id(struct store_txn *txn, const struct reconcile_member *member)
+{
+    struct slice id = member->id;
+    struct catalog_node node;
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    if (catalog_node_get(txn, member->name, &node) != STORE_OK || node.id.size == 0 ||
+        slice_equal_nocase(node.id, id) || primary_scan_node(&scan, txn, node.name) != STORE_OK) {
+        return id;
+    }
+    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+        /* A remote instance moves to a substitute node instead. */
+        if ((tie.flags & (PRIMARY_LIVE | PRIMARY_DECLARED | PRIMARY_REMOTE)) == PRIMARY_LIVE) {
+            id = SLICE_EMPTY;
+        }
+    }
+    primary_scan_end(&scan);
+    return id;
+}
+
 /* Checks whether the catalog already shows `status` for the member. If not, builds the Raft command
  * that sets it and passes that command to the `say` callback. */
 static void reconcile_member_is(struct reconcile_comparison *comparison,
@@ -221,7 +246,7 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
 
     catalog_check_encode(&check_bytes, &check);
     buffer_put_string(&checks, buffer_slice(&check_bytes));
-    const struct catalog_registration registration = {
+    struct catalog_registration registration = {
         .node = {.id = member->id,
                  .name = member->name,
                  .address = member->address,
@@ -238,6 +263,9 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
         !catalog_member_is_current(comparison->txn, status, &registration) &&
         reconcile_admits(comparison, member, status)) {
         comparison->proposals++;
+        if (alive) {
+            registration.node.id = reconcile_next_id(comparison->txn, member);
+        }
         command_encode_member(&command, status, &registration);
         comparison->findings->say(comparison->findings->context, status, member->name, &command);
     }

@@ -7,7 +7,8 @@
 
 enum {
     TIES_WAIT_MS = 5 * 60 * 1000, /* The ?wait= time of the blocking query for this node's ties. */
-    TIES_NEXT_MS = 20,            /* Delay before the next query after a successful response. */
+    TIES_POLL_MS = 1000, /* The ?wait= time while PRIMARY_CONTRADICTED decides about an instance. */
+    TIES_NEXT_MS = 20,   /* Delay before the next query after a successful response. */
 };
 
 static struct slice ties_prepare(void *context, struct buffer *target)
@@ -42,17 +43,27 @@ void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *
                                                    .on_response = ties_on_response};
 
     *ties = (struct client_ties){.agent = agent, .config = config};
+    agent_await_ties(agent);
     client_probes_start(&ties->probes, loop, agent, upstream, config);
     blocking_query_start(&ties->query, &options);
 }
 
 void client_ties_refresh(struct client_ties *ties)
 {
-    blocking_query_restart(&ties->query, 0);
+    if (ties->query.running) {
+        agent_await_ties(ties->agent);
+        blocking_query_restart(&ties->query, 0);
+    }
 }
 
 void client_ties_tick(struct client_ties *ties)
 {
+    const bool polls = ties->query.running && agent_first_inherited(ties->agent) != NULL;
+
+    if (polls != (ties->query.options.wait_ms == TIES_POLL_MS)) {
+        ties->query.options.wait_ms = polls ? TIES_POLL_MS : TIES_WAIT_MS;
+        blocking_query_restart(&ties->query, 0);
+    }
     blocking_query_tick(&ties->query);
 }
 

@@ -178,6 +178,11 @@ static const struct kind {
                                      "access, for example in "
                                      "acl.tokens.config_file_service_registration. The agent's log "
                                      "gives the reason."},
+    [AUDIT_REGISTRATION_LOST] =
+        {"registration-lost", WARNING, REPORTED,
+         "The agent on %n has lost the registration of %s, so its check does not run.",
+         "Keep the agent's data_dir across restarts. To make Patroni register again, change its "
+         "consul.service_tags and reload it."},
     [AUDIT_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
                           "DNS on %n does not resolve %s.",
                           "The DNS token may not read the service or its node. Set acl.tokens.dns "

@@ -136,8 +136,8 @@ int early_record_get(struct store_txn *txn, struct slice leader_key, struct earl
 /* Stores a record, or deletes it for EARLY_PHASE_NONE, and wakes the agents of the cluster. The
  * record must not borrow from the store. */
 int early_record_apply(const struct primary_write *write, const struct early_record *record);
-/* Gets the flags of `tie` that its agent is to receive: tie->flags, and PRIMARY_PROBES if the
- * agent must ask for primaries to probe. */
+/* Gets the flags of `tie` that its agent is to receive: tie->flags, and those that are never
+ * stored. */
 int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsigned *flags);
 
 struct early_status {

@@ -4,6 +4,7 @@
 #include "server/state/primary/early.h"
 
 #include "kv/util/hash.h"
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
 
 void early_record_encode(struct buffer *out, const struct early_record *record)
@@ -87,6 +88,21 @@ int early_record_apply(const struct primary_write *write, const struct early_rec
     return rc != STORE_OK ? rc : wake_agents(write, record->leader_key);
 }
 
+static bool tie_is_contradicted(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct patroni_member member;
+    struct slice prefix;
+
+    if (!patroni_leader_key(tie->leader_key, &prefix) ||
+        patroni_member_get(txn, prefix, tie->member, &member) != STORE_OK) {
+        return false;
+    }
+    if ((tie->flags & PRIMARY_REPLICA) != 0) {
+        return !patroni_member_replicates(FEATURE_LEVEL_MAX, member.value);
+    }
+    return !patroni_member_leads(FEATURE_LEVEL_MAX, member.value);
+}
+
 int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsigned *flags)
 {
     struct early_record record;
@@ -94,6 +110,9 @@ int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsi
     const bool probes = record.phase > EARLY_PHASE_IDLE;
 
     *flags = tie->flags | (probes ? PRIMARY_PROBES : 0);
+    if (tie_is_contradicted(txn, tie)) {
+        *flags |= PRIMARY_CONTRADICTED;
+    }
     return rc;
 }
 

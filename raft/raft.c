@@ -691,6 +691,7 @@ int raft_step(struct raft *raft, const struct raft_event *event, struct raft_upd
     const raft_id leader = raft->leader;
 
     raft_step_begin(raft, event->now_ms);
+    raft->catching_up = event->catching_up;
     raft_handle(raft, event);
     raft_timers(raft);
     raft_flush(raft);

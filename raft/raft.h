@@ -42,7 +42,7 @@
  *    t, use the log as it is; the entry just before the log's first one also counts. If the log
  *    ends before s or has a different term at s, reset it to begin after s. The reset keeps the
  *    term and vote, except that a stored term below t becomes t with no vote. If the log begins
- *    after s + 1, a newer snapshot is missing and the server must not start. */
+ *    after s + 1, a newer snapshot is missing and the server must not use the log. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -237,6 +237,9 @@ struct raft_snapshot {
 struct raft_event {
     enum raft_event_type type;
     uint64_t now_ms; /* monotonic; must not decrease between events */
+    /* This server has lost its log and is catching up, so it starts no election. The part of the
+     * log that it has received may end at a time when it was the only voter. */
+    bool catching_up;
     const struct raft_message *message;
     const struct raft_entry *entries;
     size_t entry_count;

@@ -66,7 +66,7 @@ static bool raft_may_campaign(const struct raft *raft)
         raft_configuration_is_voter(&raft->configuration_before, raft->options.id);
 
     return (voter || (was_voter && raft->configuration.index > raft->commit_index)) &&
-           raft->term < RAFT_TERM_MAX;
+           raft->term < RAFT_TERM_MAX && !raft->catching_up;
 }
 
 /* Returns true if this server has voted for itself or another, and the vote is not durable yet. */

@@ -132,6 +132,7 @@ struct raft {
     uint64_t random;
     uint64_t now_ms;
     uint64_t deadline_ms; /* raft_update.deadline_ms of the last step */
+    bool catching_up;     /* raft_event.catching_up of the current step */
 
     /* Persistent state, including writes that are not durable yet. */
     raft_term term;

@@ -33,11 +33,24 @@ const char *wal_strerror(int code)
         return "the write is too large or malformed";
     case WAL_EAGAIN:
         return "out of file descriptors or memory while reading the Raft log";
+    case WAL_EDENIED:
+        return "no permission to open the Raft log";
     }
     return "unknown Raft log error";
 }
 
 /* --- opening and closing --- */
+
+int wal_open_error(int error)
+{
+    if (error == EMFILE || error == ENFILE || error == ENOMEM || error == ENOLCK) {
+        return WAL_EAGAIN;
+    }
+    if (error == EACCES || error == EPERM) {
+        return WAL_EDENIED;
+    }
+    return WAL_EIO;
+}
 
 static void wal_open_options(struct wal *wal, const struct wal_options *options)
 {
@@ -103,8 +116,9 @@ static int wal_open_dir(struct wal *wal, char *message)
 
     wal->dir_fd = files->dir_open(files->context, wal->dir_name);
     if (wal->dir_fd < 0) {
-        return wal_error(message, WAL_EIO, "%s: failed to open or create the directory: %s",
-                         wal->dir_name, strerror(-wal->dir_fd));
+        return wal_error(message, wal_open_error(-wal->dir_fd),
+                         "%s: failed to open or create the directory: %s", wal->dir_name,
+                         strerror(-wal->dir_fd));
     }
     wal->lock_fd = files->lock(files->context, wal->dir_fd, "lock");
     if (wal->lock_fd == -EWOULDBLOCK) {
@@ -114,7 +128,8 @@ static int wal_open_dir(struct wal *wal, char *message)
             wal->dir_name);
     }
     if (wal->lock_fd < 0) {
-        return wal_error(message, WAL_EIO, "%s/lock: failed to lock the file: %s", wal->dir_name,
+        return wal_error(message, wal_open_error(-wal->lock_fd),
+                         "%s/lock: failed to lock the file: %s", wal->dir_name,
                          strerror(-wal->lock_fd));
     }
     return WAL_OK;

@@ -29,8 +29,9 @@ enum wal_error {
     WAL_ELOCKED = -4,   /* another process has the directory open */
     WAL_EFORMAT = -5,   /* the log was written by a newer version */
     WAL_ENOTFOUND = -6, /* the index is not in the log */
-    WAL_EINVAL = -7, /* a write exceeds WAL_WRITE_BYTES_MAX or has an entry type outside 1..255 */
-    WAL_EAGAIN = -8, /* out of file descriptors or memory for a read; try again later */
+    WAL_EINVAL = -7,  /* a write exceeds WAL_WRITE_BYTES_MAX or has an entry type outside 1..255 */
+    WAL_EAGAIN = -8,  /* out of file descriptors or memory; try again later */
+    WAL_EDENIED = -9, /* the process lacks the permission to open the log */
 };
 /* Returns a static description of a wal_error. */
 const char *wal_strerror(int code);
@@ -104,8 +105,8 @@ struct wal;
  * `*state` receives the recovered state, with commit_index 0. The runs and configurations in
  * `*state` belong to the log and are valid until the first wal_write.
  *
- * On failure, returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT or WAL_EAGAIN.
- * `message` (WAL_ERROR_BYTES_MAX bytes) then holds an explanation for the operator. */
+ * On failure, returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT, WAL_EDENIED or
+ * WAL_EAGAIN. `message` (WAL_ERROR_BYTES_MAX bytes) then holds an explanation for the operator. */
 int wal_open(const struct wal_options *options, struct wal **out, struct raft_state *state,
              char *message);
 
@@ -212,7 +213,7 @@ enum wal_fit {
     /* The log ends before the snapshot or conflicts with it. Call wal_reset_closed. */
     WAL_FIT_RESET,
     /* There is a gap between the snapshot and the log, so a newer snapshot is missing. The server
-     * must not start. */
+     * must not use the log. */
     WAL_FIT_NO_SNAPSHOT,
     /* A snapshot exists, but the log has been lost, and with it the stored term and vote. The
      * server may have forgotten a vote, so it must not vote under its old id. */
@@ -224,9 +225,9 @@ enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term
 
 /* Opens the log, resets it as wal_reset does, waits until the reset is durable, and closes the log.
  * Use this at startup if the server crashed after storing a snapshot but before resetting its log.
- * If the stored term is below `term`, it is raised to `term` and the vote is cleared. Only the
- * options `dir`, `segment_bytes`, `files` and `stepped` are used. Reports errors as wal_open
- * does. */
+ * If the stored term is below `term`, it is raised to `term` and the vote is cleared. An `index` of
+ * 0 changes only the term. Only the options `dir`, `segment_bytes`, `files` and `stepped` are used.
+ * Reports errors as wal_open does. */
 int wal_reset_closed(const struct wal_options *options, raft_index index, raft_term term,
                      char *message);
 

@@ -147,6 +147,8 @@ bool wal_record_decode(const struct crc32c *crc32c, uint32_t salt, const uint8_t
 /* Formats an error into `message` (WAL_ERROR_BYTES_MAX bytes) and returns `code`. */
 int wal_error(char *message, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+/* Returns the wal_error for a positive errno value from opening the log. */
+int wal_open_error(int error);
 
 /* --- segments and their index --- */
 

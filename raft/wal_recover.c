@@ -24,9 +24,6 @@ enum {
 static const raft_index wal_index_max = UINT64_MAX / 4;
 static const raft_term wal_term_max = UINT64_MAX / 4;
 
-static const char wal_advice[] = "acknowledged entries may be lost: restore the file, or rejoin "
-                                 "this server with an empty data_dir";
-
 /* The state of the scan of one segment. */
 struct wal_scan {
     struct wal *wal;
@@ -50,14 +47,14 @@ struct wal_scan {
 
 static int wal_scan_corrupt(const struct wal_scan *scan, uint64_t offset, const char *what)
 {
-    return wal_error(scan->message, WAL_ECORRUPT, "%s/%s: offset %" PRIu64 ": %s; %s",
-                     scan->wal->options.dir, scan->name, offset, what, wal_advice);
+    return wal_error(scan->message, WAL_ECORRUPT, "%s/%s: offset %" PRIu64 ": %s",
+                     scan->wal->options.dir, scan->name, offset, what);
 }
 
 static int wal_scan_errno(const struct wal_scan *scan, int error, const char *what)
 {
-    return wal_error(scan->message, WAL_EIO, "%s/%s: failed to %s: %s", scan->wal->options.dir,
-                     scan->name, what, strerror(error));
+    return wal_error(scan->message, wal_open_error(error), "%s/%s: failed to %s: %s",
+                     scan->wal->options.dir, scan->name, what, strerror(error));
 }
 
 /* --- the directory --- */
@@ -107,8 +104,8 @@ static int wal_ids_list(struct wal *wal, struct wal_ids *out, char *message)
     int error = wal->files->dir_list(wal->files->context, wal->dir_fd, wal_ids_on_name, &ids);
 
     if (error != 0) {
-        rc = wal_error(message, WAL_EIO, "%s: failed to list the directory: %s", wal->options.dir,
-                       strerror(-error));
+        rc = wal_error(message, wal_open_error(-error), "%s: failed to list the directory: %s",
+                       wal->options.dir, strerror(-error));
     } else if (ids.out_of_memory) {
         rc = wal_error(message, WAL_ENOMEM, "out of memory");
     }
@@ -527,11 +524,11 @@ static int wal_scan_resume(struct wal_scan *scan)
     struct wal_writer *writer = &scan->wal->writer;
 
     if (scan->sealed) {
-        return wal_error(
-            scan->message, WAL_ECORRUPT,
-            "%s/%s: offset %" PRIu64 ": the segment is sealed, but the next segment %016" PRIx64
-            ".wal is missing; %s",
-            scan->wal->options.dir, scan->name, scan->end, scan->header.id + 1, wal_advice);
+        return wal_error(scan->message, WAL_ECORRUPT,
+                         "%s/%s: offset %" PRIu64
+                         ": the segment is sealed, but the next segment %016" PRIx64
+                         ".wal is missing",
+                         scan->wal->options.dir, scan->name, scan->end, scan->header.id + 1);
     }
     if (wal_scan_proof(scan)) {
         return wal_scan_corrupt(scan, scan->damage, "corrupt record before the end of the log");
@@ -634,9 +631,8 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
         if (i > 0 && ids[i] != ids[i - 1] + 1) {
             rc = wal_error(message, WAL_ECORRUPT,
                            "%s/%s: offset %" PRIu64 ": the next segment %016" PRIx64
-                           ".wal is missing, although %016" PRIx64 ".wal exists; %s",
-                           wal->options.dir, before->name, before->end, ids[i - 1] + 1, ids[i],
-                           wal_advice);
+                           ".wal is missing, although %016" PRIx64 ".wal exists",
+                           wal->options.dir, before->name, before->end, ids[i - 1] + 1, ids[i]);
         } else {
             rc = wal_scan_segment(scan, before, ids[i], i, count);
         }

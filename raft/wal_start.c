@@ -70,7 +70,6 @@ int wal_reset_closed(const struct wal_options *options, raft_index index, raft_t
     struct wal *wal;
 
     assert(options->dir != NULL);
-    assert(index != 0);
     assert(term != 0);
     int rc = wal_open(&own, &wal, &state, message);
     if (rc != WAL_OK) {

@@ -98,6 +98,7 @@ proconsul_simulation(sim_short default sim --seeds 100)
 proconsul_simulation(sim_full deep sim --first 101 --seeds 1900)
 proconsul_simulation(sim_core system sim --core --seeds 1000)
 proconsul_simulation(sim_tcp system sim --core --tcp --seeds 500)
+proconsul_simulation(sim_damage system sim --damage --seeds 1500)
 proconsul_simulation(sim_fleet system sim --fleet --seeds 200)
 proconsul_asan_simulation(sim sim --seeds 100)
 proconsul_asan_simulation(sim_core sim --core --seeds 100)
@@ -105,6 +106,7 @@ proconsul_test(sim_replay system COMMAND sh tests/sim/test_replay.sh $<TARGET_FI
 
 proconsul_simulation(sim_site_short default site_sim --seeds 4)
 proconsul_simulation(sim_site system site_sim --first 5 --seeds 20)
+proconsul_simulation(sim_site_damage system site_sim --fault damage --seeds 8)
 proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)

@@ -38,24 +38,36 @@ static bool format_dir_has(const char *data_dir, const char *name)
     return access(path, F_OK) == 0;
 }
 
-/* The directory raft/ alone proves nothing, because it may be the mount point of an empty volume.
- */
-static bool format_dir_has_log(const char *data_dir)
+/* Returns true if a file in the subdirectory `name` may match `pattern`. The subdirectory alone
+ * proves nothing, because it may be the mount point of an empty volume. */
+static bool format_dir_matches(const char *data_dir, const char *name, const char *pattern)
 {
     char path[PATH_MAX];
     bool found = false;
 
-    (void)snprintf(path, sizeof(path), "%s/raft", data_dir);
+    (void)snprintf(path, sizeof(path), "%s/%s", data_dir, name);
     DIR *directory = opendir(path);
 
     if (directory == NULL) {
         return errno != ENOENT; /* Never mark a directory as new that may have a log. */
     }
     for (const struct dirent *entry; !found && (entry = readdir(directory)) != NULL;) {
-        found = fnmatch("*.wal", entry->d_name, 0) == 0;
+        found = fnmatch(pattern, entry->d_name, 0) == 0;
     }
     (void)closedir(directory);
     return found;
+}
+
+enum data_content data_format_content(const char *data_dir)
+{
+    if (format_dir_matches(data_dir, "raft", "*.wal")) {
+        return DATA_LOG;
+    }
+    if (format_dir_has(data_dir, "raft/cluster-id") ||
+        format_dir_matches(data_dir, "snapshots", "*.snapshot")) {
+        return DATA_LOG_LOST;
+    }
+    return DATA_NONE;
 }
 
 /* Sets `*format` to the number in the file, or to 0 if there is no file. */
@@ -70,6 +82,10 @@ static int format_read(const char *data_dir, long *format, struct errmsg *err)
     buffer_append_char(&content, '\0');
     *format = content.failed ? 0 : strtol(content.data, NULL, 10);
     buffer_deinit(&content);
+    /* A damaged file names no format. The log's entries are checked too, and rewrite the file. */
+    if (error == 0 && *format == 0) {
+        *format = FEATURE_LEVEL_MIN;
+    }
     if (error != 0 && error != ENOENT) {
         errno = error;
         return errmsg_set_errno(err, -1, "cannot read %.300s", path);
@@ -101,7 +117,7 @@ int data_format_check(const char *data_dir, struct errmsg *err)
                           "uses %d): run the later version; see docs/reference/changes.md",
                           data_dir, format, FEATURE_LEVEL_MAX);
     }
-    if (!format_dir_has_log(data_dir)) {
+    if (data_format_content(data_dir) == DATA_NONE) {
         return format == FEATURE_LEVEL_MIN ? 0 : format_write(data_dir, FEATURE_LEVEL_MIN, err);
     }
     if (format < FEATURE_LEVEL_MIN) {

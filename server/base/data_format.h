@@ -19,4 +19,12 @@ void data_format_save(struct file_queue *queue, const char *data_dir, enum featu
 /* Returns the level in the file, or FEATURE_LEVEL_MIN if there is none. `data_dir` may be NULL. */
 enum feature_level data_format_load(const char *data_dir);
 
+enum data_content {
+    DATA_NONE,     /* The directory has no Raft state. */
+    DATA_LOG,      /* It has a Raft log, or cannot be read. */
+    DATA_LOG_LOST, /* It has no log, but its other files show that it had one. */
+};
+/* Returns what `data_dir` contains. Changes nothing, and cannot fail. */
+enum data_content data_format_content(const char *data_dir);
+
 #endif

@@ -619,11 +619,11 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     }
     if (config->pid_file != NULL) {
         life->pid_file_written = process_write_pid_file(config->pid_file, err) == 0;
-        if (!life->pid_file_written && config->server) {
+        if (!life->pid_file_written && config->server && !file_is_disk_fault(errno)) {
             return -1;
         }
-        /* Failing to write the pid file stops a server, above. A client agent only warns and keeps
-         * running, because local applications depend on it. */
+        /* A wrong path stops a server, above. Otherwise the agent only warns and keeps running,
+         * because local applications depend on it. */
         if (!life->pid_file_written) {
             log_write(LOG_WARN, "agent", "%s", err->text);
         }

@@ -60,6 +60,10 @@ static void inspect_gossip(const struct daemon *daemon, struct audit_findings *f
     const struct config *config = daemon->config;
     const size_t keys = gossip_keyring(pool_gossip(membership_pool(daemon->membership)))->count;
 
+    if (membership_foreign_server(daemon->membership)[0] != '\0') {
+        audit_add(findings, AUDIT_SECOND_CLUSTER, host, "%s",
+                  membership_foreign_server(daemon->membership));
+    }
     if (keys > 1) {
         audit_add(findings, AUDIT_KEYRING_ROTATION, host, "%zu", keys);
     }

@@ -192,7 +192,13 @@ int process_lock_directory(const char *path, int *lock_fd, struct errmsg *err)
 
     (void)snprintf(file, sizeof(file), "%s/.lock", path);
     *lock_fd = open(file, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    const int error = errno;
+
+    if (*lock_fd < 0 && file_is_disk_fault(error)) {
+        *lock_fd = open(file, O_RDONLY | O_CLOEXEC); /* A local lock needs no write access. */
+    }
     if (*lock_fd < 0) {
+        errno = error;
         return errmsg_set_errno(err, -1, "cannot open %.300s", file);
     }
     if (flock(*lock_fd, LOCK_EX | LOCK_NB) != 0) {

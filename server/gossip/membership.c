@@ -17,9 +17,6 @@
 #include "server/net/address.h"
 #include "server/net/hello.h"
 
-/* The value of MEMBER_TAG_CLUSTER until the server has a cluster id. */
-#define CLUSTER_NONE "new"
-
 enum {
     /* Maximum number of gossip tags that this agent publishes. */
     TAGS_MAX = 24,
@@ -102,6 +99,8 @@ static void own_tags(const struct membership *membership, const struct member *s
     (void)snprintf(out->cluster, sizeof(out->cluster), CLUSTER_NONE);
     if (!uuid_is_zero(&identity->cluster_id)) {
         uuid_format(&identity->cluster_id, out->cluster);
+    } else if (membership->bootstrapped) {
+        (void)snprintf(out->cluster, sizeof(out->cluster), CLUSTER_UNKNOWN);
     }
     if (!server) {
         if (!uuid_is_zero(&identity->cluster_id)) {
@@ -243,6 +242,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
             member_is_consul_server(&(struct member){.tags = event->member->meta});
         membership->peeked.proconsul |= gossip_tag(event->member, MEMBER_TAG_CLUSTER).size > 0;
         binding_observe(&membership->client.binding, &membership->client.peeked, event);
+        membership_server_observe(membership, event);
         return;
     }
     if (event->type == GOSSIP_EVENT_GONE) {
@@ -318,6 +318,8 @@ static bool on_peeked(void *context, bool requested)
     membership->peeked.consul = membership->peeked.proconsul = false;
     membership->client.binding.view = membership->client.peeked;
     membership->client.peeked = (struct binding_view){.mixed = false};
+    membership->server.response = membership->server.peeked;
+    membership->server.peeked = (struct scan_response){0};
     return avoided;
 }
 
@@ -353,13 +355,18 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
         hello_fits(&membership->identity, &peer, membership->reason, sizeof(membership->reason))) {
         return NULL;
     }
+    struct member foreign = {.tags = newcomer->meta};
+    char endpoint[96];
+
+    member_describe(&foreign, newcomer);
+    link_endpoint(endpoint, sizeof(endpoint), foreign.address, foreign.serf_port);
+    membership_server_contact(membership, endpoint);
     /* The newcomer is a server of another cluster. It may have been admitted earlier, before both
      * sides knew their cluster ids, so hide its entry if it has one. Do that only if the node id
      * matches as well as the name. After a cluster is rebuilt, agents still spread messages about
      * the former servers, and those must not hide new servers of the same name. */
     struct entry *entry = member_index_find(&membership->member_index, newcomer->name);
-    if (entry != NULL && !entry->foreign && uuid_parse(gossip_tag(newcomer, "id"), &peer.id) &&
-        uuid_equal(&peer.id, &entry->member.id)) {
+    if (entry != NULL && !entry->foreign && uuid_equal(&foreign.id, &entry->member.id)) {
         member_index_reject(&membership->member_index, entry);
         wake(membership);
     }
@@ -474,6 +481,7 @@ static void on_tick(void *context)
     struct membership *membership = context;
 
     membership_follow_key(membership);
+    membership_server_tick(membership);
     if (membership->on_tick != NULL) {
         membership->on_tick(membership->context);
     }
@@ -513,8 +521,11 @@ void membership_takeover(struct membership *membership, const struct membership_
 void membership_bootstrapped(struct membership *membership)
 {
     struct member *self = &membership->self->member;
+    const bool changes =
+        self->bootstrap_expect != 0 || uuid_is_zero(&membership->identity.cluster_id);
 
-    if (self->bootstrap_expect != 0) {
+    if (!membership->bootstrapped && changes) {
+        membership->bootstrapped = true;
         self->bootstrap_expect = 0;
         self_announce(membership);
     }
@@ -674,9 +685,7 @@ int membership_new(const struct membership_options *options, struct membership *
         membership->keys.saved = !options->forget_keys;
     }
     if (rc == 0) {
-        rc = membership_load_members(membership, options, &known, &known_count, &event_clock, err);
-    }
-    if (rc == 0) {
+        membership_load_members(membership, options, &known, &known_count, &event_clock);
         rc = start_pool(membership, options, known.data, known_count, event_clock, err);
     }
     if (rc == 0) {
@@ -705,7 +714,6 @@ void membership_free(struct membership *membership)
     pool_free(membership->pool);
     serf_dir_free(membership->dir);
     member_index_deinit(&membership->member_index);
-    buffer_deinit(&membership->client.join);
     uv_close((uv_handle_t *)&membership->timer, on_timer_closed);
 }
 
@@ -726,11 +734,21 @@ void membership_leave(struct membership *membership, void (*done)(void *context)
 void membership_join(struct membership *membership, const char *address,
                      void (*done)(void *context, const char *failure), void *context)
 {
+    membership_server_contact(membership, address);
     if (membership->policy.join != NULL) {
         membership->policy.join(membership->policy.context, membership, address, done, context);
     } else {
         pool_join(membership->pool, address, done, context);
     }
+}
+
+void membership_scan_member(struct membership *membership, const struct member *member,
+                            struct pool_scan *scan)
+{
+    char endpoint[96];
+
+    link_endpoint(endpoint, sizeof(endpoint), member->address, member->serf_port);
+    pool_scan(membership->pool, endpoint, scan);
 }
 
 bool membership_force_leave(struct membership *membership, struct slice name, bool prune)

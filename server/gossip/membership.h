@@ -30,8 +30,8 @@ enum member_status {
 /* A gossip tag that only Proconsul sets. It means that the member has not yet synced its services
  * and checks, so their state in the catalog may be out of date. */
 #define MEMBER_TAG_UNSYNCED "unsynced"
-/* Only Proconsul servers have this gossip tag. Its value is the cluster id, or "new" until the
- * server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
+/* Only Proconsul servers have this gossip tag. Its value is the cluster id, or a placeholder until
+ * the server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
  * different protocol on the server port. */
 #define MEMBER_TAG_CLUSTER GOSSIP_TAG_CLUSTER
 /* The accessor ID of the member's agent token, if that is a site token. It is not secret. */
@@ -268,6 +268,16 @@ void membership_takeover(struct membership *membership, const struct membership_
 /* Returns the seconds since a Consul server was last expelled, or -1 if none is known to have been.
  */
 int64_t membership_expelled_age_s(const struct membership *membership);
+/* Returns true if no join address, saved member or current member points to another server. */
+bool membership_is_only_server(const struct membership *membership);
+/* Returns whether this empty server may found a cluster by itself now. That requires that no server
+ * with data is known, and that more than half of the join addresses, including this server, have
+ * said so. Consul has no such rule. Call it several times a second, because it also sends the
+ * requests and logs what the server waits for. */
+bool membership_may_bootstrap(struct membership *membership);
+/* Returns the "ip:port" of a running server that has this datacenter's name but another cluster ID,
+ * or "" if the last scan has found none. The membership owns the result. */
+const char *membership_foreign_server(const struct membership *membership);
 /* Records that this server has Raft state, and stops advertising bootstrap_expect. */
 void membership_bootstrapped(struct membership *membership);
 

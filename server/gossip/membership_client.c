@@ -1,8 +1,6 @@
 /* Keeps a client agent in its cluster. It runs the peeks that binding.c needs, and carries out that
  * module's decisions. */
 
-#include <string.h>
-
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/gossip/membership_internal.h"
@@ -104,15 +102,7 @@ static void on_server_result(struct pool_scan *scan, const char *address)
     struct membership_client *client = CONTAINER_OF(scan, struct membership_client, at_servers);
 
     /* The addresses of the servers stand in for missing join addresses. */
-    binding_count(&client->binding, address, client->join.size == 0);
-}
-
-static void scan_server(struct membership *membership, const struct member *server)
-{
-    char endpoint[96];
-
-    link_endpoint(endpoint, sizeof(endpoint), server->address, server->serf_port);
-    pool_scan(membership->pool, endpoint, &membership->client.at_servers);
+    binding_count(&client->binding, address, client->join_count == 0);
 }
 
 static void scan_start(struct membership *membership)
@@ -120,19 +110,17 @@ static void scan_start(struct membership *membership)
     struct membership_client *client = &membership->client;
     /* An agent that has left does not follow its former servers, but they can still hold it. */
     const size_t saved_count =
-        client->join.size > 0 ? membership->scanned_server_count : membership->saved_server_count;
+        client->join_count > 0 ? membership->scanned_server_count : membership->saved_server_count;
 
     client->scanning = true;
-    for (size_t at = 0; at < client->join.size; at += strlen(client->join.data + at) + 1) {
-        pool_scan(membership->pool, client->join.data + at, &client->at_joins);
-    }
+    pool_scan_joins(membership->pool, &client->at_joins);
     for (size_t i = 1; i < membership_server_count(membership); i++) {
         if (membership_at(membership, i)->status != MEMBER_LEFT) {
-            scan_server(membership, membership_at(membership, i));
+            membership_scan_member(membership, membership_at(membership, i), &client->at_servers);
         }
     }
     for (size_t i = 0; i < saved_count; i++) {
-        scan_server(membership, &membership->saved_servers[i]);
+        membership_scan_member(membership, &membership->saved_servers[i], &client->at_servers);
     }
 }
 
@@ -179,7 +167,7 @@ void membership_client_tick(struct membership *membership, bool connected, bool 
     }
 }
 
-bool membership_client_init(struct membership *membership, const struct membership_options *options,
+void membership_client_init(struct membership *membership, const struct membership_options *options,
                             struct slice snapshot)
 {
     struct membership_client *client = &membership->client;
@@ -187,13 +175,10 @@ bool membership_client_init(struct membership *membership, const struct membersh
 
     client->at_joins.on_result = on_join_result;
     client->at_servers.on_result = on_server_result;
-    for (size_t i = 0; i < options->join_count; i++) {
-        buffer_append(&client->join, options->join[i], strlen(options->join[i]) + 1);
-    }
+    client->join_count = options->join_count;
     binding_init(&client->binding, options->join, options->join_count);
     while (serf_snapshot_next(&snapshot, &record)) {
         binding_load(&client->binding, &record);
     }
     membership->identity.cluster_id = client->binding.id;
-    return !client->join.failed;
 }

@@ -1,8 +1,7 @@
 #ifndef SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
 #define SERVER_GOSSIP_MEMBERSHIP_INTERNAL_H
 
-/* The state that membership.c shares with membership_keys.c and membership_saved.c, and with
- * membership_client.c, which keeps a client agent in its cluster. */
+/* The state that membership.c shares with the other membership_*.c files. */
 
 #include "server/base/cidr.h"
 #include "server/gossip/binding.h"
@@ -11,18 +10,25 @@
 
 #define MEMBERSHIP_LOG "agent.server.membership"
 
+/* The values of MEMBER_TAG_CLUSTER for a server that knows no cluster ID: without Raft state, and
+ * with it. */
+#define CLUSTER_NONE "new"
+#define CLUSTER_UNKNOWN "unknown"
+
 enum {
     /* Maximum number of networks in serf_lan_allowed_cidrs. */
     NETWORKS_MAX = 64,
     /* Maximum number of servers that are read from serf/local.snapshot. */
     SAVED_SERVERS_MAX = 16,
+    /* Maximum number of join addresses whose responses count towards a bootstrap. */
+    SCAN_RESPONDERS_MAX = 64,
 };
 
 /* Only membership_client.c changes this part. A server does not use it. */
 struct membership_client {
     struct binding binding;
     struct binding_view peeked; /* the response to a peek that is being read */
-    struct buffer join;         /* the join addresses, as consecutive NUL-terminated strings */
+    size_t join_count;          /* the number of join addresses */
     struct pool_scan at_joins, at_servers;
     bool scanning;    /* A scan has started and has not been concluded. */
     bool connected;   /* The agent has a connection to a server. */
@@ -39,6 +45,40 @@ struct membership_keys {
     struct gossip_address users[SAVED_SERVERS_MAX];
     size_t user_count;
     uint64_t decide_ms; /* when membership_follow_key evaluates them */
+};
+
+/* What one response to a server's scan says. */
+struct scan_response {
+    uint64_t name;    /* a hash of the responder's name */
+    bool has_cluster; /* The responder advertises a cluster ID. */
+    bool has_data;    /* It is a server with Raft state. */
+    bool foreign;     /* It is a server of this datacenter with another cluster ID. */
+    bool objects;     /* It lists a server that keeps this one from bootstrapping. */
+};
+
+/* The sum of the responses to one scan. */
+struct scan_tally {
+    uint64_t empty[SCAN_RESPONDERS_MAX]; /* the responders that know no server with data */
+    size_t empty_count;
+    size_t other_count; /* all other addresses, including the silent ones */
+    bool objects;
+    char foreign[96]; /* the "ip:port" of a foreign responder, or empty */
+};
+
+/* The state of membership_server.c. A client agent does not use it. */
+struct membership_server {
+    bool joins_others; /* A join address is not literally this server's own. */
+    bool found_data;   /* A server with data has responded since this one started. */
+    bool scanning;
+    struct pool_scan scan;
+    struct scan_response peeked, response; /* the one that is being read, and the last whole one */
+    struct scan_tally tally;
+    uint64_t scan_ms; /* the earliest time for the next scan */
+    uint64_t log_ms;  /* the earliest time to log `logged_reason` again */
+    const char *logged_reason;
+    char contact[256]; /* See membership_server_contact. */
+    uint64_t contact_until_ms;
+    char foreign[96]; /* See membership_foreign_server. */
 };
 
 struct membership {
@@ -59,6 +99,7 @@ struct membership {
     char reconnect[16];                 /* The value of GOSSIP_TAG_RECONNECT, or empty. */
     char token_id[UUID_TEXT_BYTES + 1]; /* The value of MEMBER_TAG_TOKEN, or empty. */
     bool synced;
+    bool bootstrapped; /* This server has Raft state. */
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
     struct membership_takeover takeover;
     struct membership_policy policy;
@@ -80,6 +121,7 @@ struct membership {
     size_t peer_count;
     uint64_t peers_hash; /* of the text that they came from */
     struct membership_client client;
+    struct membership_server server;
     /* A timer that delivers member changes to on_change after the gossip core has returned.
      * on_change may call the core, which must not be called from inside its own callbacks. */
     uv_timer_t timer;
@@ -98,6 +140,9 @@ struct membership {
 void membership_save_now(struct membership *membership);
 /* Advertises MEMBER_TAG_UNSYNCED and calls membership_options.on_back. */
 void membership_report_back(struct membership *membership);
+/* Calls pool_scan for the gossip address of `member`. */
+void membership_scan_member(struct membership *membership, const struct member *member,
+                            struct pool_scan *scan);
 
 /* --- membership_keys.c --- */
 /* Records that another member has accepted the saved keys. */
@@ -121,18 +166,28 @@ void membership_follow_key(struct membership *membership);
  * from the network. */
 void membership_save_members(struct membership *membership);
 /* Reads serf/local.snapshot. The results are those of serf_dir_read_members(). */
-int membership_load_members(struct membership *membership, const struct membership_options *options,
-                            struct buffer *known, size_t *known_count, uint64_t *event_clock,
-                            struct errmsg *err);
+void membership_load_members(struct membership *membership,
+                             const struct membership_options *options, struct buffer *known,
+                             size_t *known_count, uint64_t *event_clock);
 
 /* --- membership_client.c --- */
-/* Takes the join addresses and the saved binding. Call it before the pool starts. Returns false if
- * memory runs out. */
-bool membership_client_init(struct membership *membership, const struct membership_options *options,
+/* Takes the join addresses and the saved binding. Call it before the pool starts. */
+void membership_client_init(struct membership *membership, const struct membership_options *options,
                             struct slice snapshot);
 /* Implements pool_options.check_join. `context` is the membership. */
 const char *membership_client_check_join(void *context, bool requested);
 /* Binds an agent that has no cluster yet to that of a live server, if gossip knows one. */
 void membership_client_learn(struct membership *membership);
+
+/* --- membership_server.c --- */
+void membership_server_init(struct membership *membership,
+                            const struct membership_options *options);
+/* Adds a GOSSIP_EVENT_PEEKED to membership_server.peeked. */
+void membership_server_observe(struct membership *membership, const struct gossip_event *event);
+/* Includes `address`, which is copied, in the next scans for another cluster. A refused join alone
+ * proves nothing, because members keep gossiping about the former servers of a rebuilt cluster. */
+void membership_server_contact(struct membership *membership, const char *address);
+/* Scans for another cluster. Call it about once a second. */
+void membership_server_tick(struct membership *membership);
 
 #endif

@@ -139,9 +139,9 @@ size_t membership_saved_servers(const struct membership *membership, const struc
     return membership->saved_server_count;
 }
 
-int membership_load_members(struct membership *membership, const struct membership_options *options,
-                            struct buffer *known, size_t *known_count, uint64_t *event_clock,
-                            struct errmsg *err)
+void membership_load_members(struct membership *membership,
+                             const struct membership_options *options, struct buffer *known,
+                             size_t *known_count, uint64_t *event_clock)
 {
     struct buffer text = {0};
 
@@ -150,14 +150,15 @@ int membership_load_members(struct membership *membership, const struct membersh
         *known_count =
             serf_dir_read_members(membership->dir, options->rejoin_after_leave, known, event_clock);
     }
-    const bool ok = membership->identity.server_port != 0 ||
-                    membership_client_init(membership, options, buffer_slice(&text));
-
+    if (membership->identity.server_port == 0) {
+        membership_client_init(membership, options, buffer_slice(&text));
+    } else {
+        membership_server_init(membership, options);
+    }
     if (membership_is_reconfigured(membership)) {
         *known_count = 0;
     } else {
         load_servers(membership, buffer_slice(&text), options);
     }
     buffer_deinit(&text);
-    return ok ? 0 : errmsg_set(err, -1, "out of memory");
 }

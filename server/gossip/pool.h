@@ -128,11 +128,14 @@ struct pool_scan {
      * `address` is "ip:port" and follows the GOSSIP_EVENT_PEEKED events of the response. It is NULL
      * if there was no valid response. */
     void (*on_result)(struct pool_scan *scan, const char *address);
-    size_t pending; /* the number of calls of pool_scan() that have not finished */
+    size_t pending;     /* the number of calls of pool_scan() that have not finished */
+    bool skips_members; /* The addresses of live members are not contacted, and have no result. */
 };
-/* Like pool_peek(), but also contacts the addresses of live members, and waits for at most
+/* Like pool_peek(), but can also contact the addresses of live members, and waits for at most
  * POOL_SCAN_MS. `scan` must stay valid until it has nothing pending or the pool is freed. */
 void pool_scan(struct pool *pool, const char *address, struct pool_scan *scan);
+/* Calls pool_scan() for each address of pool_options.join. */
+void pool_scan_joins(struct pool *pool, struct pool_scan *scan);
 /* Joins again at once, as if this member had just started. If `known` is not NULL, that "ip:port"
  * replaces pool_options.known. */
 void pool_rejoin(struct pool *pool, const char *known);

@@ -51,7 +51,9 @@ static void join_send(struct join *join, const struct gossip_address *to, bool p
     } else {
         gossip_join(join->pool->gossip, &request);
     }
-    (void)pool_request(join->pool, to, buffer_slice(&request), join, peeks);
+    if (!pool_request(join->pool, to, buffer_slice(&request), join, peeks) && join->scan != NULL) {
+        join->scan->on_result(join->scan, NULL);
+    }
     buffer_deinit(&request);
 }
 
@@ -150,6 +152,9 @@ void pool_join_finish(struct join *join)
 /* Ends an attempt that has not contacted any address. */
 static void join_abandon(struct join *join, const char *failure)
 {
+    if (join->scan != NULL) {
+        join->scan->on_result(join->scan, NULL);
+    }
     join->quiet = true;
     (void)errmsg_set(&join->failure, 0, "%s", failure);
     pool_join_finish(join);
@@ -177,7 +182,8 @@ static void join_on_resolved(void *context, int status, const struct resolve_res
         if (own && pool->opens_if_listed) {
             gossip_set_closed(pool->gossip, false);
         }
-        if (own || (join->scan == NULL && pool_has_address(pool, &address))) {
+        if (own || ((join->scan == NULL || join->scan->skips_members) &&
+                    pool_has_address(pool, &address))) {
             join->joined = true;
             continue;
         }
@@ -198,6 +204,9 @@ static void join_start(struct pool *pool, const char *address, const struct join
     if (join == NULL || !address_parse(address, gossip_self(pool->gossip)->address.port, host,
                                        sizeof(host), &port)) {
         free(join);
+        if (how->scan != NULL) {
+            how->scan->on_result(how->scan, NULL);
+        }
         if (how->done != NULL) {
             how->done(how->context, "bad address");
         }
@@ -251,6 +260,13 @@ void pool_scan(struct pool *pool, const char *address, struct pool_scan *scan)
     join_start(
         pool, address,
         &(struct join){.only_peeks = true, .scan = scan, .done = scan_on_done, .context = scan});
+}
+
+void pool_scan_joins(struct pool *pool, struct pool_scan *scan)
+{
+    for (size_t i = 0; i < pool->join.count; i++) {
+        pool_scan(pool, pool->join.texts[i], scan);
+    }
 }
 
 void pool_rejoin(struct pool *pool, const char *known)

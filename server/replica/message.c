@@ -251,6 +251,21 @@ bool message_get_vitals(struct slice payload, struct replica_condition *out)
     return reader_done(&reader) && slice_copy_text(version, out->version, sizeof(out->version));
 }
 
+void message_put_rejoin(struct buffer *out, uint64_t request, raft_term term)
+{
+    buffer_put_u64(out, request);
+    buffer_put_u64(out, term);
+}
+
+bool message_get_rejoin(struct slice payload, uint64_t *request, raft_term *term)
+{
+    struct reader reader = reader_from(payload);
+
+    *request = reader_u64(&reader);
+    *term = reader_u64(&reader);
+    return reader_done(&reader);
+}
+
 void message_put_state_report(struct buffer *out, const struct message_state_report *report)
 {
     buffer_put_u64(out, report->index);
@@ -260,6 +275,7 @@ void message_put_state_report(struct buffer *out, const struct message_state_rep
     buffer_put_u64(out, report->limit_bytes);
     buffer_put_u8(out, report->mismatch);
     buffer_put_u8(out, report->damage);
+    buffer_put_u8(out, report->unusable);
 }
 
 bool message_get_state_report(struct slice payload, struct message_state_report *out)
@@ -274,6 +290,8 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
     report.limit_bytes = reader_u64(&reader);
     report.mismatch = reader_u8(&reader) != 0;
     report.damage = reader_u8(&reader) != 0;
+    /* The report of version 0.6.0 ends here. */
+    report.unusable = !reader_done(&reader) && reader_u8(&reader) != 0;
     if (!reader.failed) {
         *out = report;
     }

@@ -70,6 +70,8 @@ enum message_type {
     MESSAGE_STATE_REPORT,
     /* A message_heartbeat for each agent that the sender has just heard from. */
     MESSAGE_AGENT_HEARTBEATS,
+    /* A request to replace unusable files, or the leader's permission (replica_rejoin.c). */
+    MESSAGE_REJOIN,
 };
 
 enum {
@@ -241,6 +243,11 @@ bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,
  * complete timer is left. */
 bool message_next_timer(struct reader *reader, struct message_timer *timer);
 
+/* Appends the payload of a MESSAGE_REJOIN. `term` is the leader's, or 0 in a request. */
+void message_put_rejoin(struct buffer *out, uint64_t request, raft_term term);
+/* Decodes a MESSAGE_REJOIN. Returns false if the message is malformed. */
+bool message_get_rejoin(struct slice payload, uint64_t *request, raft_term *term);
+
 /* What a server reports about its copy of the state. Version 0.5.0 sends no such report. */
 struct message_state_report {
     /* The hash of the state after the entry with this index and term. The index is 0 if the sender
@@ -250,8 +257,8 @@ struct message_state_report {
     uint64_t hash;
     /* The sender needs a snapshot with at least this index, unless it is 0. */
     raft_index wanted_index;
-    uint64_t limit_bytes;  /* The size limit that the sender would choose for the state. */
-    bool mismatch, damage; /* As in struct replica_vitals. */
+    uint64_t limit_bytes; /* The size limit that the sender would choose for the state. */
+    bool mismatch, damage, unusable; /* As in struct replica_vitals. */
 };
 void message_put_state_report(struct buffer *out, const struct message_state_report *report);
 /* Ignores further bytes, which a later version may add. Sets `*out` only if it returns true. */

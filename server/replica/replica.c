@@ -90,6 +90,14 @@ int replica_open(const struct replica_options *options, struct replica **out, st
 
 int replica_start(struct replica *replica, struct membership *membership, struct errmsg *err)
 {
+    if (replica->rejoin.active && replica->options.bootstrap_expect == 1 &&
+        membership_is_only_server(membership)) {
+        return errmsg_set(
+            err, STORE_ECORRUPT,
+            "%s. No other server has the data: repair the disk, restore the files, or "
+            "see docs/how-to/recovery.md#rebuild-the-cluster-from-a-backup",
+            replica->rejoin.cause.text);
+    }
     const int rc = replica_open_peers(replica, err);
 
     if (rc != 0) {
@@ -154,7 +162,7 @@ void replica_free(struct replica *replica)
     assert(replica->snapshots.work == NULL);
     file_queue_free(replica->files);
     raft_free(replica->raft);
-    replica_snapshot_deinit(replica);
+    replica_snapshot_set_dir(replica, NULL);
     store_close(replica->store);
     replica_session_deinit(replica);
     replica_succession_deinit(replica);

@@ -279,6 +279,8 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
 bool replica_has_state(const struct replica *replica);
 /* Returns whether this server started with a log, and is waiting for a current state. */
 bool replica_is_rebuilding(const struct replica *replica);
+/* Returns whether this server stays out of Raft, because its log or its snapshots are unusable. */
+bool replica_has_unusable_files(const struct replica *replica);
 /* Takes the store out of use, as a restart does, because this server has relayed responses from a
  * newer one. Cannot fail. */
 void replica_outdate_state(struct replica *replica);
@@ -451,6 +453,7 @@ struct replica_vitals {
     /* within the last hour, its state has differed from the others', or it has found a damaged
      * file */
     bool mismatch, damage;
+    bool unusable; /* See replica_has_unusable_files. */
 };
 /* Like replica_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */

@@ -53,6 +53,7 @@
 #include "server/replica/storage/replica_disk.h"
 #include "server/replica/storage/replica_rebuild.h"
 #include "server/replica/storage/replica_recover.h"
+#include "server/replica/storage/replica_rejoin.h"
 #include "server/replica/storage/replica_snapshot.h"
 #include "server/replica/storage/replica_snapshot_send.h"
 #include "server/replica/storage/replica_space.h"
@@ -163,6 +164,7 @@ struct replica {
     struct replica_volume volume;                   /* replica_volume.c */
     struct replica_catch_up catch_up;               /* replica_catch_up.c */
     struct replica_recovery recovery;               /* replica_recover.c */
+    struct replica_rejoin rejoin;                   /* replica_rejoin.c */
     struct replica_hand_over hand_over;             /* replica_handover.c */
     struct replica_peer_statuses peer_statuses;     /* replica_peer_status.c */
     struct replica_agents agents;                   /* replica_agents.c */

@@ -30,6 +30,7 @@
 #include "server/replica/storage/replica_compare.h"
 #include "server/replica/storage/replica_disk.h"
 #include "server/replica/storage/replica_rebuild.h"
+#include "server/replica/storage/replica_rejoin.h"
 #include "server/replica/storage/replica_snapshot.h"
 #include "server/replica/storage/replica_space.h"
 
@@ -119,6 +120,7 @@ static void replica_sweep(struct replica *replica, uint64_t now_ms)
     replica_probe_sweep(replica, now_ms);
     replica_early_sweep(replica);
     replica_autopilot_sweep(replica, now_ms);
+    replica_rejoin_sweep(replica, now_ms);
     replica_membership_sweep(replica, now_ms);
     if (replica->options.on_sweep != NULL) {
         replica->options.on_sweep(replica->options.context);

@@ -43,7 +43,8 @@ bool replica_has_state(const struct replica *replica)
 
 bool replica_is_rebuilding(const struct replica *replica)
 {
-    return replica->rebuild.phase != REBUILD_DONE && replica->rebuild.last_index > 0;
+    return replica->rebuild.phase != REBUILD_DONE &&
+           (replica->rebuild.last_index > 0 || replica->rejoin.active);
 }
 
 bool replica_leads_with_state(const struct replica *replica)

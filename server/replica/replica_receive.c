@@ -21,6 +21,7 @@
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_succession.h"
 #include "server/replica/replica_write.h"
+#include "server/replica/storage/replica_rejoin.h"
 #include "server/replica/storage/replica_snapshot.h"
 #include "server/replica/storage/replica_snapshot_send.h"
 #include "server/replica/storage/replica_space.h"
@@ -36,7 +37,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed Raft message");
         return;
     }
-    if (!replica_catch_up_accepts(replica, &message)) {
+    if (replica->rejoin.active || !replica_catch_up_accepts(replica, &message)) {
         return;
     }
     if (message.type == RAFT_TIMEOUT_NOW) {
@@ -151,6 +152,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_SNAPSHOT_CHUNK:
         replica_on_snapshot_chunk(replica, from, payload);
+        break;
+    case MESSAGE_REJOIN:
+        replica_on_rejoin(replica, from, payload);
         break;
     default:
         break; /* Ignore frame types of newer versions. */

@@ -5,7 +5,6 @@
 
 #include "server/base/log.h"
 #include "server/replica/membership/replica_bootstrap.h"
-#include "server/replica/membership/replica_catch_up.h"
 #include "server/replica/membership/replica_feature_level.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
@@ -23,7 +22,7 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
 
     assert(message->from == replica->id);
     assert(message->entry_count == 0 || message->type == RAFT_APPEND_REQUEST);
-    if (!peers_is_up(replica->peers, sent.to) || !replica_catch_up_sends(replica, message)) {
+    if (!peers_is_up(replica->peers, sent.to)) {
         return; /* The message would be dropped, so do not read its entries. */
     }
     if (sent.type == RAFT_TIMEOUT_NOW) {
@@ -158,10 +157,12 @@ void replica_take(struct replica *replica, const struct raft_update *update)
 
 void replica_step(struct replica *replica, const struct raft_event *event, int *rc)
 {
+    struct raft_event step = *event;
     struct raft_update update;
 
+    step.catching_up = replica->catch_up.active;
     memset(&update, 0, sizeof(update));
-    *rc = raft_step(replica->raft, event, &update);
+    *rc = raft_step(replica->raft, &step, &update);
     if (*rc == RAFT_OK) {
         replica_take(replica, &update);
     } else if (*rc == RAFT_ENOMEM) {

@@ -94,6 +94,7 @@ static void check_rpc(struct slice payload)
     (void)message_get_vitals(payload, &(struct replica_condition){0});
     (void)message_get_peer_status(payload, &peer_status);
     (void)message_get_state_report(payload, &(struct message_state_report){0});
+    (void)message_get_rejoin(payload, &request, &(raft_term){0});
     (void)message_get_unreached(payload, &(struct message_unreached){0});
     (void)message_failure_report_valid(payload);
     struct reader it = reader_from(payload);

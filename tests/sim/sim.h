@@ -147,6 +147,23 @@ struct sim_clock {
     uint64_t jumped_ms; /* simulator time of the last jump */
 };
 
+/* How far a server with unusable files has come (sim_damage.c). */
+struct sim_rejoin {
+    enum {
+        REJOIN_NONE,
+        REJOIN_REQUESTING,
+        REJOIN_CONFIRMED,
+        REJOIN_PERMITTED,
+        REJOIN_REPLACED
+    } phase;
+    size_t leader;       /* the server that has received the request */
+    uint64_t read_token; /* the read with which it confirms its leadership */
+    raft_term term;      /* the term of its permission */
+    bool catching_up;
+    raft_term goal_term;
+    raft_index goal_index;
+};
+
 struct sim_node {
     raft_id id;
     struct raft *raft; /* NULL while the server is down */
@@ -165,6 +182,7 @@ struct sim_node {
     /* The server has failed and is not restarted during the fault phase. If it is removed from the
      * cluster meanwhile, it never restarts. */
     bool retired;
+    struct sim_rejoin rejoin;
     enum raft_role role;
     raft_term term;
     raft_id vote;
@@ -195,6 +213,7 @@ enum sim_event_type {
     SIM_START,
     SIM_CHANGE,
     SIM_COMPACT,
+    SIM_DAMAGE,
     SIM_FETCHED,    /* the snapshot at `index` has arrived */
     SIM_LOST,       /* the server learns that its connection to `peer` is lost */
     SIM_RETRANSMIT, /* the retransmission timer of the connection from `node` to `peer` fires */
@@ -292,6 +311,7 @@ struct sim_stats {
     uint64_t removals;
     uint64_t splits;
     uint64_t retired;
+    uint64_t replaced; /* unusable files that were replaced */
     uint64_t compactions;
     uint64_t installed;
     uint64_t stale_snapshots;
@@ -384,10 +404,11 @@ struct sim_options {
     uint64_t seed;
     bool verbose;
     bool full;
-    bool fleet; /* test the catalog instead of Raft (sim_fleet.c) */
-    bool split; /* split four voters at most elections in every run (see sim_elected) */
-    bool duel;  /* depose the leader repeatedly in every run (see sim_parameters_duel) */
-    bool tcp;   /* model TCP in every run (see sim_tcp.c) */
+    bool fleet;  /* test the catalog instead of Raft (sim_fleet.c) */
+    bool split;  /* split four voters at most elections in every run (see sim_elected) */
+    bool duel;   /* depose the leader repeatedly in every run (see sim_parameters_duel) */
+    bool tcp;    /* model TCP in every run (see sim_tcp.c) */
+    bool damage; /* make files unusable; only in core mode (see sim_damage.c) */
     /* Plants an artificial failure, to test how the simulator itself reports and minimizes
      * failures. If set, the run fails as soon as a server crashes while the network is partitioned.
      * With `duel`, it fails when a server is deposed during a partition. */
@@ -397,7 +418,7 @@ struct sim_options {
     size_t left_out_count;
 };
 
-enum { SIM_MODES_BYTES = 48 };
+enum { SIM_MODES_BYTES = 64 };
 /* Writes the command-line flags for these options to `out` (SIM_MODES_BYTES bytes), each preceded
  * by a space. Returns `out`. */
 const char *sim_modes(const struct sim_options *options, char *out);
@@ -672,5 +693,17 @@ void sim_check_message(struct sim *sim, size_t node, const struct raft_message *
 /* Checks that a completed read is not stale, and passes the result to the waiting client, if
  * any. */
 void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read);
+
+/* --- sim_damage.c --- */
+
+/* Handles SIM_DAMAGE: damages servers at random, and takes the next step for the damaged ones. */
+void sim_damage(struct sim *sim);
+/* Reports that a read has succeeded. */
+void sim_damage_confirmed(struct sim *sim, uint64_t read_token);
+/* Returns false while the server has unusable files or is catching up. */
+bool sim_damage_may_promote(const struct sim *sim, raft_id id);
+/* These functions run before and after the delivery of a message. The first can refuse it. */
+bool sim_damage_accepts(const struct sim_node *server, const struct raft_message *message);
+void sim_damage_heard(struct sim_node *server, const struct raft_message *message);
 
 #endif

@@ -88,6 +88,16 @@ void sim_change_propose(struct sim *sim, size_t node,
     if (sim->configuration_count == SIM_CONFIGURATIONS_MAX) {
         return;
     }
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+        const struct raft_server *before =
+            raft_configuration_find(raft_configuration(sim->nodes[node].raft), server->id);
+
+        if (server->voter && before != NULL && !before->voter &&
+            !sim_damage_may_promote(sim, server->id)) {
+            return;
+        }
+    }
     const uint64_t which = sim_configuration_add(sim, configuration);
     const struct raft_entry entry = {.type = RAFT_ENTRY_CONFIGURATION,
                                      .data = sim->configurations[which].bytes,

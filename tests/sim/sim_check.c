@@ -11,8 +11,8 @@
 
 const char *sim_modes(const struct sim_options *options, char *out)
 {
-    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s", options->full ? "" : " --core",
-                   options->fleet ? " --fleet" : "",
+    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s", options->full ? "" : " --core",
+                   options->damage ? " --damage" : "", options->fleet ? " --fleet" : "",
                    options->duel    ? " --duel"
                    : options->split ? " --split"
                                     : "",
@@ -415,6 +415,7 @@ void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read)
         return;
     }
     sim->stats.reads++;
+    sim_damage_confirmed(sim, read->token);
     sim_require(sim, read->index >= open->committed,
                 "stale read on server %zu: index %" PRIu64 ", %" PRIu64
                 " was committed before it came in",

@@ -95,6 +95,7 @@ static int usage(void)
           "  --duel       depose leaders repeatedly in every run\n"
           "  --split      partition four voters during configuration changes in every run\n"
           "  --tcp        model the links as TCP connections in every run\n"
+          "  --damage     like --core, and servers must replace unusable files\n"
           "  --fleet      test the catalog while machines join, leave and are replaced\n"
           "options:\n"
           "  -v           print a trace\n"
@@ -112,6 +113,9 @@ static bool arguments_parse(int argc, char **argv, struct arguments *out)
         if (strcmp(argv[i], "-v") == 0) {
             out->options.verbose = true;
         } else if (strcmp(argv[i], "--core") == 0) {
+            out->options.full = false;
+        } else if (strcmp(argv[i], "--damage") == 0) {
+            out->options.damage = true;
             out->options.full = false;
         } else if (strcmp(argv[i], "--fleet") == 0) {
             out->options.fleet = true;
@@ -162,11 +166,11 @@ static void print_stats(const struct sim_stats *stats, bool full)
            " asymmetric=%" PRIu64 " cut_links=%" PRIu64 " crashes=%" PRIu64 " power_cuts=%" PRIu64
            " lost_writes=%" PRIu64 " pauses=%" PRIu64 " slow_disks=%" PRIu64 " resets=%" PRIu64
            " retired=%" PRIu64 " clock_jumps=%" PRIu64 " clock_rates=%" PRIu64
-           " tcp_stalls=%" PRIu64,
+           " tcp_stalls=%" PRIu64 " replaced=%" PRIu64,
            stats->drops, stats->duplicates, stats->delays, stats->partitions_symmetric,
            stats->partitions_asymmetric, stats->cut_links, stats->crashes, stats->power_cuts,
            stats->lost_writes, stats->pauses, stats->slow_disks, stats->resets, stats->retired,
-           stats->clock_jumps, stats->clock_rates, stats->stalls);
+           stats->clock_jumps, stats->clock_rates, stats->stalls, stats->replaced);
     if (!full) {
         putchar('\n');
         return;

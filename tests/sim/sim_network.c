@@ -121,7 +121,10 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
                               .message = message,
                               .entries = entries,
                               .entry_count = message->entry_count};
-    sim_node_step(sim, event->node, &step);
+    if (sim_damage_accepts(&sim->nodes[event->node], message)) {
+        sim_node_step(sim, event->node, &step);
+        sim_damage_heard(&sim->nodes[event->node], message);
+    }
     free(entries);
     sim_message_free(carried);
 }

@@ -459,7 +459,7 @@ void sim_node_start(struct sim *sim, size_t node)
     struct raft_configuration configurations[2];
     struct raft_state state;
 
-    if (server->raft != NULL || server->retired) {
+    if (server->raft != NULL || server->retired || server->rejoin.phase != REJOIN_NONE) {
         return;
     }
     if (sim->full != NULL) {
@@ -551,6 +551,7 @@ void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
 
     sim_require(sim, sim->stats.steps < SIM_STEPS_MAX, "the servers keep each other busy for ever");
     event->now_ms = sim_clock_shows(&server->clock, sim->now_ms);
+    event->catching_up = server->rejoin.catching_up;
     const int rc = raft_step(server->raft, event, &update);
     sim->stats.steps++;
     if (rc != 0) {

@@ -56,6 +56,9 @@ void sim_parameters_draw(struct sim *sim)
     }
     parameters->node_count = parameters->voter_count + (sim_chance(sim, 2500) ? 1 : 0);
     parameters->first_count = parameters->node_count;
+    if (sim->options.damage && sim_chance(sim, 3000)) {
+        parameters->voter_count = 1; /* The others are promoted later, as with `bootstrap`. */
+    }
     parameters->bootstrap_all = sim_chance(sim, 5000);
     parameters->election_ms = (uint32_t)sim_between(sim, 100, 400);
     parameters->heartbeat_ms = parameters->election_ms / (uint32_t)sim_between(sim, 4, 10);

@@ -181,6 +181,9 @@ static void sim_dispatch(struct sim *sim, struct sim_event *event)
     case SIM_CHANGE:
         sim_change(sim);
         break;
+    case SIM_DAMAGE:
+        sim_damage(sim);
+        break;
     case SIM_COMPACT:
         sim_compact(sim);
         break;
@@ -281,6 +284,7 @@ static void sim_heal(struct sim *sim)
     sim_tcp_flush(sim);
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         sim->nodes[i].paused_until_ms = 0;
+        sim->nodes[i].rejoin.phase = REJOIN_NONE; /* An operator repairs the disk. */
         sim->nodes[i].retired = sim->nodes[i].retired && !sim_needed(sim, i);
         if (sim->full != NULL && !sim->nodes[i].retired) {
             sim_disk_unflip(sim, i, true); /* An operator restores the corrupt file. */
@@ -507,6 +511,9 @@ static void sim_begin(struct sim *sim)
     sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_FAULT});
     if (sim->parameters.change_interval_ms > 0) {
         sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_CHANGE});
+    }
+    if (sim->options.damage) {
+        sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_DAMAGE});
     }
     if (sim->parameters.compact_interval_ms > 0) {
         sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_COMPACT});

@@ -27,6 +27,9 @@ static void server_log_leaderless(const struct server_report *report)
     char since[WALL_TEXT_BYTES];
     size_t voters = 0, here = 0;
 
+    if (replica_has_unusable_files(report->replica)) {
+        return; /* The other servers may have a leader, and the replica logs the real problem. */
+    }
     for (const struct replica_peer *peer = peers; peer < peers + count; peer++) {
         voters += peer->voter;
         here += peer->voter && peer->connected;

@@ -35,6 +35,11 @@ static const struct kind {
     unsigned flags;
     const char *summary, *advice;
 } kinds[AUDIT_KINDS] = {
+    [AUDIT_SECOND_CLUSTER] =
+        {"second-cluster", CRITICAL, QUICK | PUBLIC | REPORTED,
+         "The server at %s belongs to a second set of servers for this datacenter.",
+         "Each set can grant the same leader lock. Stop the servers that were set up by mistake, "
+         "and follow docs/how-to/recovery.md#two-sets-of-servers."},
     [AUDIT_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF,
                           "The servers have not bootstrapped yet.",
                           "Start the number of servers set in bootstrap_expect, and check their "
@@ -56,6 +61,12 @@ static const struct kind {
                            "%s is running, but has no link to the leader.",
                            "It relays its requests through another server. Check the network and "
                            "the firewall between it and the leader."},
+    [AUDIT_FILES_UNUSABLE] =
+        {"files-unusable", CRITICAL, QUICK | PUBLIC,
+         "The Raft log or the snapshots on %n are damaged or cannot be written.",
+         "The server does not vote. It replaces the files once the other servers have a leader and "
+         "its data_dir is writable. Check its log and its disk, and see "
+         "docs/how-to/recovery.md#unusable-files."},
     [AUDIT_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
                             "One more server failure would lose quorum.",
                             "Restart or replace the missing servers, or add a server. Do not stop "
@@ -64,6 +75,11 @@ static const struct kind {
                                "The site has %s.",
                                "Start or replace the servers that were removed. If the smaller "
                                "number is intended, lower bootstrap_expect."},
+    [AUDIT_BOOTSTRAP_SET] =
+        {"bootstrap-set", WARNING, QUICK | PUBLIC,
+         "The server on %n is in bootstrap mode, although there are several servers.",
+         "With an empty data_dir and no retry_join, it would grant locks by itself. Remove "
+         "bootstrap, set bootstrap_expect to the number of servers, and restart it."},
     [AUDIT_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
                             "Disk writes on %n are stalled.",
                             "Check the kernel log and the storage of data_dir."},

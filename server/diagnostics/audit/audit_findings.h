@@ -23,14 +23,17 @@ enum {
 
 /* Findings of equal severity are listed in this order. */
 enum audit_kind {
+    AUDIT_SECOND_CLUSTER,
     AUDIT_NO_CLUSTER,
     AUDIT_NO_LEADER,
     AUDIT_PATRONI_STATUS, /* one of the problems that patroni_evaluate reports */
     AUDIT_ADDRESS_CHANGED,
     AUDIT_SERVER_DOWN,
     AUDIT_SERVER_LINK,
+    AUDIT_FILES_UNUSABLE,
     AUDIT_NO_TOLERANCE,
     AUDIT_SERVERS_MISSING,
+    AUDIT_BOOTSTRAP_SET,
     AUDIT_DISK_STALLED,
     AUDIT_DISK_SPACE,
     AUDIT_DISK_DAMAGE,

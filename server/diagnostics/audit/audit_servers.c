@@ -24,6 +24,10 @@ static void check_server(struct audit_findings *findings, const struct replica_v
     const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
     const struct audit_subject subject = {.node = name};
 
+    if (server->heard && server->unusable) {
+        audit_add(findings, AUDIT_FILES_UNUSABLE, subject, "%s", "");
+        return;
+    }
     if (server->cut_off) {
         audit_add(findings, AUDIT_SERVER_LINK, subject, "%s", name);
         return;
@@ -98,7 +102,11 @@ static void check_quorum(const struct audit_options *options, struct audit_findi
         voters += server->peer.voter;
         led = led || server->peer.leader;
     }
-    if (!led) {
+    if (replica_has_unusable_files(options->replica)) {
+        /* This server takes no part in Raft, so it cannot know whether there is a leader. */
+        audit_add(findings, AUDIT_FILES_UNUSABLE,
+                  (struct audit_subject){.node = options->config->node_name}, "%s", "");
+    } else if (!led) {
         audit_add(findings, count == 0 ? AUDIT_NO_CLUSTER : AUDIT_NO_LEADER, site, "%s", "");
     } else if (voters > 1 && audit_spare_servers(servers, count) <= 0) {
         /* A cluster with a single server has no tolerance by design. */
@@ -118,6 +126,24 @@ static void check_members(const struct membership *membership, struct audit_find
 
         if (member->status == MEMBER_FAILED) {
             audit_add(findings, AUDIT_MEMBER_FAILED, (struct audit_subject){.node = member->name},
+                      "%s", "");
+        }
+    }
+}
+
+static void check_bootstrap(const struct membership *membership, struct audit_findings *findings,
+                            size_t server_count)
+{
+    if (membership_foreign_server(membership)[0] != '\0') {
+        audit_add(findings, AUDIT_SECOND_CLUSTER,
+                  (struct audit_subject){.node = membership_at(membership, 0)->name}, "%s",
+                  membership_foreign_server(membership));
+    }
+    for (size_t i = 0; server_count > 1 && i < membership_server_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->bootstrap && member->status == MEMBER_ALIVE) {
+            audit_add(findings, AUDIT_BOOTSTRAP_SET, (struct audit_subject){.node = member->name},
                       "%s", "");
         }
     }
@@ -152,5 +178,6 @@ void audit_check_servers(const struct audit_options *options, struct audit_findi
     check_quorum(options, findings, servers, count);
     check_versions(findings, servers, count);
     check_members(options->membership, findings);
+    check_bootstrap(options->membership, findings, count);
     check_datacenters(options->router, findings);
 }

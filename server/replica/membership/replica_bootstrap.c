@@ -6,7 +6,9 @@
  * other servers receive the configuration as followers.
  *
  * This guarantees a single first configuration, even if more than N servers start or some discover
- * each other late. A server that has Raft state never bootstraps again. */
+ * each other late. A server that has Raft state never bootstraps again.
+ *
+ * With N = 1, membership_may_bootstrap first makes sure that no cluster exists. */
 
 #include "server/replica/membership/replica_bootstrap.h"
 
@@ -215,13 +217,14 @@ void replica_bootstrap_consider(struct replica *replica)
 {
     const uint32_t expect = replica->options.bootstrap_expect;
 
-    if (raft_last_index(replica->raft) > 0 || raft_term_now(replica->raft) > 0) {
-        if (raft_last_index(replica->raft) > 0) {
-            membership_bootstrapped(replica->membership);
-        }
+    if (raft_term_now(replica->raft) > 0 || replica->rejoin.active ||
+        !uuid_is_zero(&replica->cluster.id)) {
+        membership_bootstrapped(replica->membership);
         return;
     }
-    if (expect == 1) {
+    /* A server without a data_dir always forms its own cluster. */
+    if (expect == 1 &&
+        (replica->options.data_dir == NULL || membership_may_bootstrap(replica->membership))) {
         bootstrap_alone(replica);
     } else if (expect > 1) {
         bootstrap_expected(replica, expect);

@@ -119,7 +119,8 @@ static void catch_up_remove(const struct replica *replica)
         return;
     }
     catch_up_path(replica, path);
-    if (unlink(path) != 0 && errno != ENOENT) {
+    if ((unlink(path) != 0 && errno != ENOENT) ||
+        (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "cannot remove %s: %s", path, strerror(errno));
     }
 }
@@ -134,10 +135,18 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
          * with. */
         return 0;
     }
+    if (replica->rejoin.active) {
+        replica->catch_up.active = true; /* The file is written when the others are replaced. */
+        return 0;
+    }
     catch_up_path(replica, path);
     if (access(path, F_OK) == 0) {
+        /* After a power failure, version 0.6.0 can have left the file on a single server. */
+        const bool led_alone = state->vote == replica->id && state->configuration != NULL &&
+                               state->configuration->count == 1;
+
         catch_up_read(replica, path);
-        if (replica->catch_up.voted && state->last_index > 0) {
+        if (led_alone || (replica->catch_up.voted && state->last_index > 0)) {
             replica->catch_up.voted = false;
             catch_up_remove(replica);
             return 0;
@@ -160,6 +169,12 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
     }
     replica->catch_up.active = true;
     return catch_up_write(replica, path, err);
+}
+
+int replica_catch_up_save(const struct replica *replica)
+{
+    return file_replace(replica->options.data_dir, CATCH_UP_FILE, slice_from_text(catch_up_text),
+                        true);
 }
 
 void replica_catch_up_end(struct replica *replica)
@@ -266,12 +281,6 @@ bool replica_catch_up_accepts(struct replica *replica, const struct raft_message
         break;
     }
     return true;
-}
-
-bool replica_catch_up_sends(const struct replica *replica, const struct raft_message *message)
-{
-    return !replica->catch_up.active ||
-           (message->type != RAFT_PRE_VOTE_REQUEST && message->type != RAFT_VOTE_REQUEST);
 }
 
 static void catch_up_begin_again(struct replica *replica, raft_index acknowledged)

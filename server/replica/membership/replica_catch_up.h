@@ -30,16 +30,17 @@ struct replica_catch_up {
 
 int replica_catch_up_open(struct replica *replica, const struct raft_state *state,
                           struct errmsg *err);
-/* These functions keep a server out of elections while it is catching up.
- * replica_catch_up_accepts returns whether a received message may be passed to the Raft core.
- * replica_catch_up_sends returns whether a message from the core may be sent to another server. */
+/* Returns whether a received message may be passed to the Raft core. A server that is catching up
+ * ignores requests for its vote. */
 bool replica_catch_up_accepts(struct replica *replica, const struct raft_message *message);
-bool replica_catch_up_sends(const struct replica *replica, const struct raft_message *message);
 /* Records on disk that this server chose server `id` to bootstrap the cluster. */
 void replica_catch_up_chose(struct replica *replica, raft_id id);
 /* Checks whether this server has lost entries, or has now caught up with the leader
  * and may vote. Call it after the Raft core has accepted `message`. */
 void replica_catch_up_heard(struct replica *replica, const struct raft_message *message);
+/* Records durably that this server is catching up. It blocks, and may run on a worker thread.
+ * Returns 0 or an errno value. */
+int replica_catch_up_save(const struct replica *replica);
 /* Ends the catch-up phase of a server that started with an empty log, so that the server may
  * vote. */
 void replica_catch_up_end(struct replica *replica);

@@ -422,9 +422,11 @@ static bool membership_promote(struct replica *replica, uint64_t now_ms)
     struct raft_configuration next = *raft_configuration(replica->raft);
     const raft_id id = replica_autopilot_promotion(replica, now_ms);
     struct raft_server *server = membership_find_server(&next, id);
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
     raft_index index;
 
-    if (server == NULL) {
+    /* The server may have restarted without its log since autopilot's last health check. */
+    if (server == NULL || (peer_status != NULL && peer_status->status.catching_up)) {
         return false;
     }
     assert(!server->voter);
@@ -466,6 +468,25 @@ static bool membership_is_ready(const struct replica *replica)
     return replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term &&
            raft_transfer_target(replica->raft) == 0 &&
            raft_configuration(replica->raft)->index <= raft_commit_index(replica->raft);
+}
+
+bool replica_membership_demote(struct replica *replica, raft_id id)
+{
+    struct raft_configuration next = *raft_configuration(replica->raft);
+    struct raft_server *server = membership_find_server(&next, id);
+    raft_index index;
+
+    if (!membership_is_ready(replica) || server == NULL || id == replica->id) {
+        return false;
+    }
+    if (!server->voter) {
+        return true;
+    }
+    server->voter = false;
+    if (membership_propose(replica, &next, &index) == RAFT_OK) {
+        membership_log(server, "demoting a server with unusable files to non-voter");
+    }
+    return false;
 }
 
 void replica_membership_sweep(struct replica *replica, uint64_t now_ms)

@@ -35,6 +35,9 @@ void replica_membership_sweep(struct replica *replica, uint64_t now_ms);
  * entry's index. Returns RAFT_EINVAL if the server is unknown or is the last voter, or another
  * error of RAFT_EVENT_PROPOSE. */
 int replica_membership_remove(struct replica *replica, raft_id id, raft_index *index);
+/* Returns true if this server leads, and `id` is a non-voter in its committed configuration. If
+ * `id` is a voter, proposes to make it a non-voter, unless another change is in progress. */
+bool replica_membership_demote(struct replica *replica, raft_id id);
 /* Prevents a server that an operator removed from being added again for REPLICA_BAN_MS. */
 void replica_membership_ban(struct replica *replica, raft_id id, uint64_t now_ms);
 /* Lets a removed server be added again, once its connection closes. The server has presumably

@@ -45,7 +45,9 @@ struct message_state_report replica_state_report(const struct replica *replica)
     report.wanted_index = replica->compare.differs ? replica->apply.index : 0;
     report.limit_bytes = replica_space_own_limit(replica);
     report.mismatch = replica_now_ms(replica) < replica->compare.alarm_until_ms;
-    report.damage = replica_now_ms(replica) < replica->snapshots.alarm_until_ms;
+    report.damage = replica_now_ms(replica) < replica->snapshots.alarm_until_ms ||
+                    replica_now_ms(replica) < replica->rejoin.alarm_until_ms;
+    report.unusable = replica->rejoin.active;
     return report;
 }
 
@@ -361,6 +363,7 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
         }
         out[i].mismatch = state.mismatch;
         out[i].damage = state.damage;
+        out[i].unusable = state.unusable;
     }
     return count;
 }

@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "server/base/data_format.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/base/usage.h"
@@ -23,6 +24,7 @@
 #include "server/replica/storage/replica_disk.h"
 #include "server/replica/storage/replica_rebuild.h"
 #include "server/replica/storage/replica_recover.h"
+#include "server/replica/storage/replica_rejoin.h"
 #include "server/replica/storage/replica_snapshot.h"
 #include "server/replica/storage/replica_space.h"
 #include "server/replica/storage/replica_volume.h"
@@ -30,6 +32,9 @@
 /* The store may take this many quarters of the memory. A write that needs more fails with an error,
  * instead of making the kernel kill the process. */
 enum { OPEN_STORE_QUARTERS = 3 };
+
+/* The result of a step that has found the files damaged, incomplete or on a failing disk. */
+enum { OPEN_EUNUSABLE = -700 };
 
 static int open_make_dir(const char *path, struct errmsg *err)
 {
@@ -51,7 +56,7 @@ static int open_store(struct replica *replica, struct errmsg *err)
 }
 
 /* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive the
- * options. */
+ * options, or NULL for a log in memory. */
 static struct wal_options open_log_options(struct replica *replica, char *path)
 {
     const char *data_dir = replica->options.data_dir;
@@ -64,54 +69,74 @@ static struct wal_options open_log_options(struct replica *replica, char *path)
                                   .on_synced = replica_on_log_synced,
                                   .on_allocate = replica_volume_on_allocate};
 
-    if (data_dir != NULL) {
+    if (data_dir != NULL && path != NULL) {
         (void)snprintf(path, 4096, "%s/raft", data_dir);
         options.dir = path;
     }
     return options;
 }
 
-static int open_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
+static int open_wal(const struct wal_options *options, struct wal **out, struct raft_state *state,
+                    struct errmsg *err)
 {
-    char path[4096];
     char message[WAL_ERROR_BYTES_MAX];
-    const struct wal_options options = open_log_options(replica, path);
 
-    assert(replica->wal == NULL);
-    replica_journal_open(replica, options.dir);
-    if (wal_open(&options, &replica->wal, state, message) != WAL_OK) {
-        return errmsg_set(err, STORE_EIO, "cannot open the Raft log: %s", message);
+    assert(*out == NULL);
+    int rc = wal_open(options, out, state, message);
+
+    if (rc == WAL_ECORRUPT || rc == WAL_EIO) {
+        rc = OPEN_EUNUSABLE;
     }
-    if (wal_cut_bytes(replica->wal) > 0) {
+    if (rc != WAL_OK) {
+        return errmsg_set(err, rc, "cannot open the Raft log: %s", message);
+    }
+    if (wal_cut_bytes(*out) > 0) {
         log_write(LOG_INFO, REPLICA_LOG,
                   "discarded an incomplete write at the end of the Raft log: bytes=%llu",
-                  (unsigned long long)wal_cut_bytes(replica->wal));
+                  (unsigned long long)wal_cut_bytes(*out));
     }
     return 0;
 }
 
-/* Resets the log to start after the newest snapshot. This is needed if the server crashed after it
- * installed the snapshot and before it reset the log. The log is then reopened, so that the Raft
- * core sees the same state as without the crash. */
-static int open_reset_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
+static int open_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
-    const struct snapshot_meta *newest = &replica->snapshots.newest;
+    char path[4096];
+    const struct wal_options options = open_log_options(replica, path);
+
+    replica_journal_open(replica, options.dir);
+    return open_wal(&options, &replica->wal, state, err);
+}
+
+int replica_open_reset_log(struct replica *replica, raft_index index, raft_term term,
+                           struct wal **out, struct raft_state *state, struct errmsg *err)
+{
     char path[4096];
     char message[WAL_ERROR_BYTES_MAX];
-    struct wal_options options = open_log_options(replica, path);
+    const struct wal_options options = open_log_options(replica, path);
+    struct wal_options reset = options;
 
-    if (options.segment_bytes > replica_volume_unit_bytes(replica)) {
-        options.segment_bytes = (size_t)replica_volume_unit_bytes(replica);
+    if (reset.segment_bytes > replica_volume_unit_bytes(replica)) {
+        reset.segment_bytes = (size_t)replica_volume_unit_bytes(replica);
     }
-    log_write(LOG_INFO, REPLICA_LOG,
-              "resetting the Raft log to start after the snapshot: index=%llu",
-              (unsigned long long)newest->index);
-    wal_close(replica->wal);
-    replica->wal = NULL;
-    if (wal_reset_closed(&options, newest->index, newest->term, message) != WAL_OK) {
+    if (wal_reset_closed(&reset, index, term, message) != WAL_OK) {
         return errmsg_set(err, STORE_EIO, "cannot reset the Raft log: %s", message);
     }
-    return open_log(replica, state, err);
+    return open_wal(&options, out, state, err);
+}
+
+/* Returns OPEN_EUNUSABLE if the snapshot_error `rc` blames the files or the disk, or else `rc`. */
+static int open_snapshot_result(int rc)
+{
+    if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EIO) {
+        return OPEN_EUNUSABLE;
+    }
+    return rc;
+}
+
+static int open_log_missing(const struct replica *replica, struct errmsg *err)
+{
+    return errmsg_set(err, OPEN_EUNUSABLE, "the Raft log in %s/raft is missing",
+                      replica->options.data_dir);
 }
 
 /* Checks that there is no gap between the newest snapshot and the log. A gap means that this server
@@ -126,20 +151,27 @@ static int open_fit_log(struct replica *replica, struct raft_state *state, struc
     case WAL_FITS:
         break;
     case WAL_FIT_RESET:
-        rc = open_reset_log(replica, state, err);
+        /* The server crashed after it installed the snapshot, and before it reset the log. */
+        log_write(LOG_INFO, REPLICA_LOG,
+                  "resetting the Raft log to start after the snapshot: index=%llu",
+                  (unsigned long long)newest->index);
+        wal_close(replica->wal);
+        replica->wal = NULL;
+        rc =
+            replica_open_reset_log(replica, newest->index, newest->term, &replica->wal, state, err);
         break;
     case WAL_FIT_NO_SNAPSHOT:
+        rc = snapshot_check_skipped(replica->snapshots.dir, err);
+        if (rc != 0) {
+            return open_snapshot_result(rc);
+        }
         return errmsg_set(
-            err, STORE_ECORRUPT,
+            err, OPEN_EUNUSABLE,
             "the Raft log begins at index %llu, but the newest snapshot in %s/snapshots ends at "
-            "index %llu: a newer snapshot is missing. Restore the missing snapshot file",
+            "index %llu: a newer snapshot is missing",
             (unsigned long long)state->first_index, dir, (unsigned long long)newest->index);
     case WAL_FIT_NO_LOG:
-        return errmsg_set(
-            err, STORE_ECORRUPT,
-            "there are snapshots, but the Raft log in %s/raft is missing. Restore it, "
-            "or remove %s to rejoin as a new server",
-            dir, dir);
+        return open_log_missing(replica, err);
     }
     if (rc == 0 && newest->index > 0) {
         wal_snapshot_synced(replica->wal, newest->index, newest->term);
@@ -238,8 +270,88 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
     return 0;
 }
 
-/* Opens the log, the store and the snapshots, and then creates the Raft core. After a failure,
- * replica_free cleans up. */
+/* Opens the log and the snapshots, and loads the store. */
+static int open_files(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    /* Opening the log locks the directory against other processes, so it comes first. */
+    int rc = open_log(replica, state, err);
+
+    if (rc == 0) {
+        rc = open_snapshot_result(replica_snapshot_open(replica, err));
+    }
+    if (rc == 0 && replica->snapshots.dir != NULL) {
+        rc = open_fit_log(replica, state, err);
+    }
+    if (rc == 0) {
+        rc = open_snapshot_result(replica_rebuild_open(replica, state, err));
+    }
+    if (rc == 0) {
+        rc = open_recover(replica, state, err);
+    }
+    return rc;
+}
+
+/* Continues with an empty log in memory. `err` says why the files are unusable. */
+static int open_without_files(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    const struct wal_options options = open_log_options(replica, NULL);
+    const struct errmsg cause = *err;
+    char path[4096];
+
+    if (replica_recover_path(replica, path, sizeof(path))) {
+        return errmsg_set(err, OPEN_EUNUSABLE,
+                          "%s. This server cannot recover the cluster: remove its peers.json, and "
+                          "list only servers with intact files",
+                          cause.text);
+    }
+    replica_rejoin_begin(replica, &cause);
+    replica_snapshot_set_dir(replica, NULL);
+    wal_close(replica->wal);
+    replica->wal = NULL;
+    return open_wal(&options, &replica->wal, state, err);
+}
+
+/* Opens the files, or does without them if this server had data that it can no longer use. */
+static int open_storage(struct replica *replica, struct raft_state *state, struct errmsg *err)
+{
+    if (replica->options.data_dir == NULL) {
+        return open_files(replica, state, err);
+    }
+    if (replica_rejoin_was_interrupted(replica)) {
+        (void)errmsg_set(err, 0, "the replacement of the files was interrupted");
+        return open_without_files(replica, state, err);
+    }
+    const enum data_content content = data_format_content(replica->options.data_dir);
+
+    if (content == DATA_LOG_LOST) {
+        (void)open_log_missing(replica, err);
+        return open_without_files(replica, state, err);
+    }
+    const int rc = open_files(replica, state, err);
+
+    if (rc == OPEN_EUNUSABLE && content == DATA_LOG) {
+        return open_without_files(replica, state, err);
+    }
+    return rc;
+}
+
+void replica_open_resume(struct replica *replica, struct wal *wal, const struct raft_state *state,
+                         struct snapshot_dir *snapshots)
+{
+    struct errmsg err;
+
+    assert(raft_term_now(replica->raft) == 0);
+    assert(replica->catch_up.active);
+    raft_free(replica->raft);
+    wal_close(replica->wal);
+    replica->wal = wal;
+    replica_snapshot_set_dir(replica, snapshots);
+    if (open_core(replica, state, &err) != 0) {
+        replica_fatal("%s", err.text);
+    }
+    replica_wake(replica);
+}
+
 int replica_open_parts(struct replica *replica, struct errmsg *err)
 {
     struct raft_state state;
@@ -251,32 +363,19 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (rc == 0) {
         replica_volume_open(replica);
-        /* Opening the log locks the directory against other processes, so it comes first. */
-        rc = open_log(replica, &state, err);
-    }
-    if (rc == 0) {
         rc = open_store(replica, err);
     }
     if (rc == 0) {
-        rc = replica_snapshot_open(replica, err);
-    }
-    if (rc == 0 && replica->snapshots.dir != NULL) {
-        rc = open_fit_log(replica, &state, err);
-    }
-    if (rc == 0) {
-        rc = open_recover(replica, &state, err);
-    }
-    if (rc == 0) {
-        rc = replica_rebuild_open(replica, &state, err);
+        rc = open_storage(replica, &state, err);
     }
     if (rc == 0) {
         rc = replica_feature_level_check_log(replica, err);
     }
     if (rc == 0) {
+        open_complete_state(replica, &state);
         rc = replica_catch_up_open(replica, &state, err);
     }
     if (rc == 0) {
-        open_complete_state(replica, &state);
         replica_feature_level_open(replica, &state);
         replica_recover_complete(replica, &state);
         rc = open_core(replica, &state, err);
@@ -287,7 +386,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     if (rc == 0) {
         rc = replica_acl_open(replica, err);
     }
-    if (rc == 0 && replica->options.data_dir != NULL) {
+    if (rc == 0 && replica->options.data_dir != NULL && !replica->rejoin.active) {
         rc = replica_rebuild_remove_files(replica, err);
     }
     if (rc != 0) {
@@ -295,6 +394,9 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     replica_volume_check_state(replica);
     replica_space_check(replica, 0);
+    if (replica->rejoin.active) {
+        return 0;
+    }
     log_write(LOG_INFO, REPLICA_LOG,
               "log opened: first_index=%llu last_index=%llu term=%llu applied_index=%llu",
               (unsigned long long)state.first_index, (unsigned long long)state.last_index,

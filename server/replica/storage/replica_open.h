@@ -5,8 +5,10 @@
 
 #include <assert.h>
 
+#include "raft/wal.h"
 #include "server/net/link.h"
 #include "server/replica/replica.h"
+#include "server/state/snapshot/snapshot.h"
 
 enum {
     /* A follower whose connection to the leader breaks waits a random time of up to this long
@@ -26,6 +28,17 @@ enum {
 static_assert(REPLICA_APPEND_BYTES_MAX * REPLICA_INFLIGHT_MAX <= (int)LINK_QUEUE_BYTES_MAX / 2,
               "what is in flight to a follower fits its link");
 
+/* Opens the store, the log and the snapshots, and creates the Raft core. Unusable files are no
+ * failure; see replica_rejoin.c. Returns 0, or an error code with `err` set. After a failure,
+ * replica_free cleans up. */
 int replica_open_parts(struct replica *replica, struct errmsg *err);
+/* Resets the closed log as wal_reset_closed does, and opens it. The caller owns `*out`, which must
+ * be NULL before. Returns 0, or an error code with `err` set. It may run on a worker thread. */
+int replica_open_reset_log(struct replica *replica, raft_index index, raft_term term,
+                           struct wal **out, struct raft_state *state, struct errmsg *err);
+/* Restarts the Raft core of a server that has replaced its unusable files. Takes `wal` and the
+ * empty directory `snapshots`. Ends the process if memory runs out. */
+void replica_open_resume(struct replica *replica, struct wal *wal, const struct raft_state *state,
+                         struct snapshot_dir *snapshots);
 
 #endif

@@ -846,8 +846,10 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err)
     return rc;
 }
 
-void replica_snapshot_deinit(struct replica *replica)
+void replica_snapshot_set_dir(struct replica *replica, struct snapshot_dir *dir)
 {
     replica_snapshot_send_deinit(replica);
     snapshot_dir_close(replica->snapshots.dir);
+    replica->snapshots.dir = dir;
+    replica->snapshots.newest = (struct snapshot_meta){0};
 }

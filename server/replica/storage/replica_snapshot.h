@@ -66,7 +66,8 @@ struct replica_snapshots {
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
 };
 
-void replica_snapshot_deinit(struct replica *replica);
+/* Closes the snapshot directory, and takes `dir` instead, which is empty or NULL. */
+void replica_snapshot_set_dir(struct replica *replica, struct snapshot_dir *dir);
 /* Opens the snapshot directory and finds the newest snapshot. Returns 0 or a snapshot error. */
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);

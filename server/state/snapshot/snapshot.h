@@ -36,6 +36,7 @@ enum snapshot_error {
     SNAPSHOT_ENOTFOUND = -6, /* The snapshot does not exist. */
     SNAPSHOT_EINVAL = -7,    /* A limit was exceeded, or a chunk arrived out of order. */
     SNAPSHOT_ECANCELLED = -8,
+    SNAPSHOT_EDENIED = -9, /* The process lacks a permission. */
 };
 
 enum {
@@ -84,6 +85,9 @@ int snapshot_list(struct snapshot_dir *dir, struct snapshot_meta *out, size_t ou
 /* Stores the newest snapshot that snapshot_list would report in `*out`. Fails with
  * SNAPSHOT_ENOTFOUND if there is none. */
 int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct errmsg *err);
+/* Checks that snapshot_list skips no file that may be intact. Returns SNAPSHOT_EDENIED,
+ * SNAPSHOT_EFORMAT or SNAPSHOT_ENOMEM if it does, or the error from listing the directory. */
+int snapshot_check_skipped(struct snapshot_dir *dir, struct errmsg *err);
 /* Removes old snapshots, keeping the newest `keep` valid ones. Also removes any
  * unfinished file that a crashed writer left. Damaged snapshots are not removed. This function must
  * not be called while a snapshot is being written. Stops at the first I/O error. */

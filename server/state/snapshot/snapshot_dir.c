@@ -1,6 +1,7 @@
 /* Manages the snapshot directory: file names, listing and pruning. */
 
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,14 +13,27 @@
 
 #define SNAPSHOT_LOG "agent.server.snapshot"
 
+/* Returns the snapshot_error for a negative errno value. */
+static int snapshot_error_of(int error)
+{
+    assert(error < 0);
+    if (error == -ENOSPC || error == -EDQUOT || error == -EFBIG) {
+        return SNAPSHOT_EFULL;
+    }
+    if (error == -EMFILE || error == -ENFILE || error == -ENOMEM) {
+        return SNAPSHOT_ENOMEM;
+    }
+    if (error == -EACCES || error == -EPERM) {
+        return SNAPSHOT_EDENIED;
+    }
+    return SNAPSHOT_EIO;
+}
+
 int snapshot_error_errno(struct errmsg *err, int error, const struct snapshot_dir *dir,
                          const char *name, const char *what)
 {
-    const bool full = error == -ENOSPC || error == -EDQUOT || error == -EFBIG;
-
-    assert(error < 0);
-    return errmsg_set(err, full ? SNAPSHOT_EFULL : SNAPSHOT_EIO, "%s/%s: %s: %s", dir->path, name,
-                      what, strerror(-error));
+    return errmsg_set(err, snapshot_error_of(error), "%s/%s: %s: %s", dir->path, name, what,
+                      strerror(-error));
 }
 
 /* --- Opening and closing --- */
@@ -44,8 +58,9 @@ static int snapshot_dir_new(const char *path, const struct wal_files *ops, bool 
         dir->fd =
             make ? dir->ops->dir_open(dir->ops->context, path) : wal_open_existing_dir(NULL, path);
         if (dir->fd < 0) {
-            rc = errmsg_set(err, dir->fd == -ENOENT && !make ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
-                            "%s: cannot open: %s", path, strerror(-dir->fd));
+            rc = errmsg_set(
+                err, dir->fd == -ENOENT && !make ? SNAPSHOT_ENOTFOUND : snapshot_error_of(dir->fd),
+                "%s: cannot open: %s", path, strerror(-dir->fd));
         }
     }
     if (rc == SNAPSHOT_OK && make) {
@@ -78,6 +93,19 @@ int snapshot_dir_open(const char *path, struct snapshot_dir **out, struct errmsg
 int snapshot_dir_open_existing(const char *path, struct snapshot_dir **out, struct errmsg *err)
 {
     return snapshot_dir_new(path, NULL, false, out, err);
+}
+
+void snapshot_dir_reopen(const struct snapshot_dir *dir)
+{
+    if (dir->ops != &wal_files_default) {
+        return; /* The handles of a simulated file system are no descriptors. */
+    }
+    const int fd = dir->ops->dir_open(dir->ops->context, dir->path);
+
+    if (fd >= 0) {
+        (void)dup3(fd, dir->fd, O_CLOEXEC);
+        (void)close(fd);
+    }
 }
 
 void snapshot_dir_close(struct snapshot_dir *dir)
@@ -187,9 +215,9 @@ int snapshot_dir_visit(struct snapshot_dir *dir,
     struct snapshot_visit state = {.visit = visit, .context = context, .err = err};
     const int error = dir->ops->dir_list(dir->ops->context, dir->fd, snapshot_dir_on_name, &state);
 
-    return error < 0
-               ? errmsg_set(err, SNAPSHOT_EIO, "%s: cannot list: %s", dir->path, strerror(-error))
-               : state.rc;
+    return error < 0 ? errmsg_set(err, snapshot_error_of(error), "%s: cannot list: %s", dir->path,
+                                  strerror(-error))
+                     : state.rc;
 }
 
 int snapshot_dir_remove(struct snapshot_dir *dir, const char *name, struct errmsg *err)
@@ -289,6 +317,30 @@ int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct 
     }
     return count == 1 ? SNAPSHOT_OK
                       : errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s: no snapshot found", dir->path);
+}
+
+static int snapshot_skipped_visit(void *context, const char *name, struct errmsg *err)
+{
+    struct snapshot_reader reader;
+    struct snapshot_meta meta;
+
+    if (snapshot_name_parse(name, &meta) != SNAPSHOT_NAME_WHOLE) {
+        return SNAPSHOT_OK;
+    }
+    const int rc = snapshot_reader_open(&reader, context, name, NULL, err);
+
+    if (rc == SNAPSHOT_OK) {
+        snapshot_reader_close(&reader);
+    }
+    if (rc == SNAPSHOT_EDENIED || rc == SNAPSHOT_EFORMAT || rc == SNAPSHOT_ENOMEM) {
+        return rc;
+    }
+    return SNAPSHOT_OK;
+}
+
+int snapshot_check_skipped(struct snapshot_dir *dir, struct errmsg *err)
+{
+    return snapshot_dir_visit(dir, snapshot_skipped_visit, dir, err);
 }
 
 /* --- Pruning --- */

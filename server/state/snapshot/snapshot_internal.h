@@ -80,6 +80,9 @@ int snapshot_dir_visit(struct snapshot_dir *dir,
                        int (*visit)(void *context, const char *name, struct errmsg *err),
                        void *context, struct errmsg *err);
 int snapshot_dir_remove(struct snapshot_dir *dir, const char *name, struct errmsg *err);
+/* Opens the directory's path again, and creates it if an operator has removed it. Other threads may
+ * use `dir` meanwhile. After a failure, `dir` is unchanged. */
+void snapshot_dir_reopen(const struct snapshot_dir *dir);
 /* Renames a synced file to its final name and syncs the directory. */
 int snapshot_dir_publish(struct snapshot_dir *dir, const char *from, const char *to,
                          struct errmsg *err);

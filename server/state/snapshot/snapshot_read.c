@@ -152,13 +152,12 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *di
     assert(strlen(name) < sizeof(reader->name));
     memcpy(reader->name, name, strlen(name) + 1);
     reader->fd = ops->open(ops->context, dir->fd, name, WAL_FILE_READ);
-    if (reader->fd == -EMFILE || reader->fd == -ENFILE) {
-        return errmsg_set(err, SNAPSHOT_ENOMEM, "%s/%s: open: %s", dir->path, name,
-                          strerror(-reader->fd));
+    if (reader->fd == -ENOENT) {
+        return errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s/%s: open: %s", dir->path, name,
+                          strerror(ENOENT));
     }
     if (reader->fd < 0) {
-        return errmsg_set(err, reader->fd == -ENOENT ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
-                          "%s/%s: open: %s", dir->path, name, strerror(-reader->fd));
+        return snapshot_error_errno(err, reader->fd, dir, name, "open");
     }
     int rc = SNAPSHOT_OK;
     const int error = ops->size(ops->context, reader->fd, &bytes);

@@ -216,6 +216,7 @@ static int snapshot_writer_file(struct snapshot_writer *writer)
     int rc = SNAPSHOT_OK;
 
     static_assert(SNAPSHOT_SYNC_BYTES % SNAPSHOT_BLOCK_BYTES == 0, "a write ends at each sync");
+    snapshot_dir_reopen(dir);
     writer->fd = dir->ops->open(dir->ops->context, dir->fd, writer->name, WAL_FILE_TRUNCATE);
     if (writer->fd < 0) {
         return snapshot_error_errno(writer->err, writer->fd, dir, writer->name, "create");

@@ -36,6 +36,8 @@ void transfer_to(const struct node *server);
 
 /* --- site_fault_tolerated.c --- */
 
+/* Waits until the server is a voter, or is none. Returns false after `limit`. */
+bool await_voter(const struct node *server, bool votes, uint64_t limit);
 /* Each function injects one fault, and returns when it has ended. */
 void fault_slow(void);
 void fault_lag(void);
@@ -53,5 +55,10 @@ void fault_reboot(void);
 void fault_replace(void);
 void fault_gossip(void);
 void fault_isolate(void);
+
+/* --- site_damage.c --- */
+
+/* Restarts any set of servers with damaged logs, and returns when all of them vote again. */
+void fault_damage(void);
 
 #endif

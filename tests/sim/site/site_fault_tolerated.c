@@ -323,7 +323,7 @@ void fault_fill(void)
 
 /* Waits for up to `limit` until the leader counts `server` as a voter, or no longer does. Returns
  * false if that does not happen. */
-static bool await_voter(const struct node *server, bool votes, uint64_t limit)
+bool await_voter(const struct node *server, bool votes, uint64_t limit)
 {
     for (const uint64_t end = now + limit; now < end; thread_sleep(SECOND)) {
         const struct node *leader = check_leader();

@@ -316,6 +316,17 @@ static void check_newcomers(struct cluster *cluster)
  * entries and never applied those of the second cluster. Now a server that has its own leader is
  * not added, and a server with a non-empty log is first given time to find its leader. See also
  * Consul's joinConsulServer. */
+static bool target_has_bootstrapped(struct cluster *cluster)
+{
+    return replica_is_leader(cluster->servers[cluster->target].replica);
+}
+
+static void on_joined(void *context, const char *failure)
+{
+    (void)context;
+    assert_null(failure);
+}
+
 static void a_server_of_another_cluster_is_not_added(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -324,10 +335,17 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_put(cluster, 0, "k", "v");
     cluster_written(cluster);
     cluster->plan.expect = 1;
-    cluster->target = cluster_grow(cluster);
+    /* A server bootstraps only if its join addresses do not lead to a cluster. */
+    cluster->target = 3;
+    cluster_prepare(cluster, cluster->target);
+    cluster->servers[cluster->target].join_count = 0;
+    cluster_start(cluster, cluster->target);
     /* With a cluster ID, the other servers would refuse its links, and the test would prove
      * nothing. */
     cluster_withhold_id(cluster, cluster->target);
+    cluster_wait(cluster, target_has_bootstrapped);
+    membership_join(cluster->servers[cluster->target].membership, cluster->joins[0], on_joined,
+                    NULL);
     cluster_wait(cluster, two_clusters_have_met);
     /* Wait longer than the time that the leader gives a server with a non-empty log to find its own
      * leader. The server must still not have been added. */
@@ -337,6 +355,7 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     /* Restart the server with its existing data, configured to join instead of to bootstrap. */
     cluster_stop(cluster, cluster->target);
     cluster->servers[cluster->target].options.bootstrap_expect = 0;
+    cluster->servers[cluster->target].join_count = 3;
     cluster_start(cluster, cluster->target);
     cluster_withhold_id(cluster, cluster->target);
     cluster_wait(cluster, two_clusters_have_met);

@@ -1,0 +1,359 @@
+/* Brings a server whose Raft log or snapshots are unusable back into its cluster.
+ *
+ * Such a server has forgotten its votes and the entries that it acknowledged, so it must not return
+ * as a voter (dissertation 3.8). It starts without its files, and relays the requests of its host.
+ *
+ * 1. The server asks all others for permission to replace its files.
+ * 2. The leader confirms its leadership with a quorum, and makes the server a non-voter. Once that
+ *    change is committed, no majority depends on what the server has forgotten.
+ * 3. The leader responds with its term.
+ * 4. The server records that it is catching up, moves its files aside, and starts a new log with
+ *    that term. It therefore rejects former leaders, for which it still counts as a voter.
+ *
+ * The file REJOIN_FILE exists during the last step. After a crash, the server starts again at the
+ * first step, and never uses a log that has been moved in part. */
+
+#include "server/replica/storage/replica_rejoin.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "kv/util/macros.h"
+#include "server/base/file.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/replica/membership/replica_catch_up.h"
+#include "server/replica/membership/replica_membership.h"
+#include "server/replica/membership/replica_peer_status.h"
+#include "server/replica/replica_internal.h"
+#include "server/replica/storage/replica_open.h"
+#include "server/replica/storage/replica_rebuild.h"
+
+#define REJOIN_FILE "replacing-files"
+/* The subdirectory for the old files. The log and the snapshots each have one, because they may be
+ * on different volumes. */
+#define REJOIN_ASIDE "damaged"
+
+enum {
+    REJOIN_REQUEST_MS = 500,    /* The interval between requests to replace unusable files. */
+    REJOIN_RETRY_MS = 5 * 1000, /* The delay after a failure to replace them. */
+    REJOIN_LOG_MS = 60 * 1000,  /* The interval between log messages about unusable files. */
+    /* The old files are kept only if this multiple of their size is free. */
+    REJOIN_FREE_FACTOR = 4,
+};
+
+static const struct rejoin_directory {
+    const char *name, *aside, *pattern;
+} rejoin_directories[] = {
+    {"raft", "raft/" REJOIN_ASIDE, "*.wal"},
+    {"snapshots", "snapshots/" REJOIN_ASIDE, "*.snapshot"},
+};
+
+static const char *rejoin_path(const struct replica *replica, const char *name, char out[PATH_MAX])
+{
+    (void)snprintf(out, PATH_MAX, "%s/%s", replica->options.data_dir, name);
+    return out;
+}
+
+bool replica_rejoin_was_interrupted(const struct replica *replica)
+{
+    char path[PATH_MAX];
+
+    return access(rejoin_path(replica, REJOIN_FILE, path), F_OK) == 0;
+}
+
+/* --- replacing the files, on a worker thread --- */
+
+struct rejoin_job {
+    struct file_job job;
+    struct replica *replica;
+    raft_term term;
+    struct wal *wal;
+    struct raft_state state;
+    struct snapshot_dir *snapshots;
+    int rc;
+    struct errmsg err;
+};
+
+/* Removes the files that were moved aside. Errors are ignored, because the files only take space.
+ */
+static void rejoin_discard(const struct replica *replica, const struct rejoin_directory *which)
+{
+    char path[PATH_MAX];
+    DIR *directory = opendir(rejoin_path(replica, which->aside, path));
+
+    if (directory == NULL) {
+        return;
+    }
+    for (const struct dirent *entry; (entry = readdir(directory)) != NULL;) {
+        (void)unlinkat(dirfd(directory), entry->d_name, 0);
+    }
+    (void)closedir(directory);
+}
+
+/* Moves one file aside, and adds its size to `*bytes`. Returns 0, or -1 with errno set. */
+static int rejoin_move_file(int directory, const char *name, uint64_t *bytes)
+{
+    char target[PATH_MAX];
+    struct stat status;
+
+    (void)snprintf(target, sizeof(target), REJOIN_ASIDE "/%s", name);
+    /* If the name is taken, this file is the empty log of an interrupted attempt. */
+    if (faccessat(directory, target, F_OK, 0) == 0) {
+        return unlinkat(directory, name, 0);
+    }
+    if (fstatat(directory, name, &status, 0) == 0) {
+        *bytes += (uint64_t)status.st_size;
+    }
+    return renameat(directory, name, directory, target);
+}
+
+static int rejoin_move_aside(const struct replica *replica, const struct rejoin_directory *which,
+                             struct errmsg *err)
+{
+    char path[PATH_MAX];
+    uint64_t bytes = 0;
+    int rc = 0;
+
+    (void)mkdir(rejoin_path(replica, which->aside, path), 0700); /* The moves report a failure. */
+    DIR *directory = opendir(rejoin_path(replica, which->name, path));
+
+    if (directory == NULL && errno == ENOENT) {
+        return 0;
+    }
+    if (directory == NULL) {
+        return errmsg_set_errno(err, -1, "cannot open %.300s", path);
+    }
+    for (const struct dirent *entry; rc == 0 && (entry = readdir(directory)) != NULL;) {
+        if (fnmatch(which->pattern, entry->d_name, 0) == 0) {
+            rc = rejoin_move_file(dirfd(directory), entry->d_name, &bytes);
+        }
+    }
+    if (rc != 0 || fsync(dirfd(directory)) != 0) {
+        rc = errmsg_set_errno(err, -1, "cannot move the files in %.300s aside", path);
+    }
+    (void)closedir(directory);
+    if (rc == 0 && volume_measure(path).free_bytes < REJOIN_FREE_FACTOR * bytes) {
+        log_write(LOG_WARN, REPLICA_LOG, "removing the old files in %s for lack of space", path);
+        rejoin_discard(replica, which);
+    }
+    return rc;
+}
+
+/* Records that the files are being replaced. Returns 0 or an errno value. */
+static int rejoin_mark(const struct replica *replica, raft_term term)
+{
+    char text[128];
+
+    if (!replica_rejoin_was_interrupted(replica)) {
+        for (size_t i = 0; i < ARRAY_COUNT(rejoin_directories); i++) {
+            rejoin_discard(replica, &rejoin_directories[i]);
+        }
+    }
+    const int error = replica_catch_up_save(replica);
+
+    if (error != 0) {
+        return error;
+    }
+    (void)snprintf(text, sizeof(text),
+                   "This server began to replace its files in term %" PRIu64 ". Do not remove.\n",
+                   term);
+    return file_replace(replica->options.data_dir, REJOIN_FILE, slice_from_text(text), true);
+}
+
+static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
+{
+    struct replica *replica = job->replica;
+    const char *data_dir = replica->options.data_dir;
+    char path[PATH_MAX];
+
+    if ((errno = rejoin_mark(replica, job->term)) != 0) {
+        return errmsg_set_errno(err, -1, "cannot write to %.300s", data_dir);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(rejoin_directories); i++) {
+        if (rejoin_move_aside(replica, &rejoin_directories[i], err) != 0) {
+            return -1;
+        }
+    }
+    if (replica_open_reset_log(replica, 0, job->term, &job->wal, &job->state, err) != 0 ||
+        snapshot_dir_open(rejoin_path(replica, "snapshots", path), &job->snapshots, err) != 0 ||
+        replica_rebuild_remove_files(replica, err) != 0) {
+        return -1;
+    }
+    if (unlink(rejoin_path(replica, REJOIN_FILE, path)) != 0 ||
+        (errno = file_sync_directory(data_dir)) != 0) {
+        return errmsg_set_errno(err, -1, "cannot remove %.300s", path);
+    }
+    return 0;
+}
+
+static void rejoin_job_run(struct file_job *file_job)
+{
+    struct rejoin_job *job = (struct rejoin_job *)file_job;
+
+    job->rc = rejoin_replace(job, &job->err);
+    if (job->rc != 0) {
+        wal_close(job->wal);
+        snapshot_dir_close(job->snapshots);
+    }
+}
+
+/* --- the server with the unusable files --- */
+
+static void rejoin_job_done(struct file_job *file_job)
+{
+    struct rejoin_job *job = (struct rejoin_job *)file_job;
+    struct replica *replica = job->replica;
+    struct replica_rejoin *rejoin = &replica->rejoin;
+
+    rejoin->replacing = false;
+    if (job->rc == 0) {
+        rejoin->active = false;
+        rejoin->alarm_until_ms = replica_now_ms(replica) + REPLICA_ALARM_MS;
+        replica_open_resume(replica, job->wal, &job->state, job->snapshots);
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "replaced the unusable files, and rejoining as a non-voter; check the disk, and "
+                  "then remove %s/*/" REJOIN_ASIDE ": term=%" PRIu64,
+                  replica->options.data_dir, job->term);
+    } else if (strcmp(rejoin->cause.text, job->err.text) != 0) {
+        rejoin->cause = job->err;
+        rejoin->log_ms = 0;
+    }
+    rejoin->request_ms = replica_now_ms(replica) + REJOIN_RETRY_MS;
+    free(job);
+}
+
+static void rejoin_job_start(struct replica *replica, raft_term term)
+{
+    struct rejoin_job *job = calloc(1, sizeof(*job));
+
+    if (job == NULL) {
+        return; /* The leader repeats its permission after the next request. */
+    }
+    job->job = (struct file_job){.run = rejoin_job_run, .done = rejoin_job_done};
+    job->replica = replica;
+    job->term = term;
+    replica->rejoin.replacing = true;
+    file_queue_submit(replica->files, &job->job);
+}
+
+void replica_rejoin_begin(struct replica *replica, const struct errmsg *cause)
+{
+    replica->rejoin.active = true;
+    replica->rejoin.cause = *cause;
+    replica->rejoin.request = replica_next_request(replica);
+}
+
+bool replica_has_unusable_files(const struct replica *replica)
+{
+    return replica->rejoin.active;
+}
+
+/* After an error, ext4 can refuse all writes although the mount's flags still permit them. */
+static bool rejoin_is_read_only(const struct replica *replica)
+{
+    char path[PATH_MAX];
+    const int fd = open(rejoin_path(replica, "raft/lock", path), O_WRONLY | O_CLOEXEC);
+
+    if (fd < 0) {
+        return errno == EROFS;
+    }
+    (void)close(fd); /* Nothing was written. */
+    return false;
+}
+
+static void rejoin_request(struct replica *replica, uint64_t now_ms)
+{
+    struct replica_rejoin *rejoin = &replica->rejoin;
+
+    if (now_ms >= rejoin->log_ms) {
+        rejoin->log_ms = now_ms + REJOIN_LOG_MS;
+        log_write(LOG_ERROR, REPLICA_LOG,
+                  "this server cannot use its files, so it takes no part in Raft and relays its "
+                  "requests. It replaces the files once the other servers have a leader and "
+                  "data_dir is writable. Start the other servers and check the disk; see "
+                  "docs/how-to/recovery.md#unusable-files: error=\"%s\"",
+                  rejoin->cause.text);
+    }
+    rejoin->request_ms = now_ms + REJOIN_REQUEST_MS;
+    /* The files on a read-only volume may be intact. The server remains a voter, so that it can
+     * still complete a quorum after a repair and a restart. */
+    if (!rejoin_is_read_only(replica)) {
+        buffer_clear(&replica->scratch);
+        message_put_rejoin(&replica->scratch, rejoin->request, 0);
+        peers_send_all(replica->peers, MESSAGE_REJOIN, buffer_slice(&replica->scratch));
+    }
+}
+
+/* --- the leader --- */
+
+static void rejoin_on_confirmed(void *context, enum replica_error error,
+                                const struct replica_freshness *freshness)
+{
+    struct replica *replica = context;
+
+    (void)freshness;
+    replica->rejoin.peer.confirmed = error == REPLICA_OK;
+    if (error != REPLICA_OK) {
+        replica->rejoin.peer.id = 0;
+    }
+}
+
+/* Takes the next step for the confirmed request. The server repeats it until it has permission. */
+static void rejoin_respond(struct replica *replica)
+{
+    struct replica_rejoin *rejoin = &replica->rejoin;
+    const struct replica_peer_status *status = replica_peer_status_of(replica, rejoin->peer.id);
+
+    /* The server may have restarted with repaired files, and be part of the quorum by now. */
+    if (status != NULL && status->state.unusable &&
+        replica_membership_demote(replica, rejoin->peer.id)) {
+        buffer_clear(&replica->scratch);
+        message_put_rejoin(&replica->scratch, rejoin->peer.request, replica->term);
+        (void)peers_send(replica->peers, rejoin->peer.id, MESSAGE_REJOIN,
+                         buffer_slice(&replica->scratch));
+    }
+    rejoin->peer.id = 0;
+    rejoin->peer.confirmed = false;
+}
+
+/* --- both --- */
+
+void replica_on_rejoin(struct replica *replica, raft_id from, struct slice payload)
+{
+    struct replica_rejoin *rejoin = &replica->rejoin;
+    uint64_t request;
+    raft_term term;
+
+    if (!message_get_rejoin(payload, &request, &term)) {
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed message about unusable files");
+    } else if (term != 0 && rejoin->active && !rejoin->replacing && request == rejoin->request) {
+        rejoin_job_start(replica, term);
+    } else if (term == 0 && replica->role == RAFT_LEADER && rejoin->peer.id == 0) {
+        /* A deposed leader may not know that the server has become a voter. A leader without a
+         * quorum would leave behind a change that can keep the others from electing a new one. */
+        rejoin->peer.id = from;
+        rejoin->peer.request = request;
+        replica_read(replica, &rejoin->peer.read, REPLICA_CONSISTENT, rejoin_on_confirmed, replica);
+    }
+}
+
+void replica_rejoin_sweep(struct replica *replica, uint64_t now_ms)
+{
+    const struct replica_rejoin *rejoin = &replica->rejoin;
+
+    if (rejoin->active && !rejoin->replacing && now_ms >= rejoin->request_ms) {
+        rejoin_request(replica, now_ms);
+    }
+    if (rejoin->peer.confirmed) {
+        rejoin_respond(replica);
+    }
+}

@@ -1,0 +1,37 @@
+#ifndef SERVER_REPLICA_STORAGE_REPLICA_REJOIN_H
+#define SERVER_REPLICA_STORAGE_REPLICA_REJOIN_H
+
+/* Brings a server whose Raft log or snapshots are unusable back into its cluster. */
+
+#include "raft/raft.h"
+#include "server/replica/replica.h"
+
+struct replica_rejoin {
+    /* This server's files are unusable. It has an empty log in memory, and takes no part in Raft.
+     */
+    bool active;
+    bool replacing;          /* A worker thread is replacing the files. */
+    struct errmsg cause;     /* why the files are unusable, or why they could not be replaced */
+    uint64_t request;        /* matches the leader's permission to this run of the server */
+    uint64_t request_ms;     /* when to repeat the request */
+    uint64_t log_ms;         /* when to repeat the log message */
+    uint64_t alarm_until_ms; /* until when the replaced files are reported as damage */
+    /* The request of another server that this leader is handling. */
+    struct {
+        raft_id id; /* 0 if there is none */
+        uint64_t request;
+        bool confirmed; /* A quorum has confirmed the leadership since the request arrived. */
+        struct replica_read read;
+    } peer;
+};
+
+/* Returns true if an earlier run began to replace the files, and did not finish. */
+bool replica_rejoin_was_interrupted(const struct replica *replica);
+/* Takes this server out of Raft. Call it during replica_open. `cause` is copied. */
+void replica_rejoin_begin(struct replica *replica, const struct errmsg *cause);
+/* Handles a MESSAGE_REJOIN from server `from`. Borrows `payload`, and drops a malformed one. */
+void replica_on_rejoin(struct replica *replica, raft_id from, struct slice payload);
+/* Repeats this server's request. On the leader, acts on the request of another server. */
+void replica_rejoin_sweep(struct replica *replica, uint64_t now_ms);
+
+#endif

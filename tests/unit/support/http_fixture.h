@@ -102,11 +102,10 @@ static const struct http_route fake_routes_agent[] = {{.path = NULL}};
 #endif
 
 static const struct http_route *const fake_routes[] = {
-    v1_routes_kv,         v1_routes_session, v1_routes_status,
-    v1_routes_catalog,    v1_routes_health,  v1_routes_misc,
-    v1_routes_query,      v1_routes_txn,     v1_routes_event_list,
-    v1_routes_operator,   fake_routes_agent, fake_routes_snapshot,
-    v1_routes_coordinate, v1_routes_acl,     NULL,
+    v1_routes_kv,         v1_routes_session,  v1_routes_status,          v1_routes_catalog,
+    v1_routes_health,     v1_routes_misc,     v1_routes_query,           v1_routes_txn,
+    v1_routes_event_list, v1_routes_operator, fake_routes_agent,         fake_routes_snapshot,
+    v1_routes_coordinate, v1_routes_acl,      v1_routes_acl_unsupported, NULL,
 };
 
 static void fake_arm_expiry(struct replica *replica);

@@ -216,6 +216,7 @@ void replica_snapshot_send_deinit(struct replica *replica)
         if (replica->sends.slots[i] != NULL) {
             snapshot_file_close(&replica->sends.slots[i]->file);
             free(replica->sends.slots[i]);
+            replica->sends.slots[i] = NULL;
         }
     }
 }

@@ -239,8 +239,7 @@ METRIC(STATE_LOGICAL_BYTES, GAUGE, "state.logical_bytes", "",
 METRIC(SERVER_IS_LEADER, GAUGE, "server.isLeader", "", "1 on the Raft leader, 0 on other servers")
 METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
        "The servers' feature level; servers can be downgraded in place until it rises")
-METRIC(SERVER_FIT, GAUGE, "server.fit", "",
-       "1 while this server has a leader and is up to date")
+METRIC(SERVER_FIT, GAUGE, "server.fit", "", "1 while this server has a leader and is up to date")
 METRIC(STATE_NODES, GAUGE, "state.nodes", "", "Nodes in the catalog")
 METRIC(STATE_SERVICES, GAUGE, "state.services", "", "Service names in the catalog")
 METRIC(STATE_SERVICE_INSTANCES, GAUGE, "state.service_instances", "", "Instances in the catalog")

@@ -91,7 +91,7 @@ def test_a_weaker_server_enforces_the_settings_of_the_cluster():
         leader.kill()
         other.kill()
         restart(weak, None)
-        assert status(weak, "/v1/kv/dir/secret?stale", "") == 403
+        assert status(weak, "/v1/agent/self", "") == 403
         leader.start()
         other.start()
 

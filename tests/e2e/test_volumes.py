@@ -126,7 +126,8 @@ def test_a_volume_that_is_too_small_is_reported_at_startup():
         disk.resize(80)
         server.start()
         cluster.wait_leader()  # A server that has state starts and votes in any case.
-        assert re.search(r"it has 80 MiB, but this server needs at least 13\d MiB", server.log())
+        warning = r"it has 80 MiB, but this server needs at least 13\d MiB"
+        wait_for("the warning", lambda: re.search(warning, server.log()), 60)
 
 
 @pytest.mark.parametrize("limits", [{}, {"state_max_size": 1 << 30}], ids=["default", "too high"])

@@ -18,6 +18,7 @@
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/storage/replica_volume.h"
 
 /* Version 0.6.0 writes this file at a clean stop. If it finds the file at its next start, it serves
  * the state as of that stop. */
@@ -143,6 +144,7 @@ void replica_rebuild_sweep(struct replica *replica)
         rebuild->phase = REBUILD_DONE;
         log_write(LOG_INFO, REPLICA_LOG, "the state is rebuilt: applied_index=%" PRIu64,
                   replica->apply.index);
+        replica_volume_check_state(replica); /* At startup, only the snapshot's size was known. */
         if (replica->role == RAFT_LEADER && replica->options.on_leader_changed != NULL) {
             replica->options.on_leader_changed(replica->options.context);
         }

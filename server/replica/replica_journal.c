@@ -14,6 +14,8 @@
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
 
 /* --- deciding what to record --- */
 
@@ -79,6 +81,28 @@ static struct journal_entry journal_signed(const struct replica *replica,
     return entry;
 }
 
+/* Returns true if the command deletes a leader key while a scheduled switchover is not yet due. */
+static bool journal_precedes_switchover(struct replica *replica, struct slice command)
+{
+    enum { CLOCK_SKEW_MS = 2000 }; /* Patroni waits by its own clock. */
+    struct store_txn txn;
+    struct kv_entry request;
+    struct slice prefix;
+    uint64_t due_ms;
+
+    if (command_type_of(command) != COMMAND_KV ||
+        !patroni_leader_key(command_deleted_key(command), &prefix) ||
+        store_read_begin(replica->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool scheduled =
+        patroni_get(&txn, prefix, PATRONI_FAILOVER, SLICE_EMPTY, &request) == STORE_OK &&
+        wall_parse(patroni_json_text(patroni_json_get(request.value, "scheduled_at")), &due_ms);
+
+    store_read_end(&txn);
+    return scheduled && due_ms > replica_wall_ms(replica, replica_now_ms(replica)) + CLOCK_SKEW_MS;
+}
+
 void replica_attest(struct replica *replica, struct slice command,
                     const struct journal_entry *evidence, replica_propose_done done, void *context)
 {
@@ -87,8 +111,11 @@ void replica_attest(struct replica *replica, struct slice command,
     if (command.size > 0 && replica->options.journal &&
         (command_importance(command) != COMMAND_ROUTINE || evidence->cause != JOURNAL_NO_CAUSE ||
          !journal_mutes(replica, evidence) || journal_takes_locks(replica, command))) {
-        const struct journal_entry entry = journal_signed(replica, evidence);
+        struct journal_entry entry = journal_signed(replica, evidence);
 
+        if (journal_precedes_switchover(replica, command)) {
+            entry.since_ms = JOURNAL_NOT_DUE;
+        }
         command_encode_attested(&attested, &entry, command);
         command = attested.failed ? command : buffer_slice(&attested);
     }

@@ -228,3 +228,18 @@ def test_an_agent_sends_output_early_only_if_the_prediction_uses_the_change(serv
         for Api.body in response("a"), response("a", watchdog_failed=True):
             wait_for("the output", sent, 60)
         api.shutdown()
+
+
+@pytest.mark.parametrize("year, cause", [(2020, "switchover"), (2999, "stepped-down")])
+def test_a_scheduled_switchover_is_a_cause_only_once_it_is_due(server, year, cause):
+    primary, _ = healthy(server, "due%d" % year)
+    key, due = primary.prefix + "/leader", "%d-01-01T00:00:00.123456+02:00" % year
+    primary.expire()
+    primary.node = server.name  # A member steps down through its own agent.
+    primary.start("primary")
+    primary.lead()
+    primary.write("kv/%s/failover" % primary.prefix, leader="pg1", scheduled_at=due)
+    index = server.get_json("/v1/kv/" + key)[0]["ModifyIndex"]
+    assert server.request("DELETE", "/v1/kv/%s?cas=%d" % (key, index))[0] == 200
+    events = json.loads(server.cli("explain", "-format=json", key).stdout)["Events"]
+    assert {event.get("Cause") for event in events} & {"switchover", "stepped-down"} == {cause}

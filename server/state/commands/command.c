@@ -588,6 +588,17 @@ bool command_ends_locks(struct store_txn *txn, struct slice bytes)
     return holds;
 }
 
+struct slice command_deleted_key(struct slice bytes)
+{
+    struct command command;
+
+    if (command_decode(bytes, &command) && command.type == COMMAND_KV &&
+        command.kv.verb == COMMAND_KV_DELETE_CAS) {
+        return command.kv.key;
+    }
+    return SLICE_EMPTY;
+}
+
 bool command_differs_at_level_4(struct slice bytes, bool plain_state)
 {
     struct command command;

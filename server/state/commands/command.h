@@ -258,6 +258,8 @@ bool command_replaces_state(struct slice command);
 /* Returns true if the command destroys a session that holds a lock in `txn`. Returns false if `txn`
  * cannot be read. */
 bool command_ends_locks(struct store_txn *txn, struct slice bytes);
+/* Returns the key of a delete with ?cas, which borrows from `bytes`, or else an empty slice. */
+struct slice command_deleted_key(struct slice bytes);
 
 /* The one error that command_apply can return besides store errors. */
 enum { COMMAND_EUNKNOWN = -401 };

@@ -134,6 +134,12 @@ bool journal_record_decode(struct slice key, struct slice value, struct journal_
     }
     memcpy(&out->id, key.data, key.size);
     out->id = be64toh(out->id);
+    if (out->since_ms == JOURNAL_NOT_DUE) {
+        out->since_ms = 0;
+        if (out->cause == JOURNAL_SWITCHOVER) {
+            out->cause = JOURNAL_STEPPED_DOWN;
+        }
+    }
     return out->kind != JOURNAL_EVIDENCE;
 }
 
@@ -313,13 +319,13 @@ int journal_append(struct store_txn *txn, const struct journal_entry *entry)
 
 int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value)
 {
-    struct journal_entry entry;
-    const int rc = journal_record_decode(key, value, &entry)
+    struct journal_entry shown, entry; /* Only `entry` is the same in every version. */
+    const int rc = journal_record_decode(key, value, &shown) && journal_decode(value, &entry)
                        ? store_get(txn, STORE_JOURNAL, key, &value)
                        : STORE_ECORRUPT;
 
     /* Use the index of the restore, because the entry's own index may come from another cluster and
      * would be meaningless to blocking queries here. */
     entry.index = index;
-    return rc == STORE_ENOTFOUND ? journal_put(txn, entry.id, &entry) : rc;
+    return rc == STORE_ENOTFOUND ? journal_put(txn, shown.id, &entry) : rc;
 }

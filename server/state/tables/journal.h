@@ -151,6 +151,11 @@ static inline bool journal_is_of_former(enum journal_kind kind)
     return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
 }
 
+/* As the since_ms of a command's evidence, this says that a scheduled switchover is not yet due.
+ * The state machine stores the cause JOURNAL_SWITCHOVER regardless, as version 0.6.0 does, and
+ * journal_record_decode corrects it. */
+enum { JOURNAL_NOT_DUE = 1 };
+
 /* The Status of an entry about an expired session whose Patroni cluster was paused. */
 #define JOURNAL_PAUSED SLICE_LITERAL("paused")
 

@@ -149,6 +149,8 @@ def test_waiting_commits_are_critical_and_cannot_be_dismissed(server):
     assert (finding["LeaderKey"], finding["Severity"]) == (new.prefix + "/leader", "critical")
     write_check(new, response("pg_receivewal"))
     assert predicted(new) == "yes no no"
+    write_check(new, '{"state": "unknown", "role": "primary"}')
+    assert "primary-down" in problems(new)
 
 
 def test_only_some_failed_checks_mean_that_a_replica_is_down(server):

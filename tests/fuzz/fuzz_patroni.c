@@ -1,10 +1,11 @@
-/* Fuzzes the readers of what Patroni writes. The input is up to five values, separated by newlines:
- * two member keys, and the keys "config", "sync" and "status". The status of the cluster must be
- * valid JSON, and must not depend on whether that JSON is wanted. */
+/* Fuzzes the readers of what Patroni writes. The input is up to six values, separated by newlines:
+ * two member keys, and the keys "config", "sync", "status" and "failover". The status of the
+ * cluster must be valid JSON, and must not depend on whether that JSON is wanted. */
 
 #include <assert.h>
 
 #include "server/base/json.h"
+#include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"
 #include "server/state/patroni/patroni_json.h"
@@ -23,8 +24,8 @@ static void fuzz_apply(struct store_txn *txn, struct buffer *command)
 
 static void fuzz_write(struct store_txn *txn, struct slice input)
 {
-    static const char *const keys[] = {"pg/members/a", "pg/members/b", "pg/config", "pg/sync",
-                                       "pg/status"};
+    static const char *const keys[] = {"pg/members/a", "pg/members/b", "pg/config",
+                                       "pg/sync",      "pg/status",    "pg/failover"};
     static const struct uuid ids[] = {{{1}}, {{2}}};
     struct buffer command = {0};
 
@@ -59,6 +60,37 @@ static void fuzz_write(struct store_txn *txn, struct slice input)
     buffer_deinit(&command);
 }
 
+/* Uses the input as every key and as the output of every check, together with a history. */
+static void fuzz_predict(struct slice input)
+{
+    const struct slice body = patroni_check_body(input);
+    const struct kv_entry entry = {.value = input};
+    struct patroni_history history = {0};
+    const struct predict_facts facts = {
+        .config = input,
+        .sync = input,
+        .status = input,
+        .failover = input,
+        .holder = SLICE_LITERAL("a"),
+        .history = &history,
+        .now_ms = 100 * input.size,
+        .count = 2,
+        .reports = {{.name = SLICE_LITERAL("a"),
+                     .value = SLICE_LITERAL("{\"role\":\"primary\",\"state\":\"running\"}"),
+                     .body = body},
+                    {.name = SLICE_LITERAL("b"),
+                     .value = input,
+                     .body = body,
+                     .contact = patroni_check_contact(input)}}};
+    struct prediction prediction;
+
+    (void)patroni_check_digest(input);
+    patroni_history_add_status(&history, &entry, 1);
+    patroni_history_add_member(&history, SLICE_LITERAL("b"), &entry, 1);
+    patroni_predict(&facts, &prediction);
+    assert(prediction.expires_ms == 0 || prediction.expires_ms > facts.now_ms);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct store *store; /* The store stays empty because every transaction is aborted. */
@@ -74,6 +106,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     assert(rc == 0);
     (void)claim_record_valid(slice_from(input.data, size / 2),
                              slice_from(input.data + size / 2, size - size / 2));
+    fuzz_predict(input);
     fuzz_write(&txn, input);
     rc = patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), &out, &shown);
     rc = rc != 0 ? rc : patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), NULL, &counted);

@@ -28,9 +28,11 @@ struct member {
     uint64_t position; /* its WAL position in a leader race, or 0 if that is unknown */
     int64_t priority;
     enum patroni_outcome follows; /* whether it receives the leader's WAL */
-    bool running;                 /* It runs as a replica, and its REST API responds. */
-    bool synchronous;             /* The key "sync" lists it. */
-    bool nofailover, watchdog_failed, old_timeline, lagging;
+    enum patroni_outcome listed;  /* whether the leader's check shows that it streams */
+    bool potential;   /* PostgreSQL ignores it while a standby of higher priority is connected. */
+    bool running;     /* It runs as a replica, and its REST API responds. */
+    bool synchronous; /* The key "sync" lists it. */
+    bool nofailover, cascading, watchdog_failed, old_timeline, lagging;
 };
 
 struct model {
@@ -115,26 +117,26 @@ static struct member member_read(const struct predict_report *report)
     }
     member.nofailover =
         patroni_json_truthy(nofailover) || (nofailover.size == 0 && member.priority <= 0);
+    member.cascading = patroni_json_find(member.tags, "replicatefrom").size > 0;
     return member;
 }
 
-/* Returns whether the leader's check shows that it streams to the standby `name`. */
-static enum patroni_outcome leader_streams_to(const struct model *model, struct slice name)
+/* Looks for the replica in the output of the leader's check. */
+static void replica_find_sender(const struct model *model, struct member *replica)
 {
     struct patroni_sender sender;
 
-    if (model->senders_position == 0) {
-        return PATRONI_UNKNOWN;
-    }
+    replica->listed = PATRONI_NO;
     for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
-        if (slice_equal_nocase(sender.name, name)) {
-            return PATRONI_YES;
+        if (slice_equal_nocase(sender.name, replica->name)) {
+            replica->listed = PATRONI_YES;
+            replica->potential = patroni_json_is(sender.sync_state, "potential");
+            return;
         }
         if (sender.garbled) {
-            return PATRONI_UNKNOWN;
+            replica->listed = PATRONI_UNKNOWN;
         }
     }
-    return PATRONI_NO;
 }
 
 /* Returns true if the replica is more than `bytes` behind a position that the leader reported a
@@ -160,7 +162,7 @@ static bool replica_is_behind(const struct model *model, const struct member *re
  * disagree, the later one counts. */
 static bool replica_is_disconnected(const struct model *model, const struct member *replica)
 {
-    const enum patroni_outcome listed = leader_streams_to(model, replica->name);
+    const enum patroni_outcome listed = replica->listed;
     const bool check_is_later = model->leader.report->body_index > replica->report->value_index;
     const bool streaming = patroni_json_is(replica->replication_state, "streaming");
 
@@ -174,8 +176,7 @@ static bool replica_is_disconnected(const struct model *model, const struct memb
     /* An older agent sends the check's output minutes late. A replica that has passed the position
      * in that output has connected since. */
     return listed == PATRONI_NO && (check_is_later || !streaming) &&
-           replica->position <= model->senders_position &&
-           patroni_json_find(replica->tags, "replicatefrom").size == 0;
+           replica->position <= model->senders_position && !replica->cascading;
 }
 
 static enum patroni_outcome replica_follows(const struct model *model, const struct member *replica)
@@ -239,16 +240,15 @@ static const struct member *replica_find(const struct model *model, struct slice
 
 /* --- commits --- */
 
-static enum patroni_outcome replica_acknowledges(const struct model *model,
-                                                 const struct member *replica)
+static enum patroni_outcome replica_acknowledges(const struct member *replica)
 {
-    const enum patroni_outcome listed = leader_streams_to(model, replica->name);
+    const enum patroni_outcome listed = replica->listed;
 
     if (replica->follows == PATRONI_MAYBE) {
         return PATRONI_UNKNOWN;
     }
-    if (listed == PATRONI_NO && patroni_json_find(replica->tags, "replicatefrom").size > 0 &&
-        !replica->synchronous) {
+    if (replica->potential ||
+        (listed == PATRONI_NO && replica->cascading && !replica->synchronous)) {
         return PATRONI_NO;
     }
     if (replica->running) {
@@ -274,12 +274,12 @@ static void require_standbys(const struct model *model, struct slice names, int6
     struct patroni_sender sender;
 
     for (const struct member *replica = model->replicas; replica < model->end; replica++) {
-        counts[replica_acknowledges(model, replica)] +=
-            patroni_standbys_match(names, replica->name);
+        counts[replica_acknowledges(replica)] += patroni_standbys_match(names, replica->name);
     }
     /* A standby such as pg_receivewal is not a member. */
     for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
-        counts[PATRONI_YES] += sender.synchronous && replica_find(model, sender.name) == NULL &&
+        counts[PATRONI_YES] += patroni_json_is(sender.sync_state, "sync quorum") &&
+                               replica_find(model, sender.name) == NULL &&
                                patroni_standbys_match(names, sender.name);
     }
     needed -= counts[PATRONI_YES];
@@ -330,7 +330,10 @@ static void predict_commits(const struct model *model)
         note(model, may_run ? PREDICT_UNLOCKED : PREDICT_NO_PRIMARY, NULL);
     } else if (leader == NULL || state.size == 0) {
         note(model, PREDICT_COMMITS_UNREPORTED, NULL);
-    } else if (!patroni_json_is(state, "running")) {
+    } else if (!patroni_json_is(state, "running") ||
+               (leader->body_index > leader->value_index &&
+                patroni_check_contact(leader->body) == PATRONI_DOWN)) {
+        /* The holder's check passes whatever the state of its PostgreSQL. */
         note(model, PREDICT_PRIMARY_DOWN, NULL);
     } else if (patroni_json_is(role, "promoted") && !patroni_api_is_promoted(leader->body)) {
         note(model, PREDICT_PROMOTING, NULL);
@@ -636,6 +639,9 @@ void patroni_predict(const struct predict_facts *facts, struct prediction *out)
     if (!out->applies[PREDICT_MALFORMED] && !out->applies[PREDICT_DUPLICATE_MEMBER]) {
         model_read_settings(&model);
         for (struct member *replica = replicas; replica < model.end; replica++) {
+            if (model.senders_position > 0) {
+                replica_find_sender(&model, replica);
+            }
             if (replica->running) {
                 replica_evaluate(&model, replica);
             }

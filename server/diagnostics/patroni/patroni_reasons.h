@@ -20,8 +20,8 @@ REASON(UNLOCKED, "unlocked", COMMITS, MAYBE, NONE,
 REASON(NO_PRIMARY, "no-primary", COMMITS, NO, NONE, "Nobody holds the leader lock.", "")
 REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "%h has not finished its promotion.",
        "If this lasts, end the queries that block its replay of WAL.")
-REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS, "PostgreSQL is not running on %h.",
-       "Check its PostgreSQL log.")
+REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,
+       "PostgreSQL is not running or not responding on %h.", "Check its PostgreSQL log.")
 REASON(STRICT_MODE, "strict-mode", COMMITS, NO, NO_COMMITS,
        "synchronous_mode_strict makes commits wait, because no replica is streaming.",
        "Start or repair a replica, or turn that setting off.")

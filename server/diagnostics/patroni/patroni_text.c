@@ -220,6 +220,12 @@ void patroni_flag_prediction(struct patroni_cluster *cluster)
     for (int question = 0; question < PATRONI_QUESTIONS; question++) {
         cluster->health->outcomes[question] = predictions[reason_for(cluster, question)].outcome;
     }
+    /* A replica that has all commits could win the leader race too. */
+    if (cluster->health->outcomes[PATRONI_LOSES_COMMITS] == PATRONI_YES &&
+        (cluster->prediction.applies[PREDICT_SYNCHRONOUS] ||
+         cluster->prediction.applies[PREDICT_ASYNCHRONOUS])) {
+        cluster->health->outcomes[PATRONI_LOSES_COMMITS] = PATRONI_MAYBE;
+    }
     cluster->health->expires_ms = cluster->prediction.expires_ms;
 }
 
@@ -234,7 +240,7 @@ static void put_prediction(const struct patroni_cluster *cluster)
 
         json_member_open(cluster->out, questions[question], '{');
         json_member_text(cluster->out, "Answer",
-                         patroni_outcome_names[predictions[reason].outcome]);
+                         patroni_outcome_names[cluster->health->outcomes[question]]);
         json_member_text(cluster->out, "Reason", predictions[reason].name);
         put_text(cluster, "Summary", predictions[reason].summary, member);
         put_text(cluster, "Advice", predictions[reason].advice, member);

@@ -123,7 +123,7 @@ bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
             sender->name = patroni_json_text(patroni_json_find(row, "application_name"));
             sender->garbled = sender->name.size == 0 || search(sender->name, "?") != NULL ||
                               sender->name.size >= APPLICATION_NAME_BYTES_MAX;
-            sender->synchronous = !patroni_json_is(patroni_json_find(row, "sync_state"), "async");
+            sender->sync_state = patroni_json_find(row, "sync_state");
             return true;
         }
     }
@@ -175,7 +175,8 @@ uint64_t patroni_check_digest(struct slice output)
     digest = hash_step(digest, position > 0);
     /* A sum does not depend on the order of the rows. */
     while (position > 0 && patroni_api_next_sender(&rows, &sender)) {
-        digest += hash_slice_nocase(hash_step(HASH_INITIAL, sender.synchronous), sender.name);
+        digest +=
+            hash_slice_nocase(hash_slice_nocase(HASH_INITIAL, sender.sync_state), sender.name);
     }
     return digest;
 }

@@ -22,8 +22,8 @@ bool patroni_api_is_fenced(struct slice body, struct slice standbys);
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {
     struct slice name;
-    bool garbled;     /* PostgreSQL may have cut off the name, or replaced characters in it. */
-    bool synchronous; /* The standby can acknowledge commits. */
+    struct slice sync_state; /* a JSON value */
+    bool garbled; /* PostgreSQL may have cut off the name, or replaced characters in it. */
 };
 /* Returns the rows of pg_stat_replication in the body of a primary or a standby leader, and sets
  * `*position` to its WAL position. For any other body, the position is 0. */

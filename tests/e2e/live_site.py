@@ -23,6 +23,9 @@ from patroni_host import lookup, pg_bin
 TUTORIAL = blocks("tutorial/patroni.md")
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
 APT_GET = '#!/bin/sh\nexec install "$2" /usr/bin/proconsul\n'
+# These guides put no token into the environment, so their commands must work without one.
+TOKENLESS_PAGES = ("certificates", "deploy", "monitoring")
+tokenless_blocks = set()
 
 
 def guide(page, block, **replacements):
@@ -32,7 +35,10 @@ def guide(page, block, **replacements):
     for placeholder, value in replacements.items():
         assert placeholder in text, placeholder
         text = text.replace(placeholder, value)
-    return text.replace("10.0.0.", SUBNET)
+    text = text.replace("10.0.0.", SUBNET)
+    if page in TOKENLESS_PAGES:
+        tokenless_blocks.add(text)
+    return text
 
 
 def secret_in(output):
@@ -92,6 +98,8 @@ class Host(NetworkServer):
         """Runs a script. A host that is off boots first."""
         if not self.machine:
             self.boot()
+        if token is None and any(block in script for block in tokenless_blocks):
+            token = ""
         env = {
             "PATH": "%s/bin:/usr/sbin:/usr/bin:/sbin:/bin" % self.directory,
             "PYTHONPATH": os.environ.get("PYTHONPATH", ""),  # See recent_patroni.py.

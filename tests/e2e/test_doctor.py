@@ -398,7 +398,7 @@ def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
         assert site.agents[0].reload()[0] == 200
         finds(site.servers[0], "")
         page.click("Audit now")
-        page.sees("The cluster is healthy.")
+        page.sees("The site is healthy.")
         assert not page.faults()
 
 

@@ -15,6 +15,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct reader it = reader_from(slice_from((const char *)data, size));
     const struct explain_question question = {.target = targets[reader_u8(&it) % 3],
                                               .name = SLICE_EMPTY,
+                                              .of_cluster = true,
                                               .key_access = ACCESS_READ,
                                               .caller = &(struct caller){.unrestricted = true}};
     struct journal_entry entry;

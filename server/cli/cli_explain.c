@@ -127,7 +127,7 @@ static void print_response(const json_t *response, const char *target, const cha
     } else if (json_is_true(json_object_get(response, "Filtered"))) {
         (void)printf("This token may not see the whole history. Use monitoring.token, or run the "
                      "command as root.\n");
-    } else if (json_is_true(json_object_get(response, "Cluster"))) {
+    } else if (json_is_true(json_object_get(response, "Summarized"))) {
         const json_t *last = json_array_get(spans, json_array_size(spans) - 1);
 
         print_incidents(events);

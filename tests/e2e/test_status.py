@@ -1,4 +1,5 @@
 """Tests `proconsul status`, the summary of `proconsul explain`, and the metrics of each cluster."""
+import concurrent.futures
 import json
 import os
 import pathlib
@@ -161,6 +162,22 @@ def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
     assert "pg2 -> pg1: about" in brief.splitlines()[0] and "acquired" not in brief
     assert "acquired" in one.cli("explain", "shop", "-verbose").stdout
     assert "switchover, " in one.cli("status").stdout
+
+
+@pytest.mark.default
+def test_an_acquisition_that_the_journal_omits_is_no_lasting_outage(one):
+    old, new = pair(one, "shop")
+    old.expire()
+    assert "no primary for" in screen(one, 2)
+
+    def flood():
+        with concurrent.futures.ThreadPoolExecutor(8) as pool:
+            list(pool.map(new.report, ["replica"] * 100))
+        return one.get_json("/v1/operator/journal?kind=sender-muted")
+
+    wait_for("the limit of the journal", flood, 120)
+    promote(new)
+    assert "no primary for" not in screen(one, 2) and not incidents(one, "shop")
 
 
 @pytest.mark.default

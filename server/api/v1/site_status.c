@@ -139,7 +139,10 @@ static void report_add_cluster(struct report *report, json_t *cluster)
         (void)json_object_set_new(cluster, "LastChange", json_null());
     } else if (caller_is_host(caller) || (caller_may(caller, RESOURCE_SESSION, node, ACCESS_READ) &&
                                           caller_sees(caller, node, SLICE_EMPTY))) {
-        (void)json_object_set(cluster, "LastChange", change);
+        /* The journal can lack an acquisition, and the outage would then seem to continue. */
+        if (slice_equal(json_get_slice(change, "To"), json_get_slice(cluster, "Holder"))) {
+            (void)json_object_set(cluster, "LastChange", change);
+        }
     }
     json_array_foreach(json_object_get(cluster, "Problems"), i, problem)
     {

@@ -42,8 +42,9 @@ struct inquiry {
     /* The journal entries to explain. During the scan this is a ring buffer that keeps the newest
      * ones. Afterwards it is sorted. */
     struct event events[EXPLAIN_EVENTS_MAX];
-    size_t count;       /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
-    bool filtered;      /* The caller may not see a change of the lock. */
+    size_t count;  /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
+    bool missed;   /* The journal lacks the current holder's acquisition, so outages are unknown. */
+    bool filtered; /* The caller may not see a change of the lock. */
     uint64_t begins_ms; /* time of the oldest journal entry */
     /* scratch space for the clues about the node of the event that is being explained */
     const struct clue *of_node[2 * CLUES_REACH];
@@ -350,7 +351,7 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
     json_open(out, '{');
     explain_put_time(out, "Time", found.entry.time_ms);
     explain_put_words(out, &found);
-    if (inquiry->question.of_cluster && !inquiry->filtered &&
+    if (inquiry->question.of_cluster && !inquiry->filtered && !inquiry->missed &&
         (found.entry.kind == JOURNAL_LOCK_RELEASED || found.entry.kind == JOURNAL_LOCK_LOST)) {
         inquiry_follow(inquiry, &found);
         explain_put_change(out, &found, inquiry->question.now_ms);
@@ -405,7 +406,7 @@ static void inquiry_put_between(const struct inquiry *inquiry, const struct jour
                      out);
 }
 
-static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
+static void inquiry_put_spans(struct inquiry *inquiry, struct buffer *out)
 {
     const struct explain_question *question = &inquiry->question;
     /* `now` is a made-up journal entry for the current state of the lock. It ends the last period
@@ -428,6 +429,7 @@ static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
         session_get(inquiry->txn, &key.session, &session) == STORE_OK) {
         uuid_format(&session.id, id);
         now.kind = JOURNAL_LOCK_RELEASED;
+        inquiry->missed = last.id != 0 && last.kind != JOURNAL_LOCK_ACQUIRED;
         now.text[JOURNAL_SESSION] = slice_from_text(id);
         now.text[JOURNAL_SESSION_NAME] = session.name;
         now.text[JOURNAL_NODE] = session.node;
@@ -470,7 +472,6 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
     json_member_bool(out, "KnownLeader", question->known_leader);
     explain_put_time(out, "JournalBegins", inquiry->begins_ms);
     json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
-    json_member_bool(out, "Cluster", question->of_cluster);
     json_member_bool(out, "Filtered", question->of_cluster && inquiry->filtered);
     json_member_open(out, "Spans", '[');
     if (question->target == JOURNAL_KEY) {
@@ -478,6 +479,7 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
     }
     buffer_append_char(out, ']');
     qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_times);
+    json_member_bool(out, "Summarized", question->of_cluster && !inquiry->missed);
     json_member_open(out, "Events", '[');
 }
 

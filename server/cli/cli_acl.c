@@ -167,25 +167,37 @@ static void print_expansion(const struct cli_call *call, const json_t *token)
         json_get_text(token, "AgentACLDownPolicy"));
 }
 
-/* Sends one request and prints the record or list in the response. Takes ownership of `body`, which
- * may be NULL. Returns the exit status. */
-static int acl_show(const struct cli_call *call, const char *method, const char *path, json_t *body,
-                    const char *failure)
+/* Sends one request. Takes ownership of `body`, which may be NULL. Returns the response as a value
+ * to release with json_decref, or prints `failure` and the reason and returns NULL. */
+static json_t *acl_request(const struct cli_call *call, const char *method, const char *path,
+                           json_t *body, const char *failure)
 {
     char *text = body == NULL ? NULL : json_dumps(body, JSON_COMPACT);
     struct cli_response response = {0};
     struct errmsg err = {"the response is not valid JSON"};
-    json_t *root =
-        cli_send_buffered(call, method, path, text == NULL ? SLICE_EMPTY : slice_from_text(text),
-                          &response, &err) == 0
-            ? json_loadb(response.body.data, response.body.size, 0, NULL)
-            : NULL;
+    json_t *root = NULL;
 
+    if (cli_send_buffered(call, method, path, text == NULL ? SLICE_EMPTY : slice_from_text(text),
+                          &response, &err) == 0) {
+        root = json_loadb(response.body.data, response.body.size, 0, NULL);
+    }
+    if (root == NULL) {
+        (void)cli_fail("%s: %s", failure, err.text);
+    }
     free(text);
     json_decref(body);
     buffer_deinit(&response.body);
+    return root;
+}
+
+/* Like acl_request, but prints the record or list in the response. Returns the exit status. */
+static int acl_show(const struct cli_call *call, const char *method, const char *path, json_t *body,
+                    const char *failure)
+{
+    json_t *root = acl_request(call, method, path, body, failure);
+
     if (root == NULL) {
-        return cli_fail("%s: %s", failure, err.text);
+        return 1;
     }
     if (cli_wants_json(call)) {
         (void)json_dumpf(root, stdout, JSON_INDENT(4));
@@ -577,30 +589,12 @@ static int acl_set_agent_token(const struct cli_call *call)
     return status;
 }
 
-/* Returns the response as a value to release with json_decref, or prints `failure` and the reason
- * and returns NULL. */
-static json_t *replication_request(const struct cli_call *call, const char *method,
-                                   const char *path, const char *failure)
-{
-    struct errmsg err = {"the response is not JSON"};
-    struct cli_response response = {0};
-    json_t *json = cli_send_buffered(call, method, path, SLICE_EMPTY, &response, &err) == 0
-                       ? json_loadb(response.body.data, response.body.size, 0, NULL)
-                       : NULL;
-
-    if (json == NULL) {
-        (void)cli_fail("%s: %s", failure, err.text);
-    }
-    buffer_deinit(&response.body);
-    return json;
-}
-
 static int acl_replication_show(const struct cli_call *call)
 {
     static const char *const members[] = {"SourceDatacenter", "ReplicationType", "LastSuccess",
                                           "LastError", "LastErrorMessage"};
     json_t *status =
-        replication_request(call, "GET", "/v1/acl/replication", "Error reading the status");
+        acl_request(call, "GET", "/v1/acl/replication", NULL, "Error reading the status");
 
     if (status == NULL) {
         return 1;
@@ -626,9 +620,9 @@ static int acl_replication_show(const struct cli_call *call)
 static int acl_replication_continue(const struct cli_call *call)
 {
     const bool dry = cli_option_on(call, "dry-run");
-    json_t *counts = replication_request(
+    json_t *counts = acl_request(
         call, "PUT", dry ? "/v1/acl/replication/resume?dry-run" : "/v1/acl/replication/resume",
-        "Error resuming ACL replication");
+        NULL, "Error resuming ACL replication");
 
     if (counts == NULL) {
         return 1;

@@ -113,26 +113,21 @@ static int autopilot_change(json_t *root, const struct cli_call *call, struct er
     return 0;
 }
 
-/* Writes the modified configuration with check-and-set. Sets `*stored` to false if another client
- * has changed the configuration since this command read it. */
-static int autopilot_store(json_t *root, const struct cli_call *call, bool *stored,
-                           struct errmsg *err)
+/* Writes the modified configuration with check-and-set. Returns the result of cli_write(), which is
+ * 0 if another client has changed the configuration since this command read it. */
+static int autopilot_store(json_t *root, const struct cli_call *call, struct errmsg *err)
 {
-    struct cli_response response = {0};
-    char path[96];
+    struct buffer path = {0};
     char *text = json_dumps(root, JSON_COMPACT);
-    int rc = -1;
 
-    (void)snprintf(path, sizeof(path), "%s?cas=%" JSON_INTEGER_FORMAT, autopilot_path,
-                   json_integer_value(json_object_get(root, "ModifyIndex")));
     if (text == NULL) {
-        (void)errmsg_set(err, -1, "out of memory");
-    } else {
-        rc = cli_send_buffered(call, "PUT", path, slice_from_text(text), &response, err);
+        return errmsg_set(err, -1, "out of memory");
     }
-    *stored = rc == 0 && slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true"));
+    buffer_printf(&path, "%s?cas=%" JSON_INTEGER_FORMAT, autopilot_path,
+                  json_integer_value(json_object_get(root, "ModifyIndex")));
+    const int rc = cli_write(call, "PUT", &path, slice_from_text(text), err);
+
     free(text);
-    buffer_deinit(&response.body);
     return rc;
 }
 
@@ -141,7 +136,7 @@ int cli_autopilot_set(const struct cli_call *call)
     struct errmsg err = {""};
     json_t *given = json_object();
     json_t *root = NULL;
-    bool stored = false;
+    int stored = 0;
     int status = 1;
 
     if (given == NULL || autopilot_change(given, call, &err) != 0) {
@@ -149,9 +144,9 @@ int cli_autopilot_set(const struct cli_call *call)
     } else if ((root = cli_fetch(call, autopilot_path, &err)) == NULL) {
         (void)fprintf(stderr, "Error querying Autopilot configuration: %s\n", err.text);
     } else if (json_object_update(root, given) != 0 ||
-               autopilot_store(root, call, &stored, &err) != 0) {
+               (stored = autopilot_store(root, call, &err)) < 0) {
         (void)fprintf(stderr, "Error setting Autopilot configuration: %s\n", err.text);
-    } else if (!stored) {
+    } else if (stored == 0) {
         (void)printf("Configuration could not be atomically updated, please try again\n");
     } else {
         (void)printf("Configuration updated!\n");

@@ -258,27 +258,19 @@ int cli_session_list(const struct cli_call *call)
 
 int cli_session_destroy(const struct cli_call *call)
 {
-    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
-    int rc;
 
     if (call->argc != 1) {
         return cli_misuse(call, "A single session ID must be specified");
     }
     buffer_append_text(&path, "/v1/session/destroy/");
     cli_put_escaped(&path, call->argv[0]);
-    buffer_append_char(&path, 0);
-    rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err);
-    if (rc == 0) {
-        (void)printf("Destroyed session: %s\n", call->argv[0]);
-    } else {
-        (void)cli_fail("Error destroying session: %s", err.text);
+    if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
+        return cli_fail("Error destroying session: %s", err.text);
     }
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
-    return rc == 0 ? 0 : 1;
+    (void)printf("Destroyed session: %s\n", call->argv[0]);
+    return 0;
 }
 
 /* --- operator usage --- */

@@ -196,25 +196,6 @@ int cli_kv_export(const struct cli_call *call)
 
 /* --- writing --- */
 
-/* Sends a write request and frees `path`. Returns 1 if the response is `true`, 0 if it is `false`,
- * or -1 with a message in `err`. */
-static int kv_send(const struct cli_call *call, const char *method, struct buffer *path,
-                   struct slice body, struct errmsg *err)
-{
-    struct cli_response response = {0};
-    int rc = -1;
-
-    buffer_append_char(path, 0);
-    if (path->failed) {
-        (void)errmsg_set(err, -1, "out of memory");
-    } else if (cli_send_buffered(call, method, path->data, body, &response, err) == 0) {
-        rc = slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1 : 0;
-    }
-    buffer_deinit(&response.body);
-    buffer_deinit(path);
-    return rc;
-}
-
 /* Describes one of the four kinds of `kv put` (-cas, -acquire, -release or a plain write), with its
  * messages for success and refusal. */
 struct kv_write {
@@ -307,7 +288,7 @@ int cli_kv_put(const struct cli_call *call)
         buffer_printf(&path, "%c%s=", flags != 0 ? '&' : '?', write->flag);
         cli_put_escaped(&path, cli_option(call, write->argument));
     }
-    const int rc = kv_send(call, "PUT", &path, buffer_slice(&data), &err);
+    const int rc = cli_write(call, "PUT", &path, buffer_slice(&data), &err);
     buffer_deinit(&data);
     return kv_put_report(write, rc, call->argv[0], &err);
 }
@@ -336,7 +317,7 @@ int cli_kv_delete(const struct cli_call *call)
     } else if (cas) {
         buffer_printf(&path, "?cas=%" PRIu64, index);
     }
-    const int rc = kv_send(call, "DELETE", &path, SLICE_EMPTY, &err);
+    const int rc = cli_write(call, "DELETE", &path, SLICE_EMPTY, &err);
     if (rc < 0) {
         (void)fprintf(stderr,
                       recurse ? "Error! Did not delete prefix %s: %s\n"
@@ -385,7 +366,7 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
         } else {
             buffer_printf(&path, "%" JSON_INTEGER_FORMAT, json_integer_value(number));
         }
-        rc = kv_send(call, "PUT", &path, buffer_slice(&data), &err);
+        rc = cli_write(call, "PUT", &path, buffer_slice(&data), &err);
         if (rc != 1) {
             (void)fprintf(stderr, "Error! Failed writing data for key %s: %s\n", key, err.text);
         } else {

@@ -42,7 +42,6 @@ enum {
 struct lock {
     const struct cli_call *call;
     const char *prefix;
-    struct buffer path; /* URL path of PREFIX/.lock, without a query */
     uint64_t limit;
     char session[UUID_TEXT_BYTES + 1];
     uint64_t deadline_ms; /* time by which the lock must be acquired; UINT64_MAX for no limit */
@@ -73,26 +72,25 @@ static void lock_say(const struct lock *lock, const char *text)
 
 /* --- requests --- */
 
-/* Sends a PUT request with `value` to `path` followed by `query`. Returns 1 if the response is
- * `true`, 0 if it is `false`, or -1 with a message in `err`. */
-static int lock_put(const struct lock *lock, const struct buffer *path, const char *query,
-                    struct slice value, struct errmsg *err)
+/* Calls cli_write() for the key PREFIX/NAME, with `query` appended to its path. */
+static int lock_write(const struct lock *lock, const char *method, const char *name,
+                      const char *query, struct slice value, struct errmsg *err)
 {
-    struct cli_response response = {0};
-    struct buffer target = {0};
-    int rc = -1;
+    struct buffer path = {0};
 
-    buffer_append_slice(&target, buffer_slice(path));
-    buffer_append_text(&target, query);
-    buffer_append_char(&target, 0);
-    if (target.failed) {
-        (void)errmsg_set(err, -1, "out of memory");
-    } else if (cli_send_buffered(lock->call, "PUT", target.data, value, &response, err) == 0) {
-        rc = slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1 : 0;
-    }
-    buffer_deinit(&target);
-    buffer_deinit(&response.body);
-    return rc;
+    cli_put_key(&path, lock->prefix);
+    buffer_printf(&path, "/%s%s", name, query);
+    return cli_write(lock->call, method, &path, value, err);
+}
+
+/* Deletes the .lock key unless it has changed since `entry` was read. Returns as cli_write(). */
+static int lock_delete(const struct lock *lock, const json_t *entry, struct errmsg *err)
+{
+    char query[32];
+
+    (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT,
+                   json_integer_value(json_object_get(entry, "ModifyIndex")));
+    return lock_write(lock, "DELETE", ".lock", query, SLICE_EMPTY, err);
 }
 
 /* Returns the ?wait time for the next blocking query on the lock's key. Until the lock is acquired,
@@ -118,8 +116,8 @@ static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg
     json_t *entry = NULL;
 
     err->text[0] = 0;
-    buffer_append_slice(&target, buffer_slice(&lock->path));
-    buffer_printf(&target, "?consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms%c", *index,
+    cli_put_key(&target, lock->prefix);
+    buffer_printf(&target, "/.lock?consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms%c", *index,
                   lock_wait_ms(lock), 0);
     json_t *list = target.failed
                        ? NULL
@@ -163,13 +161,10 @@ static int lock_session_open(struct lock *lock, struct errmsg *err)
 
 static void lock_session_put(const struct lock *lock, const char *what)
 {
-    struct cli_response response = {0};
-    struct errmsg ignored;
-    char path[96];
+    struct buffer path = {0};
 
-    (void)snprintf(path, sizeof(path), "/v1/session/%s/%s", what, lock->session);
-    (void)cli_send_buffered(lock->call, "PUT", path, SLICE_EMPTY, &response, &ignored);
-    buffer_deinit(&response.body);
+    buffer_printf(&path, "/v1/session/%s/%s", what, lock->session);
+    (void)cli_write(lock->call, "PUT", &path, SLICE_EMPTY, &(struct errmsg){""});
 }
 
 /* Runs in a helper process and renews the session until the process is killed. */
@@ -214,7 +209,7 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
         return 0;
     }
     (void)snprintf(query, sizeof(query), "?acquire=%s&flags=%s", lock->session, LOCK_FLAGS);
-    const int rc = lock_put(lock, &lock->path, query, SLICE_EMPTY, err);
+    const int rc = lock_write(lock, "PUT", ".lock", query, SLICE_EMPTY, err);
 
     if (rc == 0) {
         *index = 0;
@@ -227,25 +222,18 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
  * meantime. */
 static void lock_free(const struct lock *lock)
 {
-    struct cli_response response = {0};
     struct errmsg err = {""};
-    struct buffer path = {0};
     uint64_t index = 0;
     char query[128];
 
     (void)snprintf(query, sizeof(query), "?release=%s&flags=%s", lock->session, LOCK_FLAGS);
-    (void)lock_put(lock, &lock->path, query, SLICE_EMPTY, &err);
+    (void)lock_write(lock, "PUT", ".lock", query, SLICE_EMPTY, &err);
     json_t *entry = lock_read(lock, &index, &err);
 
     if (entry != NULL && json_get_text(entry, "Session")[0] == 0) {
-        buffer_append_slice(&path, buffer_slice(&lock->path));
-        buffer_printf(&path, "?cas=%" JSON_INTEGER_FORMAT "%c",
-                      json_integer_value(json_object_get(entry, "ModifyIndex")), 0);
-        (void)cli_send_buffered(lock->call, "DELETE", path.data, SLICE_EMPTY, &response, &err);
+        (void)lock_delete(lock, entry, &err);
     }
     json_decref(entry);
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
 }
 
 /* --- semaphore ---
@@ -305,7 +293,7 @@ static int semaphore_write(const struct lock *lock, const json_t *entry, json_t 
     buffer_append_char(&value, '}');
     (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT "&flags=%s",
                    json_integer_value(json_object_get(entry, "ModifyIndex")), LOCK_SEMAPHORE_FLAGS);
-    const int rc = lock_put(lock, &lock->path, query, buffer_slice(&value), err);
+    const int rc = lock_write(lock, "PUT", ".lock", query, buffer_slice(&value), err);
 
     free(text);
     buffer_deinit(&value);
@@ -342,33 +330,21 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     return rc;
 }
 
-/* Appends the URL path of this command's contender key, PREFIX/SESSION. The command locks that key
- * to show other users of the semaphore that its session is alive. */
-static void semaphore_put_contender(struct buffer *out, const struct lock *lock)
-{
-    cli_put_key(out, lock->prefix);
-    buffer_printf(out, "/%s", lock->session);
-}
-
+/* Locks this command's contender key, PREFIX/SESSION, to show that its session is alive. */
 static int semaphore_enter(const struct lock *lock, struct errmsg *err)
 {
-    struct buffer path = {0};
     char query[128];
 
-    semaphore_put_contender(&path, lock);
     (void)snprintf(query, sizeof(query), "?acquire=%s&flags=%s", lock->session,
                    LOCK_SEMAPHORE_FLAGS);
-    const int rc = lock_put(lock, &path, query, SLICE_EMPTY, err);
+    const int rc = lock_write(lock, "PUT", lock->session, query, SLICE_EMPTY, err);
 
-    buffer_deinit(&path);
     return rc == 0 ? errmsg_set(err, -1, "failed to make contender entry") : rc < 0 ? -1 : 0;
 }
 
 static void semaphore_free(const struct lock *lock)
 {
-    struct cli_response response = {0};
     struct errmsg err = {""};
-    struct buffer path = {0};
     int rc = 0;
 
     while (rc == 0) {
@@ -390,26 +366,11 @@ static void semaphore_free(const struct lock *lock)
         } else {
             /* The last holder deletes the .lock key. */
             json_decref(holders);
-            buffer_clear(&path);
-            buffer_append_slice(&path, buffer_slice(&lock->path));
-            buffer_printf(&path, "?cas=%" JSON_INTEGER_FORMAT "%c",
-                          json_integer_value(json_object_get(entry, "ModifyIndex")), 0);
-            buffer_deinit(&response.body);
-            rc = cli_send_buffered(lock->call, "DELETE", path.data, SLICE_EMPTY, &response, &err) !=
-                         0
-                     ? -1
-                 : slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1
-                                                                                          : 0;
+            rc = lock_delete(lock, entry, &err);
         }
         json_decref(entry);
     }
-    buffer_clear(&path);
-    semaphore_put_contender(&path, lock);
-    buffer_append_char(&path, 0);
-    buffer_deinit(&response.body);
-    (void)cli_send_buffered(lock->call, "DELETE", path.data, SLICE_EMPTY, &response, &err);
-    buffer_deinit(&response.body);
-    buffer_deinit(&path);
+    (void)lock_write(lock, "DELETE", lock->session, "", SLICE_EMPTY, &err);
 }
 
 /* Returns true if the entry lists this command's session as a holder. */
@@ -600,13 +561,8 @@ int cli_lock(const struct cli_call *call)
     if (wait_ns > 0) {
         lock.deadline_ms = monotonic_now_ms() + (uint64_t)wait_ns / NS_PER_MS;
     }
-    cli_put_key(&lock.path, lock.prefix);
-    buffer_append_text(&lock.path, "/.lock");
     (void)signal(SIGINT, lock_on_signal);
     (void)signal(SIGTERM, lock_on_signal);
     (void)signal(SIGALRM, lock_on_alarm);
-    const int status = lock.path.failed ? cli_fail("out of memory") : lock_hold(&lock);
-
-    buffer_deinit(&lock.path);
-    return status;
+    return lock_hold(&lock);
 }

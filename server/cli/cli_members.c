@@ -201,19 +201,12 @@ int cli_members(const struct cli_call *call)
 static int members_put(const struct cli_call *call, const char *path, const char *argument,
                        const char *query, struct errmsg *err)
 {
-    struct cli_response response = {0};
     struct buffer target = {0};
 
     buffer_append_text(&target, path);
     cli_put_escaped(&target, argument);
     buffer_append_text(&target, query);
-    buffer_append_char(&target, 0);
-    const int rc = target.failed
-                       ? errmsg_set(err, -1, "out of memory")
-                       : cli_send_buffered(call, "PUT", target.data, SLICE_EMPTY, &response, err);
-    buffer_deinit(&target);
-    buffer_deinit(&response.body);
-    return rc;
+    return cli_write(call, "PUT", &target, SLICE_EMPTY, err) < 0 ? -1 : 0;
 }
 
 int cli_join(const struct cli_call *call)

@@ -81,22 +81,15 @@ static int maint_set(const struct cli_call *call, bool enable, const char *servi
                      const char *reason)
 {
     const char *what = service == NULL ? "node" : "service";
-    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
-    int rc;
 
     buffer_append_text(&path, service == NULL ? "/v1/agent/maintenance"
                                               : "/v1/agent/service/maintenance/");
     cli_put_escaped(&path, service == NULL ? "" : service);
     buffer_append_text(&path, enable ? "?enable=true&reason=" : "?enable=false");
     cli_put_escaped(&path, reason);
-    buffer_append_char(&path, 0);
-    rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err);
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
-    if (rc != 0) {
+    if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error %s %s maintenance: %s", enable ? "enabling" : "disabling", what,
                         err.text);
     }

@@ -59,59 +59,43 @@ int cli_raft_list_peers(const struct cli_call *call)
 
 int cli_raft_remove_peer(const struct cli_call *call)
 {
-    const char *address = cli_option(call, "address");
-    const char *id = cli_option(call, "id");
-    const bool by_address = address != NULL && address[0] != 0;
-    const bool by_id = id != NULL && id[0] != 0;
-    struct cli_response response = {0};
+    const char *address = cli_option_text(call, "address");
+    const char *id = cli_option_text(call, "id");
+    const char *kind = id != NULL ? "id" : "address";
+    const char *peer = id != NULL ? id : address;
     struct buffer path = {0};
     struct errmsg err = {""};
-    int rc = -1;
 
-    if (!by_address && !by_id) {
-        (void)errmsg_set(&err, -1, "an address or id is required for the peer to remove");
-    } else if (by_address && by_id) {
-        (void)errmsg_set(&err, -1, "cannot give both an address and id");
-    } else {
-        buffer_printf(&path, "/v1/operator/raft/peer?%s=", by_id ? "id" : "address");
-        cli_put_escaped(&path, by_id ? id : address);
-        buffer_append_char(&path, 0);
-        rc = cli_send_buffered(call, "DELETE", path.data, SLICE_EMPTY, &response, &err);
+    if (peer == NULL) {
+        return cli_fail("Error removing peer: an address or id is required for the peer to remove");
     }
-    if (rc != 0) {
-        (void)fprintf(stderr, "Error removing peer: %s\n", err.text);
-    } else {
-        (void)printf("Removed peer with %s \"%s\"\n", by_id ? "id" : "address",
-                     by_id ? id : address);
+    if (address != NULL && id != NULL) {
+        return cli_fail("Error removing peer: cannot give both an address and id");
     }
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
-    return rc == 0 ? 0 : 1;
+    buffer_printf(&path, "/v1/operator/raft/peer?%s=", kind);
+    cli_put_escaped(&path, peer);
+    if (cli_write(call, "DELETE", &path, SLICE_EMPTY, &err) < 0) {
+        return cli_fail("Error removing peer: %s", err.text);
+    }
+    (void)printf("Removed peer with %s \"%s\"\n", kind, peer);
+    return 0;
 }
 
 int cli_raft_transfer_leader(const struct cli_call *call)
 {
     const char *id = cli_option(call, "id");
-    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
-    int rc;
 
     buffer_append_text(&path, "/v1/operator/raft/transfer-leader");
     if (id != NULL && id[0] != 0) {
         buffer_append_text(&path, "?id=");
         cli_put_escaped(&path, id);
     }
-    buffer_append_char(&path, 0);
-    rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_send_buffered(call, "POST", path.data, SLICE_EMPTY, &response, &err);
-    if (rc != 0) {
-        (void)fprintf(stderr, "Error transfering leadership: Failed to transfer leadership: %s\n",
-                      err.text);
-    } else {
-        (void)printf("Success\n");
+    if (cli_write(call, "POST", &path, SLICE_EMPTY, &err) < 0) {
+        return cli_fail("Error transfering leadership: Failed to transfer leadership: %s",
+                        err.text);
     }
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
-    return rc == 0 ? 0 : 1;
+    (void)printf("Success\n");
+    return 0;
 }

@@ -154,19 +154,12 @@ int cli_services_register(const struct cli_call *call)
 
 static int services_deregister_one(const struct cli_call *call, const char *id)
 {
-    struct cli_response response = {0};
     struct errmsg err = {""};
     struct buffer path = {0};
-    int rc;
 
     buffer_append_text(&path, "/v1/agent/service/deregister/");
     cli_put_escaped(&path, id);
-    buffer_append_char(&path, 0);
-    rc = path.failed ? errmsg_set(&err, -1, "out of memory")
-                     : cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err);
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
-    if (rc != 0) {
+    if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error deregistering service \"%s\": %s", id, err.text);
     }
     (void)printf("Deregistered service: %s\n", id);

@@ -413,6 +413,23 @@ int cli_send_buffered(const struct cli_call *call, const char *method, const cha
     return cli_send(call, &request, out, err);
 }
 
+int cli_write(const struct cli_call *call, const char *method, struct buffer *path,
+              struct slice body, struct errmsg *err)
+{
+    struct cli_response response = {0};
+    int rc = -1;
+
+    buffer_append_char(path, 0);
+    if (path->failed) {
+        (void)errmsg_set(err, -1, "out of memory");
+    } else if (cli_send_buffered(call, method, path->data, body, &response, err) == 0) {
+        rc = slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ? 1 : 0;
+    }
+    buffer_deinit(&response.body);
+    buffer_deinit(path);
+    return rc;
+}
+
 /* Copies the JSON response and puts quotes around the number in every "Flags" member, because KV
  * flags can exceed jansson's signed 64-bit integers. A plain text search for `"Flags":` is safe,
  * because quotes inside JSON strings are escaped. */

@@ -74,6 +74,12 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
 /* Like cli_send(), for a request and a response whose bodies are both held in memory. */
 int cli_send_buffered(const struct cli_call *call, const char *method, const char *path,
                       struct slice body, struct cli_response *out, struct errmsg *err);
+/* Sends a request whose response is empty or a boolean. Takes ownership of `path`, which needs no
+ * NUL. Returns 1 if the response is `true`, 0 for any other success, or -1 with a message in `err`.
+ */
+int cli_write(const struct cli_call *call, const char *method, struct buffer *path,
+              struct slice body, struct errmsg *err);
+
 /* Like cli_fetch_next() with the default timeout. Returns a value to release with json_decref(), or
  * NULL with a message in `err`. */
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);

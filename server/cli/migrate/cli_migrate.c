@@ -248,20 +248,17 @@ static int fail(struct migration *migration)
  * run then fails at its next step. */
 static bool set_phase(struct migration *migration, const char *phase)
 {
-    struct cli_response response = {0};
-    char path[96];
+    struct buffer path = {0};
 
-    (void)snprintf(path, sizeof(path), "/v1/operator/takeover?phase=%s&cas=%" PRIu64, phase,
-                   migration->serial);
-    const bool ok = cli_send_buffered(migration->proconsul, "PUT", path, SLICE_EMPTY, &response,
-                                      &migration->err) == 0 &&
-                    (slice_starts_with(buffer_slice(&response.body), SLICE_LITERAL("true")) ||
-                     errmsg_set(&migration->err, false,
-                                "another `proconsul migrate` has started since this one"));
+    buffer_printf(&path, "/v1/operator/takeover?phase=%s&cas=%" PRIu64, phase, migration->serial);
+    const int rc = cli_write(migration->proconsul, "PUT", &path, SLICE_EMPTY, &migration->err);
 
-    migration->serial += ok;
-    buffer_deinit(&response.body);
-    return ok;
+    if (rc == 0) {
+        (void)errmsg_set(&migration->err, 0,
+                         "another `proconsul migrate` has started since this one");
+    }
+    migration->serial += rc > 0;
+    return rc > 0;
 }
 
 /* Waits until `side` sees that every live Proconsul server has reached the phase. On the way back,

@@ -38,8 +38,7 @@ int cli_autopilot_get(const struct cli_call *call)
     json_t *root = cli_fetch(call, autopilot_path, &err);
 
     if (root == NULL) {
-        (void)fprintf(stderr, "Error querying Autopilot configuration: %s\n", err.text);
-        return 1;
+        return cli_fail("Error querying Autopilot configuration: %s", err.text);
     }
     for (size_t i = 0; i < autopilot_field_count; i++) {
         const json_t *value = json_object_get(root, autopilot_fields[i].name);
@@ -54,14 +53,11 @@ int cli_autopilot_get(const struct cli_call *call)
                          json_integer_value(value));
             break;
         case AUTOPILOT_DURATION:
-        case AUTOPILOT_TEXT: {
-            const char *quote = autopilot_fields[i].kind == AUTOPILOT_TEXT ? "\"" : "";
-            const char *text = json_string_value(value);
-
-            (void)printf("%s = %s%s%s\n", autopilot_fields[i].name, quote, text == NULL ? "" : text,
-                         quote);
+            (void)printf("%s = %s\n", autopilot_fields[i].name, json_slice(value).data);
             break;
-        }
+        case AUTOPILOT_TEXT:
+            (void)printf("%s = \"%s\"\n", autopilot_fields[i].name, json_slice(value).data);
+            break;
         }
     }
     json_decref(root);

@@ -64,8 +64,7 @@ static void catalog_put_map(struct buffer *table, json_t *map)
 
     json_object_foreach(map, name, value)
     {
-        buffer_printf(table, "%s%s=%s", between, name,
-                      json_is_string(value) ? json_string_value(value) : "");
+        buffer_printf(table, "%s%s=%s", between, name, json_slice(value).data);
         between = ", ";
     }
     buffer_append_char(table, 0);

@@ -99,9 +99,7 @@ void cli_child_describe(int status, char *out, size_t size)
     out[0] = 0;
     if (WIFSIGNALED(status)) {
         (void)snprintf(out, size, "signal: %s", strsignal(WTERMSIG(status)));
-        if (out[8] >= 'A' && out[8] <= 'Z') {
-            out[8] = (char)(out[8] - 'A' + 'a');
-        }
+        out[8] = slice_lower(out[8]);
     } else if (WEXITSTATUS(status) != 0) {
         (void)snprintf(out, size, "exit status %d", WEXITSTATUS(status));
     }

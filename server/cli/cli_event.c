@@ -6,6 +6,7 @@
 #include <strings.h>
 
 #include "kv/util/macros.h"
+#include "server/base/json.h"
 #include "server/base/regex/regex.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
@@ -53,9 +54,8 @@ static int event_send(const struct cli_call *call, const char *path, const char 
 
     if (rc == 0) {
         json_t *event = json_loadb(response.body.data, response.body.size, 0, NULL);
-        const char *id = json_string_value(json_object_get(event, "ID"));
 
-        (void)printf("Event ID: %s\n", id == NULL ? "" : id);
+        (void)printf("Event ID: %s\n", json_get_text(event, "ID"));
         json_decref(event);
     } else {
         (void)fprintf(stderr, "Error firing event: %s\n", err.text);
@@ -133,9 +133,8 @@ static const json_t *rtt_find(const json_t *entries, const char *node, size_t no
 {
     for (size_t i = 0; i < json_array_size(entries); i++) {
         const json_t *entry = json_array_get(entries, i);
-        const char *name = json_string_value(json_object_get(entry, "Node"));
 
-        if (name != NULL && strlen(name) == node_size && strncasecmp(name, node, node_size) == 0) {
+        if (slice_equal_nocase(json_get_slice(entry, "Node"), slice_from(node, node_size))) {
             return json_object_get(entry, "Coord");
         }
     }
@@ -149,9 +148,8 @@ static const json_t *rtt_find_wan(const json_t *datacenters, const char *name)
 
     for (size_t i = 0; i < json_array_size(datacenters); i++) {
         const json_t *datacenter = json_array_get(datacenters, i);
-        const char *text = json_string_value(json_object_get(datacenter, "Datacenter"));
 
-        if (text != NULL && strcmp(text, name + node_size + 1) == 0) {
+        if (strcmp(json_get_text(datacenter, "Datacenter"), name + node_size + 1) == 0) {
             return rtt_find(json_object_get(datacenter, "Coordinates"), name, node_size);
         }
     }
@@ -199,15 +197,12 @@ int cli_rtt(const struct cli_call *call)
     } else {
         self = cli_fetch(call, "/v1/agent/self", &err);
         if (self == NULL) {
-            (void)fprintf(stderr, "Unable to look up agent info: %s\n", err.text);
-            return 1;
+            return cli_fail("Unable to look up agent info: %s", err.text);
         }
         const json_t *config = json_object_get(self, "Config");
-        const char *name = json_string_value(json_object_get(config, "NodeName"));
-        const char *datacenter = json_string_value(json_object_get(config, "Datacenter"));
 
-        buffer_printf(&own, "%s%s%s%c", name == NULL ? "" : name, wan ? "." : "",
-                      wan && datacenter != NULL ? datacenter : "", 0);
+        buffer_printf(&own, "%s%s%s%c", json_get_text(config, "NodeName"), wan ? "." : "",
+                      wan ? json_get_text(config, "Datacenter") : "", 0);
         nodes[1] = own.failed ? "" : own.data;
     }
     if (wan && (!rtt_is_wan_name(nodes[0]) || !rtt_is_wan_name(nodes[1]))) {

@@ -379,9 +379,8 @@ bool cli_inspect(struct archive *archive, const struct cli_inspect_options *opti
 {
     const struct slice text = archive_description(archive);
     json_t *root = json_loadb(text.data, text.size, 0, NULL);
-    const char *id = json_string_value(json_object_get(root, "ID"));
     struct inspect inspect = {
-        .id = id == NULL ? "" : id,
+        .id = json_get_text(root, "ID"),
         .version = json_integer_value(json_object_get(root, "Version")),
     };
     struct errmsg err = {"out of memory"};

@@ -140,16 +140,13 @@ int cli_kv_get(const struct cli_call *call)
         const json_t *entry = json_array_get(list, i);
 
         if (keys) {
-            buffer_append_text(&out,
-                               json_string_value(entry) == NULL ? "" : json_string_value(entry));
-            buffer_append_char(&out, '\n');
+            buffer_printf(&out, "%s\n", json_slice(entry).data);
         } else if (detailed) {
             buffer_append_text(&out, i > 0 ? "\n" : "");
             kv_put_detailed(&out, entry, base64);
         } else {
             if (recurse) {
-                buffer_append_text(&out, json_get_text(entry, "Key"));
-                buffer_append_char(&out, ':');
+                buffer_printf(&out, "%s:", json_get_text(entry, "Key"));
             }
             kv_put_value(&out, entry, base64);
             buffer_append_char(&out, '\n');
@@ -159,7 +156,6 @@ int cli_kv_get(const struct cli_call *call)
 
     json_decref(list);
     if (missing) {
-        buffer_deinit(&out);
         return cli_fail("Error! No key exists at: %s", key);
     }
     return kv_print(&out);
@@ -336,8 +332,7 @@ int cli_kv_delete(const struct cli_call *call)
 /* Writes one entry from the output of `kv export`. Prints an error and returns false on failure. */
 static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
 {
-    const char *key = json_string_value(json_find(entry, "key"));
-    const char *value = json_string_value(json_find(entry, "value"));
+    const char *key = json_slice(json_find(entry, "key")).data;
     const json_t *number = json_find(entry, "flags");
     struct buffer data = {0};
     struct buffer path = {0};
@@ -346,7 +341,6 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
     const char *prefix = cli_option_text(call, "prefix");
     struct buffer joined = {0};
 
-    key = key == NULL ? "" : key;
     if (prefix != NULL) {
         /* Exactly one slash separates the prefix from the key. */
         buffer_printf(&joined, "%s%s%s", prefix, prefix[strlen(prefix) - 1] == '/' ? "" : "/",
@@ -356,7 +350,7 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
     }
     if (joined.failed) {
         (void)cli_fail("Error! Out of memory");
-    } else if (!json_base64_decode(&data, slice_from_text(value == NULL ? "" : value), &err)) {
+    } else if (!json_base64_decode(&data, json_slice(json_find(entry, "value")), &err)) {
         (void)fprintf(stderr, "Error base 64 decoding value for key %s: %s\n", key, err.text);
     } else {
         cli_put_key(&path, key + (key[0] == '/' ? 1 : 0));

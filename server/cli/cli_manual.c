@@ -65,7 +65,7 @@ static void manual_text(const char *text)
 static void manual_options(const struct cli_option *options)
 {
     for (; options != NULL && options->name != NULL; options++) {
-        const char *value = options->value != NULL ? options->value : cli_kind_value(options->kind);
+        const char *value = cli_placeholder(options);
 
         (void)printf(".TP\n.B \\-%s%s%s%s\n", options->name, value[0] != 0 ? "=\\fI" : "", value,
                      value[0] != 0 ? "\\fR" : "");
@@ -73,11 +73,12 @@ static void manual_options(const struct cli_option *options)
     }
 }
 
-static int manual_page(void)
+int cli_manual(const struct cli_call *call)
 {
     struct manual_walk walk = {0};
     const struct cli_command *command;
 
+    (void)call;
     (void)printf(
         ".TH PROCONSUL 1 \"\" \"Proconsul %s\" \"User Commands\"\n"
         ".SH NAME\nproconsul, consul \\- lock manager and service registry for PostgreSQL\n"
@@ -115,28 +116,22 @@ static int manual_page(void)
     return 0;
 }
 
-int cli_manual(const struct cli_call *call)
-{
-    (void)call;
-    return manual_page();
-}
-
 /* --- completion --- */
 
-/* Prints the subcommands and options that can follow `command`, each preceded by `between`. */
-static void completion_words(const struct cli_command *command, const char *between)
+/* Prints the subcommands and options that can follow `command`, each preceded by a space. */
+static void completion_words(const struct cli_command *command)
 {
     const struct cli_option *const lists[] = {command->options,
                                               command->local ? NULL : cli_client_options};
 
     for (const struct cli_command *next = command->commands; next != NULL && next->name != NULL;
          next++) {
-        (void)printf("%s%s", between, next->name);
+        (void)printf(" %s", next->name);
     }
     for (size_t i = 0; command->run != NULL && i < ARRAY_COUNT(lists); i++) {
         for (const struct cli_option *option = lists[i]; option != NULL && option->name != NULL;
              option++) {
-            (void)printf("%s-%s", between, option->name);
+            (void)printf(" -%s", option->name);
         }
     }
 }
@@ -157,24 +152,18 @@ static int completion_bash(void)
     }
     (void)printf(") path=\"$path$word \" ;;\n        esac\n    done\n"
                  "    case \"$path\" in\n        \"\") words=\"");
-    completion_words(&root, " ");
+    completion_words(&root);
     (void)printf("\" ;;\n");
     walk = (struct manual_walk){0};
     while ((command = manual_next(&walk)) != NULL) {
         (void)printf("        \"%s \") words=\"", walk.name);
-        completion_words(command, " ");
+        completion_words(command);
         (void)printf("\" ;;\n");
     }
     (void)printf("    esac\n"
                  "    COMPREPLY=($(compgen -W \"$words\" -- \"${COMP_WORDS[COMP_CWORD]}\"))\n"
                  "}\ncomplete -o default -F _proconsul proconsul consul\n");
     return 0;
-}
-
-static int completion_zsh(void)
-{
-    (void)printf("#compdef proconsul consul\nautoload -U +X bashcompinit && bashcompinit\n");
-    return completion_bash();
 }
 
 static int completion_fish(void)
@@ -210,7 +199,8 @@ int cli_completion(const struct cli_call *call)
         return completion_bash();
     }
     if (strcmp(shell, "zsh") == 0) {
-        return completion_zsh();
+        (void)printf("#compdef proconsul consul\nautoload -U +X bashcompinit && bashcompinit\n");
+        return completion_bash();
     }
     if (strcmp(shell, "fish") == 0) {
         return completion_fish();

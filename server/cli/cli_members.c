@@ -36,13 +36,6 @@ static const char *members_status(const json_t *member)
     return status >= 0 && status < (json_int_t)(ARRAY_COUNT(names)) ? names[status] : "unknown";
 }
 
-static const char *members_name(const json_t *member)
-{
-    const char *name = json_string_value(json_object_get(member, "Name"));
-
-    return name == NULL ? "" : name;
-}
-
 /* Orders members by segment and then by name, as Consul does. Servers come first because "<all>"
  * sorts before "<default>". */
 static int members_compare(const void *left, const void *right)
@@ -51,15 +44,15 @@ static int members_compare(const void *left, const void *right)
     const json_t *b = *(const json_t *const *)right;
     const int segments = strcmp(members_segment(a), members_segment(b));
 
-    return segments != 0 ? segments : strcmp(members_name(a), members_name(b));
+    return segments != 0 ? segments : strcmp(json_get_text(a, "Name"), json_get_text(b, "Name"));
 }
 
 static void members_put_address(struct buffer *table, const json_t *member)
 {
-    const char *address = json_string_value(json_object_get(member, "Addr"));
-    const bool v6 = address != NULL && strchr(address, ':') != NULL;
+    const char *address = json_get_text(member, "Addr");
+    const bool v6 = strchr(address, ':') != NULL;
 
-    buffer_printf(table, "%s%s%s:%d", v6 ? "[" : "", address == NULL ? "" : address, v6 ? "]" : "",
+    buffer_printf(table, "%s%s%s:%d", v6 ? "[" : "", address, v6 ? "]" : "",
                   (int)json_integer_value(json_object_get(member, "Port")));
     buffer_append_char(table, 0);
 }
@@ -117,7 +110,7 @@ static void members_print(const struct cli_call *call, const json_t **members, s
         cli_put_cell(&table, detailed && i + 1 == columns ? "Tags" : heads[i]);
     }
     for (size_t i = 0; i < count; i++) {
-        cli_put_cell(&table, members_name(members[i]));
+        cli_put_cell(&table, json_get_text(members[i], "Name"));
         members_put_address(&table, members[i]);
         cli_put_cell(&table, members_status(members[i]));
         if (detailed) {
@@ -138,8 +131,7 @@ static int members_show(const struct cli_call *call, const json_t *list, struct 
     size_t count = 0;
 
     if (members == NULL) {
-        (void)fprintf(stderr, "out of memory\n");
-        return 1;
+        return cli_fail("out of memory");
     }
     for (size_t i = 0; i < json_array_size(list); i++) {
         const json_t *member = json_array_get(list, i);
@@ -170,8 +162,7 @@ int cli_members(const struct cli_call *call)
     const char *pattern = cli_option(call, "status");
     struct regex *status = pattern == NULL ? NULL : regex_new(slice_from_text(pattern), &err);
     if (pattern != NULL && status == NULL) {
-        (void)fprintf(stderr, "Failed to compile status regexp: %s\n", err.text);
-        return 1;
+        return cli_fail("Failed to compile status regexp: %s", err.text);
     }
     const char *filter = cli_option_text(call, "filter");
     struct buffer path = {0};
@@ -226,8 +217,7 @@ int cli_join(const struct cli_call *call)
         }
     }
     if (joined == 0) {
-        (void)fprintf(stderr, "Failed to join any nodes.\n");
-        return 1;
+        return cli_fail("Failed to join any nodes.");
     }
     (void)printf("Successfully joined cluster by contacting %d nodes.\n", joined);
     return 0;
@@ -247,8 +237,7 @@ int cli_leave(const struct cli_call *call)
         return 1;
     }
     if (members_put(call, "/v1/agent/leave", "", "", &err) != 0) {
-        (void)fprintf(stderr, "Error leaving: %s\n", err.text);
-        return 1;
+        return cli_fail("Error leaving: %s", err.text);
     }
     (void)printf("Graceful leave complete\n");
     return 0;
@@ -266,8 +255,7 @@ int cli_force_leave(const struct cli_call *call)
                                                    : (prune ? "?prune=1" : "");
 
     if (members_put(call, "/v1/agent/force-leave/", call->argv[0], query, &err) != 0) {
-        (void)fprintf(stderr, "Error force leaving: %s\n", err.text);
-        return 1;
+        return cli_fail("Error force leaving: %s", err.text);
     }
     return 0;
 }

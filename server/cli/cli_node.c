@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 #include "server/net/reload_socket.h"
@@ -62,15 +63,14 @@ static int maint_list(const struct cli_call *call)
     }
     json_object_foreach(checks, id, check)
     {
-        const char *notes = json_string_value(json_object_get(check, "Notes"));
-        const char *node = json_string_value(json_object_get(check, "Node"));
+        const char *notes = json_get_text(check, "Notes");
 
         if (strcmp(id, "_node_maintenance") == 0) {
-            (void)printf("Node:\n  Name:   %s\n  Reason: %s\n\n", node == NULL ? "" : node,
-                         notes == NULL ? "" : notes);
+            (void)printf("Node:\n  Name:   %s\n  Reason: %s\n\n", json_get_text(check, "Node"),
+                         notes);
         } else if (strncmp(id, maint_service_prefix, sizeof(maint_service_prefix) - 1) == 0) {
             (void)printf("Service:\n  ID:     %s\n  Reason: %s\n\n",
-                         id + sizeof(maint_service_prefix) - 1, notes == NULL ? "" : notes);
+                         id + sizeof(maint_service_prefix) - 1, notes);
         }
     }
     json_decref(checks);

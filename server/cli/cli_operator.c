@@ -56,25 +56,16 @@ static int operator_snapshot(const char *data_dir, bool dump, const char *name)
     return rc == 0 ? 0 : 1;
 }
 
-/* Returns the value of -data-dir. Prints an error and returns NULL if it is missing or too long. */
-static const char *operator_directory(const struct cli_call *call)
+static int operator_look(const struct cli_call *call, bool log, bool dump)
 {
     const char *directory = cli_option_text(call, "data-dir");
 
     if (directory == NULL) {
         (void)cli_misuse(call, "-data-dir is missing: specify the server's data directory");
-    } else if (strlen(directory) > OPERATOR_PATH_BYTES_MAX - sizeof("/snapshots")) {
-        (void)cli_fail("the -data-dir path is too long");
-        directory = NULL;
+        return OPERATOR_STATUS_MISUSE;
     }
-    return directory;
-}
-
-static int operator_look(const struct cli_call *call, bool log, bool dump)
-{
-    const char *directory = operator_directory(call);
-
-    if (directory == NULL) {
+    if (strlen(directory) > OPERATOR_PATH_BYTES_MAX - sizeof("/snapshots")) {
+        (void)cli_fail("the -data-dir path is too long");
         return OPERATOR_STATUS_MISUSE;
     }
     return log ? operator_log(directory, dump)

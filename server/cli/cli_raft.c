@@ -4,17 +4,11 @@
 #include <stdio.h>
 
 #include "kv/util/macros.h"
+#include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
 /* --- list-peers --- */
-
-static const char *raft_text(const json_t *server, const char *name, const char *otherwise)
-{
-    const char *text = json_string_value(json_object_get(server, name));
-
-    return text != NULL && text[0] != 0 ? text : otherwise;
-}
 
 static void raft_print_servers(const struct cli_call *call, const json_t *servers)
 {
@@ -27,14 +21,15 @@ static void raft_print_servers(const struct cli_call *call, const json_t *server
     }
     for (size_t i = 0; i < json_array_size(servers); i++) {
         const json_t *server = json_array_get(servers, i);
+        const char *protocol = json_get_text(server, "ProtocolVersion");
 
-        cli_put_cell(&table, raft_text(server, "Node", ""));
-        cli_put_cell(&table, raft_text(server, "ID", ""));
-        cli_put_cell(&table, raft_text(server, "Address", ""));
+        cli_put_cell(&table, json_get_text(server, "Node"));
+        cli_put_cell(&table, json_get_text(server, "ID"));
+        cli_put_cell(&table, json_get_text(server, "Address"));
         cli_put_cell(&table,
                      json_is_true(json_object_get(server, "Leader")) ? "leader" : "follower");
         cli_put_cell(&table, json_is_true(json_object_get(server, "Voter")) ? "true" : "false");
-        cli_put_cell(&table, raft_text(server, "ProtocolVersion", "<=1"));
+        cli_put_cell(&table, protocol[0] != 0 ? protocol : "<=1");
     }
     cli_print_table(call, &table, columns);
     buffer_deinit(&table);
@@ -46,9 +41,7 @@ int cli_raft_list_peers(const struct cli_call *call)
     json_t *root = cli_fetch(call, "/v1/operator/raft/configuration", &err);
 
     if (root == NULL) {
-        (void)fprintf(stderr, "Error getting peers: Failed to retrieve raft configuration: %s\n",
-                      err.text);
-        return 1;
+        return cli_fail("Error getting peers: Failed to retrieve raft configuration: %s", err.text);
     }
     raft_print_servers(call, json_object_get(root, "Servers"));
     json_decref(root);

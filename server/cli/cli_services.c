@@ -38,7 +38,7 @@ static json_t *services_read_files(const struct cli_call *call)
 
 static int services_register_one(const struct cli_call *call, const json_t *definition)
 {
-    const char *name = json_string_value(json_find(definition, "name"));
+    const char *name = json_slice(json_find(definition, "name")).data;
     char *body = json_dumps(definition, JSON_COMPACT);
     struct cli_response response = {0};
     struct errmsg err = {""};
@@ -52,7 +52,6 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
     }
     free(body);
     buffer_deinit(&response.body);
-    name = name == NULL ? "" : name;
     if (rc != 0) {
         return cli_fail("Error registering service \"%s\": %s", name, err.text);
     }
@@ -110,12 +109,9 @@ static json_t *services_from_options(const struct cli_call *call)
     }
     position = 0;
     while ((value = cli_option_next(call, "meta", &position)) != NULL) {
-        char *key = strndup(value, strcspn(value, "="));
+        const size_t key_size = strcspn(value, "=");
 
-        if (key != NULL) {
-            (void)json_object_set_new(meta, key, json_string(value + strlen(key) + 1));
-        }
-        free(key);
+        (void)json_object_setn_new(meta, value, key_size, json_string(value + key_size + 1));
     }
     (void)json_object_set_new(service, "tags", tags);
     (void)json_object_set_new(service, "meta", meta);

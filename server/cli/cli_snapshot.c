@@ -12,6 +12,7 @@
 
 #include "kv/util/decimal.h"
 #include "server/api/consul/snapshot/consul_state.h"
+#include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
 #include "server/cli/core/cli_client.h"
@@ -32,13 +33,13 @@ static const char *temporary_directory(void)
     return directory == NULL || directory[0] == '\0' ? "/tmp" : directory;
 }
 
-/* Writes the message for an errno value with a lower-case first letter, as Go prints it. */
-static void say_lower(char *out, size_t size, int error)
+/* Prints an error about a snapshot file in Go's words, and returns the exit status. */
+static int file_fail(const char *doing, const char *path, int error)
 {
-    (void)snprintf(out, size, "%s", strerror(error));
-    if (out[0] >= 'A' && out[0] <= 'Z') {
-        out[0] = (char)(out[0] - 'A' + 'a');
-    }
+    const char *text = strerror(error);
+
+    return cli_fail("Error %s snapshot file: open %s: %c%s", doing, path, slice_lower(text[0]),
+                    text + 1);
 }
 
 /* --- subcommands --- */
@@ -143,15 +144,6 @@ static void save_guard(void (*handler)(int))
     (void)signal(SIGHUP, handler);
 }
 
-static int save_say_file(const char *path, int error)
-{
-    char text[256];
-
-    say_lower(text, sizeof(text), error);
-    (void)fprintf(stderr, "Error writing snapshot file: open %s: %s\n", path, text);
-    return 1;
-}
-
 static int save_fetch(const struct cli_call *call, int fd)
 {
     const struct cli_request request = {.method = "GET",
@@ -182,12 +174,12 @@ static int save_verify(int fd, const char *path)
     int status = 1;
 
     if (fsync(fd) != 0) {
-        status = save_say_file(path, errno);
+        status = file_fail("writing", path, errno);
     } else if (archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX, &import.archive,
                             &archive, &err) != SNAPSHOT_OK) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (rename(save_name, path) != 0) {
-        status = save_say_file(path, errno);
+        status = file_fail("writing", path, errno);
     } else {
         (void)printf("Saved and verified snapshot to index %" PRIu64 "\n",
                      archive_meta(archive)->index);
@@ -202,12 +194,12 @@ static int snapshot_save_as(const struct cli_call *call, const char *path)
     const int size = snprintf(save_name, sizeof(save_name), "%s.unverified", path);
 
     if (size < 0 || (size_t)size >= sizeof(save_name)) {
-        return save_say_file(path, ENAMETOOLONG);
+        return file_fail("writing", path, ENAMETOOLONG);
     }
     const int fd = open(save_name, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
 
     if (fd < 0) {
-        return save_say_file(path, errno);
+        return file_fail("writing", path, errno);
     }
     save_guard(save_on_signal);
     const int status = save_fetch(call, fd) == 0 ? save_verify(fd, path) : 1;
@@ -431,12 +423,9 @@ int cli_snapshot_restore(const struct cli_call *call)
     };
     struct cli_response response = {0};
     struct errmsg err = {""};
-    char text[256];
 
     if (request.body_fd < 0) {
-        say_lower(text, sizeof(text), errno);
-        (void)fprintf(stderr, "Error opening snapshot file: open %s: %s\n", path, text);
-        return 1;
+        return file_fail("opening", path, errno);
     }
     /* The servers decide whether to accept the file, so a failed preview stops no restore. */
     const bool dry_run = cli_option_on(call, "dry-run");
@@ -472,9 +461,8 @@ static void inspect_print(const struct archive *archive)
 {
     const struct slice text = archive_description(archive);
     json_t *root = json_loadb(text.data, text.size, 0, NULL);
-    const char *id = json_string_value(json_object_get(root, "ID"));
 
-    (void)printf("ID           %s\n", id == NULL ? "" : id);
+    (void)printf("ID           %s\n", json_get_text(root, "ID"));
     (void)printf("Size         %" PRIu64 "\n", archive_meta(archive)->bytes);
     (void)printf("Index        %" PRIu64 "\n", archive_meta(archive)->index);
     (void)printf("Term         %" PRIu64 "\n", archive_meta(archive)->term);
@@ -520,7 +508,6 @@ int cli_snapshot_inspect(const struct cli_call *call)
     struct consul_import import = consul_import_begin("");
     struct archive *archive = NULL;
     struct errmsg err = {""};
-    char text[256];
     int status = 1;
 
     if (path == NULL || !inspect_parse(call, &options)) {
@@ -529,9 +516,7 @@ int cli_snapshot_inspect(const struct cli_call *call)
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
 
     if (fd < 0) {
-        say_lower(text, sizeof(text), errno);
-        (void)fprintf(stderr, "Error opening snapshot file: open %s: %s\n", path, text);
-        return 1;
+        return file_fail("opening", path, errno);
     }
     if (archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX, &import.archive, &archive,
                      &err) != SNAPSHOT_OK) {

@@ -21,8 +21,7 @@ int cli_version(const struct cli_call *call)
         return 0;
     }
     if (strcmp(format, "pretty") != 0) {
-        (void)fprintf(stderr, "Unknown format: %s\n", format);
-        return 1;
+        return cli_fail("Unknown format: %s", format);
     }
     /* Print Consul's version line first, because tools parse it. */
     (void)printf("Consul v%s\nProconsul v%s\n", PROCONSUL_CONSUL_VERSION, PROCONSUL_VERSION);

@@ -55,25 +55,19 @@ void cli_progress(uint64_t count, const char *what)
 
 /* --- options --- */
 
-const char *cli_kind_value(enum cli_kind kind)
+const char *cli_placeholder(const struct cli_option *option)
 {
-    switch (kind) {
-    case CLI_SWITCH:
-        return "";
-    case CLI_TEXT:
-        return "string";
-    case CLI_UINT:
-        return "uint";
-    case CLI_INT:
-        return "int";
-    case CLI_DURATION:
-        return "duration";
-    case CLI_PAIR:
-        return "key=value";
-    case CLI_OUTPUT:
-        return "pretty|json";
-    }
-    return "";
+    static const char *const of_kind[] = {
+        [CLI_SWITCH] = "",
+        [CLI_TEXT] = "string",
+        [CLI_UINT] = "uint",
+        [CLI_INT] = "int",
+        [CLI_DURATION] = "duration",
+        [CLI_PAIR] = "key=value",
+        [CLI_OUTPUT] = "pretty|json",
+    };
+
+    return option->value != NULL ? option->value : of_kind[option->kind];
 }
 
 /* Looks up an option by name. Searches the command's own options, and also cli_client_options if
@@ -295,7 +289,7 @@ static void help_options(FILE *out, const char *title, const struct cli_option *
     }
     (void)fprintf(out, "\n%s\n\n", title);
     for (; options->name != NULL; options++) {
-        const char *value = options->value != NULL ? options->value : cli_kind_value(options->kind);
+        const char *value = cli_placeholder(options);
         const int width = fprintf(out, "  -%s%s%s%s", options->name, value[0] != 0 ? "=<" : "",
                                   value, value[0] != 0 ? ">" : "");
 

@@ -41,9 +41,9 @@ struct cli_option {
  * record. Commands read it with cli_wants_json(). */
 #define CLI_FORMAT {"format", CLI_OUTPUT, NULL, "Output format. Default: pretty."}
 
-/* Returns the placeholder that the help shows for a value of this kind, as a static string. The
+/* Returns the placeholder that the help shows for the option's value, as a static string. The
  * string is empty for CLI_SWITCH. */
-const char *cli_kind_value(enum cli_kind kind);
+const char *cli_placeholder(const struct cli_option *option);
 
 struct cli_call;
 

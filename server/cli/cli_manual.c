@@ -89,8 +89,7 @@ int cli_manual(const struct cli_call *call)
         ".SH COMMANDS\n",
         PROCONSUL_VERSION);
     while ((command = manual_next(&walk)) != NULL) {
-        (void)printf(".SS \"%s %s\"\n", walk.name,
-                     command->arguments != NULL ? command->arguments : "<subcommand>");
+        (void)printf(".SS \"%s %s\"\n", walk.name, cli_arguments(command));
         manual_text(command->synopsis);
         if (command->about != NULL) {
             (void)printf(".PP\n");

@@ -270,6 +270,14 @@ const char *cli_option_next(const struct cli_call *call, const char *name, size_
 
 /* --- help --- */
 
+const char *cli_arguments(const struct cli_command *command)
+{
+    if (command->arguments != NULL) {
+        return command->arguments;
+    }
+    return command->run != NULL ? "[options]" : "<subcommand>";
+}
+
 /* Prints word-wrapped text. The cursor must be at `column`, and continuation lines are indented to
  * it. */
 static void help_wrap(FILE *out, const char *text, int column)
@@ -326,7 +334,7 @@ static void help_examples(FILE *out, const char *examples)
 /* Prints the -h output for a command. The first line matches Consul's. */
 static void help_print(FILE *out, const char *name, const struct cli_command *command)
 {
-    const char *arguments = command->arguments != NULL ? command->arguments : "<subcommand>";
+    const char *arguments = cli_arguments(command);
 
     (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, name, arguments[0] == 0 ? "" : " ",
                   arguments);

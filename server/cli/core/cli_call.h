@@ -51,7 +51,7 @@ struct cli_call;
 struct cli_command {
     const char *name;
     const char *synopsis;  /* one-line summary for the list of commands */
-    const char *arguments; /* usage, such as "[options] KEY"; NULL means "<subcommand>" */
+    const char *arguments; /* usage, such as "[options] KEY"; see cli_arguments() for NULL */
     const char *about;     /* longer description, or NULL */
     const char *examples;  /* example command lines without the program name, or NULL */
     const struct cli_option *options; /* the command's own options, or NULL */
@@ -69,6 +69,9 @@ struct cli_command {
     bool everyday;
     bool raw; /* The command parses its own options and receives all arguments in call->argv. */
 };
+
+/* Returns `arguments`, which defaults to "<subcommand>" for a group and otherwise "[options]". */
+const char *cli_arguments(const struct cli_command *command);
 
 struct cli_given {
     const struct cli_option *option;

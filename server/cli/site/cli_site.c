@@ -345,7 +345,6 @@ static const struct cli_option revoke_options[] = {
 const struct cli_command cli_site_commands[] = {
     {.name = "add",
      .synopsis = "Writes the files for more hosts of a site",
-     .arguments = "[options]",
      .about = "The command adds the hosts to description.hcl, and generates the files again.\n"
               "The new tokens work at once.",
      .examples = "site add -database db3=10.0.0.13 -scope main",
@@ -354,7 +353,6 @@ const struct cli_command cli_site_commands[] = {
      .run = run},
     {.name = "create",
      .synopsis = "Writes the files for a new site with TLS, ACLs and backups",
-     .arguments = "[options]",
      .about = "The command writes description.hcl, the secrets, and a directory for each host.\n"
               "Without options, it reads a description.hcl that you have written.",
      .examples = "site create -server s1=10.0.0.1,s2=10.0.0.2,s3=10.0.0.3",
@@ -363,7 +361,6 @@ const struct cli_command cli_site_commands[] = {
      .run = run},
     {.name = "generate",
      .synopsis = "Updates the files of a site from its description",
-     .arguments = "[options]",
      .about = "The command lists the hosts whose files have changed, and what each one needs.",
      .examples = "site generate -dry-run",
      .options = common_options,

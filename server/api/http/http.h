@@ -668,10 +668,11 @@ bool http_write_propose(struct http_request *request, struct slice command,
  * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
  * result->ok.
  *
- * On failure, this function responds itself and does not call `done`. The status is 403 if
- * permission is denied, 503 if the write queue is full (except for keys and sessions), and
- * otherwise 500 with Consul's error text. `done` is not called for a cancelled request either. */
-void http_write_start(struct http_request *request, struct slice command,
+ * On failure, also that of the buffer, this function responds itself and does not call `done`. The
+ * status is 403 if permission is denied, 503 if the write queue is full (except for keys and
+ * sessions), and otherwise 500 with Consul's error text. `done` is not called for a cancelled
+ * request either. */
+void http_write_start(struct http_request *request, const struct buffer *command,
                       void (*done)(struct http_request *request,
                                    const struct command_result *result));
 

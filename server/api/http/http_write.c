@@ -196,14 +196,16 @@ bool http_write_propose(struct http_request *request, struct slice command,
     return ok;
 }
 
-void http_write_start(struct http_request *request, struct slice command,
+void http_write_start(struct http_request *request, const struct buffer *command,
                       void (*done)(struct http_request *request,
                                    const struct command_result *result))
 {
     struct metrics *metrics = request->conn->http->options.metrics;
 
     request->private->write_done = done != NULL ? done : write_respond;
-    if (http_write_propose(request, command, write_on_done)) {
+    if (command->failed) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+    } else if (http_write_propose(request, buffer_slice(command), write_on_done)) {
         metrics_count(metrics, METRIC_RPC_REQUEST, 1);
         metrics_count(metrics, METRIC_CLIENT_RPC, 1);
     }

@@ -80,10 +80,8 @@ static void write_start(struct http_request *request, enum acl_verb verb, struct
         record.name = slice_from_text(secret);
     }
     command_encode_acl(command, verb, &record);
-    if (command->failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-    } else if (http_check_datacenter(request, 0)) {
-        http_write_start(request, buffer_slice(command), done);
+    if (http_check_datacenter(request, 0)) {
+        http_write_start(request, command, done);
     }
 }
 

@@ -9,11 +9,6 @@
 #include "server/state/commands/command.h"
 #include "server/state/json/registration_json.h"
 
-static void catalog_refuse_body(struct http_request *request, const struct errmsg *err)
-{
-    http_reply_error(request, 400, "Request decode failed: %s", err->text);
-}
-
 /* Validates the datacenter, node, ID and address in Consul's order. Returns true if it has
  * forwarded the request to another datacenter, or has sent an error response. */
 static bool catalog_refuse_node(struct http_request *request, const struct catalog_node *node,
@@ -60,7 +55,7 @@ static void catalog_register_propose(struct http_request *request,
                                      const struct registration_form *form)
 {
     struct catalog_registration registration = form->registration;
-    struct buffer command = {0};
+    struct buffer *command = http_command(request);
 
     registration.node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
     /* During an upgrade, a new field would make the leader refuse the command. A Consul agent sends
@@ -71,13 +66,9 @@ static void catalog_register_propose(struct http_request *request,
         catalog_record_limit(&catalog_node_schema, &registration.node, level);
         catalog_record_limit(&catalog_service_schema, &registration.service, level);
     }
-    command_encode_register(&command, &registration);
-    if (command.failed || form->out_of_memory) {
-        http_reply_error(request, 500, "out of memory");
-    } else {
-        http_write_start(request, buffer_slice(&command), NULL);
-    }
-    buffer_deinit(&command);
+    command_encode_register(command, &registration);
+    command->failed |= form->out_of_memory;
+    http_write_start(request, command, NULL);
 }
 
 void v1_catalog_register(struct http_request *request)
@@ -91,7 +82,7 @@ void v1_catalog_register(struct http_request *request)
         return;
     }
     if (!registration_form_read(&form, json, &err)) {
-        catalog_refuse_body(request, &err);
+        http_reply_error(request, 400, "Request decode failed: %s", err.text);
     } else if (!catalog_refuse_node(request, &registration->node, registration->skip_node_update) &&
                !(registration->has_service &&
                  catalog_refuse_service(request, &registration->service))) {
@@ -121,7 +112,7 @@ void v1_catalog_deregister(struct http_request *request)
 {
     struct deregister_request input = {SLICE_EMPTY, SLICE_EMPTY, SLICE_EMPTY, SLICE_EMPTY};
     const struct slice datacenter = slice_from_text(v1_of(request)->config->datacenter);
-    struct buffer command = {0};
+    struct buffer *command = http_command(request);
     struct errmsg err;
     json_t *json = http_body_json(request, "Request decode failed");
 
@@ -130,19 +121,14 @@ void v1_catalog_deregister(struct http_request *request)
     }
     if (!json_decode(json, "structs.DeregisterRequest", deregister_fields,
                      ARRAY_COUNT(deregister_fields), &input, &err)) {
-        catalog_refuse_body(request, &err);
+        http_reply_error(request, 400, "Request decode failed: %s", err.text);
     } else if (input.datacenter.size > 0 && !slice_equal(input.datacenter, datacenter)) {
         http_forward(request, input.datacenter);
     } else if (input.node.size == 0) {
         http_reply_error(request, 500, "Must provide node");
     } else {
-        command_encode_deregister(&command, input.node, input.service_id, input.check_id);
-        if (command.failed) {
-            http_reply_error(request, 500, "out of memory");
-        } else {
-            http_write_start(request, buffer_slice(&command), NULL);
-        }
+        command_encode_deregister(command, input.node, input.service_id, input.check_id);
+        http_write_start(request, command, NULL);
     }
-    buffer_deinit(&command);
     json_decref(json);
 }

@@ -380,11 +380,7 @@ static void journal_dismiss(struct http_request *request)
         struct buffer *command = http_command(request);
 
         command_encode_dismiss(command, &dismissal);
-        if (command->failed) {
-            http_reply_failure(request, 0, "out of memory");
-        } else {
-            http_write_start(request, buffer_slice(command), patroni_on_dismissed);
-        }
+        http_write_start(request, command, patroni_on_dismissed);
     }
 }
 

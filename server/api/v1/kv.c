@@ -295,11 +295,7 @@ static void kv_propose(struct http_request *request, enum command_kv_verb verb, 
     struct buffer *command = http_command(request);
 
     command_encode_kv(command, verb, request->rest, request->body, flags, cas, session);
-    if (command->failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-        return;
-    }
-    http_write_start(request, buffer_slice(command), NULL);
+    http_write_start(request, command, NULL);
 }
 
 /* Parses the session ID in ?acquire or ?release. Returns false if a response has been sent

@@ -231,17 +231,10 @@ static bool autopilot_from_body(const json_t *root, struct autopilot_config *out
     return true;
 }
 
-/* Sends the result of the write. As in Consul, the result is always true unless the request has
- * ?cas. */
-static void autopilot_on_set(struct http_request *request, const struct command_result *result)
-{
-    http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));
-}
-
 static void autopilot_put_configuration(struct http_request *request)
 {
     struct autopilot_config config;
-    struct buffer command = {0};
+    struct buffer *command = http_command(request);
     struct errmsg err;
     uint64_t cas = 0;
     json_t *root = http_body_json(request, "Bad request: Error parsing autopilot config");
@@ -264,13 +257,8 @@ static void autopilot_put_configuration(struct http_request *request)
     if (!http_check_datacenter(request, 0)) {
         return;
     }
-    command_encode_autopilot(&command, with_cas ? AUTOPILOT_SET_CAS : AUTOPILOT_SET, cas, &config);
-    if (command.failed) {
-        http_reply_failure(request, 0, "out of memory");
-    } else {
-        http_write_start(request, buffer_slice(&command), autopilot_on_set);
-    }
-    buffer_deinit(&command);
+    command_encode_autopilot(command, with_cas ? AUTOPILOT_SET_CAS : AUTOPILOT_SET, cas, &config);
+    http_write_start(request, command, NULL);
 }
 
 static void autopilot_configuration(struct http_request *request)

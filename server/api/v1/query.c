@@ -185,12 +185,7 @@ static void write_start(struct http_request *request, enum query_verb verb, stru
     acl_lookups_add(v1_of(request)->acl_lookups, query.token);
     query.id = request->id;
     command_encode_query(command, verb, &query);
-    if (command->failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-    } else {
-        http_write_start(request, buffer_slice(command),
-                         verb == QUERY_CREATE ? on_created : on_changed);
-    }
+    http_write_start(request, command, verb == QUERY_CREATE ? on_created : on_changed);
 }
 
 static void write_definition(struct http_request *request, enum query_verb verb)

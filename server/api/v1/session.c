@@ -56,10 +56,10 @@ static void session_create_form(struct http_request *request, struct session_for
     if (rc != 0) {
         request->session_ttl_refused = request->session_ttl_refused || rc == SESSION_REQUEST_ETTL;
         http_reply_text(request, 500, buffer_slice(&fault));
-    } else if (command->failed || form->out_of_memory) {
+    } else if (form->out_of_memory) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     } else {
-        http_write_start(request, buffer_slice(command), session_created);
+        http_write_start(request, command, session_created);
     }
     buffer_deinit(&fault);
 }
@@ -152,11 +152,7 @@ static void session_destroy(struct http_request *request)
         return;
     }
     command_encode_session_destroy(command, &id, SLICE_LITERAL("destroyed by client"));
-    if (command->failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-        return;
-    }
-    http_write_start(request, buffer_slice(command), NULL);
+    http_write_start(request, command, NULL);
 }
 
 static void session_not_found(struct http_request *request)

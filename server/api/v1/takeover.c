@@ -58,7 +58,7 @@ static void takeover_handle(struct http_request *request)
         struct buffer *command = http_command(request);
 
         command_encode_takeover(command, &change);
-        http_write_start(request, buffer_slice(command), NULL);
+        http_write_start(request, command, NULL);
     }
 }
 

@@ -622,18 +622,13 @@ static bool txn_check_caller(struct http_request *request, struct slice ops)
 
 static void txn_start_write(struct http_request *request, const struct buffer *ops)
 {
-    struct buffer command = {0};
+    struct buffer *command = http_command(request);
 
     if (!http_check_datacenter(request, 0) || !txn_check_caller(request, buffer_slice(ops))) {
         return;
     }
-    command_encode_txn(&command, buffer_slice(ops));
-    if (command.failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-    } else {
-        http_write_start(request, buffer_slice(&command), txn_on_applied);
-    }
-    buffer_deinit(&command);
+    command_encode_txn(command, buffer_slice(ops));
+    http_write_start(request, command, txn_on_applied);
 }
 
 static void txn_handle(struct http_request *request)

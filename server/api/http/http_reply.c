@@ -445,6 +445,16 @@ void http_reply_json(struct http_request *request, struct slice json)
     buffer_deinit(&pretty);
 }
 
+void http_reply_json_take(struct http_request *request, struct buffer *json)
+{
+    if (json->failed) {
+        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
+    } else {
+        http_reply_json(request, buffer_slice(json));
+    }
+    buffer_deinit(json);
+}
+
 void http_reply_text(struct http_request *request, int status, struct slice text)
 {
     http_reply(request, status, TEXT_PLAIN, text);

@@ -253,6 +253,10 @@ void acl_replication_read(struct http_request *request)
         rc = acl_replication_status_get(&txn, &status);
         store_read_end(&txn);
     }
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return;
+    }
     json_open(&json, '{');
     json_member_bool(&json, "Enabled", enabled);
     json_member_bool(&json, "Running", enabled && status.state != ACL_REPLICATION_STOPPED);
@@ -271,12 +275,7 @@ void acl_replication_read(struct http_request *request)
         json_member_text(&json, "LastErrorMessage", status.error.text);
     }
     buffer_append_char(&json, '}');
-    if (rc != STORE_OK || json.failed) {
-        http_reply_failure(request, 0, store_strerror(rc != STORE_OK ? rc : STORE_ENOMEM));
-    } else {
-        http_reply_json(request, buffer_slice(&json));
-    }
-    buffer_deinit(&json);
+    http_reply_json_take(request, &json);
 }
 
 static void resume_on_done(void *context, const struct acl_fetch_result *result)

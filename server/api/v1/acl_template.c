@@ -130,17 +130,6 @@ static void put_template(struct buffer *out, const struct acl_template *template
     buffer_deinit(&rules);
 }
 
-/* Sends `json` as the response and frees it. */
-static void template_reply(struct http_request *request, struct buffer *json)
-{
-    if (json->failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-    } else {
-        http_reply_json(request, buffer_slice(json));
-    }
-    buffer_deinit(json);
-}
-
 /* Returns the template that the path names. If there is none, responds with 400 and returns
  * NULL. */
 static const struct acl_template *template_of(struct http_request *request)
@@ -164,7 +153,7 @@ void acl_template_list(struct http_request *request)
         put_template(&json, template);
     }
     buffer_append_char(&json, '}');
-    template_reply(request, &json);
+    http_reply_json_take(request, &json);
 }
 
 void acl_template_read(struct http_request *request)
@@ -174,7 +163,7 @@ void acl_template_read(struct http_request *request)
 
     if (template != NULL) {
         put_template(&json, template);
-        template_reply(request, &json);
+        http_reply_json_take(request, &json);
     }
 }
 
@@ -198,7 +187,7 @@ void acl_template_preview(struct http_request *request)
     if (json_decode(root, "structs.ACLTemplatedPolicyVariables", fields, 1, &variable, &err) &&
         acl_check_variable(template, variable, &err) == 0) {
         put_generated(&json, template, variable, SLICE_EMPTY);
-        template_reply(request, &json);
+        http_reply_json_take(request, &json);
     } else {
         http_reply_error(request, 400, "%s", err.text);
     }

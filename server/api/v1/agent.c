@@ -137,8 +137,7 @@ static void agent_members(struct http_request *request)
         }
     }
     buffer_append_char(&body, ']');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 /* --- /v1/agent/self --- */
@@ -314,8 +313,7 @@ static void agent_self(struct http_request *request)
                      "{\"SupportedProxies\":{\"envoy\":[]},\"Port\":-1,\"Ports\":{\"Plaintext\":-1,"
                      "\"TLS\":-1}}");
     buffer_append_char(&body, '}');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 /* --- Joining and leaving --- */

@@ -261,8 +261,7 @@ void v1_agent_host(struct http_request *request)
                     (uint64_t)now.tv_sec * NS_PER_S + (uint64_t)now.tv_nsec);
     json_member_json(&body, "Errors", "null");
     buffer_append_char(&body, '}');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 void v1_agent_version(struct http_request *request)

@@ -193,8 +193,7 @@ void v1_agent_services(struct http_request *request)
         v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, false);
     }
     buffer_append_char(&body, '}');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 /* Responds to GET /v1/agent/service/<id>. If the request is a blocking query and the service's
@@ -225,8 +224,7 @@ static void agent_service_reply(struct agent_request *wait)
     (void)snprintf(hash, sizeof(hash), "%016" PRIx64, agent_service_hash(service));
     http_add_header(request, "X-Consul-Contenthash", hash);
     v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, true);
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 static void agent_service_on_wake(struct agent_waiter *waiter)
@@ -388,8 +386,7 @@ void v1_agent_checks(struct http_request *request)
         catalog_json_check(&body, &record);
     }
     buffer_append_char(&body, '}');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 void v1_agent_check_register(struct http_request *request)

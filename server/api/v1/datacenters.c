@@ -35,8 +35,7 @@ void v1_catalog_datacenters(struct http_request *request)
         json_put_string(&body, slice_from_text(names[i]));
     }
     buffer_append_char(&body, ']');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 /* Appends the WAN coordinates of one datacenter's servers. A server that has not answered a probe
@@ -85,6 +84,5 @@ void v1_coordinate_datacenters(struct http_request *request)
         buffer_append_text(&body, "]}");
     }
     buffer_append_char(&body, ']');
-    http_reply_json(request, buffer_slice(&body));
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }

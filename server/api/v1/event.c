@@ -62,12 +62,7 @@ static void event_send(struct http_request *request, const struct event *event)
     }
     metrics_count(v1->metrics, METRIC_EVENT_FIRE, 1);
     event_put(&json, event, 0); /* Consul's response also has an LTime of 0. */
-    if (json.failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-    } else {
-        http_reply_json(request, buffer_slice(&json));
-    }
-    buffer_deinit(&json);
+    http_reply_json_take(request, &json);
 }
 
 static void event_fire(struct http_request *request)
@@ -180,12 +175,7 @@ static void event_list_respond(struct event_wait *wait)
     }
     (void)snprintf(index_text, sizeof(index_text), "%llu", (unsigned long long)index);
     http_add_header(request, "X-Consul-Index", index_text);
-    if (body.failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-    } else {
-        http_reply_json(request, buffer_slice(&body));
-    }
-    buffer_deinit(&body);
+    http_reply_json_take(request, &body);
 }
 
 static void event_on_wake(struct agent_waiter *waiter)

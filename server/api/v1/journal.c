@@ -276,8 +276,7 @@ static void journal_vitals(struct http_request *request)
         buffer_append_char(&out, '}');
     }
     buffer_append_char(&out, ']');
-    http_reply_json(request, buffer_slice(&out));
-    buffer_deinit(&out);
+    http_reply_json_take(request, &out);
 }
 
 static void patroni_free(void *scan)

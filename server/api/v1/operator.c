@@ -457,8 +457,7 @@ static void state_on_response(struct http_request *request, struct slice respons
         }
     }
     buffer_append_text(&out, "]}");
-    http_reply_json(request, buffer_slice(&out));
-    buffer_deinit(&out);
+    http_reply_json_take(request, &out);
 }
 
 static void autopilot_state(struct http_request *request)

@@ -165,8 +165,7 @@ static void on_created(struct http_request *request, const struct command_result
     (void)result;
     uuid_format(&request->id, id);
     buffer_printf(&json, "{\"ID\":\"%s\"}", id);
-    http_reply_json(request, buffer_slice(&json));
-    buffer_deinit(&json);
+    http_reply_json_take(request, &json);
 }
 
 static void on_changed(struct http_request *request, const struct command_result *result)

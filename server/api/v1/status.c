@@ -15,8 +15,7 @@ static void status_leader(struct http_request *request)
     }
     replica_leader_address(v1_of(request)->replica, address, sizeof(address));
     json_put_string(&json, slice_from_text(address));
-    http_reply_json(request, buffer_slice(&json));
-    buffer_deinit(&json);
+    http_reply_json_take(request, &json);
 }
 
 static void status_peers(struct http_request *request)
@@ -36,8 +35,7 @@ static void status_peers(struct http_request *request)
         json_put_string(&json, slice_from_text(peers[i].address));
     }
     buffer_append_char(&json, ']');
-    http_reply_json(request, buffer_slice(&json));
-    buffer_deinit(&json);
+    http_reply_json_take(request, &json);
 }
 
 const struct http_route v1_routes_status[] = {

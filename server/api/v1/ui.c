@@ -42,8 +42,7 @@ static void ui_settings(struct http_request *request)
     json_member_bool(&out, "OnlyPassing", config->dns.only_passing);
     json_member_bool(&out, "ACLs", config->acl.enabled);
     buffer_append_char(&out, '}');
-    http_reply_json(request, buffer_slice(&out));
-    buffer_deinit(&out);
+    http_reply_json_take(request, &out);
 }
 
 static void ui_serve(struct http_request *request)

@@ -328,6 +328,7 @@ struct http_request {
      * request ends. */
     struct filter *filter;
     void (*filter_free)(struct filter *filter);
+    const struct listing_source *listing; /* What the handler lists with listing_start. */
     /* The memory of `filter` and `state`, which counts against the peer's budget. */
     uint32_t held_bytes;
     /* Storage for the handler: the ID of the object that the request creates or refers to. */

@@ -47,25 +47,18 @@ static int catalog_put_node(struct listing *listing)
     return STORE_OK;
 }
 
-static int catalog_chunk_nodes(struct http_request *request, struct store_txn *txn,
-                               struct http_chunk *chunk)
+static void catalog_nodes(struct http_request *request)
 {
     static const struct listing_source source = {
         .index = catalog_nodes_index, .begin = catalog_nodes_scan, .put = catalog_put_node};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-static void catalog_nodes(struct http_request *request)
-{
-    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = catalog_chunk_nodes};
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS};
 
     if (!http_check_common(request, CATALOG_FLAGS) ||
         !listing_filter_begin(request, FILTER_NODE, true)) {
         return;
     }
     listing_watch(&spec, STORE_TOPIC_NODE);
-    http_read_start(request, &spec);
+    listing_start(request, &spec, &source);
 }
 
 /* --- One node and its services --- */
@@ -107,31 +100,22 @@ static int catalog_put_service(struct listing *listing)
 
     if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
                                         &(struct filter_record){.service = &service})) {
-        listing_open(listing);
+        if (listing->request->listing->by_name) {
+            listing_open_member(listing, service.id);
+        } else {
+            listing_open(listing);
+        }
         listing_put_service(listing, &service);
     }
     return rc;
 }
 
-static int catalog_put_service_by_id(struct listing *listing)
+/* Writes the next chunk of the response for one node and its services. If the node does not exist
+ * or is hidden by ACLs, writes the text `nothing` instead. */
+static int catalog_chunk_node(struct http_request *request, struct store_txn *txn,
+                              struct http_chunk *chunk)
 {
-    struct catalog_service service;
-    const int rc = catalog_services_next(&listing->scan, &service);
-
-    if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
-                                        &(struct filter_record){.service = &service})) {
-        listing_open_member(listing, service.id);
-        listing_put_service(listing, &service);
-    }
-    return rc;
-}
-
-/* Writes the next chunk of the response for one node and its services. `source` lists the services.
- * If the node does not exist or is hidden by ACLs, writes the text `nothing` instead. */
-static int catalog_chunk_of_node(struct http_request *request, struct store_txn *txn,
-                                 struct http_chunk *chunk, const struct listing_source *source,
-                                 const char *nothing)
-{
+    const char *nothing = request->listing->by_name ? "null" : "{\"Node\":null,\"Services\":null}";
     struct catalog_node node;
     int rc;
 
@@ -151,7 +135,7 @@ static int catalog_chunk_of_node(struct http_request *request, struct store_txn 
         if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
             chunk->indexed = chunk->done = true;
             buffer_append_text(chunk->out, nothing);
-            return source->index(request, txn, &chunk->index);
+            return catalog_node_index(request, txn, &chunk->index);
         }
         buffer_append_char(chunk->out, '{');
         json_member(chunk->out, "Node");
@@ -159,35 +143,11 @@ static int catalog_chunk_of_node(struct http_request *request, struct store_txn 
         catalog_json_node(chunk->out, &node, catalog_datacenter(request));
         json_member(chunk->out, "Services");
     }
-    rc = listing_chunk(request, txn, chunk, source);
+    rc = listing_chunk(request, txn, chunk);
     if (rc == STORE_OK && chunk->done) {
         buffer_append_char(chunk->out, '}');
     }
     return rc;
-}
-
-static int catalog_chunk_node(struct http_request *request, struct store_txn *txn,
-                              struct http_chunk *chunk)
-{
-    static const struct listing_source source = {.index = catalog_node_index,
-                                                 .begin = catalog_node_scan,
-                                                 .put = catalog_put_service_by_id,
-                                                 .by_name = true,
-                                                 .fixed = true};
-
-    return catalog_chunk_of_node(request, txn, chunk, &source, "null");
-}
-
-static int catalog_chunk_node_services(struct http_request *request, struct store_txn *txn,
-                                       struct http_chunk *chunk)
-{
-    static const struct listing_source source = {.index = catalog_node_index,
-                                                 .begin = catalog_node_scan,
-                                                 .put = catalog_put_service,
-                                                 .null = true,
-                                                 .fixed = true};
-
-    return catalog_chunk_of_node(request, txn, chunk, &source, "{\"Node\":null,\"Services\":null}");
 }
 
 /* Returns whether `name` could be a prefix of a node ID instead of a node name. Watches are keyed
@@ -202,16 +162,12 @@ static bool catalog_may_be_id(struct slice name)
     return true;
 }
 
-static void catalog_start_node(struct http_request *request,
-                               int (*chunk)(struct http_request *request, struct store_txn *txn,
-                                            struct http_chunk *chunk))
+static void catalog_start_node(struct http_request *request, const struct listing_source *source)
 {
-    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = chunk};
+    struct http_read_spec spec = {.flags = CATALOG_FLAGS, .chunk = catalog_chunk_node};
 
-    if (!http_check_named(request, CATALOG_FLAGS, "Missing node name")) {
-        return;
-    }
-    if (!listing_filter_begin(request, FILTER_NODE_SERVICE, true)) {
+    if (!http_check_named(request, CATALOG_FLAGS, "Missing node name") ||
+        !listing_filter_begin(request, FILTER_NODE_SERVICE, true)) {
         return;
     }
     if (catalog_may_be_id(request->rest)) {
@@ -221,17 +177,29 @@ static void catalog_start_node(struct http_request *request,
                !listing_watch_named(request, &spec, STORE_TOPIC_SERVICES)) {
         return;
     }
-    http_read_start(request, &spec);
+    listing_start(request, &spec, source);
 }
 
 static void catalog_node(struct http_request *request)
 {
-    catalog_start_node(request, catalog_chunk_node);
+    static const struct listing_source source = {.index = catalog_node_index,
+                                                 .begin = catalog_node_scan,
+                                                 .put = catalog_put_service,
+                                                 .by_name = true,
+                                                 .fixed = true};
+
+    catalog_start_node(request, &source);
 }
 
 static void catalog_node_services(struct http_request *request)
 {
-    catalog_start_node(request, catalog_chunk_node_services);
+    static const struct listing_source source = {.index = catalog_node_index,
+                                                 .begin = catalog_node_scan,
+                                                 .put = catalog_put_service,
+                                                 .null = true,
+                                                 .fixed = true};
+
+    catalog_start_node(request, &source);
 }
 
 /* --- Services --- */
@@ -412,7 +380,7 @@ static int catalog_services_index(struct http_request *request, struct store_txn
 static int catalog_chunk_services(struct http_request *request, struct store_txn *txn,
                                   struct http_chunk *chunk)
 {
-    struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
+    struct listing listing = listing_of(request, txn, chunk);
     struct catalog_names *names;
     int rc;
 
@@ -423,17 +391,11 @@ static int catalog_chunk_services(struct http_request *request, struct store_txn
     if (names == NULL) {
         return STORE_ENOMEM;
     }
-    listing.began_bytes = chunk->out->size;
-    if (names->complete) {
-        catalog_list_names(&listing, names);
-        return STORE_OK;
-    }
-    rc = catalog_services_begin(&listing.scan, txn, SLICE_EMPTY);
-    if (rc == STORE_OK) {
+    if (!names->complete &&
+        (rc = catalog_services_begin(&listing.scan, txn, SLICE_EMPTY)) == STORE_OK) {
         rc = catalog_collect_names(&listing, names);
         catalog_scan_end(&listing.scan);
     }
-    buffer_deinit(&listing.scratch);
     if (rc == STORE_OK && names->complete) {
         catalog_list_names(&listing, names);
     }
@@ -477,21 +439,15 @@ static int catalog_put_instance(struct listing *listing)
     return rc;
 }
 
-static int catalog_chunk_service(struct http_request *request, struct store_txn *txn,
-                                 struct http_chunk *chunk)
+static void catalog_service(struct http_request *request)
 {
     static const struct listing_source source = {.index = listing_instances_index,
                                                  .begin = listing_instances_begin,
                                                  .put = catalog_put_instance};
 
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-static void catalog_service(struct http_request *request)
-{
     if (http_check_named(request, CATALOG_FLAGS, "Missing service name") &&
         listing_filter_begin(request, FILTER_INSTANCE, true)) {
-        listing_start_service(request, CATALOG_FLAGS, STORE_TOPIC_INSTANCE, catalog_chunk_service);
+        listing_start_service(request, CATALOG_FLAGS, STORE_TOPIC_INSTANCE, &source);
     }
 }
 

@@ -90,15 +90,18 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
     return rc;
 }
 
-/* Stores in `*index` the Raft index of the last change to the ACL records or to the first `count`
- * of these catalog tables: nodes, services, checks. */
-static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *index)
+/* --- One node with its checks, followed by its services with their checks ---
+ * With ?restored, restore_history_mark is applied to the services. */
+
+/* Gets the Raft index of the last change to the ACL records, nodes, services or checks. */
+static int internal_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
     int (*const of_tables[])(struct store_txn *, uint64_t *) = {
         acl_index, catalog_index_nodes, catalog_index_services, catalog_index_checks};
 
+    (void)request;
     *index = 0;
-    for (size_t i = 0; i <= count; i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(of_tables); i++) {
         uint64_t of_table;
         const int rc = of_tables[i](txn, &of_table);
 
@@ -108,15 +111,6 @@ static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *
         *index = of_table > *index ? of_table : *index;
     }
     return STORE_OK;
-}
-
-/* --- One node with its checks, followed by its services with their checks ---
- * With ?restored, restore_history_mark is applied to the services. */
-
-static int internal_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    (void)request;
-    return internal_tables_index(txn, 3, index);
 }
 
 static int internal_node_begin(struct http_request *request, struct store_txn *txn,
@@ -174,18 +168,6 @@ static int internal_put_node_service(struct listing *listing)
     return rc;
 }
 
-static int internal_chunk_node(struct http_request *request, struct store_txn *txn,
-                               struct http_chunk *chunk)
-{
-    static const struct listing_source source = {.index = internal_node_index,
-                                                 .begin = internal_node_begin,
-                                                 .put = internal_put_node_service,
-                                                 .fixed = true,
-                                                 .bare = true};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
 static int internal_run_node_page(struct http_request *request, struct store_txn *txn,
                                   struct http_read_result *result)
 {
@@ -197,16 +179,20 @@ static int internal_run_node_page(struct http_request *request, struct store_txn
 
 static void internal_node(struct http_request *request)
 {
-    const bool paged = http_param(request, "page") != NULL;
+    static const struct listing_source source = {.index = internal_node_index,
+                                                 .begin = internal_node_begin,
+                                                 .put = internal_put_node_service,
+                                                 .fixed = true,
+                                                 .bare = true};
     struct http_read_spec spec = {.flags = INTERNAL_FLAGS,
-                                  .run = paged ? internal_run_node_page : NULL,
-                                  .chunk = paged ? NULL : internal_chunk_node};
+                                  .run = http_has_param(request, "page") ? internal_run_node_page
+                                                                         : NULL};
 
     if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
         listing_watch_named(request, &spec, STORE_TOPIC_NODE) &&
         listing_watch_named(request, &spec, STORE_TOPIC_SERVICES) &&
         listing_watch_named(request, &spec, STORE_TOPIC_CHECK)) {
-        http_read_start(request, &spec);
+        listing_start(request, &spec, &source);
     }
 }
 
@@ -245,8 +231,7 @@ static int internal_put_instance(struct listing *listing)
     return rc;
 }
 
-static int internal_chunk_service(struct http_request *request, struct store_txn *txn,
-                                  struct http_chunk *chunk)
+static void internal_service(struct http_request *request)
 {
     static const struct listing_source source = {.index = internal_service_index,
                                                  .begin = listing_instances_begin,
@@ -254,17 +239,12 @@ static int internal_chunk_service(struct http_request *request, struct store_txn
                                                  .fixed = true,
                                                  .bare = true};
 
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-static void internal_service(struct http_request *request)
-{
     /* This makes the agent warn of its DNS token, even if that token is anonymous or unknown. */
     if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
         http_note_hidden(request);
     }
     if (http_check_named(request, INTERNAL_FLAGS, "Missing service name")) {
-        listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, internal_chunk_service);
+        listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, &source);
     }
 }
 
@@ -401,35 +381,25 @@ static int dump_put_node(struct listing *listing)
     return rc;
 }
 
-static bool dump_is_of_nodes(const struct http_request *request)
-{
-    return slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/dump/nodes/"));
-}
-
-static int dump_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
-{
-    static const struct listing_source sources[] = {{.index = internal_node_index,
-                                                     .begin = dump_services_begin,
-                                                     .put = dump_put_service,
-                                                     .fixed = true},
-                                                    {.index = internal_node_index,
-                                                     .begin = dump_nodes_begin,
-                                                     .put = dump_put_node,
-                                                     .fixed = true}};
-
-    return listing_chunk(request, txn, chunk, &sources[dump_is_of_nodes(request)]);
-}
-
 static void internal_dump(struct http_request *request)
 {
-    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .chunk = dump_chunk};
+    static const struct listing_source services = {.index = internal_node_index,
+                                                   .begin = dump_services_begin,
+                                                   .put = dump_put_service,
+                                                   .fixed = true};
+    static const struct listing_source nodes = {.index = internal_node_index,
+                                                .begin = dump_nodes_begin,
+                                                .put = dump_put_node,
+                                                .fixed = true};
+    const bool of_nodes =
+        slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/dump/nodes/"));
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS};
 
-    if (listing_filter_begin(request, dump_is_of_nodes(request) ? FILTER_NODE : FILTER_HEALTH,
-                             true)) {
+    if (listing_filter_begin(request, of_nodes ? FILTER_NODE : FILTER_HEALTH, true)) {
         listing_watch(&spec, STORE_TOPIC_NODE);
         listing_watch(&spec, STORE_TOPIC_SERVICES);
         listing_watch(&spec, STORE_TOPIC_CHECK);
-        http_read_start(request, &spec);
+        listing_start(request, &spec, of_nodes ? &nodes : &services);
     }
 }
 

@@ -187,17 +187,6 @@ static int coordinate_nodes_put(struct listing *listing)
     return rc;
 }
 
-static int coordinate_chunk_nodes(struct http_request *request, struct store_txn *txn,
-                                  struct http_chunk *chunk)
-{
-    static const struct listing_source source = {.index = coordinate_nodes_index,
-                                                 .begin = coordinate_nodes_begin,
-                                                 .put = coordinate_nodes_put,
-                                                 .fixed = true};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
 static int coordinate_run_node(struct http_request *request, struct store_txn *txn,
                                struct http_read_result *result)
 {
@@ -222,21 +211,26 @@ static int coordinate_run_node(struct http_request *request, struct store_txn *t
     return rc;
 }
 
-static void coordinate_read(struct http_request *request, struct http_read_spec spec)
-{
-    spec.flags = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404;
-    listing_watch(&spec, STORE_TOPIC_COORDINATE);
-    http_read_start(request, &spec);
-}
+enum { COORDINATE_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404 };
 
 static void coordinate_nodes(struct http_request *request)
 {
-    coordinate_read(request, (struct http_read_spec){.chunk = coordinate_chunk_nodes});
+    static const struct listing_source source = {.index = coordinate_nodes_index,
+                                                 .begin = coordinate_nodes_begin,
+                                                 .put = coordinate_nodes_put,
+                                                 .fixed = true};
+    struct http_read_spec spec = {.flags = COORDINATE_FLAGS};
+
+    listing_watch(&spec, STORE_TOPIC_COORDINATE);
+    listing_start(request, &spec, &source);
 }
 
 static void coordinate_node(struct http_request *request)
 {
-    coordinate_read(request, (struct http_read_spec){.run = coordinate_run_node});
+    struct http_read_spec spec = {.flags = COORDINATE_FLAGS, .run = coordinate_run_node};
+
+    listing_watch(&spec, STORE_TOPIC_COORDINATE);
+    http_read_start(request, &spec);
 }
 
 const struct http_route v1_routes_coordinate[] = {

@@ -13,9 +13,25 @@ enum {
 
 /* --- Lists of checks --- */
 
-static bool health_check_has_state(const struct catalog_check *check, struct slice state)
+static bool health_is_by_node(const struct http_request *request)
 {
-    return slice_equal(state, SLICE_LITERAL("any")) || slice_equal(state, check->status);
+    return slice_starts_with(request->path, SLICE_LITERAL("/v1/health/node/"));
+}
+
+/* Returns whether the check has the node, state or service that the path names. */
+static bool health_check_is_named(const struct http_request *request,
+                                  const struct catalog_check *check)
+{
+    if (health_is_by_node(request)) {
+        return slice_equal_nocase(check->node, request->rest);
+    }
+    if (slice_starts_with(request->path, SLICE_LITERAL("/v1/health/state/"))) {
+        return slice_equal(request->rest, SLICE_LITERAL("any")) ||
+               slice_equal(request->rest, check->status);
+    }
+    /* Match by service name alone, because a node-level check, which has no service ID, can also
+     * have a service name. */
+    return slice_equal_nocase(check->service_name, request->rest);
 }
 
 /* Returns whether the check's node matches ?node-meta. The parameter is ignored if the path already
@@ -25,8 +41,7 @@ static bool health_check_meta_matches(const struct http_request *request, struct
 {
     struct catalog_node node;
 
-    if (!http_has_param(request, "node-meta") ||
-        slice_starts_with(request->path, SLICE_LITERAL("/v1/health/node/"))) {
+    if (!http_has_param(request, "node-meta") || health_is_by_node(request)) {
         return true;
     }
     return catalog_node_get(txn, check->node, &node) == STORE_OK &&
@@ -39,27 +54,19 @@ static int health_checks_index(struct http_request *request, struct store_txn *t
     return catalog_index_checks(txn, index);
 }
 
-static int health_node_scan(struct http_request *request, struct store_txn *txn,
-                            struct catalog_scan *scan)
+static int health_checks_scan(struct http_request *request, struct store_txn *txn,
+                              struct catalog_scan *scan)
 {
-    return catalog_checks_begin(scan, txn, request->rest);
+    return catalog_checks_begin(scan, txn,
+                                health_is_by_node(request) ? request->rest : SLICE_EMPTY);
 }
 
-static int health_all_scan(struct http_request *request, struct store_txn *txn,
-                           struct catalog_scan *scan)
-{
-    (void)request;
-    return catalog_checks_begin(scan, txn, SLICE_EMPTY);
-}
-
-static int health_put_check(struct listing *listing,
-                            bool (*wanted)(const struct http_request *request,
-                                           const struct catalog_check *check))
+static int health_put_check(struct listing *listing)
 {
     struct catalog_check check;
     const int rc = catalog_checks_next(&listing->scan, &check);
 
-    if (rc == STORE_OK && wanted(listing->request, &check) &&
+    if (rc == STORE_OK && health_check_is_named(listing->request, &check) &&
         health_check_meta_matches(listing->request, listing->txn, &check) &&
         listing_admit(listing, check.node, check.service_name,
                       &(struct filter_record){.checks = &check, .check_count = 1})) {
@@ -69,80 +76,17 @@ static int health_put_check(struct listing *listing,
     return rc;
 }
 
-static bool health_wants_node(const struct http_request *request, const struct catalog_check *check)
-{
-    return slice_equal_nocase(check->node, request->rest);
-}
-
-static bool health_wants_state(const struct http_request *request,
-                               const struct catalog_check *check)
-{
-    return health_check_has_state(check, request->rest);
-}
-
-static bool health_wants_service(const struct http_request *request,
-                                 const struct catalog_check *check)
-{
-    /* Match by service name alone, because a node-level check, which has no service ID, can also
-     * have a service name. */
-    return slice_equal_nocase(check->service_name, request->rest);
-}
-
-static int health_put_of_node(struct listing *listing)
-{
-    return health_put_check(listing, health_wants_node);
-}
-
-static int health_put_of_state(struct listing *listing)
-{
-    return health_put_check(listing, health_wants_state);
-}
-
-static int health_put_of_service(struct listing *listing)
-{
-    return health_put_check(listing, health_wants_service);
-}
-
-static int health_chunk_node(struct http_request *request, struct store_txn *txn,
-                             struct http_chunk *chunk)
-{
-    static const struct listing_source source = {
-        .index = health_checks_index, .begin = health_node_scan, .put = health_put_of_node};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-static int health_chunk_state(struct http_request *request, struct store_txn *txn,
-                              struct http_chunk *chunk)
-{
-    static const struct listing_source source = {
-        .index = health_checks_index, .begin = health_all_scan, .put = health_put_of_state};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-static int health_chunk_service_checks(struct http_request *request, struct store_txn *txn,
-                                       struct http_chunk *chunk)
-{
-    static const struct listing_source source = {
-        .index = health_checks_index, .begin = health_all_scan, .put = health_put_of_service};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
 /* Starts a listing of checks. If `named` is set, a blocking query watches `topic` for the name in
  * the path. Otherwise it watches the whole topic. */
 static void health_start_checks(struct http_request *request, const char *missing, bool named,
-                                enum store_topic topic,
-                                int (*chunk)(struct http_request *request, struct store_txn *txn,
-                                             struct http_chunk *chunk))
+                                enum store_topic topic)
 {
-    struct http_read_spec spec = {.flags = HEALTH_FLAGS, .chunk = chunk};
+    static const struct listing_source source = {
+        .index = health_checks_index, .begin = health_checks_scan, .put = health_put_check};
+    struct http_read_spec spec = {.flags = HEALTH_FLAGS};
 
-    if (!http_check_named(request, HEALTH_FLAGS, missing)) {
-        return;
-    }
-    if (!listing_filter_begin(request, FILTER_CHECK, true)) {
+    if (!http_check_named(request, HEALTH_FLAGS, missing) ||
+        !listing_filter_begin(request, FILTER_CHECK, true)) {
         return;
     }
     if (!named) {
@@ -153,29 +97,34 @@ static void health_start_checks(struct http_request *request, const char *missin
     if (http_has_param(request, "node-meta")) {
         listing_watch(&spec, STORE_TOPIC_NODE);
     }
-    http_read_start(request, &spec);
+    listing_start(request, &spec, &source);
 }
 
 static void health_node(struct http_request *request)
 {
-    health_start_checks(request, "Missing node name", true, STORE_TOPIC_CHECK, health_chunk_node);
+    health_start_checks(request, "Missing node name", true, STORE_TOPIC_CHECK);
 }
 
 static void health_state_checks(struct http_request *request)
 {
-    health_start_checks(request, "Missing check state", false, STORE_TOPIC_CHECK,
-                        health_chunk_state);
+    health_start_checks(request, "Missing check state", false, STORE_TOPIC_CHECK);
 }
 
 static void health_service_checks(struct http_request *request)
 {
-    health_start_checks(request, "Missing service name", true, STORE_TOPIC_SERVICE_CHECK,
-                        health_chunk_service_checks);
+    health_start_checks(request, "Missing service name", true, STORE_TOPIC_SERVICE_CHECK);
 }
 
 /* --- Services with their checks --- */
 
-static bool health_parse_passing(const struct http_request *request, bool *passing);
+/* Parses ?passing, which is empty (true) or a Go boolean. Returns false if the value is invalid. */
+static bool health_parse_passing(const struct http_request *request, bool *passing)
+{
+    const struct http_param *param = http_param(request, "passing");
+
+    *passing = param != NULL && param->value.size == 0;
+    return param == NULL || param->value.size == 0 || slice_parse_bool(param->value, passing);
+}
 
 /* Returns whether the status of `check` excludes its instance from the response, for example a
  * failing check with ?passing. */
@@ -272,25 +221,6 @@ static int health_put_instance(struct listing *listing)
     return rc != STORE_OK || !wanted ? rc : v1_put_health(listing, &node, &service);
 }
 
-static int health_chunk_service(struct http_request *request, struct store_txn *txn,
-                                struct http_chunk *chunk)
-{
-    static const struct listing_source source = {.index = listing_instances_index,
-                                                 .begin = listing_instances_begin,
-                                                 .put = health_put_instance};
-
-    return listing_chunk(request, txn, chunk, &source);
-}
-
-/* Parses ?passing, which is empty (true) or a Go boolean. Returns false if the value is invalid. */
-static bool health_parse_passing(const struct http_request *request, bool *passing)
-{
-    const struct http_param *param = http_param(request, "passing");
-
-    *passing = param != NULL && param->value.size == 0;
-    return param == NULL || param->value.size == 0 || slice_parse_bool(param->value, passing);
-}
-
 /* Validates the parameters shared by all service health listings. On failure, sends an error
  * response and returns false. */
 static bool health_check_service(struct http_request *request)
@@ -310,8 +240,12 @@ static bool health_check_service(struct http_request *request)
 
 static void health_service(struct http_request *request)
 {
+    static const struct listing_source source = {.index = listing_instances_index,
+                                                 .begin = listing_instances_begin,
+                                                 .put = health_put_instance};
+
     if (health_check_service(request)) {
-        listing_start_service(request, HEALTH_FLAGS, STORE_TOPIC_SERVICE, health_chunk_service);
+        listing_start_service(request, HEALTH_FLAGS, STORE_TOPIC_SERVICE, &source);
     }
 }
 

@@ -289,16 +289,6 @@ static int listing_find_near(struct listing *listing)
     return listing->order == NULL ? STORE_ENOMEM : STORE_OK;
 }
 
-static int listing_begin(struct listing *listing, const struct listing_source *source)
-{
-    int rc = source->fixed ? STORE_OK : listing_find_near(listing);
-
-    if (rc == STORE_OK) {
-        rc = source->begin(listing->request, listing->txn, &listing->scan);
-    }
-    return rc;
-}
-
 static int listing_end(struct listing *listing, const struct listing_source *source)
 {
     struct http_chunk *chunk = listing->chunk;
@@ -378,16 +368,19 @@ bool listing_is_waited_for(
     return *rc != STORE_OK || chunk->done;
 }
 
-int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
-                  const struct listing_source *source)
+int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
+    const struct listing_source *source = request->listing;
     struct listing listing = listing_of(request, txn, chunk);
     int rc;
 
     if (listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
         return rc;
     }
-    rc = listing_begin(&listing, source);
+    rc = source->fixed ? STORE_OK : listing_find_near(&listing);
+    if (rc == STORE_OK) {
+        rc = source->begin(request, txn, &listing.scan);
+    }
     if (rc != STORE_OK) {
         return rc;
     }
@@ -404,6 +397,16 @@ int listing_chunk(struct http_request *request, struct store_txn *txn, struct ht
     return rc;
 }
 
+void listing_start(struct http_request *request, struct http_read_spec *spec,
+                   const struct listing_source *source)
+{
+    request->listing = source;
+    if (spec->chunk == NULL && spec->run == NULL) {
+        spec->chunk = listing_chunk;
+    }
+    http_read_start(request, spec);
+}
+
 /* --- Instances of one service --- */
 
 int listing_instances_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
@@ -415,6 +418,20 @@ int listing_instances_begin(struct http_request *request, struct store_txn *txn,
                             struct catalog_scan *scan)
 {
     return catalog_instances_begin(scan, txn, request->rest);
+}
+
+/* Returns whether `tags` contains the value of every `tag` parameter, ignoring case. */
+static bool listing_tags_match(const struct http_request *request, struct strings tags)
+{
+    for (size_t i = 0; i < request->param_count; i++) {
+        const struct http_param *param = &request->params[i];
+
+        if (slice_equal(param->name, SLICE_LITERAL("tag")) &&
+            !strings_contain_nocase(tags, param->value)) {
+            return false;
+        }
+    }
+    return true;
 }
 
 static bool listing_needs_leader(const struct http_request *request)
@@ -444,13 +461,12 @@ int listing_instance_next(struct listing *listing, bool with_checks,
 }
 
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
-                           int (*chunk)(struct http_request *request, struct store_txn *txn,
-                                        struct http_chunk *chunk))
+                           const struct listing_source *source)
 {
-    struct http_read_spec spec = {.flags = flags | HTTP_READ_CACHEABLE, .chunk = chunk};
+    struct http_read_spec spec = {.flags = flags | HTTP_READ_CACHEABLE};
 
     if (listing_watch_named(request, &spec, topic)) {
-        http_read_start(request, &spec);
+        listing_start(request, &spec, source);
     }
 }
 
@@ -503,40 +519,30 @@ void listing_watch(struct http_read_spec *spec, enum store_topic topic)
     spec->watch_count++;
 }
 
-/* Frees request->state, in which listing_watch_named keeps the lower-case copy of the name that a
- * blocking query watches. */
-static void listing_free_key(struct http_request *request)
+void v1_free_state(struct http_request *request)
 {
-    struct buffer *key = request->state;
-
-    buffer_deinit(key);
-    free(key);
+    free(request->state);
 }
 
 bool listing_watch_named(struct http_request *request, struct http_read_spec *spec,
                          enum store_topic topic)
 {
-    struct buffer *key = request->state;
-
     assert(spec->watch_count < HTTP_WATCHES_MAX);
-    if (key == NULL) {
-        key = calloc(1, sizeof(*key));
+    if (request->state == NULL) {
+        char *key = malloc(request->rest.size + 1);
+
         if (key == NULL) {
             http_reply_error(request, 500, "out of memory");
             return false;
         }
-        request->state = key;
-        request->on_free = listing_free_key;
         for (size_t i = 0; i < request->rest.size; i++) {
-            buffer_append_char(key, slice_lower(request->rest.data[i]));
+            key[i] = slice_lower(request->rest.data[i]);
         }
-    }
-    if (key->failed) {
-        http_reply_error(request, 500, "out of memory");
-        return false;
+        request->state = key;
+        request->on_free = v1_free_state;
     }
     spec->watches[spec->watch_count].topic = topic;
-    spec->watches[spec->watch_count].key = buffer_slice(key);
+    spec->watches[spec->watch_count].key = slice_from(request->state, request->rest.size);
     spec->watch_count++;
     return true;
 }
@@ -572,18 +578,6 @@ bool listing_meta_matches(const struct http_request *request, struct strings met
             value = slice_from(colon + 1, param->value.size - key.size - 1);
         }
         if (!listing_pair_in(meta, key, value)) {
-            return false;
-        }
-    }
-    return true;
-}
-
-bool listing_tags_match(const struct http_request *request, struct strings tags)
-{
-    for (size_t i = 0; i < request->param_count; i++) {
-        const struct http_param *param = &request->params[i];
-        if (slice_equal(param->name, SLICE_LITERAL("tag")) &&
-            !strings_contain_nocase(tags, param->value)) {
             return false;
         }
     }

@@ -73,10 +73,12 @@ static inline struct listing listing_of(struct http_request *request, struct sto
                             .began_bytes = chunk->out->size};
 }
 
-/* Writes the next chunk of a listing. Call it from an http_read_spec.chunk callback. If the request
- * is a blocking query that will keep waiting, only the result's index is read. */
-int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
-                  const struct listing_source *source);
+/* Calls http_read_start for a listing of the static `source`. `spec` needs no callback. */
+void listing_start(struct http_request *request, struct http_read_spec *spec,
+                   const struct listing_source *source);
+/* The default spec->chunk of listing_start. If the request is a blocking query that will keep
+ * waiting, only the result's index is read. */
+int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
 
 /* Decides whether a blocking query must keep waiting, for http_read_spec.chunk callbacks that do
  * not use listing_chunk. On the first chunk, it calls `index` to read the result's X-Consul-Index.
@@ -142,8 +144,7 @@ int listing_instance_next(struct listing *listing, bool with_checks,
  * parameters. A blocking query watches `topic` for this service. This function uses request->state
  * and sends the response, including any error. */
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
-                           int (*chunk)(struct http_request *request, struct store_txn *txn,
-                                        struct http_chunk *chunk));
+                           const struct listing_source *source);
 /* Like listing_start_service, but responds with an empty list. It is used for kinds of instances
  * that Proconsul does not have, such as Connect proxies. If `indexed` is set, X-Consul-Index is the
  * same as for a service without instances. */
@@ -176,8 +177,6 @@ bool listing_order_next(struct listing_order *order, struct slice *text);
 
 /* Returns whether `meta` contains the pair of every `node-meta=key:value` parameter. */
 bool listing_meta_matches(const struct http_request *request, struct strings meta);
-/* Returns whether `tags` contains the value of every `tag` parameter, ignoring case. */
-bool listing_tags_match(const struct http_request *request, struct strings tags);
 
 /* Compiles ?filter, if present, into request->filter, which the request owns. If the filter is
  * invalid, sends an error response and returns false. If `index_headers` is set, the error response

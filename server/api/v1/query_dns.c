@@ -104,15 +104,10 @@ static int name_chunk(struct http_request *request, struct store_txn *txn, struc
     return rc;
 }
 
-static void free_state(struct http_request *request)
-{
-    free(request->state);
-}
-
 void query_mirror_name(struct http_request *request)
 {
     request->state = malloc(CATALOG_NAME_BYTES_MAX);
-    request->on_free = free_state;
+    request->on_free = v1_free_state;
     if (request->state == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;

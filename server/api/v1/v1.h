@@ -151,6 +151,9 @@ void v1_metrics_rotated(struct v1 *v1);
  * 401 response. It also rejects a request that mistakes this datacenter for the primary one. */
 bool v1_acl_enabled(struct http_request *request);
 
+/* An http_request.on_free callback that frees request->state. */
+void v1_free_state(struct http_request *request);
+
 /* Handle /v1/catalog/datacenters and /v1/coordinate/datacenters. */
 void v1_catalog_datacenters(struct http_request *request);
 void v1_coordinate_datacenters(struct http_request *request);

@@ -469,6 +469,9 @@ void http_reply(struct http_request *request, int status, const char *content_ty
 /* Responds with 200 and a copy of `json`, which must be compact JSON. With ?pretty, it is indented
  * by four spaces and ends in a newline. */
 void http_reply_json(struct http_request *request, struct slice json);
+/* Like http_reply_json, with another status or Content-Type. */
+void http_reply_json_as(struct http_request *request, int status, const char *content_type,
+                        struct slice json);
 /* Like http_reply_json, but takes ownership of `json`. Responds with 500 if the buffer has failed.
  */
 void http_reply_json_take(struct http_request *request, struct buffer *json);

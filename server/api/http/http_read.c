@@ -575,10 +575,9 @@ static void read_confirm(struct http_request *request)
 
 static void read_on_wake(struct watch *watch)
 {
-    struct http_watch *waiter = (struct http_watch *)(void *)watch;
+    struct http_watch *waiter = CONTAINER_OF(watch, struct http_watch, watch);
     struct http_request *request = waiter->request;
 
-    static_assert(offsetof(struct http_watch, watch) == 0, "the cast above");
     /* A query can have several watches. The first one that fires wakes it, so remove the others
      * too. */
     http_read_unwatch(request);

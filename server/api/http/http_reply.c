@@ -432,17 +432,23 @@ void http_reply(struct http_request *request, int status, const char *content_ty
     buffer_deinit(&copy);
 }
 
-void http_reply_json(struct http_request *request, struct slice json)
+void http_reply_json_as(struct http_request *request, int status, const char *content_type,
+                        struct slice json)
 {
     struct buffer pretty = {0};
 
     if (!request->pretty) {
-        http_reply(request, 200, APPLICATION_JSON, json);
+        http_reply(request, status, content_type, json);
         return;
     }
     json_indent(&pretty, json);
-    http_reply_buffer(request, 200, APPLICATION_JSON, NULL, &pretty);
+    http_reply_buffer(request, status, content_type, NULL, &pretty);
     buffer_deinit(&pretty);
+}
+
+void http_reply_json(struct http_request *request, struct slice json)
+{
+    http_reply_json_as(request, 200, APPLICATION_JSON, json);
 }
 
 void http_reply_json_take(struct http_request *request, struct buffer *json)

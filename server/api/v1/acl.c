@@ -410,16 +410,14 @@ static void acl_own(struct http_request *request)
 
 static void acl_one(struct http_request *request)
 {
-    static const struct slice clone = SLICE_LITERAL("/clone");
     const enum acl_kind kind = acl_kind_of(request);
     const struct slice rest = request->rest;
 
     if (acl_secondary_serve(request, kind)) {
         return;
     }
-    if (request->method == HTTP_METHOD_PUT && kind == ACL_TOKEN && rest.size >= clone.size &&
-        slice_equal(slice_from(rest.data + rest.size - clone.size, clone.size), clone)) {
-        request->rest.size -= clone.size;
+    if (request->method == HTTP_METHOD_PUT && kind == ACL_TOKEN &&
+        slice_take_suffix(&request->rest, SLICE_LITERAL("/clone"))) {
         v1_acl_clone(request);
     } else if (request->method == HTTP_METHOD_PUT) {
         v1_acl_put(request);

@@ -92,18 +92,6 @@ static void agent_put_health(struct buffer *out, const struct v1 *v1,
     buffer_append_text(out, "]}");
 }
 
-static void agent_reply_health_json(struct http_request *request, int status, struct slice json)
-{
-    struct buffer pretty = {0};
-
-    if (request->pretty) {
-        json_indent(&pretty, json);
-    }
-    http_reply(request, status, "application/json",
-               request->pretty && !pretty.failed ? buffer_slice(&pretty) : json);
-    buffer_deinit(&pretty);
-}
-
 /* Sends a service's health, as plain text with ?format=text and otherwise as `json`. As in Consul,
  * the Content-Type has no charset. */
 static void agent_reply_health(struct http_request *request, enum agent_health health,
@@ -116,7 +104,7 @@ static void agent_reply_health(struct http_request *request, enum agent_health h
     if (slice_equal(http_param_value(request, "format"), SLICE_LITERAL("text"))) {
         http_reply(request, status, "text/plain", slice_from_text(text));
     } else {
-        agent_reply_health_json(request, status, buffer_slice(json));
+        http_reply_json_as(request, status, "application/json", buffer_slice(json));
     }
 }
 
@@ -160,11 +148,11 @@ void v1_agent_health_by_id(struct http_request *request)
     if (slice_equal(http_param_value(request, "format"), SLICE_LITERAL("text"))) {
         /* Consul sends a JSON string here even though the client requested text. */
         json_put_string(&body, buffer_slice(&text));
-        agent_reply_health_json(request, 404, buffer_slice(&body));
+        http_reply_json_as(request, 404, "application/json", buffer_slice(&body));
     } else {
-        agent_reply_health_json(request, 404,
-                                SLICE_LITERAL("{\"AggregatedStatus\":\"critical\",\"Service\":null,"
-                                              "\"Checks\":null}"));
+        http_reply_json_as(request, 404, "application/json",
+                           SLICE_LITERAL("{\"AggregatedStatus\":\"critical\",\"Service\":null,"
+                                         "\"Checks\":null}"));
     }
     buffer_deinit(&text);
     buffer_deinit(&body);
@@ -208,7 +196,7 @@ void v1_agent_health_by_name(struct http_request *request)
     if (slice_equal(http_param_value(request, "format"), SLICE_LITERAL("text"))) {
         http_reply(request, 404, "text/plain", buffer_slice(&text));
     } else {
-        agent_reply_health_json(request, 404, buffer_slice(&body));
+        http_reply_json_as(request, 404, "application/json", buffer_slice(&body));
     }
     buffer_deinit(&text);
     buffer_deinit(&body);

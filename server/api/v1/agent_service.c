@@ -16,25 +16,17 @@
 
 /* --- Shared helpers --- */
 
-/* Returns true if `rc` is AGENT_OK. Otherwise sends the matching error response and returns
- * false. */
-static bool agent_ok(struct http_request *request, int rc, const struct errmsg *err)
+static int agent_error_status(int rc)
 {
     switch (rc) {
-    case AGENT_OK:
-        return true;
     case AGENT_EINVAL:
-        http_reply_error(request, 400, "%s", err->text);
-        return false;
+        return 400;
     case AGENT_EDENIED:
-        http_reply_error(request, 403, "%s", err->text);
-        return false;
+        return 403;
     case AGENT_ENOTFOUND:
-        http_reply_error(request, 404, "%s", err->text);
-        return false;
+        return 404;
     default:
-        http_reply_error(request, 500, "%s", err->text);
-        return false;
+        return 500;
     }
 }
 
@@ -81,22 +73,17 @@ static struct agent_request *agent_request_new(struct http_request *request,
     return wait;
 }
 
-static struct agent_request *agent_request_of(struct agent_waiter *waiter)
-{
-    return CONTAINER_OF(waiter, struct agent_request, waiter);
-}
-
 /* The status of a TTL check need not be on disk, because the application repeats it anyway. */
 static void agent_on_synced(struct agent_waiter *waiter)
 {
-    http_reply_empty(agent_request_of(waiter)->request, 200);
+    http_reply_empty(CONTAINER_OF(waiter, struct agent_request, waiter)->request, 200);
 }
 
 /* A crash would lose a change that is not on disk. Consul also returns status 500 then, which makes
  * Patroni repeat its registration in every cycle. */
 static void agent_on_saved(struct agent_waiter *waiter)
 {
-    struct http_request *request = agent_request_of(waiter)->request;
+    struct http_request *request = CONTAINER_OF(waiter, struct agent_request, waiter)->request;
     const char *reason = agent_wait_unsaved(v1_of(request)->agent, waiter);
 
     if (reason != NULL) {
@@ -115,7 +102,8 @@ static void agent_on_saved(struct agent_waiter *waiter)
 static void agent_reply_later(struct http_request *request, int rc, const struct errmsg *err,
                               void (*reply)(struct agent_waiter *waiter))
 {
-    if (!agent_ok(request, rc, err)) {
+    if (rc != AGENT_OK) {
+        http_reply_error(request, agent_error_status(rc), "%s", err->text);
         return;
     }
     struct agent_request *wait = agent_request_new(request, reply);
@@ -229,7 +217,7 @@ static void agent_service_reply(struct agent_request *wait)
 
 static void agent_service_on_wake(struct agent_waiter *waiter)
 {
-    agent_service_reply(agent_request_of(waiter));
+    agent_service_reply(CONTAINER_OF(waiter, struct agent_request, waiter));
 }
 
 /* Parses a hash of sixteen hexadecimal digits. Returns false for any other text, which cannot match

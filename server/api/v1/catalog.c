@@ -63,9 +63,7 @@ static void catalog_nodes(struct http_request *request)
 
 /* --- One node and its services --- */
 
-/* Stores in `*index` the Raft index of the last change to any node or service. This is the
- * X-Consul-Index of responses that depend on both nodes and services. */
-static int catalog_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+int v1_catalog_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
     uint64_t nodes_index;
     int rc = catalog_index_nodes(txn, &nodes_index);
@@ -135,7 +133,7 @@ static int catalog_chunk_node(struct http_request *request, struct store_txn *tx
         if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
             chunk->indexed = chunk->done = true;
             buffer_append_text(chunk->out, nothing);
-            return catalog_node_index(request, txn, &chunk->index);
+            return v1_catalog_index(request, txn, &chunk->index);
         }
         buffer_append_char(chunk->out, '{');
         json_member(chunk->out, "Node");
@@ -182,7 +180,7 @@ static void catalog_start_node(struct http_request *request, const struct listin
 
 static void catalog_node(struct http_request *request)
 {
-    static const struct listing_source source = {.index = catalog_node_index,
+    static const struct listing_source source = {.index = v1_catalog_index,
                                                  .begin = catalog_node_scan,
                                                  .put = catalog_put_service,
                                                  .by_name = true,
@@ -193,7 +191,7 @@ static void catalog_node(struct http_request *request)
 
 static void catalog_node_services(struct http_request *request)
 {
-    static const struct listing_source source = {.index = catalog_node_index,
+    static const struct listing_source source = {.index = v1_catalog_index,
                                                  .begin = catalog_node_scan,
                                                  .put = catalog_put_service,
                                                  .null = true,
@@ -373,7 +371,7 @@ static void catalog_list_names(struct listing *listing, struct catalog_names *na
 static int catalog_services_index(struct http_request *request, struct store_txn *txn,
                                   uint64_t *index)
 {
-    return http_has_param(request, "node-meta") ? catalog_node_index(request, txn, index)
+    return http_has_param(request, "node-meta") ? v1_catalog_index(request, txn, index)
                                                 : catalog_index_services(txn, index);
 }
 

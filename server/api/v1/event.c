@@ -180,8 +180,7 @@ static void event_list_respond(struct event_wait *wait)
 
 static void event_on_wake(struct agent_waiter *waiter)
 {
-    static_assert(offsetof(struct event_wait, waiter) == 0, "the cast below");
-    struct event_wait *wait = (struct event_wait *)(void *)waiter;
+    struct event_wait *wait = CONTAINER_OF(waiter, struct event_wait, waiter);
 
     if (http_reauthorize(wait->request)) {
         event_list_respond(wait);

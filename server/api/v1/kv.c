@@ -93,16 +93,6 @@ static bool kv_may_read(const struct http_request *request, struct slice key)
     return caller_may(&request->caller, RESOURCE_KEY, key, ACCESS_READ);
 }
 
-static int kv_begin_list(struct kv_list *list, const struct http_request *request,
-                         struct store_txn *txn, struct http_chunk *chunk)
-{
-    if (request->caller.key_list &&
-        !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
-        return CALLER_EDENIED;
-    }
-    return kv_list_begin(list, txn, request->rest, &chunk->last);
-}
-
 static int kv_run_get(struct http_request *request, struct store_txn *txn,
                       struct http_read_result *result)
 {
@@ -132,70 +122,6 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
     return 0;
 }
 
-/* A long listing is read in chunks. Returns whether the current chunk has reached its limit on
- * entries read or on JSON bytes written. */
-static bool kv_chunk_full(const struct http_chunk *chunk, const struct kv_list *list,
-                          size_t began_bytes)
-{
-    return kv_list_full(list) ||
-           (chunk->out != NULL && chunk->out->size - began_bytes >= HTTP_CHUNK_BYTES);
-}
-
-/* Runs after all entries of a listing have been written, and reads on to determine the listing's
- * X-Consul-Index. Sets chunk->done once the index is known. */
-static int kv_chunk_index(struct http_request *request, struct store_txn *txn,
-                          struct http_chunk *chunk)
-{
-    if (chunk->indexed) {
-        chunk->done = true;
-        return 0;
-    }
-    return kv_list_index(txn, request->rest, &chunk->last, &chunk->index, &chunk->done);
-}
-
-/* Appends the next KV entries of a ?recurse listing, until the current chunk of the response is
- * full or no entries remain. */
-static int kv_chunk_list_entries(struct http_request *request, struct store_txn *txn,
-                                 struct http_chunk *chunk)
-{
-    const size_t began_bytes = chunk->out == NULL ? 0 : chunk->out->size;
-    struct kv_list list;
-    struct kv_entry entry;
-    int rc = kv_begin_list(&list, request, txn, chunk);
-
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
-        const bool seen = http_shows(request, kv_may_read(request, entry.key));
-
-        if (seen && chunk->out != NULL) {
-            buffer_append_char(chunk->out, chunk->begun ? ',' : '[');
-            record_json_kv_entry(chunk->out, &entry);
-        }
-        chunk->begun = chunk->begun || seen;
-        if (kv_chunk_full(chunk, &list, began_bytes)) {
-            break;
-        }
-    }
-    return kv_list_end(&list, rc, &chunk->last, &chunk->listed);
-}
-
-static int kv_chunk_list(struct http_request *request, struct store_txn *txn,
-                         struct http_chunk *chunk)
-{
-    int rc = chunk->listed ? 0 : kv_chunk_list_entries(request, txn, chunk);
-
-    if (rc == 0 && chunk->listed) {
-        rc = kv_chunk_index(request, txn, chunk);
-    }
-    chunk->missing = chunk->done && !chunk->begun;
-    if (chunk->out != NULL && chunk->done && chunk->begun) {
-        buffer_append_char(chunk->out, ']');
-    }
-    return rc;
-}
-
 static struct slice kv_separator(const struct http_request *request)
 {
     const struct http_param *separator = http_param(request, "separator");
@@ -206,32 +132,45 @@ static struct slice kv_separator(const struct http_request *request)
     return separator == NULL ? SLICE_EMPTY : separator->value;
 }
 
-static int kv_chunk_list_names(struct http_request *request, struct store_txn *txn,
-                               struct http_chunk *chunk)
+/* Appends the next entries of a listing, or their names for ?keys, until the chunk has reached its
+ * limit on entries read or on JSON bytes written. */
+static int kv_chunk_entries(struct http_request *request, struct store_txn *txn,
+                            struct http_chunk *chunk, bool keys)
 {
-    const struct slice separator = kv_separator(request);
-    const size_t began_bytes = chunk->out == NULL ? 0 : chunk->out->size;
+    const struct slice separator = keys ? kv_separator(request) : SLICE_EMPTY;
+    struct buffer *out = chunk->out;
+    const size_t began_bytes = out == NULL ? 0 : out->size;
     struct kv_list list;
     struct kv_entry entry;
 
-    if (chunk->last.size == 0 && chunk->out != NULL) {
-        buffer_append_char(chunk->out, '[');
+    if (keys && chunk->last.size == 0 && out != NULL) {
+        buffer_append_char(out, '[');
     }
-    int rc = kv_begin_list(&list, request, txn, chunk);
+    if (request->caller.key_list &&
+        !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
+        return CALLER_EDENIED;
+    }
+    int rc = kv_list_begin(&list, txn, request->rest, &chunk->last);
 
     if (rc != 0) {
         return rc;
     }
     while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
-        if (http_shows(request, kv_may_read(request, entry.key)) && chunk->out != NULL &&
-            kv_list_name(&chunk->name, entry.key, request->rest, separator)) {
-            if (chunk->begun) {
-                buffer_append_char(chunk->out, ',');
+        const bool seen = http_shows(request, kv_may_read(request, entry.key));
+
+        if (seen && !keys) {
+            if (out != NULL) {
+                buffer_append_char(out, chunk->begun ? ',' : '[');
+                record_json_kv_entry(out, &entry);
             }
             chunk->begun = true;
-            json_put_string(chunk->out, buffer_slice(&chunk->name));
+        } else if (seen && out != NULL &&
+                   kv_list_name(&chunk->name, entry.key, request->rest, separator)) {
+            buffer_append_text(out, chunk->begun ? "," : "");
+            json_put_string(out, buffer_slice(&chunk->name));
+            chunk->begun = true;
         }
-        if (kv_chunk_full(chunk, &list, began_bytes)) {
+        if (kv_list_full(&list) || (out != NULL && out->size - began_bytes >= HTTP_CHUNK_BYTES)) {
             break;
         }
     }
@@ -239,16 +178,19 @@ static int kv_chunk_list_names(struct http_request *request, struct store_txn *t
     return chunk->name.failed ? STORE_ENOMEM : rc;
 }
 
-static int kv_chunk_keys(struct http_request *request, struct store_txn *txn,
-                         struct http_chunk *chunk)
+static int kv_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
-    int rc = chunk->listed ? 0 : kv_chunk_list_names(request, txn, chunk);
+    const bool keys = http_has_param(request, "keys");
+    int rc = chunk->listed ? 0 : kv_chunk_entries(request, txn, chunk, keys);
 
-    if (rc == 0 && chunk->listed) {
-        rc = kv_chunk_index(request, txn, chunk);
+    /* After the last entry, read on to determine X-Consul-Index unless it is known. */
+    if (rc == 0 && chunk->listed && chunk->indexed) {
+        chunk->done = true;
+    } else if (rc == 0 && chunk->listed) {
+        rc = kv_list_index(txn, request->rest, &chunk->last, &chunk->index, &chunk->done);
     }
-    chunk->missing = chunk->done && !chunk->begun && request->rest.size > 0;
-    if (chunk->out != NULL && chunk->done) {
+    chunk->missing = chunk->done && !chunk->begun && (!keys || request->rest.size > 0);
+    if (chunk->out != NULL && chunk->done && (keys || chunk->begun)) {
         buffer_append_char(chunk->out, ']');
     }
     return rc;
@@ -274,12 +216,9 @@ static void kv_read(struct http_request *request)
 
     spec.watches[0].topic = STORE_TOPIC_KV;
     spec.watches[0].key = request->rest;
-    if (http_has_param(request, "keys")) {
+    if (http_has_param(request, "keys") || http_has_param(request, "recurse")) {
         spec.watches[0].prefix = true;
-        spec.chunk = kv_chunk_keys;
-    } else if (http_has_param(request, "recurse")) {
-        spec.watches[0].prefix = true;
-        spec.chunk = kv_chunk_list;
+        spec.chunk = kv_chunk;
     }
     if (replica_may_hold_reads(v1_of(request)->replica)) {
         spec.hold_ms = kv_hold_ms;

@@ -9,7 +9,6 @@
 #include "server/base/monitor.h"
 
 struct monitor_stream {
-    /* must be the first field, because monitor_stream_of casts its address to the struct */
     struct monitor_client client;
     struct http_follow follow;
     bool json;
@@ -17,8 +16,7 @@ struct monitor_stream {
 
 static struct monitor_stream *monitor_stream_of(struct monitor_client *client)
 {
-    static_assert(offsetof(struct monitor_stream, client) == 0, "the cast below");
-    return (struct monitor_stream *)(void *)client;
+    return CONTAINER_OF(client, struct monitor_stream, client);
 }
 
 /* --- Sending log lines --- */

@@ -17,21 +17,6 @@
 #include "server/state/json/record_json.h"
 #include "server/state/tables/autopilot.h"
 
-static void operator_reply(struct http_request *request, int status, struct buffer *json)
-{
-    struct buffer pretty = {0};
-
-    if (status == 200) {
-        http_reply_json(request, buffer_slice(json));
-        return;
-    }
-    if (request->pretty) {
-        json_indent(&pretty, buffer_slice(json));
-    }
-    http_reply_text(request, status, buffer_slice(request->pretty ? &pretty : json));
-    buffer_deinit(&pretty);
-}
-
 /* --- Requests that the leader handles --- */
 
 struct operator_call {
@@ -62,6 +47,9 @@ static void operator_on_response(void *context, const char *failure, struct slic
 static void operator_submit(struct http_request *request, enum replica_operation operation,
                             struct slice argument, struct operator_call *call)
 {
+    if (!http_check_datacenter(request, 0)) {
+        return;
+    }
     request->state = call;
     http_request_hold(request);
     replica_operate(v1_of(request)->replica, operation, argument, operator_on_response, request);
@@ -122,7 +110,7 @@ static void raft_remove_peer(struct http_request *request)
                          "with IP:port of peer to remove");
     } else if (id && address) {
         http_reply_error(request, 400, "Bad request: Must specify only one of ?id or ?address");
-    } else if (http_check_datacenter(request, 0)) {
+    } else {
         operator_submit(request, id ? REPLICA_REMOVE_ID : REPLICA_REMOVE_ADDRESS,
                         http_param_value(request, id ? "id" : "address"), &removed);
     }
@@ -138,9 +126,7 @@ static void raft_transfer_leader(struct http_request *request)
 {
     static struct operator_call transferred = {raft_on_transferred};
 
-    if (http_check_datacenter(request, 0)) {
-        operator_submit(request, REPLICA_TRANSFER, http_param_value(request, "id"), &transferred);
-    }
+    operator_submit(request, REPLICA_TRANSFER, http_param_value(request, "id"), &transferred);
 }
 
 /* --- The autopilot configuration --- */
@@ -195,12 +181,10 @@ static const struct json_field autopilot_fields[] = {
 static bool autopilot_from_body(const json_t *root, struct autopilot_config *out,
                                 struct errmsg *err)
 {
-    struct autopilot_body body;
+    struct autopilot_body body = {.redundancy_zone_tag = SLICE_EMPTY,
+                                  .upgrade_version_tag = SLICE_EMPTY};
 
-    memset(&body, 0, sizeof(body));
     memset(out, 0, sizeof(*out));
-    body.redundancy_zone_tag = SLICE_EMPTY;
-    body.upgrade_version_tag = SLICE_EMPTY;
     if (!json_is_null(root) && !json_decode(root, "api.AutopilotConfiguration", autopilot_fields,
                                             ARRAY_COUNT(autopilot_fields), &body, err)) {
         return false;
@@ -345,7 +329,9 @@ static void health_on_response(struct http_request *request, struct slice respon
         buffer_append_char(&out, '}');
     }
     buffer_append_text(&out, "]}");
-    operator_reply(request, health.healthy ? 200 : 429, &out);
+    http_reply_json_as(request, health.healthy ? 200 : 429,
+                       health.healthy ? "application/json" : "text/plain; charset=utf-8",
+                       buffer_slice(&out));
     buffer_deinit(&out);
 }
 
@@ -353,9 +339,7 @@ static void autopilot_health(struct http_request *request)
 {
     static struct operator_call responded = {health_on_response};
 
-    if (http_check_datacenter(request, 0)) {
-        operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
-    }
+    operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
 }
 
 /* --- Autopilot state, which is the health in the format of Consul 1.9 and later --- */
@@ -464,9 +448,7 @@ static void autopilot_state(struct http_request *request)
 {
     static struct operator_call responded = {state_on_response};
 
-    if (http_check_datacenter(request, 0)) {
-        operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
-    }
+    operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
 }
 
 /* --- Usage: node and service counts (Consul 1.14 and later) --- */
@@ -478,19 +460,6 @@ struct usage_counts {
     uint64_t instances;
     uint64_t servers; /* instances of the "consul" service */
 };
-
-static int usage_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    uint64_t nodes_index = 0;
-    int rc = catalog_index_services(txn, index);
-
-    (void)request;
-    if (rc == STORE_OK) {
-        rc = catalog_index_nodes(txn, &nodes_index);
-    }
-    *index = nodes_index > *index ? nodes_index : *index;
-    return rc;
-}
 
 /* Counts service names and instances for /v1/operator/usage. The work is split into chunks: returns
  * STORE_OK if another chunk is needed, and STORE_ENOTFOUND when all have been counted. */
@@ -562,7 +531,7 @@ static int usage_chunk(struct http_request *request, struct store_txn *txn,
     uint64_t nodes;
     int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, usage_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, v1_catalog_index, &rc)) {
         return rc;
     }
     if (chunk->state == NULL) {

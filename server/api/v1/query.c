@@ -157,21 +157,10 @@ static void read_watching(struct http_request *request, struct http_read_spec sp
 
 /* --- writing --- */
 
-static void on_created(struct http_request *request, const struct command_result *result)
-{
-    char id[UUID_TEXT_BYTES + 1];
-    struct buffer json = {0};
-
-    (void)result;
-    uuid_format(&request->id, id);
-    buffer_printf(&json, "{\"ID\":\"%s\"}", id);
-    http_reply_json_take(request, &json);
-}
-
 static void on_changed(struct http_request *request, const struct command_result *result)
 {
     if (http_is_call(request)) {
-        on_created(request, result); /* Every PreparedQuery.Apply returns the ID. */
+        v1_reply_id(request, result); /* Every PreparedQuery.Apply returns the ID. */
     } else {
         http_reply_empty(request, 200);
     }
@@ -184,7 +173,7 @@ static void write_start(struct http_request *request, enum query_verb verb, stru
     acl_lookups_add(v1_of(request)->acl_lookups, query.token);
     query.id = request->id;
     command_encode_query(command, verb, &query);
-    http_write_start(request, command, verb == QUERY_CREATE ? on_created : on_changed);
+    http_write_start(request, command, verb == QUERY_CREATE ? v1_reply_id : on_changed);
 }
 
 static void write_definition(struct http_request *request, enum query_verb verb)

@@ -95,13 +95,12 @@ static void put_tail(struct buffer *out, const struct http_request *request,
     buffer_append_char(out, '}');
 }
 
-static int put_instance(struct buffer *out, const struct http_request *request,
-                        const struct query_run *run, const struct query_instance *instance,
-                        struct catalog_health *checks)
+static int put_instance(struct listing *listing, const struct query_run *run,
+                        const struct query_instance *instance)
 {
-    const bool call = http_is_call(request);
-    const struct catalog_node node = listing_node_shown(request, &instance->node);
-    const struct catalog_service service = listing_service_shown(request, &instance->service);
+    struct buffer *out = listing->out;
+    struct catalog_health *checks = &listing->health;
+    const struct catalog_node node = listing_node_shown(listing->request, &instance->node);
     const struct catalog_check *check;
     unsigned flags;
     int rc = primary_flags(run->txn, &instance->service, &flags);
@@ -114,20 +113,12 @@ static int put_instance(struct buffer *out, const struct http_request *request,
     json_member(out, "Node");
     catalog_json_node(out, &node, run->site->datacenter);
     json_member(out, "Service");
-    if (call) {
-        catalog_json_service_exact(out, &service);
-    } else {
-        catalog_json_service(out, &service);
-    }
+    listing_put_service(listing, &instance->service);
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(checks)) != NULL) {
         const struct catalog_check shown = primary_check_shown(flags, check);
 
-        if (call) {
-            catalog_json_check_stored(out, &shown);
-        } else {
-            catalog_json_check(out, &shown);
-        }
+        listing_put_check(listing, &shown);
     }
     buffer_append_text(out, "]}");
     return STORE_OK;
@@ -449,8 +440,7 @@ static int execution_write(struct listing *listing, struct query_execution *exec
         }
         if (rc == STORE_OK) {
             listing_open(listing);
-            rc = put_instance(listing->out, listing->request, &execution->run, &instance,
-                              &listing->health);
+            rc = put_instance(listing, &execution->run, &instance);
         }
         execution->left--;
         if (rc != STORE_OK || listing_full(listing)) {

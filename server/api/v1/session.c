@@ -21,7 +21,7 @@ static struct slice session_accessor(const struct http_request *request)
 
 /* --- Creating --- */
 
-static void session_created(struct http_request *request, const struct command_result *result)
+void v1_reply_id(struct http_request *request, const struct command_result *result)
 {
     char id[UUID_TEXT_BYTES + 1];
     char json[UUID_TEXT_BYTES + 16];
@@ -59,7 +59,7 @@ static void session_create_form(struct http_request *request, struct session_for
     } else if (form->out_of_memory) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     } else {
-        http_write_start(request, command, session_created);
+        http_write_start(request, command, v1_reply_id);
     }
     buffer_deinit(&fault);
 }
@@ -352,14 +352,9 @@ static void session_list(struct http_request *request)
 
 static void session_node(struct http_request *request)
 {
-    if (!http_parse_common(request)) {
-        return;
+    if (http_check_named(request, SESSION_READ_FLAGS, "Missing node name")) {
+        session_list(request);
     }
-    if (request->rest.size == 0) {
-        http_reply_error(request, 400, "Missing node name");
-        return;
-    }
-    session_read(request, NULL, (struct http_read_spec){.chunk = session_list_chunk});
 }
 
 const struct http_route v1_routes_session[] = {

@@ -20,6 +20,7 @@
 #include "server/api/consul/snapshot/consul_state.h"
 #include "server/api/v1/v1.h"
 #include "server/base/file_queue.h"
+#include "server/base/handle.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/cluster/acl/acl_fetch.h"
@@ -106,16 +107,12 @@ struct snapshot_request {
 
 static void snapshot_work_done(uv_work_t *work, int status);
 
-static void snapshot_on_timer_closed(uv_handle_t *handle)
-{
-    free(handle);
-}
-
 /* Frees everything except the HTTP request. */
 static void snapshot_free(struct snapshot_request *snapshot)
 {
     if (snapshot->timer != NULL) {
-        uv_close((uv_handle_t *)snapshot->timer, snapshot_on_timer_closed);
+        snapshot->timer->data = snapshot->timer;
+        uv_close((uv_handle_t *)snapshot->timer, handle_free_data);
     }
     archive_free(snapshot->archive);
     file_close_later(snapshot->v1->loop, snapshot->fd);

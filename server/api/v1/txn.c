@@ -132,14 +132,6 @@ static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice ve
     txn_op_encode(&read->ops, op);
 }
 
-static void txn_value_too_large(struct txn_read *read, struct slice key, size_t bytes)
-{
-    buffer_append_text(&read->too_large, "Value for key ");
-    buffer_append_quoted(&read->too_large, key);
-    buffer_printf(&read->too_large, " is too large (%zu > %llu bytes)", bytes,
-                  (unsigned long long)read->config->reloadable.kv_value_bytes_max);
-}
-
 static bool txn_number_fits(struct txn_read *read, const char *name, int64_t number)
 {
     if (number >= 0) {
@@ -176,7 +168,10 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
         return false;
     }
     if (value.size > read->config->reloadable.kv_value_bytes_max && read->too_large.size == 0) {
-        txn_value_too_large(read, input.key, value.size);
+        buffer_append_text(&read->too_large, "Value for key ");
+        buffer_append_quoted(&read->too_large, input.key);
+        buffer_printf(&read->too_large, " is too large (%zu > %llu bytes)", value.size,
+                      (unsigned long long)read->config->reloadable.kv_value_bytes_max);
     }
     if (input.session.size > 0) {
         (void)session_check_id(input.session, &fault);
@@ -234,12 +229,11 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
                                              "api.AgentService", &buffers, &op.service, &read->err);
 
     if (ok) {
-        const json_t *id = json_find(input.record, "ID");
 
         /* registration_json_read_service uses the service's name as its ID if the ID is missing.
          * Undo that default here, because a "get" operation looks up a service by ID only and must
          * see that the ID is missing. */
-        if (!json_is_string(id) || json_string_length(id) == 0) {
+        if (json_slice(json_find(input.record, "ID")).size == 0) {
             op.service.id = SLICE_EMPTY;
         }
         op.service.node = input.node;
@@ -266,11 +260,10 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
 
     if (ok && !record.failed) {
         struct reader it = reader_from(buffer_slice(&record));
-        const json_t *id = json_find(input.record, "CheckID");
 
         ok = catalog_check_decode(reader_string(&it), &op.check);
         assert(ok); /* The record was encoded just above. */
-        if (!json_is_string(id) || json_string_length(id) == 0) {
+        if (json_slice(json_find(input.record, "CheckID")).size == 0) {
             op.check.id = SLICE_EMPTY;
         }
         /* Consul 1.8 does not store a check's Type when the check is written by a transaction. A
@@ -382,19 +375,6 @@ static void txn_put_result(struct buffer *out, const struct txn_result *result,
     buffer_append_char(out, '}');
 }
 
-static void txn_put_results(struct buffer *out, struct reader *it,
-                            const struct http_request *request)
-{
-    struct txn_result result;
-    bool begun = false;
-
-    json_open(out, '[');
-    while (txn_result_next(it, &result)) {
-        txn_put_result(out, &result, request, &begun);
-    }
-    buffer_append_char(out, ']');
-}
-
 static void txn_put_errors(struct buffer *out, struct reader *it)
 {
     struct buffer text = {0};
@@ -433,8 +413,14 @@ static int txn_put_response(struct buffer *out, struct slice response,
 
     json_open(out, '{');
     if (ok) {
-        json_member(out, "Results");
-        txn_put_results(out, &it, request);
+        struct txn_result result;
+        bool begun = false;
+
+        json_member_open(out, "Results", '[');
+        while (txn_result_next(&it, &result)) {
+            txn_put_result(out, &result, request, &begun);
+        }
+        buffer_append_char(out, ']');
         json_member_json(out, "Errors", "null");
         return 200;
     }
@@ -586,15 +572,6 @@ static int txn_chunk(struct http_request *request, struct store_txn *txn, struct
     return rc;
 }
 
-static void txn_start_read(struct http_request *request, struct buffer *ops)
-{
-    const struct http_read_spec spec = {.flags = HTTP_READ_LEADER_HEADERS, .chunk = txn_chunk};
-
-    if (http_request_keep(request, ops)) {
-        http_read_start(request, &spec);
-    }
-}
-
 /* Checks the caller's ACL permissions for each operation of a writing transaction. http_write_start
  * checks them again, but cannot list the denied operations in the response, as this function does.
  * Also checks the size of the trees that it reads. If any operation is rejected, sends the response
@@ -642,8 +619,9 @@ static void txn_handle(struct http_request *request)
     if (txn_read_all(request, list, &read)) {
         if (read.writes) {
             txn_start_write(request, &read.ops);
-        } else {
-            txn_start_read(request, &read.ops);
+        } else if (http_request_keep(request, &read.ops)) {
+            http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_LEADER_HEADERS,
+                                                              .chunk = txn_chunk});
         }
     }
     buffer_deinit(&read.ops);

@@ -154,6 +154,11 @@ bool v1_acl_enabled(struct http_request *request);
 /* An http_request.on_free callback that frees request->state. */
 void v1_free_state(struct http_request *request);
 
+/* A listing_source.index callback that gets the index of the last change to any node or service. */
+int v1_catalog_index(struct http_request *request, struct store_txn *txn, uint64_t *index);
+/* An http_write_start callback that responds with request->id as {"ID":...}. */
+void v1_reply_id(struct http_request *request, const struct command_result *result);
+
 /* Handle /v1/catalog/datacenters and /v1/coordinate/datacenters. */
 void v1_catalog_datacenters(struct http_request *request);
 void v1_coordinate_datacenters(struct http_request *request);

@@ -51,9 +51,8 @@ void server_ties_tick(struct server_ties *ties)
 
 static void ties_on_wake(struct watch *watch)
 {
-    struct server_ties *ties = (struct server_ties *)(void *)watch;
+    struct server_ties *ties = CONTAINER_OF(watch, struct server_ties, watch);
 
-    static_assert(offsetof(struct server_ties, watch) == 0, "the cast above");
     ties->current = false;
     server_ties_tick(ties);
 }

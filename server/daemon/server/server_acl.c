@@ -76,9 +76,8 @@ void server_acl_refresh(struct server_acl *acl)
 
 static void acl_on_change(struct watch *watch)
 {
-    struct server_acl *acl = (struct server_acl *)(void *)watch;
+    struct server_acl *acl = CONTAINER_OF(watch, struct server_acl, watch);
 
-    static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
     acl->watched = false;
     server_acl_refresh(acl);
     acl->options.on_change(acl->options.context);

@@ -53,9 +53,8 @@ static void ca_refresh(struct server_ca *ca)
 
 static void ca_on_change(struct watch *watch)
 {
-    struct server_ca *ca = (struct server_ca *)(void *)watch;
+    struct server_ca *ca = CONTAINER_OF(watch, struct server_ca, watch);
 
-    static_assert(offsetof(struct server_ca, watch) == 0, "the cast above");
     ca->watched = false;
     ca_refresh(ca);
 }

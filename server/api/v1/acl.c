@@ -232,12 +232,6 @@ static bool token_is_for(const struct acl_record *token, struct slice service)
     return found;
 }
 
-static int list_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    (void)request;
-    return acl_index(txn, index);
-}
-
 static void list_one(void *context, const struct acl_record *record)
 {
     struct listing *listing = context;
@@ -265,7 +259,7 @@ static int list_chunk(struct http_request *request, struct store_txn *txn, struc
     struct listing listing = listing_of(request, txn, chunk);
     int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, list_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, acl_index, &rc)) {
         return rc;
     }
     do {
@@ -308,7 +302,7 @@ static int batch_chunk(struct http_request *request, struct store_txn *txn,
     if (!caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY, batch_access(request))) {
         return CALLER_EDENIED;
     }
-    if (listing_is_waited_for(request, txn, chunk, list_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, acl_index, &rc)) {
         return rc;
     }
     (void)reader_bytes(&it, chunk->offset);

@@ -19,12 +19,6 @@ static const char *catalog_datacenter(const struct http_request *request)
 
 /* --- Nodes --- */
 
-static int catalog_nodes_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    (void)request;
-    return catalog_index_nodes(txn, index);
-}
-
 static int catalog_nodes_scan(struct http_request *request, struct store_txn *txn,
                               struct catalog_scan *scan)
 {
@@ -50,7 +44,7 @@ static int catalog_put_node(struct listing *listing)
 static void catalog_nodes(struct http_request *request)
 {
     static const struct listing_source source = {
-        .index = catalog_nodes_index, .begin = catalog_nodes_scan, .put = catalog_put_node};
+        .index = catalog_index_nodes, .begin = catalog_nodes_scan, .put = catalog_put_node};
     struct http_read_spec spec = {.flags = CATALOG_FLAGS};
 
     if (!http_check_common(request, CATALOG_FLAGS) ||
@@ -63,19 +57,11 @@ static void catalog_nodes(struct http_request *request)
 
 /* --- One node and its services --- */
 
-int v1_catalog_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+int v1_catalog_index(struct store_txn *txn, uint64_t *index)
 {
-    uint64_t nodes_index;
-    int rc = catalog_index_nodes(txn, &nodes_index);
+    const int rc = catalog_index_services(txn, index);
 
-    (void)request;
-    if (rc == STORE_OK) {
-        rc = catalog_index_services(txn, index);
-    }
-    if (rc == STORE_OK && nodes_index > *index) {
-        *index = nodes_index;
-    }
-    return rc;
+    return rc != STORE_OK ? rc : listing_raise_index(txn, catalog_index_nodes, index);
 }
 
 /* Starts a scan of a node's services. The path contains the node's name or a prefix of its ID. */
@@ -133,7 +119,7 @@ static int catalog_chunk_node(struct http_request *request, struct store_txn *tx
         if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
             chunk->indexed = chunk->done = true;
             buffer_append_text(chunk->out, nothing);
-            return v1_catalog_index(request, txn, &chunk->index);
+            return v1_catalog_index(txn, &chunk->index);
         }
         buffer_append_char(chunk->out, '{');
         json_member(chunk->out, "Node");
@@ -368,13 +354,6 @@ static void catalog_list_names(struct listing *listing, struct catalog_names *na
     chunk->done = true;
 }
 
-static int catalog_services_index(struct http_request *request, struct store_txn *txn,
-                                  uint64_t *index)
-{
-    return http_has_param(request, "node-meta") ? v1_catalog_index(request, txn, index)
-                                                : catalog_index_services(txn, index);
-}
-
 static int catalog_chunk_services(struct http_request *request, struct store_txn *txn,
                                   struct http_chunk *chunk)
 {
@@ -382,7 +361,10 @@ static int catalog_chunk_services(struct http_request *request, struct store_txn
     struct catalog_names *names;
     int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, catalog_services_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk,
+                              http_has_param(request, "node-meta") ? v1_catalog_index
+                                                                   : catalog_index_services,
+                              &rc)) {
         return rc;
     }
     names = catalog_names_of(chunk);
@@ -439,9 +421,7 @@ static int catalog_put_instance(struct listing *listing)
 
 static void catalog_service(struct http_request *request)
 {
-    static const struct listing_source source = {.index = listing_instances_index,
-                                                 .begin = listing_instances_begin,
-                                                 .put = catalog_put_instance};
+    static const struct listing_source source = {.put = catalog_put_instance};
 
     if (http_check_named(request, CATALOG_FLAGS, "Missing service name") &&
         listing_filter_begin(request, FILTER_INSTANCE, true)) {

@@ -94,23 +94,14 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
  * With ?restored, restore_history_mark is applied to the services. */
 
 /* Gets the Raft index of the last change to the ACL records, nodes, services or checks. */
-static int internal_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+static int internal_node_index(struct store_txn *txn, uint64_t *index)
 {
-    int (*const of_tables[])(struct store_txn *, uint64_t *) = {
-        acl_index, catalog_index_nodes, catalog_index_services, catalog_index_checks};
+    int rc = v1_catalog_index(txn, index);
 
-    (void)request;
-    *index = 0;
-    for (size_t i = 0; i < ARRAY_COUNT(of_tables); i++) {
-        uint64_t of_table;
-        const int rc = of_tables[i](txn, &of_table);
-
-        if (rc != STORE_OK) {
-            return rc;
-        }
-        *index = of_table > *index ? of_table : *index;
+    if (rc == STORE_OK) {
+        rc = listing_raise_index(txn, catalog_index_checks, index);
     }
-    return STORE_OK;
+    return rc != STORE_OK ? rc : listing_raise_index(txn, acl_index, index);
 }
 
 static int internal_node_begin(struct http_request *request, struct store_txn *txn,
@@ -171,7 +162,7 @@ static int internal_put_node_service(struct listing *listing)
 static int internal_run_node_page(struct http_request *request, struct store_txn *txn,
                                   struct http_read_result *result)
 {
-    const int rc = internal_node_index(request, txn, &result->index);
+    const int rc = internal_node_index(txn, &result->index);
 
     result->content_type = "application/octet-stream";
     return rc != STORE_OK ? rc : v1_put_node_page(request, txn, &result->body);
@@ -198,19 +189,6 @@ static void internal_node(struct http_request *request)
 
 /* --- The instances of one service, each with its node and all checks that affect it --- */
 
-static int internal_service_index(struct http_request *request, struct store_txn *txn,
-                                  uint64_t *index)
-{
-    uint64_t permissions_index = 0;
-    int rc = listing_instances_index(request, txn, index);
-
-    if (rc == STORE_OK && (rc = acl_index(txn, &permissions_index)) == STORE_OK &&
-        permissions_index > *index) {
-        *index = permissions_index;
-    }
-    return rc;
-}
-
 static int internal_put_instance(struct listing *listing)
 {
     struct catalog_registration registration = {.has_service = true};
@@ -233,11 +211,8 @@ static int internal_put_instance(struct listing *listing)
 
 static void internal_service(struct http_request *request)
 {
-    static const struct listing_source source = {.index = internal_service_index,
-                                                 .begin = listing_instances_begin,
-                                                 .put = internal_put_instance,
-                                                 .fixed = true,
-                                                 .bare = true};
+    static const struct listing_source source = {
+        .index = acl_index, .put = internal_put_instance, .fixed = true, .bare = true};
 
     /* This makes the agent warn of its DNS token, even if that token is anonymous or unknown. */
     if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
@@ -256,11 +231,9 @@ static int internal_run_ties(struct http_request *request, struct store_txn *txn
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    uint64_t permissions_index = 0;
     int rc = primary_index(txn, &result->index);
 
-    rc = rc != STORE_OK ? rc : acl_index(txn, &permissions_index);
-    result->index = permissions_index > result->index ? permissions_index : result->index;
+    rc = rc != STORE_OK ? rc : listing_raise_index(txn, acl_index, &result->index);
     result->content_type = "application/octet-stream";
     if (rc != STORE_OK || !caller_sees(&request->caller, request->rest, SLICE_EMPTY) ||
         (rc = primary_scan_node(&scan, txn, request->rest)) != STORE_OK) {

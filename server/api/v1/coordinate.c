@@ -160,13 +160,6 @@ static bool segment_wanted(const struct http_request *request)
     return http_param_value(request, "segment").size == 0;
 }
 
-static int coordinate_nodes_index(struct http_request *request, struct store_txn *txn,
-                                  uint64_t *index)
-{
-    (void)request;
-    return coordinate_index(txn, index);
-}
-
 static int coordinate_nodes_begin(struct http_request *request, struct store_txn *txn,
                                   struct catalog_scan *scan)
 {
@@ -215,7 +208,7 @@ enum { COORDINATE_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HT
 
 static void coordinate_nodes(struct http_request *request)
 {
-    static const struct listing_source source = {.index = coordinate_nodes_index,
+    static const struct listing_source source = {.index = coordinate_index,
                                                  .begin = coordinate_nodes_begin,
                                                  .put = coordinate_nodes_put,
                                                  .fixed = true};

@@ -48,12 +48,6 @@ static bool health_check_meta_matches(const struct http_request *request, struct
            listing_meta_matches(request, node.meta);
 }
 
-static int health_checks_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    (void)request;
-    return catalog_index_checks(txn, index);
-}
-
 static int health_checks_scan(struct http_request *request, struct store_txn *txn,
                               struct catalog_scan *scan)
 {
@@ -82,7 +76,7 @@ static void health_start_checks(struct http_request *request, const char *missin
                                 enum store_topic topic)
 {
     static const struct listing_source source = {
-        .index = health_checks_index, .begin = health_checks_scan, .put = health_put_check};
+        .index = catalog_index_checks, .begin = health_checks_scan, .put = health_put_check};
     struct http_read_spec spec = {.flags = HEALTH_FLAGS};
 
     if (!http_check_named(request, HEALTH_FLAGS, missing) ||
@@ -240,9 +234,7 @@ static bool health_check_service(struct http_request *request)
 
 static void health_service(struct http_request *request)
 {
-    static const struct listing_source source = {.index = listing_instances_index,
-                                                 .begin = listing_instances_begin,
-                                                 .put = health_put_instance};
+    static const struct listing_source source = {.put = health_put_instance};
 
     if (health_check_service(request)) {
         listing_start_service(request, HEALTH_FLAGS, STORE_TOPIC_SERVICE, &source);

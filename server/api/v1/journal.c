@@ -312,21 +312,17 @@ static bool patroni_parse(const struct http_request *request, struct patroni_sca
     return valid && (sort.size == 0 || (scan->by_status && scan->after.size == 0));
 }
 
-static int patroni_version(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    const struct v1 *v1 = v1_of(request);
-
-    (void)txn;
-    patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
-    return patroni_index_version(v1->patroni, index);
-}
-
 static int patroni_chunk(struct http_request *request, struct store_txn *txn,
                          struct http_chunk *chunk)
 {
-    int rc;
+    const struct v1 *v1 = v1_of(request);
+    int rc = STORE_OK;
 
-    if (listing_is_waited_for(request, txn, chunk, patroni_version, &rc)) {
+    if (!chunk->indexed) {
+        patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
+        rc = patroni_index_version(v1->patroni, &chunk->index);
+    }
+    if (rc != STORE_OK || listing_is_waited_for(request, txn, chunk, NULL, &rc)) {
         return rc;
     }
     if (chunk->state == NULL) {

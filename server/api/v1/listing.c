@@ -351,9 +351,19 @@ static int listing_put_ordered(struct listing *listing, const struct listing_sou
     return listing_end(listing, source);
 }
 
-bool listing_is_waited_for(
-    struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
-    int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc)
+int listing_raise_index(struct store_txn *txn, int (*read)(struct store_txn *txn, uint64_t *index),
+                        uint64_t *index)
+{
+    uint64_t other = 0;
+    const int rc = read(txn, &other);
+
+    *index = other > *index ? other : *index;
+    return rc;
+}
+
+bool listing_is_waited_for(struct http_request *request, struct store_txn *txn,
+                           struct http_chunk *chunk,
+                           int (*index)(struct store_txn *txn, uint64_t *index), int *rc)
 {
     /* chunk->out is NULL only for listings that compute X-Consul-Index by scanning their records.
      * Those listings do not call this function. */
@@ -363,7 +373,9 @@ bool listing_is_waited_for(
         return false;
     }
     chunk->indexed = true;
-    *rc = index(request, txn, &chunk->index);
+    if (index != NULL) {
+        *rc = listing_raise_index(txn, index, &chunk->index);
+    }
     chunk->done = *rc == STORE_OK && http_read_blocks(request, chunk->index);
     return *rc != STORE_OK || chunk->done;
 }
@@ -372,14 +384,18 @@ int listing_chunk(struct http_request *request, struct store_txn *txn, struct ht
 {
     const struct listing_source *source = request->listing;
     struct listing listing = listing_of(request, txn, chunk);
-    int rc;
+    int rc = STORE_OK;
 
-    if (listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
+    if (source->begin == NULL && !chunk->indexed) {
+        rc = catalog_index_service(txn, request->rest, &chunk->index);
+    }
+    if (rc != STORE_OK || listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
         return rc;
     }
     rc = source->fixed ? STORE_OK : listing_find_near(&listing);
     if (rc == STORE_OK) {
-        rc = source->begin(request, txn, &listing.scan);
+        rc = source->begin != NULL ? source->begin(request, txn, &listing.scan)
+                                   : catalog_instances_begin(&listing.scan, txn, request->rest);
     }
     if (rc != STORE_OK) {
         return rc;
@@ -408,17 +424,6 @@ void listing_start(struct http_request *request, struct http_read_spec *spec,
 }
 
 /* --- Instances of one service --- */
-
-int listing_instances_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    return catalog_index_service(txn, request->rest, index);
-}
-
-int listing_instances_begin(struct http_request *request, struct store_txn *txn,
-                            struct catalog_scan *scan)
-{
-    return catalog_instances_begin(scan, txn, request->rest);
-}
 
 /* Returns whether `tags` contains the value of every `tag` parameter, ignoring case. */
 static bool listing_tags_match(const struct http_request *request, struct strings tags)

@@ -48,7 +48,8 @@ struct listing {
 
 /* Describes the records of a listing and its output format. */
 struct listing_source {
-    int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index);
+    int (*index)(struct store_txn *txn, uint64_t *index); /* see listing_is_waited_for */
+    /* NULL scans the instances of the service in the path, and starts from that service's index. */
     int (*begin)(struct http_request *request, struct store_txn *txn, struct catalog_scan *scan);
     /* Reads the scan's next record. To list it, the callback calls listing_admit and listing_open
      * and appends the object. Returns STORE_ENOTFOUND at the end of the scan. */
@@ -80,13 +81,18 @@ void listing_start(struct http_request *request, struct http_read_spec *spec,
  * waiting, only the result's index is read. */
 int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
 
+/* Raises `*index` to the index that `read` gets, if that is higher. */
+int listing_raise_index(struct store_txn *txn, int (*read)(struct store_txn *txn, uint64_t *index),
+                        uint64_t *index);
+
 /* Decides whether a blocking query must keep waiting, for http_read_spec.chunk callbacks that do
- * not use listing_chunk. On the first chunk, it calls `index` to read the result's X-Consul-Index.
- * Returns true if that read failed or the query must keep waiting. The callback must then return
+ * not use listing_chunk. On the first chunk, it raises chunk->index to what `index` reads, if that
+ * is set. Returns true if that read failed or the query must keep waiting. The callback must then
+ * return
  * `*rc` without listing anything. */
-bool listing_is_waited_for(
-    struct http_request *request, struct store_txn *txn, struct http_chunk *chunk,
-    int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc);
+bool listing_is_waited_for(struct http_request *request, struct store_txn *txn,
+                           struct http_chunk *chunk,
+                           int (*index)(struct store_txn *txn, uint64_t *index), int *rc);
 
 /* Returns whether the scan's current record is to be written now. It is not if ACLs hide the `node`
  * or `service` that it belongs to, or if it does not match the filter. `service` is empty if there
@@ -125,11 +131,6 @@ int listing_resume(struct http_chunk *chunk, struct catalog_scan *scan);
 
 /* --- Instances of the service named by request->rest --- */
 
-/* A listing_source.index callback that reads the service's index. */
-int listing_instances_index(struct http_request *request, struct store_txn *txn, uint64_t *index);
-/* A listing_source.begin callback that starts a scan of the service's instances. */
-int listing_instances_begin(struct http_request *request, struct store_txn *txn,
-                            struct catalog_scan *scan);
 /* Reads the service's next instance and its node, both borrowed from the transaction. Sets
  * `*wanted` if they match every `tag` and `node-meta` parameter. Returns STORE_ENOTFOUND at the
  * end.

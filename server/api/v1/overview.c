@@ -163,12 +163,6 @@ static void overview_count(struct listing *listing, struct overview *overview)
     listing->chunk->done = overview->part == OVERVIEW_PARTS;
 }
 
-static int overview_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    (void)request;
-    return catalog_index_checks(txn, index);
-}
-
 static int overview_chunk(struct http_request *request, struct store_txn *txn,
                           struct http_chunk *chunk)
 {
@@ -176,7 +170,7 @@ static int overview_chunk(struct http_request *request, struct store_txn *txn,
     struct overview *overview = chunk->state;
     int rc = STORE_OK;
 
-    if (listing_is_waited_for(request, txn, chunk, overview_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, catalog_index_checks, &rc)) {
         return rc;
     }
     if (overview == NULL) {

@@ -66,9 +66,8 @@ static void put_redacted(struct buffer *out, const struct http_request *request,
     query_put_json(out, &query);
 }
 
-static int list_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
+static int list_index(struct store_txn *txn, uint64_t *index)
 {
-    (void)request;
     return store_index_get(txn, QUERY_INDEX, index);
 }
 

@@ -310,12 +310,6 @@ static int session_put_scan(struct listing *listing, struct session_scan *scan)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-static int session_list_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
-{
-    (void)request;
-    return session_index(txn, index);
-}
-
 static int session_list_chunk(struct http_request *request, struct store_txn *txn,
                               struct http_chunk *chunk)
 {
@@ -323,7 +317,7 @@ static int session_list_chunk(struct http_request *request, struct store_txn *tx
     struct session_scan scan;
     int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, session_list_index, &rc)) {
+    if (listing_is_waited_for(request, txn, chunk, session_index, &rc)) {
         return rc;
     }
     rc = request->rest.size == 0 ? session_scan_begin(&scan, txn)

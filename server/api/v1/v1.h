@@ -155,7 +155,7 @@ bool v1_acl_enabled(struct http_request *request);
 void v1_free_state(struct http_request *request);
 
 /* A listing_source.index callback that gets the index of the last change to any node or service. */
-int v1_catalog_index(struct http_request *request, struct store_txn *txn, uint64_t *index);
+int v1_catalog_index(struct store_txn *txn, uint64_t *index);
 /* An http_write_start callback that responds with request->id as {"ID":...}. */
 void v1_reply_id(struct http_request *request, const struct command_result *result);
 

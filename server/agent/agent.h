@@ -56,16 +56,11 @@ struct agent_catalog {
      * in `reader` may run before fetch returns. */
     void (*fetch)(void *context, struct slice node, bool stale,
                   const struct agent_catalog_reader *reader);
-    /* Registers a node, service or checks. This function and send_deregister never call `done`
-     * before they return. The result is COMMAND_DENIED if the token lacks a permission,
-     * and COMMAND_OUTDATED if the write must be sent again. */
-    void (*send_register)(void *owner, struct slice token,
-                          const struct catalog_registration *registration, agent_catalog_done done,
-                          void *context);
-    /* Removes either a service with its checks, or a single check. The unused id is empty. */
-    void (*send_deregister)(void *owner, struct slice token, struct slice node,
-                            struct slice service_id, struct slice check_id, agent_catalog_done done,
-                            void *context);
+    /* Sends an encoded COMMAND_REGISTER or COMMAND_DEREGISTER, and reports an error if its buffer
+     * has failed. It never calls `done` before it returns. The result is COMMAND_DENIED if the
+     * token lacks a permission, and COMMAND_OUTDATED if the write must be sent again. */
+    void (*send)(void *owner, struct slice token, const struct buffer *command,
+                 agent_catalog_done done, void *context);
     /* Describes the error of the write that has just ended, for the log. */
     const char *(*strerror)(void *context, int error);
 };

@@ -348,9 +348,13 @@ static void agent_send_register(struct agent *agent, struct agent_proposal *prop
         agent_proposal_free(proposal);
         agent_sync_failed(agent, "out of memory");
     } else {
+        struct buffer command = {0};
+
         agent_propose(agent, proposal);
-        agent->catalog.send_register(agent->catalog.context, proposal->token, &registration,
-                                     agent_proposal_on_done, proposal);
+        command_encode_register(&command, &registration);
+        agent->catalog.send(agent->catalog.context, proposal->token, &command,
+                            agent_proposal_on_done, proposal);
+        buffer_deinit(&command);
     }
     buffer_deinit(&tagged);
     buffer_deinit(&meta);
@@ -360,9 +364,13 @@ static void agent_send_register(struct agent *agent, struct agent_proposal *prop
 static void agent_send_deregister(struct agent *agent, struct agent_proposal *proposal,
                                   struct slice service_id, struct slice check_id)
 {
+    struct buffer command = {0};
+
     agent_propose(agent, proposal);
-    agent->catalog.send_deregister(agent->catalog.context, proposal->token, agent_node_name(agent),
-                                   service_id, check_id, agent_proposal_on_done, proposal);
+    command_encode_deregister(&command, agent_node_name(agent), service_id, check_id);
+    agent->catalog.send(agent->catalog.context, proposal->token, &command, agent_proposal_on_done,
+                        proposal);
+    buffer_deinit(&command);
 }
 
 static void agent_send_node(struct agent *agent)

@@ -357,9 +357,10 @@ static void client_on_unsent(uv_timer_t *timer)
 
 /* The request is marked repeatable, so that it may be resent
  * after a connection failure, because writing the same record twice is harmless. */
-void client_catalog_send(struct client_catalog *catalog, struct slice token,
-                         const struct buffer *command, agent_catalog_done done, void *context)
+static void client_send(void *owner, struct slice token, const struct buffer *command,
+                        agent_catalog_done done, void *context)
 {
+    struct client_catalog *catalog = owner;
     const struct upstream_request request = {.method = "PUT",
                                              .target = SLICE_LITERAL("/v1/internal/catalog"),
                                              .token = token,
@@ -380,28 +381,6 @@ void client_catalog_send(struct client_catalog *catalog, struct slice token,
     if (write->call == NULL) {
         (void)uv_timer_start(&catalog->unsent, client_on_unsent, 0, 0);
     }
-}
-
-static void client_register(void *owner, struct slice token,
-                            const struct catalog_registration *registration,
-                            agent_catalog_done done, void *context)
-{
-    struct buffer command = {0};
-
-    command_encode_register(&command, registration);
-    client_catalog_send(owner, token, &command, done, context);
-    buffer_deinit(&command);
-}
-
-static void client_deregister(void *owner, struct slice token, struct slice node,
-                              struct slice service_id, struct slice check_id,
-                              agent_catalog_done done, void *context)
-{
-    struct buffer command = {0};
-
-    command_encode_deregister(&command, node, service_id, check_id);
-    client_catalog_send(owner, token, &command, done, context);
-    buffer_deinit(&command);
 }
 
 static const char *client_strerror(void *context, int error)
@@ -430,8 +409,7 @@ struct agent_catalog client_catalog_of(struct client_catalog *catalog)
 {
     return (struct agent_catalog){.context = catalog,
                                   .fetch = client_fetch,
-                                  .send_register = client_register,
-                                  .send_deregister = client_deregister,
+                                  .send = client_send,
                                   .strerror = client_strerror};
 }
 

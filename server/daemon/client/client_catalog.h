@@ -59,10 +59,6 @@ void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct
 /* Returns the callbacks through which the agent reads and writes the catalog. They borrow
  * `catalog`. */
 struct agent_catalog client_catalog_of(struct client_catalog *catalog);
-/* Sends an encoded registration or deregistration, as those callbacks do. `token` and `command` are
- * borrowed for the call. `done` is called in a later event loop iteration. */
-void client_catalog_send(struct client_catalog *catalog, struct slice token,
-                         const struct buffer *command, agent_catalog_done done, void *context);
 /* Starts watching the catalog records of `node`, and calls agent_catalog_changed whenever they
  * change. The agent's own writes count as changes too. `agent` and `node` are borrowed. */
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node);

@@ -178,13 +178,15 @@ static void server_catalog_on_refused(uv_handle_t *handle)
     server_catalog_on_written(write, REPLICA_OK, &write->refusal);
 }
 
-/* Takes a command to the replica, or to the other server. */
-static void server_catalog_send(struct server_catalog *catalog, struct slice token,
-                                const struct buffer *encoded, agent_catalog_done done,
-                                void *context)
+/* Takes a command to the replica, or to the other server. If memory ran out, the command is
+ * truncated, and the replica rejects it as malformed. */
+static void server_catalog_send(void *owner, struct slice token, const struct buffer *encoded,
+                                agent_catalog_done done, void *context)
 {
+    struct server_catalog *catalog = owner;
+
     if (catalog->relay.upstream != NULL) {
-        client_catalog_send(&catalog->relay, token, encoded, done, context);
+        client_catalog_of(&catalog->relay).send(&catalog->relay, token, encoded, done, context);
         return;
     }
     struct server_catalog_write *write = malloc(sizeof(*write));
@@ -239,30 +241,6 @@ static void server_catalog_send(struct server_catalog *catalog, struct slice tok
     buffer_deinit(&guarded);
 }
 
-/* Encodes a registration and submits it. Running out of memory needs no check here: the encoded
- * command is then truncated, and the replica rejects it as malformed. */
-static void server_catalog_register(void *owner, struct slice token,
-                                    const struct catalog_registration *registration,
-                                    agent_catalog_done done, void *context)
-{
-    struct buffer command = {0};
-
-    command_encode_register(&command, registration);
-    server_catalog_send(owner, token, &command, done, context);
-    buffer_deinit(&command);
-}
-
-static void server_catalog_deregister(void *owner, struct slice token, struct slice node,
-                                      struct slice service_id, struct slice check_id,
-                                      agent_catalog_done done, void *context)
-{
-    struct buffer command = {0};
-
-    command_encode_deregister(&command, node, service_id, check_id);
-    server_catalog_send(owner, token, &command, done, context);
-    buffer_deinit(&command);
-}
-
 static const char *server_catalog_strerror(void *context, int error)
 {
     const struct server_catalog *catalog = context;
@@ -295,7 +273,6 @@ struct agent_catalog server_catalog_of(struct server_catalog *catalog)
 {
     return (struct agent_catalog){.context = catalog,
                                   .fetch = server_catalog_fetch,
-                                  .send_register = server_catalog_register,
-                                  .send_deregister = server_catalog_deregister,
+                                  .send = server_catalog_send,
                                   .strerror = server_catalog_strerror};
 }

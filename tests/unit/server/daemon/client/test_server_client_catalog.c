@@ -165,7 +165,9 @@ static void send_service(struct fixture *fixture, const char *address, const cha
     catalog_check_encode(&record, &check);
     buffer_put_string(&checks, buffer_slice(&record));
     registration.checks = buffer_slice(&checks);
-    catalog.send_register(catalog.context, SLICE_EMPTY, &registration, on_written, fixture);
+    buffer_clear(&record);
+    command_encode_register(&record, &registration);
+    catalog.send(catalog.context, SLICE_EMPTY, &record, on_written, fixture);
     buffer_deinit(&record);
     buffer_deinit(&checks);
 }
@@ -190,8 +192,11 @@ static void written_records_are_read_back(void **state)
     assert_string_equal(fetch(fixture, "agent1"),
                         "node Agent1 10.0.0.1\nservice web 80\ncheck c passing\ndone \n");
     fixture->transcript[0] = '\0';
-    catalog.send_deregister(catalog.context, SLICE_EMPTY, SLICE_LITERAL("agent1"),
-                            SLICE_LITERAL("web"), SLICE_EMPTY, on_written, fixture);
+    struct buffer command = {0};
+
+    command_encode_deregister(&command, SLICE_LITERAL("agent1"), SLICE_LITERAL("web"), SLICE_EMPTY);
+    catalog.send(catalog.context, SLICE_EMPTY, &command, on_written, fixture);
+    buffer_deinit(&command);
     step_until(&fixture->http, fixture->transcript[0] != '\0');
     assert_string_equal(fixture->transcript, "written\n");
     assert_string_equal(fetch(fixture, "agent1"), "node Agent1 10.0.0.1\ndone \n");

@@ -80,10 +80,8 @@ bool http_follow_send(struct http_follow *follow, struct slice bytes)
 
 void http_follow_forget(struct http_follow *follow)
 {
-    if (follow->renewal != NULL) {
-        upstream_cancel(follow->renewal);
-        follow->renewal = NULL;
-    }
+    upstream_cancel(follow->renewal);
+    follow->renewal = NULL;
     if (follow->listed) {
         TAILQ_REMOVE(&follow->request->conn->http->follows, follow, entry);
         follow->listed = false;

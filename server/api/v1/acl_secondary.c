@@ -69,9 +69,7 @@ static void primary_call_on_cancel(struct http_request *request)
 {
     struct primary_call *pending = request->state;
 
-    if (pending->call != NULL) {
-        upstream_cancel(pending->call);
-    }
+    upstream_cancel(pending->call);
     acl_fetch_cancel(pending->fetch);
     pending->call = NULL;
     pending->fetch = NULL;

@@ -353,9 +353,7 @@ static void keyring_on_free(struct http_request *request)
         request->state = NULL;
         LIST_REMOVE(pending, entry);
         for (size_t i = 0; i < pending->remote_count; i++) {
-            if (pending->remotes[i].call != NULL) {
-                upstream_cancel(pending->remotes[i].call);
-            }
+            upstream_cancel(pending->remotes[i].call);
         }
         uv_close((uv_handle_t *)&pending->timer, keyring_on_closed);
     }

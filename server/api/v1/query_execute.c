@@ -164,9 +164,7 @@ static void failover_stop(struct http_request *request)
     }
     request->state = NULL;
     for (size_t i = 0; i < failover->started; i++) {
-        if (failover->attempts[i].call != NULL) {
-            upstream_cancel(failover->attempts[i].call);
-        }
+        upstream_cancel(failover->attempts[i].call);
     }
     uv_close((uv_handle_t *)&failover->timer, failover_on_closed);
 }

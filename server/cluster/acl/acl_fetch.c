@@ -522,9 +522,7 @@ void acl_fetch_cancel(struct acl_fetch *fetch)
         return;
     }
     for (size_t i = 0; i < ACL_FETCH_CALLS_MAX; i++) {
-        if (fetch->calls[i].call != NULL) {
-            upstream_cancel(fetch->calls[i].call);
-        }
+        upstream_cancel(fetch->calls[i].call);
     }
     acl_fetched_deinit(&fetch->fetched);
     json_decref(fetch->queue);

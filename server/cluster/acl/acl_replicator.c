@@ -27,10 +27,8 @@ enum {
 static void watches_cancel(struct acl_replicator *replication)
 {
     for (size_t i = 0; i < ACL_TABLES; i++) {
-        if (replication->watches[i].call != NULL) {
-            upstream_cancel(replication->watches[i].call);
-            replication->watches[i].call = NULL;
-        }
+        upstream_cancel(replication->watches[i].call);
+        replication->watches[i].call = NULL;
     }
 }
 

@@ -22,10 +22,8 @@ static void query_schedule(struct blocking_query *query, uint64_t delay_ms)
 
 static void query_cancel(struct blocking_query *query)
 {
-    if (query->call != NULL) {
-        upstream_cancel(query->call);
-        query->call = NULL;
-    }
+    upstream_cancel(query->call);
+    query->call = NULL;
 }
 
 /* Returns the ID of a client agent's current server, which is zero if there is none. */

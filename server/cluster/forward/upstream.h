@@ -236,7 +236,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
                                     const struct upstream_request *request, upstream_done done,
                                     void *context);
 /* Cancels and frees a pending call without invoking its callback. The server may still execute the
- * request. */
+ * request. Accepts NULL. */
 void upstream_cancel(struct upstream_call *call);
 
 #endif

@@ -30,6 +30,9 @@ static void call_on_closed(uv_handle_t *handle)
 
 void upstream_cancel(struct upstream_call *call)
 {
+    if (call == NULL) {
+        return;
+    }
     if (call->exchange != NULL) {
         upstream_close(call->exchange);
     }

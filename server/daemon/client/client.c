@@ -77,10 +77,8 @@ static void client_on_heartbeat(void *context, const struct upstream_response *r
 
 static void client_cancel_heartbeat(struct client *client)
 {
-    if (client->heartbeat != NULL) {
-        upstream_cancel(client->heartbeat);
-        client->heartbeat = NULL;
-    }
+    upstream_cancel(client->heartbeat);
+    client->heartbeat = NULL;
 }
 
 /* Proves to the servers with the agent's token that this node is alive. */

@@ -342,9 +342,7 @@ static void client_fail_writes(struct client_catalog *catalog, bool all, const c
         if (write->done == NULL || (write->call != NULL && !all)) {
             continue;
         }
-        if (write->call != NULL) {
-            upstream_cancel(write->call);
-        }
+        upstream_cancel(write->call);
         (void)snprintf(catalog->failure, sizeof(catalog->failure), "%s", failure);
         client_write_end(write, CLIENT_EFAILED, NULL);
     }

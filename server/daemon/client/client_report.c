@@ -99,8 +99,6 @@ void client_report_stopping(struct client_report *report)
 
 void client_report_cancel(struct client_report *report)
 {
-    if (report->call != NULL) {
-        upstream_cancel(report->call);
-        report->call = NULL;
-    }
+    upstream_cancel(report->call);
+    report->call = NULL;
 }

@@ -135,10 +135,8 @@ void client_probes_follow(struct client_probes *probes, struct slice ties)
         (void)uv_timer_start(&probes->timer, probes_on_timer, 0, 0); /* Cannot fail. */
     } else if (!wanted) {
         (void)uv_timer_stop(&probes->timer);
-        if (probes->call != NULL) {
-            upstream_cancel(probes->call);
-            probes->call = NULL;
-        }
+        upstream_cancel(probes->call);
+        probes->call = NULL;
         probes_replace(probes, &none);
     }
     probes->wanted = wanted;

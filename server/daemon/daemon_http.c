@@ -152,10 +152,8 @@ void daemon_reload_http(struct daemon *daemon, const struct config *config)
     const struct http_limits limits = http_limits(daemon->config);
 
     if (daemon->http != NULL) {
-        http_server_limit(daemon->http, &limits);
         hosts_load(daemon, config);
-        http_server_set_hosts(daemon->http, &daemon->hosts);
-        http_server_drop_unverified(daemon->http);
+        http_server_reload(daemon->http, &limits, &daemon->hosts);
     }
 }
 

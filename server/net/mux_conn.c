@@ -117,7 +117,7 @@ static void mux_conn_on_go_away(void *context, uint32_t reason)
 {
     struct mux_conn *conn = context;
 
-    if (conn->handlers != NULL) {
+    if (conn->handlers != NULL && conn->handlers->on_go_away != NULL) {
         conn->handlers->on_go_away(conn, reason);
     }
 }

@@ -80,7 +80,7 @@ struct mux_conn_handlers {
      * refused. */
     void (*on_channel)(struct mux_conn *conn);
     /* Called when the peer announces with a go-away frame that it accepts no new channels. `reason`
-     * is an enum mux_reason. */
+     * is an enum mux_reason. May be NULL. */
     void (*on_go_away)(struct mux_conn *conn, uint32_t reason);
     /* Reports the peer's status (mux_conn_set_status), which need not have changed. The first call
      * normally precedes on_up. May be NULL. */

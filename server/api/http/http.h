@@ -273,9 +273,10 @@ const char *http_server_denied_patroni(const struct http_server *http);
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
  * this agent's own HTTP port. The string is valid until the response is sent. */
 const char *http_agent_node(const struct http_request *request);
-/* If HTTPS requires client certificates, closes the open connections that have none. Call it after
- * http_tls.verify_incoming has changed. */
-void http_server_drop_unverified(struct http_server *http);
+/* Applies a reload. Copies `limits`, and borrows the arrays of `hosts` until the next call. If
+ * HTTPS now requires client certificates, closes the open connections that have none. */
+void http_server_reload(struct http_server *http, const struct http_limits *limits,
+                        const struct http_hosts *hosts);
 /* Ends the open-ended responses (struct http_follow) whose tokens no longer permit them. Call it
  * about once a second. */
 void http_server_check_follows(struct http_server *http);
@@ -284,10 +285,6 @@ void http_server_check_follows(struct http_server *http);
 void http_server_acl_changed(struct http_server *http);
 /* Makes all blocking queries time out. Their responses are sent after this function returns. */
 void http_server_end_waits(struct http_server *http);
-/* Replaces the accepted host names. The arrays are borrowed until the next call. */
-void http_server_set_hosts(struct http_server *http, const struct http_hosts *hosts);
-/* Replaces the connection and rate limits with a copy of `limits`. */
-void http_server_limit(struct http_server *http, const struct http_limits *limits);
 /* Starts a graceful shutdown. Closes the listeners and idle connections, and completes blocking
  * queries with their current result. Other requests in progress continue. Calls `done` when all of
  * them have finished, or after `timeout_ms` at the latest. Call http_server_free afterwards. */
@@ -351,6 +348,7 @@ void http_route_dispatch(struct http_request *request);
 
 /* Returns a random number that is good enough for shuffling, but not for secrets. */
 uint64_t http_request_random(const struct http_request *request);
+
 /* Returns true if the server is shutting down. A handler must not start a long wait then. */
 bool http_is_draining(const struct http_request *request);
 

@@ -5,13 +5,13 @@
  * server and caches them for acl.token_ttl. An unknown token is never cached, because it may be
  * created a moment later. */
 
-#include <openssl/crypto.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/wall.h"
+#include "server/cluster/acl/acl_lookup.h"
 #include "server/cluster/forward/upstream.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/primary/primary_write.h"
@@ -69,11 +69,6 @@ struct slice http_token_secret(const struct http_request *request)
 
 /* --- token cache --- */
 
-static bool secret_equal(struct slice a, struct slice b)
-{
-    return a.size == b.size && CRYPTO_memcmp(a.data, b.data, a.size) == 0;
-}
-
 static void token_unref(struct http_token *token)
 {
     if (token != NULL && --token->references == 0) {
@@ -105,7 +100,7 @@ static struct http_token **token_slot(struct http_server *http, struct slice sec
 
     for (size_t i = 0; i < TOKEN_WAYS; i++) {
         *found =
-            ways[i] != NULL && secret_equal(slice_from(ways[i]->secret, ways[i]->size), secret);
+            ways[i] != NULL && acl_secret_equal(slice_from(ways[i]->secret, ways[i]->size), secret);
         if (*found) {
             return &ways[i];
         }
@@ -246,7 +241,7 @@ static bool request_recovers(const struct http_request *request, struct slice se
     const char *recovery = request->conn->http->options.acl->tokens[ACL_USE_RECOVERY];
 
     return recovery[0] != '\0' && http_is_local(request->path) &&
-           secret_equal(secret, slice_from_text(recovery));
+           acl_secret_equal(secret, slice_from_text(recovery));
 }
 
 static void request_resolve(struct http_request *request, struct slice secret)
@@ -673,7 +668,7 @@ static void request_presume_host(struct http_request *request)
     struct buffer bytes = {0};
 
     if (request->caller.permissions == NULL && slice_starts_with(secret, SITE_HOST_PREFIX) &&
-        secret_equal(secret, acl_secret_for(options->acl, ACL_USE_AGENT))) {
+        acl_secret_equal(secret, acl_secret_for(options->acl, ACL_USE_AGENT))) {
         permissions_put_head(&bytes, SLICE_EMPTY, 0, false);
         permissions_put_limits(&bytes, slice_from_text(options->node_name), SLICE_EMPTY);
         permissions_put_rule(&bytes, RESOURCE_NODE, SLICE_EMPTY, true, ACCESS_READ);

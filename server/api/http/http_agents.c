@@ -323,14 +323,6 @@ static void agent_on_channel(struct mux_conn *mux_conn)
     agent_adopt(agent, conn);
 }
 
-static void agent_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
-{
-    /* Nothing needs to be done when an agent announces that it is going away. It closes the
-     * connection itself once it has received its last response. */
-    (void)mux_conn;
-    (void)reason;
-}
-
 static void agent_on_down(struct mux_conn *mux_conn, const char *reason)
 {
     struct http_agent *agent = mux_conn_context(mux_conn);
@@ -344,16 +336,15 @@ static void agent_on_down(struct mux_conn *mux_conn, const char *reason)
     agent_release(agent);
 }
 
+/* An agent that announces that it is going away closes the connection itself. */
 static const struct mux_conn_handlers agent_mux_conn_handlers = {
     .on_hello = agent_on_hello,
     .on_channel = agent_on_channel,
-    .on_go_away = agent_on_go_away,
     .on_down = agent_on_down,
 };
 
 static const struct mux_conn_handlers adapter_mux_conn_handlers = {
     .on_channel = agent_on_channel,
-    .on_go_away = agent_on_go_away,
     .on_down = agent_on_down,
 };
 
@@ -534,15 +525,7 @@ static void agents_on_closed(struct mux_conns *mux_conns)
     http_server_maybe_free(http);
 }
 
-static void agents_on_timer_closed(uv_handle_t *handle)
-{
-    struct http_server *http = handle->data;
-
-    http->handles--;
-    http_server_maybe_free(http);
-}
-
-void http_agents_close(struct http_server *http)
+void http_agents_close(struct http_server *http, uv_close_cb closed)
 {
     struct http_agent *agent;
 
@@ -554,6 +537,6 @@ void http_agents_close(struct http_server *http)
         mux_conn_end(agent->mux_conn);
         agent_release(agent);
     }
-    uv_close((uv_handle_t *)&http->agents_timer, agents_on_timer_closed);
+    uv_close((uv_handle_t *)&http->agents_timer, closed);
     mux_conns_close(&http->mux_conns, agents_on_closed);
 }

@@ -135,8 +135,3 @@ bool http_browser_check(struct http_request *request)
     }
     return true;
 }
-
-void http_server_set_hosts(struct http_server *http, const struct http_hosts *hosts)
-{
-    http->options.hosts = *hosts;
-}

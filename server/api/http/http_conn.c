@@ -130,16 +130,8 @@ void http_conn_close(struct http_conn *conn)
     buffer_deinit(&conn->ahead);
     budget_force(&conn->charge, http_conn_cost(conn));
     /* The stream's close callback lets `conn` be freed. A connection that never had a socket gets
-     * no callback, and http_conn_discard frees it. */
+     * no callback, which happens only in fuzzing. */
     stream_close(&conn->stream);
-}
-
-void http_conn_discard(struct http_conn *conn)
-{
-    assert(!conn->stream.open);
-    http_conn_close(conn);
-    conn->stream_closed = true;
-    http_conn_maybe_free(conn);
 }
 
 /* Initializes a zeroed connection. Returns NULL if `conn` is NULL because its allocation failed. */

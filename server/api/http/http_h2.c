@@ -556,24 +556,14 @@ bool http_h2_is_quiet(const struct http_server *http)
     return true;
 }
 
-void http_h2_close_unverified(struct http_server *http)
+void http_h2_close(struct http_server *http, bool all)
 {
     struct http_h2 *owner;
 
     LIST_FOREACH(owner, &http->h2s, entry)
     {
-        if (!owner->verifies) {
+        if (all || !owner->verifies) {
             h2_close(owner->session);
         }
-    }
-}
-
-void http_h2_close(struct http_server *http)
-{
-    struct http_h2 *owner;
-
-    LIST_FOREACH(owner, &http->h2s, entry)
-    {
-        h2_close(owner->session);
     }
 }

@@ -513,19 +513,13 @@ void http_conn_set_deadline(struct http_conn *conn, uint64_t after_ms);
 void http_request_finish(struct http_request *request);
 /* Frees the request's head and body, which a waiting request does not need. */
 void http_conn_shrink(struct http_conn *conn);
-uint64_t http_random(struct http_server *http);
 /* Processes `bytes` as if they had been read from the socket. Used for fuzzing. */
 void http_conn_feed(struct http_conn *conn, struct slice bytes);
 /* Creates a connection that has no socket yet, or returns NULL if memory runs out. Without a
  * socket, responses are discarded, which the fuzzers rely on. */
 struct http_conn *http_conn_new(struct http_server *http);
-/* Closes and frees a connection that never had a socket. */
-void http_conn_discard(struct http_conn *conn);
 /* Creates a connection for a channel from a client agent. Returns NULL if memory runs out. */
 struct http_conn *http_conn_new_channel(struct http_server *http);
-/* Returns the port of the first listener, or 0 if there is none. Tests need it because they listen
- * on port 0. */
-uint16_t http_server_port(const struct http_server *http);
 
 /* Returns true if the request is in a long wait, such as a blocking query. A half-close by the
  * client then counts as a disconnect. */
@@ -605,9 +599,8 @@ void http_h2_take(struct http_conn *conn);
 void http_h2_drain(struct http_server *http);
 /* Returns true if no HTTP/2 connection has a request in progress or a response left to send. */
 bool http_h2_is_quiet(const struct http_server *http);
-/* Closes the HTTP/2 connections that were accepted without a client certificate. */
-void http_h2_close_unverified(struct http_server *http);
-void http_h2_close(struct http_server *http);
+/* Closes the HTTP/2 connections: `all`, or those accepted without a client certificate. */
+void http_h2_close(struct http_server *http, bool all);
 
 /* --- http_server.c --- */
 /* Starts reading from a new connection, after a TLS handshake if it is HTTPS. */
@@ -814,7 +807,7 @@ bool http_is_from_consul(const struct http_request *request);
 void http_agent_forget(struct http_conn *conn);
 /* Stops accepting client agents, and tells the connected ones not to send new requests. */
 void http_agents_drain(struct http_server *http);
-void http_agents_close(struct http_server *http);
+void http_agents_close(struct http_server *http, uv_close_cb closed);
 
 /* --- http_file.c --- */
 /* Prepares to send the first `bytes` bytes of `fd` as the connection's response body. Takes

@@ -160,7 +160,7 @@ uint64_t http_wait_ms(struct http_request *request)
      * response must come earlier. */
     const uint64_t most_ms = duration_wait_jitter_ms(wait_ms) / (http_is_call(request) ? 2 : 1);
 
-    return wait_ms + http_random(request->conn->http) % (most_ms + 1);
+    return wait_ms + http_request_random(request) % (most_ms + 1);
 }
 
 bool http_parse_common(struct http_request *request)
@@ -207,9 +207,6 @@ bool http_check_common(struct http_request *request, unsigned flags)
 }
 
 /* --- running --- */
-
-static void read_on_fresh(void *context, enum replica_error error,
-                          const struct replica_freshness *freshness);
 
 void http_read_unwatch(struct http_request *request)
 {
@@ -415,8 +412,7 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     /* Drop the headers that an earlier run added. */
     request->private->headers.size = request->private->headers_before;
     if (spec->chunk == NULL) {
-        rc = spec->run(request, &http->txn, result);
-        return rc;
+        return spec->run(request, &http->txn, result);
     }
     const uint64_t until_ns = woken ? uv_hrtime() + (uint64_t)HTTP_WOKEN_US_MAX * NS_PER_US : 0;
 
@@ -740,6 +736,5 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
         read_on_fresh(request, REPLICA_OK, &freshness);
         return;
     }
-    replica_read(request->conn->http->options.replica, &private->wait.read, private->consistency,
-                 read_on_fresh, request);
+    read_confirm(request);
 }

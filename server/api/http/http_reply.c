@@ -5,6 +5,7 @@
 #include <ctype.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
@@ -129,11 +130,10 @@ static void reply_compose(struct http_request *request, int status, const char *
     assert(large == NULL || text.size == 0);
     put_head(request, status, content_type, meta);
     put_end(out, conn, large != NULL ? large->bytes.size : text.size);
-    if (!conn->no_body) {
-        buffer_append_slice(out, text);
-    }
     if (conn->no_body) {
         large = NULL;
+    } else {
+        buffer_append_slice(out, text);
     }
     if (out->failed || (large != NULL && large->bytes.failed) || request->private->headers.failed) {
         /* Memory ran out, so closing the connection is the only way to signal the failure. */
@@ -468,30 +468,18 @@ void http_reply_text(struct http_request *request, int status, struct slice text
 
 void http_reply_error(struct http_request *request, int status, const char *format, ...)
 {
-    struct buffer text = {0};
-    char fixed[1024];
+    char *text;
     va_list args;
 
     va_start(args, format);
-    const int size = vsnprintf(fixed, sizeof(fixed), format, args);
+    const int size = vasprintf(&text, format, args);
     va_end(args);
     if (size < 0) {
-        fixed[0] = '\0';
+        http_reply_empty(request, status);
+        return;
     }
-    if ((size_t)size < sizeof(fixed)) {
-        buffer_append_text(&text, fixed);
-    } else {
-        char *to = buffer_reserve(&text, (size_t)size + 1);
-
-        if (to != NULL) {
-            va_start(args, format);
-            (void)vsnprintf(to, (size_t)size + 1, format, args);
-            va_end(args);
-            text.size += (size_t)size;
-        }
-    }
-    http_reply_buffer(request, status, TEXT_PLAIN, NULL, &text);
-    buffer_deinit(&text);
+    http_reply_text(request, status, (struct slice){.data = text, .size = (size_t)size});
+    free(text);
 }
 
 void http_reply_empty(struct http_request *request, int status)
@@ -515,6 +503,8 @@ void http_reply_failure(struct http_request *request, unsigned flags, const char
 /* As with Go's http.Redirect, GET and HEAD get a short HTML body and other methods get none. */
 void http_reply_redirect(struct http_request *request, struct slice location)
 {
+    static const char special[] = "&<>\"'";
+    static const char *const entities[] = {"&amp;", "&lt;", "&gt;", "&#34;", "&#39;"};
     struct buffer body = {0};
     struct buffer *headers = &request->private->headers;
     const bool page = request->method == HTTP_METHOD_GET || request->method == HTTP_METHOD_HEAD;
@@ -525,23 +515,11 @@ void http_reply_redirect(struct http_request *request, struct slice location)
         for (size_t i = 0; i < location.size; i++) {
             /* Escape as Go's htmlEscape does. The path is percent-encoded, but the query is raw
              * client input. */
-            switch (location.data[i]) {
-            case '&':
-                buffer_append_text(&body, "&amp;");
-                break;
-            case '<':
-                buffer_append_text(&body, "&lt;");
-                break;
-            case '>':
-                buffer_append_text(&body, "&gt;");
-                break;
-            case '"':
-                buffer_append_text(&body, "&#34;");
-                break;
-            case '\'':
-                buffer_append_text(&body, "&#39;");
-                break;
-            default:
+            const char *found = memchr(special, location.data[i], strlen(special));
+
+            if (found != NULL) {
+                buffer_append_text(&body, entities[found - special]);
+            } else {
                 buffer_append_char(&body, location.data[i]);
             }
         }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
@@ -99,10 +100,8 @@ int http_request_parse_target(struct http_request *request, struct slice target)
     if (target.size == 0 || (target.data[0] != '/' && request->method != HTTP_METHOD_OPTIONS)) {
         return 400;
     }
-    for (size_t i = 0; i < target.size; i++) {
-        if ((unsigned char)target.data[i] < 0x20 || target.data[i] == 0x7f) {
-            return 400;
-        }
+    if (ascii_has_control(target)) {
+        return 400;
     }
     const char *mark = memchr(target.data, '?', target.size);
 

@@ -68,27 +68,15 @@ const struct http_route *http_route_find(const struct http_server *http, struct 
     return route;
 }
 
-/* Returns the raw query of the current request without its '?'. The slice's data is NULL if there
- * is no query. */
-static struct slice raw_query(const struct http_conn *conn)
-{
-    const char *mark = conn->url.size == 0 ? NULL : memchr(conn->url.data, '?', conn->url.size);
-
-    if (mark == NULL) {
-        return (struct slice){NULL, 0};
-    }
-    return (struct slice){mark + 1, conn->url.size - (size_t)(mark - conn->url.data) - 1};
-}
-
 static void redirect_to(struct http_request *request, struct slice path)
 {
-    const struct slice query = raw_query(request->conn);
+    const struct slice url = request->conn->url;
+    const char *query = memchr(url.data, '?', url.size);
     struct buffer location = {0};
 
     http_path_escape(&location, path);
-    if (query.data != NULL && query.size > 0) {
-        buffer_append_char(&location, '?');
-        buffer_append_slice(&location, query);
+    if (query != NULL && query + 1 < url.data + url.size) {
+        buffer_append(&location, query, url.size - (size_t)(query - url.data));
     }
     http_reply_redirect(request, buffer_slice(&location));
     buffer_deinit(&location);
@@ -369,10 +357,7 @@ bool http_route_check(struct http_request *request)
     /* Start the latency metric here, so that requests which the checks below reject are measured
      * too, as in Consul. */
     http_timing_begin(request);
-    if (!http_acl_check(request) || !http_limit_check(request)) {
-        return false;
-    }
-    if (!route_check_scope(request)) {
+    if (!http_acl_check(request) || !http_limit_check(request) || !route_check_scope(request)) {
         return false;
     }
     return route->check == NULL || route->check(request);

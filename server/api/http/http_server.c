@@ -506,19 +506,14 @@ static void server_response_headers(struct http_server *http)
     }
 }
 
-uint64_t http_random(struct http_server *http)
+uint64_t http_request_random(const struct http_request *request)
 {
     /* splitmix64 is good enough for jitter, but must not be used for secrets. */
-    uint64_t z = (http->random += 0x9e3779b97f4a7c15ULL);
+    uint64_t z = (request->conn->http->random += 0x9e3779b97f4a7c15ULL);
 
     z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9ULL;
     z = (z ^ (z >> 27)) * 0x94d049bb133111ebULL;
     return z ^ (z >> 31);
-}
-
-uint64_t http_request_random(const struct http_request *request)
-{
-    return http_random(request->conn->http);
 }
 
 int http_server_new(const struct http_options *options, struct http_server **out,
@@ -535,7 +530,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     http->timer_due_ms = UINT64_MAX;
     http->date_s = -1;
     random_bytes(&http->random, sizeof(http->random));
-    http->tokens_seed = http_random(http);
+    random_bytes(&http->tokens_seed, sizeof(http->tokens_seed));
     server_response_headers(http);
     (void)uv_timer_init(http->loop, &http->timer); /* Cannot fail. */
     (void)uv_timer_init(http->loop, &http->drain_timer);
@@ -557,19 +552,17 @@ int http_server_new(const struct http_options *options, struct http_server **out
     return 0;
 }
 
-void http_server_limit(struct http_server *http, const struct http_limits *limits)
-{
-    http->options.limits = *limits;
-}
-
-void http_server_drop_unverified(struct http_server *http)
+void http_server_reload(struct http_server *http, const struct http_limits *limits,
+                        const struct http_hosts *hosts)
 {
     struct http_conn *next;
 
+    http->options.limits = *limits;
+    http->options.hosts = *hosts;
     if (http->options.tls == NULL || !http->options.tls->verify_incoming) {
         return;
     }
-    http_h2_close_unverified(http);
+    http_h2_close(http, false);
     for (struct http_conn *conn = http->conns; conn != NULL; conn = next) {
         next = conn->next;
         if (conn->agent == NULL && conn->stream.tls != NULL && !conn->verifies) {
@@ -581,11 +574,6 @@ void http_server_drop_unverified(struct http_server *http)
 bool http_is_draining(const struct http_request *request)
 {
     return request->conn->http->draining;
-}
-
-uint16_t http_server_port(const struct http_server *http)
-{
-    return http->listener_count == 0 ? 0 : stream_listener_port(&http->listeners[0]);
 }
 
 static void server_on_handle_closed(uv_handle_t *handle)
@@ -725,8 +713,8 @@ void http_server_free(struct http_server *http)
         next = conn->next;
         http_conn_close(conn);
     }
-    http_agents_close(http);
-    http_h2_close(http);
+    http_agents_close(http, server_on_handle_closed);
+    http_h2_close(http, true);
     http_acl_close(http);
     if (http->txn_open) {
         store_read_end(&http->txn);

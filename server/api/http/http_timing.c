@@ -17,27 +17,6 @@ struct http_timing {
  * method pairs. Pairs that do not fit are not measured. */
 enum { HTTP_TIMINGS_MAX = 1024 };
 
-static const char *timing_method(enum http_method method)
-{
-    switch (method) {
-    case HTTP_METHOD_GET:
-        return "GET";
-    case HTTP_METHOD_PUT:
-        return "PUT";
-    case HTTP_METHOD_POST:
-        return "POST";
-    case HTTP_METHOD_DELETE:
-        return "DELETE";
-    case HTTP_METHOD_HEAD:
-        return "HEAD";
-    case HTTP_METHOD_OPTIONS:
-        return "OPTIONS";
-    case HTTP_METHOD_OTHER:
-        break;
-    }
-    return "OTHER";
-}
-
 /* Registers the metric for the request's endpoint under its Consul 1.8 name. Slashes become dots,
  * and a prefix route ends in "_". An example is http.GET.v1.kv._, or http_GET_v1_kv__ in
  * Prometheus. */
@@ -47,7 +26,8 @@ static int timing_add(struct metrics *metrics, const struct http_request *reques
     const char *path = request->private->route->path;
     const bool prefix = path[strlen(path) - 1] == '/';
 
-    (void)snprintf(name, sizeof(name), "http.%s%s%s", timing_method(request->method), path,
+    (void)snprintf(name, sizeof(name), "http.%s%s%s",
+                   request->method == HTTP_METHOD_OTHER ? "OTHER" : request->conn->method, path,
                    prefix ? "_" : "");
     for (char *at = name; *at != '\0'; at++) {
         *at = *at == '/' ? '.' : *at;

@@ -614,7 +614,7 @@ static void fake_listen(struct http_fixture *fixture, int port)
         (void)fprintf(stderr, "%s\n", err.text);
     }
     assert(rc == 0);
-    fixture->port = http_server_port(server->http);
+    fixture->port = stream_listener_port(&server->http->listeners[0]);
 }
 
 static void http_fixture_open(struct http_fixture *fixture, int port)
@@ -769,6 +769,15 @@ static inline void http_fixture_put(struct http_fixture *fixture, const char *ke
     fake_apply(&fixture->replica, &command, &result);
     assert(result.ok);
     buffer_deinit(&command);
+}
+
+/* Closes and frees a connection that never had a socket. */
+static inline void http_conn_discard(struct http_conn *conn)
+{
+    assert(!conn->stream.open);
+    http_conn_close(conn);
+    conn->stream_closed = true;
+    http_conn_maybe_free(conn);
 }
 
 #endif

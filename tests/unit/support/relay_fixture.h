@@ -110,7 +110,7 @@ HELPER int relay_setup(void **state)
                                        .upstream = relay->upstream};
 
     assert_int_equal(http_server_new(&agent, &relay->agent, &err), 0);
-    fixture->port = http_server_port(relay->agent);
+    fixture->port = stream_listener_port(&relay->agent->listeners[0]);
     relay_know(relay, 0, RELAY_SERVERS);
     *state = relay;
     return 0;

@@ -6,6 +6,7 @@
 
 #include "kv/util/decimal.h"
 #include "server/api/filter/filter_internal.h"
+#include "server/base/json.h"
 
 /* The value of a field. A field that the record lacks is all zero. */
 struct value {
@@ -19,11 +20,9 @@ struct value {
 
 static struct value value_of_json(const json_t *json)
 {
-    return (struct value){
-        .text = json_is_string(json) ? slice_from(json_string_value(json), json_string_length(json))
-                                     : SLICE_EMPTY,
-        .number = json_is_true(json) ? 1 : json_integer_value(json),
-        .json = json};
+    return (struct value){.text = json_slice(json),
+                          .number = json_is_true(json) ? 1 : json_integer_value(json),
+                          .json = json};
 }
 
 /* Reads `field` from the catalog record at `base`. */

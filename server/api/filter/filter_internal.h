@@ -135,10 +135,10 @@ char filter_parse_peek(const struct parser *parser, size_t ahead);
 size_t filter_parse_blanks(struct parser *parser);
 /* Consumes `text` if it comes next, and returns whether it did. */
 bool filter_parse_text(struct parser *parser, const char *text);
-/* Consumes a NULL-terminated sequence of words, each preceded by whitespace. If `closed` is set,
+/* Consumes a space-separated sequence of words, each preceded by whitespace. If `closed` is set,
  * whitespace must also follow the last word. Returns false and consumes nothing if the input does
  * not match. */
-bool filter_parse_words(struct parser *parser, const char *const *words, bool closed);
+bool filter_parse_words(struct parser *parser, const char *words, bool closed);
 /* Parses a selector such as name, name.name or name["key"].name. Returns false if there is none or
  * it is malformed. */
 bool filter_parse_selector(struct parser *parser, struct filter_selector *selector);

@@ -2,6 +2,7 @@
  * values. */
 
 #include <assert.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "kv/util/ascii.h"
@@ -69,12 +70,13 @@ bool filter_parse_text(struct parser *parser, const char *text)
     return true;
 }
 
-bool filter_parse_words(struct parser *parser, const char *const *words, bool closed)
+bool filter_parse_words(struct parser *parser, const char *words, bool closed)
 {
     const size_t start = parser->at;
+    char word[16];
 
-    for (; *words != NULL; words++) {
-        if (filter_parse_blanks(parser) == 0 || !filter_parse_text(parser, *words)) {
+    for (int size; sscanf(words, "%15s%n", word, &size) == 1; words += size) {
+        if (filter_parse_blanks(parser) == 0 || !filter_parse_text(parser, word)) {
             parser->at = start;
             return false;
         }

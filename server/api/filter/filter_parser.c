@@ -96,14 +96,6 @@ static unsigned number_base(struct slice *text)
     return 8;
 }
 
-/* Returns the value of a digit, or 255 if `c` is not a digit in any base. */
-static unsigned number_digit(char c)
-{
-    const int digit = slice_hex(c);
-
-    return digit < 0 ? 255 : (unsigned)digit;
-}
-
 /* Parses an integer like Go's strconv.ParseInt() with base 0. */
 static bool coerce_int(struct slice text, int64_t *number, const char **fault)
 {
@@ -125,7 +117,7 @@ static bool coerce_int(struct slice text, int64_t *number, const char **fault)
     bool after_digit = base != 10;
 
     for (size_t i = 0; i < text.size; i++) {
-        const unsigned digit = number_digit(text.data[i]);
+        const unsigned digit = (unsigned)slice_hex(text.data[i]); /* -1 exceeds every base */
 
         if (text.data[i] == '_' && after_digit && i + 1 < text.size) {
             after_digit = false;
@@ -207,27 +199,18 @@ static void match_check(struct parser *parser, struct filter_match *match)
     }
 }
 
-static const char *const words_empty[] = {"is", "empty", NULL};
-static const char *const words_not_empty[] = {"is", "not", "empty", NULL};
-static const char *const words_contains[] = {"contains", NULL};
-static const char *const words_not_contains[] = {"not", "contains", NULL};
-static const char *const words_matches[] = {"matches", NULL};
-static const char *const words_not_matches[] = {"not", "matches", NULL};
-static const char *const words_in[] = {"in", NULL};
-static const char *const words_not_in[] = {"not", "in", NULL};
-
 /* Parses the operator after a selector. Returns false if there is none. */
 static bool parse_comparison(struct parser *parser, enum filter_comparison *comparison,
                              bool *has_value)
 {
     static const struct {
-        const char *const *words;
+        const char *words;
         enum filter_comparison comparison;
         bool has_value;
     } comparisons[] = {
-        {words_empty, OPERATOR_EMPTY, false},    {words_not_empty, OPERATOR_NOT_EMPTY, false},
-        {words_contains, OPERATOR_IN, true},     {words_not_contains, OPERATOR_NOT_IN, true},
-        {words_matches, OPERATOR_MATCHES, true}, {words_not_matches, OPERATOR_NOT_MATCHES, true},
+        {"is empty", OPERATOR_EMPTY, false}, {"is not empty", OPERATOR_NOT_EMPTY, false},
+        {"contains", OPERATOR_IN, true},     {"not contains", OPERATOR_NOT_IN, true},
+        {"matches", OPERATOR_MATCHES, true}, {"not matches", OPERATOR_NOT_MATCHES, true},
     };
     const size_t start = parser->at;
 
@@ -252,9 +235,9 @@ static bool parse_comparison(struct parser *parser, enum filter_comparison *comp
 /* Parses the rest of `value in selector` or `value not in selector`, after the value. */
 static void parse_in(struct parser *parser, struct filter_match *match)
 {
-    if (filter_parse_words(parser, words_in, true)) {
+    if (filter_parse_words(parser, "in", true)) {
         match->comparison = OPERATOR_IN;
-    } else if (filter_parse_words(parser, words_not_in, true)) {
+    } else if (filter_parse_words(parser, "not in", true)) {
         match->comparison = OPERATOR_NOT_IN;
     } else {
         (void)filter_parse_blanks(parser);
@@ -329,14 +312,12 @@ static bool parse_not(struct parser *parser)
         parser->at = start;
         return false;
     }
-    const size_t after = parser->at;
     for (size_t i = 0; comparisons[i] != NULL; i++) {
         if (filter_parse_text(parser, comparisons[i])) {
             parser->at = start;
             return false;
         }
     }
-    parser->at = after;
     return true;
 }
 
@@ -364,9 +345,6 @@ static void parse_operand(struct parser *parser)
  * another operand follows. */
 static bool parse_joint(struct parser *parser)
 {
-    static const char *const words_and[] = {"and", NULL};
-    static const char *const words_or[] = {"or", NULL};
-
     for (;;) {
         const size_t start = parser->at;
 
@@ -384,12 +362,12 @@ static bool parse_joint(struct parser *parser)
         parse_pop(parser, STEP_NOT);
         parser->at++;
     }
-    if (filter_parse_words(parser, words_and, true)) {
+    if (filter_parse_words(parser, "and", true)) {
         parse_pop(parser, STEP_AND);
         parse_push(parser, STEP_AND);
         return true;
     }
-    if (filter_parse_words(parser, words_or, true)) {
+    if (filter_parse_words(parser, "or", true)) {
         parse_pop(parser, STEP_OR);
         parse_push(parser, STEP_OR);
         return true;

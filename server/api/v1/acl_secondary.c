@@ -59,12 +59,6 @@ struct primary_call {
     struct buffer response; /* The primary datacenter's response to a write. */
 };
 
-static struct acl_fetch_options fetch_options(const struct v1 *v1)
-{
-    return (struct acl_fetch_options){
-        .config = v1->config, .store = v1->store, .replica = v1->replica, .router = v1->router};
-}
-
 static void primary_call_on_cancel(struct http_request *request)
 {
     struct primary_call *pending = request->state;
@@ -120,7 +114,6 @@ static void write_on_response(void *context, const struct upstream_response *res
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
     struct primary_call *pending = request->state;
-    const struct acl_fetch_options options = fetch_options(v1_of(request));
     const bool deletes = request->method == HTTP_METHOD_DELETE;
 
     pending->call = NULL;
@@ -129,7 +122,7 @@ static void write_on_response(void *context, const struct upstream_response *res
     if (response->status == 200 || (response->status == 404 && deletes && http_is_call(request))) {
         buffer_append_slice(&pending->response, deletes ? SLICE_LITERAL("true") : response->body);
         pending->fetch =
-            acl_fetch_written(&options, pending->table, request->rest,
+            acl_fetch_written(&v1_of(request)->acl_lookups->options, pending->table, request->rest,
                               deletes ? SLICE_EMPTY : response->body, write_on_copied, request);
         if (pending->fetch == NULL) {
             write_on_copied(request, NULL);
@@ -317,13 +310,13 @@ void acl_replication_resume(struct http_request *request)
                          v1->config->datacenter);
         return;
     }
-    const struct acl_fetch_options options = fetch_options(v1);
     struct primary_call *pending = primary_call_new(request);
 
     if (pending != NULL) {
-        pending->fetch = acl_fetch_all(
-            &options, http_has_param(request, "dry-run") ? ACL_FETCH_PREVIEW : ACL_FETCH_ADOPT,
-            resume_on_done, request);
+        pending->fetch =
+            acl_fetch_all(&v1_of(request)->acl_lookups->options,
+                          http_has_param(request, "dry-run") ? ACL_FETCH_PREVIEW : ACL_FETCH_ADOPT,
+                          resume_on_done, request);
     }
     if (pending == NULL || pending->fetch == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));

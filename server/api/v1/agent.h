@@ -6,10 +6,23 @@
  * returns or from a later callback. */
 
 #include "kv/util/buffer.h"
+#include "server/agent/agent.h"
 #include "server/api/http/http.h"
 
-struct agent_service;
 struct v1;
+
+/* An HTTP request that is waiting on the local agent. It is either a write that waits until its
+ * change has been synced to the catalog, or a blocking query for a local service or for events. */
+struct agent_request {
+    struct agent_waiter waiter;
+    struct http_request *request;
+    bool blocks;
+    uint64_t seen; /* what the client last saw: ?hash for a service, or ?index for events */
+};
+
+/* Attaches wait state to the request, which owns it. Returns NULL when out of memory. */
+struct agent_request *agent_request_new(struct http_request *request,
+                                        void (*on_wake)(struct agent_waiter *waiter));
 
 /* GET /v1/agent/services: lists the local services that the caller may read. */
 void v1_agent_services(struct http_request *request);

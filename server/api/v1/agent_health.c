@@ -3,6 +3,7 @@
 
 #include "server/api/v1/agent.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "server/agent/agent.h"
@@ -112,14 +113,12 @@ static void agent_reply_health(struct http_request *request, enum agent_health h
  * the header is omitted if the text is not a valid header value. */
 static void agent_add_reason(struct http_request *request, const struct buffer *text)
 {
-    struct buffer copy = {0};
+    char *copy = strndup(buffer_slice(text).data, text->size);
 
-    buffer_append_slice(&copy, buffer_slice(text));
-    buffer_append_char(&copy, '\0');
-    if (!copy.failed && strlen(copy.data) + 1 == copy.size) {
-        http_add_header(request, "X-Consul-Reason", copy.data);
+    if (copy != NULL && strlen(copy) == text->size) {
+        http_add_header(request, "X-Consul-Reason", copy);
     }
-    buffer_deinit(&copy);
+    free(copy);
 }
 
 void v1_agent_health_by_id(struct http_request *request)

@@ -156,13 +156,11 @@ static void host_read_release(const char *name, char *out, size_t out_bytes)
 
 static void host_put_system(struct buffer *out, time_t now_s)
 {
-    struct utsname name;
+    struct utsname name = {0};
     char platform[64], version[64];
     double uptime_s = 0;
 
-    if (uname(&name) != 0) {
-        memset(&name, 0, sizeof(name));
-    }
+    (void)uname(&name);         /* On failure the fields stay empty. */
     (void)uv_uptime(&uptime_s); /* On failure the uptime stays 0. */
     host_read_release("ID", platform, sizeof(platform));
     host_read_release("VERSION_ID", version, sizeof(version));
@@ -227,11 +225,9 @@ static uint64_t host_threads(void)
 void v1_agent_put_runtime(struct buffer *out)
 {
     const uint64_t processors = (uint64_t)sysconf(_SC_NPROCESSORS_ONLN);
-    struct utsname name;
+    struct utsname name = {0};
 
-    if (uname(&name) != 0) {
-        memset(&name, 0, sizeof(name));
-    }
+    (void)uname(&name); /* On failure the fields stay empty. */
     const char *arch = strcmp(name.machine, "x86_64") == 0    ? "amd64"
                        : strcmp(name.machine, "aarch64") == 0 ? "arm64"
                                                               : name.machine;

@@ -32,24 +32,6 @@ static int agent_error_status(int rc)
 
 #define CLIENT(request) (&(struct agent_client){&(request)->caller, http_token_sent(request)})
 
-/* An HTTP request that is waiting on the local agent. It is either a write that waits until its
- * change has been synced to the catalog, or a blocking query that waits until a local service
- * changes. */
-struct agent_request {
-    struct agent_waiter waiter;
-    struct http_request *request;
-    bool blocks;
-    uint64_t hash; /* from ?hash: the service's content hash as the client last saw it */
-};
-
-static void agent_request_on_free(struct http_request *request)
-{
-    struct agent_request *wait = request->state;
-
-    agent_wait_cancel(&wait->waiter);
-    free(wait);
-}
-
 static void agent_request_on_cancel(struct http_request *request)
 {
     struct agent_request *wait = request->state;
@@ -57,9 +39,14 @@ static void agent_request_on_cancel(struct http_request *request)
     agent_wait_cancel(&wait->waiter);
 }
 
-/* Attaches wait state to the request. Returns NULL when out of memory. */
-static struct agent_request *agent_request_new(struct http_request *request,
-                                               void (*on_wake)(struct agent_waiter *waiter))
+static void agent_request_on_free(struct http_request *request)
+{
+    agent_request_on_cancel(request);
+    free(request->state);
+}
+
+struct agent_request *agent_request_new(struct http_request *request,
+                                        void (*on_wake)(struct agent_waiter *waiter))
 {
     struct agent_request *wait = calloc(1, sizeof(*wait));
 
@@ -204,7 +191,7 @@ static void agent_service_reply(struct agent_request *wait)
         !http_may(request, RESOURCE_SERVICE, agent_service_record(service)->name, ACCESS_READ)) {
         return;
     }
-    if (wait->blocks && agent_service_hash(service) == wait->hash && !http_is_draining(request) &&
+    if (wait->blocks && agent_service_hash(service) == wait->seen && !http_is_draining(request) &&
         uv_now(v1_of(request)->loop) < wait->waiter.deadline_ms &&
         agent_wait(agent, &wait->waiter)) {
         return;
@@ -246,7 +233,7 @@ void v1_agent_service(struct http_request *request)
         return;
     }
     wait->waiter.deadline_ms = uv_now(v1_of(request)->loop) + http_wait_ms(request);
-    wait->blocks = agent_parse_hash(http_param_value(request, "hash"), &wait->hash);
+    wait->blocks = agent_parse_hash(http_param_value(request, "hash"), &wait->seen);
     request->sleeps = true;
     agent_service_reply(wait);
 }

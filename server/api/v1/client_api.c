@@ -23,11 +23,9 @@ enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
 enum feature_level v1_client_level(const struct http_request *request)
 {
-    const struct http_param *param = http_param(request, "level");
-    struct errmsg ignored;
     uint64_t level;
 
-    if (param == NULL || !http_parse_u64(param->value, &level, &ignored) ||
+    if (!decimal_parse(http_param_value(request, "level"), UINT64_MAX, &level) ||
         level < FEATURE_LEVEL_MIN) {
         return FEATURE_LEVEL_MIN;
     }
@@ -55,11 +53,9 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
     command_encode_register(out, registration);
     out->failed = out->failed || listing->scratch.failed;
     if (!out->failed) {
-        const uint32_t size = (uint32_t)(out->size - start - sizeof(uint32_t));
+        const uint32_t size = htole32((uint32_t)(out->size - start - sizeof(uint32_t)));
 
-        for (size_t i = 0; i < sizeof(size); i++) {
-            out->data[start + i] = (char)(size >> (8 * i));
-        }
+        memcpy(out->data + start, &size, sizeof(size));
     }
 }
 

@@ -3,7 +3,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/agent/agent.h"
+#include "server/api/v1/agent.h"
 #include "server/api/v1/v1.h"
 #include "server/base/random.h"
 #include "server/base/regex/regex.h"
@@ -114,13 +114,6 @@ static void event_fire(struct http_request *request)
 
 /* --- Listing events --- */
 
-struct event_wait {
-    struct agent_waiter waiter;
-    struct http_request *request;
-    /* from ?index: the index that the client has seen; 0 if the query does not block */
-    uint64_t index;
-};
-
 /* Returns the X-Consul-Index for an event list that ends with `event`. As in Consul, this is not a
  * Raft index, but the XOR of the two halves of the event's ID. A later event may therefore have a
  * lower index. */
@@ -159,7 +152,7 @@ static uint64_t event_put_list(struct http_request *request, struct buffer *out)
     return index;
 }
 
-static void event_list_respond(struct event_wait *wait)
+static void event_list_respond(struct agent_request *wait)
 {
     struct http_request *request = wait->request;
     struct agent *agent = v1_of(request)->agent;
@@ -167,7 +160,7 @@ static void event_list_respond(struct event_wait *wait)
     char index_text[24];
     const uint64_t index = event_put_list(request, &body);
 
-    if (agent != NULL && wait->index == index && !http_is_draining(request) &&
+    if (agent != NULL && wait->seen == index && !http_is_draining(request) &&
         uv_now(v1_of(request)->loop) < wait->waiter.deadline_ms &&
         agent_wait(agent, &wait->waiter)) {
         buffer_deinit(&body);
@@ -180,24 +173,11 @@ static void event_list_respond(struct event_wait *wait)
 
 static void event_on_wake(struct agent_waiter *waiter)
 {
-    struct event_wait *wait = CONTAINER_OF(waiter, struct event_wait, waiter);
+    struct agent_request *wait = CONTAINER_OF(waiter, struct agent_request, waiter);
 
     if (http_reauthorize(wait->request)) {
         event_list_respond(wait);
     }
-}
-
-static void event_on_cancel(struct http_request *request)
-{
-    struct event_wait *wait = request->state;
-
-    agent_wait_cancel(&wait->waiter);
-}
-
-static void event_on_free(struct http_request *request)
-{
-    event_on_cancel(request);
-    free(request->state);
 }
 
 static void event_list(struct http_request *request)
@@ -206,18 +186,13 @@ static void event_list(struct http_request *request)
     if (!http_parse_wait(request)) {
         return;
     }
-    struct event_wait *wait = calloc(1, sizeof(*wait));
+    struct agent_request *wait = agent_request_new(request, event_on_wake);
     if (wait == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;
     }
-    wait->request = request;
-    wait->index = http_wait_index(request);
-    wait->waiter.on_wake = event_on_wake;
+    wait->seen = http_wait_index(request);
     wait->waiter.deadline_ms = uv_now(v1_of(request)->loop) + http_wait_ms(request);
-    request->state = wait;
-    request->on_free = event_on_free;
-    request->on_cancel = event_on_cancel;
     request->sleeps = true;
     event_list_respond(wait);
 }

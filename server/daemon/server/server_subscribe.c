@@ -13,13 +13,6 @@ static enum subscribe_service subscribe_service(void *context)
                                          : SUBSCRIBE_SERVES_NONE;
 }
 
-static void subscribe_on_unknown_token(void *context, struct slice secret)
-{
-    struct server *server = context;
-
-    acl_lookups_add(&server->acl_lookups, secret);
-}
-
 static void subscribe_on_connection(void *context, struct stream *stream)
 {
     const struct server *server = context;
@@ -41,7 +34,7 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
                                               .acl = &server->daemon.config->acl,
                                               .datacenter = server->daemon.config->datacenter,
                                               .service = subscribe_service,
-                                              .on_unknown_token = subscribe_on_unknown_token,
+                                              .lookups = &server->acl_lookups,
                                               .context = server};
 
     server->subscribe = subscribe_new(&options);

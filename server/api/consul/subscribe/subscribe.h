@@ -37,9 +37,8 @@ struct subscribe_options {
     const struct acl_settings *acl;
     const char *datacenter;
     enum subscribe_service (*service)(void *context);
-    /* Reports a token that the store lacks. The agent's next attempt may then succeed. May be NULL.
-     */
-    void (*on_unknown_token)(void *context, struct slice secret);
+    /* Looks up a token that the store lacks, for the agent's next attempt. May be NULL. */
+    struct acl_lookups *lookups;
     void *context;
 };
 

@@ -6,7 +6,6 @@
  *
  * A subscriber to another datacenter gets its views from a remote_watch instead. */
 
-#include <openssl/crypto.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -14,6 +13,7 @@
 #include "kv/util/macros.h"
 #include "server/api/consul/subscribe/subscribe_internal.h"
 #include "server/base/wall.h"
+#include "server/cluster/acl/acl_lookup.h"
 
 #define CALL_PATH "/subscribe.StateChangeSubscription/Subscribe"
 /* Consul's text for the status Aborted, after which an agent discards its data. */
@@ -171,8 +171,7 @@ static int grant_get(struct subscribe *subscribe, struct slice secret, struct gr
 
     LIST_FOREACH(grant, &subscribe->grants[bucket_of(secret)], entry)
     {
-        if (grant->size == secret.size &&
-            CRYPTO_memcmp(grant->secret, secret.data, secret.size) == 0) {
+        if (acl_secret_equal(slice_from(grant->secret, grant->size), secret)) {
             break;
         }
     }
@@ -181,8 +180,8 @@ static int grant_get(struct subscribe *subscribe, struct slice secret, struct gr
         const int rc =
             grant == NULL ? STORE_ENOMEM : grant_resolve(subscribe, secret, &grant->permissions);
 
-        if (rc == STORE_ENOTFOUND && subscribe->options.on_unknown_token != NULL) {
-            subscribe->options.on_unknown_token(subscribe->options.context, secret);
+        if (rc == STORE_ENOTFOUND) {
+            acl_lookups_add(subscribe->options.lookups, secret);
         }
         if (rc != STORE_OK) {
             free(grant);

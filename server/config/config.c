@@ -54,10 +54,9 @@ static int config_first_problem(const struct buffer *problems, struct errmsg *er
 
 static bool config_has_suffix(const char *name, const char *suffix)
 {
-    const size_t name_size = strlen(name);
-    const size_t suffix_size = strlen(suffix);
+    struct slice rest = slice_from_text(name);
 
-    return name_size >= suffix_size && strcmp(name + name_size - suffix_size, suffix) == 0;
+    return slice_take_suffix(&rest, slice_from_text(suffix));
 }
 
 /* Reads a whole file into `text`. Fails if the file exceeds CONFIG_FILE_BYTES_MAX. */

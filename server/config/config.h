@@ -178,8 +178,8 @@ struct config {
     int server_port;      /* default 8300 */
     int serf_lan_port;    /* default 8301 */
     int serf_wan_port;    /* default 8302; only servers listen on it */
-    char *http_address;   /* addresses.http, or NULL to use client_addr */
-    char *dns_address;    /* addresses.dns, or NULL to use client_addr */
+    char *http_address;   /* addresses.http; defaults to client_addr */
+    char *dns_address;    /* addresses.dns; defaults to client_addr */
     /* unix_sockets: the owner of the socket files in addresses.http and addresses.https, or "" */
     const char *unix_socket_user, *unix_socket_group;
     int unix_socket_mode; /* their permissions, or -1 to apply the umask */
@@ -243,7 +243,7 @@ struct config {
      * in the check's address is used. */
     char *tls_server_name;
     int https_port;              /* default -1 */
-    char *https_address;         /* addresses.https, or NULL to use client_addr */
+    char *https_address;         /* addresses.https; defaults to client_addr */
     uint32_t https_handshake_ms; /* limits.https_handshake_timeout; default 5 s */
     /* http_config.allow_write_http_from: networks from which HTTP writes are allowed */
     struct cidr_list http_writers;

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/metrics.h"
@@ -108,8 +109,6 @@ static void build_log_level(struct config_builder *builder)
 
 static void build_ui(struct config_builder *builder)
 {
-    static const char letters[] =
-        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/_-";
     const char *given = builder_text(builder, "ui_config.content_path",
                                      builder_text(builder, "ui_content_path", ""));
     const char *name = given[0] == '\0' ? "ui" : given + strspn(given, "/");
@@ -118,7 +117,7 @@ static void build_ui(struct config_builder *builder)
 
     (void)snprintf(path, sizeof(path), "/%.100s%s", name,
                    size > 0 && name[size - 1] == '/' ? "" : "/");
-    if (size > 100 || strspn(name, letters) < size || strstr(path, "//") != NULL ||
+    if (size > 100 || !ascii_is_name(slice_from(name, size), "/_-") || strstr(path, "//") != NULL ||
         strncmp(path, "/v1/", 4) == 0) {
         builder_fail(builder,
                      "ui-content-path can only contain up to 100 alphanumeric, -, _, or / "

@@ -77,6 +77,18 @@ static char *build_address(struct config_builder *builder, const char *path, con
     return address;
 }
 
+/* Like build_address, for a list of addresses to listen on. The default is not validated again. */
+static char *build_listeners(struct config_builder *builder, const char *path,
+                             const char *otherwise)
+{
+    char *addresses = build_address(builder, path, otherwise);
+
+    if (addresses != NULL && builder_text(builder, path, NULL) != NULL) {
+        build_check_addresses(builder, path, addresses);
+    }
+    return addresses;
+}
+
 static void build_bind(struct config_builder *builder)
 {
     struct config *config = builder->config;
@@ -187,12 +199,9 @@ static void build_check_ports(struct config_builder *builder)
         const char *name, *address;
         int port;
     } uses[] = {
-        {"DNS", config->dns_address != NULL ? config->dns_address : config->client_addr,
-         config->dns_port},
-        {"HTTP", config->http_address != NULL ? config->http_address : config->client_addr,
-         config->http_port},
-        {"HTTPS", config->https_address != NULL ? config->https_address : config->client_addr,
-         config->https_port},
+        {"DNS", config->dns_address, config->dns_port},
+        {"HTTP", config->http_address, config->http_port},
+        {"HTTPS", config->https_address, config->https_port},
         {"RPC Advertise", config->bind_addr, config->server_port},
         {"Serf Advertise LAN", config->serf_lan, config->serf_lan_port},
     };
@@ -357,22 +366,10 @@ void config_build_network(struct config_builder *builder)
     build_bind(builder);
     config->serf_lan = build_one_address(builder, "serf_lan", config->bind_addr);
     build_advertise(builder);
-    config->client_addr = build_address(builder, "client_addr", "127.0.0.1");
-    if (config->client_addr != NULL) {
-        build_check_addresses(builder, "client_addr", config->client_addr);
-    }
-    config->http_address = build_address(builder, "addresses.http", NULL);
-    if (config->http_address != NULL) {
-        build_check_addresses(builder, "addresses.http", config->http_address);
-    }
-    config->dns_address = build_address(builder, "addresses.dns", NULL);
-    if (config->dns_address != NULL) {
-        build_check_addresses(builder, "addresses.dns", config->dns_address);
-    }
-    config->https_address = build_address(builder, "addresses.https", NULL);
-    if (config->https_address != NULL) {
-        build_check_addresses(builder, "addresses.https", config->https_address);
-    }
+    config->client_addr = build_listeners(builder, "client_addr", "127.0.0.1");
+    config->http_address = build_listeners(builder, "addresses.http", config->client_addr);
+    config->dns_address = build_listeners(builder, "addresses.dns", config->client_addr);
+    config->https_address = build_listeners(builder, "addresses.https", config->client_addr);
     build_unix_sockets(builder);
     config->https_port = build_port(builder, "ports.https", -1);
     config->http_port = build_port(builder, "ports.http", 8500);

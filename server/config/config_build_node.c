@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/uuid.h"
 #include "server/config/config_builder.h"
 #include "server/config/metadata.h"
@@ -52,7 +53,6 @@ static void build_node_name(struct config_builder *builder)
 {
     char host[HOST_NAME_MAX + 1] = "";
     const char *text = builder_text(builder, "node_name", "");
-    bool discoverable = true;
 
     if (text[0] == '\0') {
         /* On failure the name is empty and is rejected below. */
@@ -65,13 +65,10 @@ static void build_node_name(struct config_builder *builder)
     if (strlen(text) > CONFIG_NAME_BYTES_MAX) {
         builder_fail(builder, "node_name cannot be longer than %d bytes", CONFIG_NAME_BYTES_MAX);
     }
-    for (const char *c = text; *c != '\0'; c++) {
-        if ((unsigned char)*c < ' ' || *c == 0x7f) {
-            builder_fail(builder, "node_name cannot contain control characters");
-        }
-        discoverable = discoverable && (isalnum((unsigned char)*c) || *c == '-' || *c == '.');
+    if (ascii_has_control(slice_from_text(text))) {
+        builder_fail(builder, "node_name cannot contain control characters");
     }
-    if (!discoverable && !builder->settings->quiet) {
+    if (!ascii_is_name(slice_from_text(text), "-.") && !builder->settings->quiet) {
         log_write(LOG_WARN, "agent",
                   "Node name \"%s\" will not be discoverable via DNS due to invalid characters. "
                   "Valid characters include all alpha-numerics and dashes.",

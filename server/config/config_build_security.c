@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "kv/util/uuid.h"
@@ -203,7 +204,6 @@ static void build_auto_encrypt(struct config_builder *builder)
     const json_t *ca = builder_get(builder, "connect.ca_config");
     const json_t *ttl = json_object_get(ca, "leaf_cert_ttl");
     int64_t ns = 72 * 3600 * NS_PER_S;
-    unsigned char address[sizeof(struct in6_addr)];
     struct errmsg err;
 
     if (builder->config->server ? wanted->tls : wanted->allow_tls) {
@@ -229,8 +229,7 @@ static void build_auto_encrypt(struct config_builder *builder)
     builder_strings(builder, "auto_encrypt.ip_san", &wanted->ips, &wanted->ip_count,
                     CONFIG_SANS_MAX);
     for (size_t i = 0; i < wanted->ip_count; i++) {
-        if (inet_pton(AF_INET, wanted->ips[i], address) != 1 &&
-            inet_pton(AF_INET6, wanted->ips[i], address) != 1) {
+        if (!config_is_ip(wanted->ips[i])) {
             builder_fail(builder, "auto_encrypt.ip_san: not an IP address: %.100s", wanted->ips[i]);
         }
     }
@@ -273,16 +272,15 @@ static void build_tls_ports(struct config_builder *builder)
 static void build_allowed_hosts(struct config_builder *builder)
 {
     static const char path[] = "http_config.allowed_hosts";
-    static const char letters[] =
-        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
     const json_t *names = builder_get(builder, path);
 
     for (size_t i = 0; i < json_array_size(names); i++) {
         const char *name = json_slice(json_array_get(names, i)).data;
         const char *rest = strncmp(name, "*.", 2) == 0 ? name + 2 : name;
 
-        if (strcmp(name, "*") != 0 && (rest[0] == '\0' || rest[strspn(rest, letters)] != '\0' ||
-                                       rest[strlen(rest) - 1] == '.')) {
+        if (strcmp(name, "*") != 0 &&
+            (rest[0] == '\0' || !ascii_is_name(slice_from_text(rest), "-_.") ||
+             rest[strlen(rest) - 1] == '.')) {
             builder_fail(builder,
                          "%s: \"%.100s\" must be a host name such as consul.example.com or "
                          "*.example.com, without a scheme or port",

@@ -158,13 +158,7 @@ static int config_flag_add_pair(struct config_flags *flags, const struct config_
             return -1;
         }
     }
-    char *key = strndup(text, key_size);
-    if (key == NULL) {
-        return -1;
-    }
-    const int rc = json_object_set_new(map, key, json_string(colon != NULL ? colon + 1 : ""));
-    free(key);
-    return rc;
+    return json_object_setn_new(map, text, key_size, json_string(colon != NULL ? colon + 1 : ""));
 }
 
 static int config_flag_add_string(struct config_flags *flags, const struct config_flag *flag,

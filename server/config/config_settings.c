@@ -122,32 +122,6 @@ static json_t *config_unwrap_for(enum config_kind kind, json_t *value)
     return value;
 }
 
-static const char *config_kind_name(enum config_kind kind)
-{
-    switch (kind) {
-    case CONFIG_BOOL:
-        return "bool";
-    case CONFIG_INT:
-        return "int";
-    case CONFIG_NUMBER:
-        return "float64";
-    case CONFIG_STRING:
-    case CONFIG_DURATION:
-        return "string";
-    case CONFIG_STRINGS:
-    case CONFIG_SERVICES:
-    case CONFIG_CHECKS:
-        return "slice";
-    case CONFIG_MAP:
-    case CONFIG_SERVICE:
-    case CONFIG_CHECK:
-        return "map";
-    case CONFIG_ANY:
-        return "any";
-    }
-    return "any";
-}
-
 /* Returns the name that Consul's error messages use for the value's type. */
 static const char *config_type_name(const json_t *value)
 {
@@ -255,18 +229,20 @@ static int config_check_duration(const struct config_location *location, const c
 static int config_check_kind(const struct config_location *location, const struct config_key *key,
                              json_t *value, struct errmsg *err)
 {
-    bool right = true;
+    const char *expected = NULL;
 
     switch (key->kind) {
     case CONFIG_BOOL:
-        right = json_is_boolean(value);
+        expected = json_is_boolean(value) ? NULL : "bool";
         break;
     case CONFIG_INT:
+        expected = json_is_number(value) ? NULL : "int";
+        break;
     case CONFIG_NUMBER:
-        right = json_is_number(value);
+        expected = json_is_number(value) ? NULL : "float64";
         break;
     case CONFIG_STRING:
-        right = json_is_string(value);
+        expected = json_is_string(value) ? NULL : "string";
         break;
     case CONFIG_DURATION:
         return config_check_duration(location, key->path, value, err);
@@ -281,8 +257,7 @@ static int config_check_kind(const struct config_location *location, const struc
     case CONFIG_ANY:
         break; /* Values of these kinds are validated later, by the code that reads them. */
     }
-    return right ? 0
-                 : config_wrong_type(location, key->path, config_kind_name(key->kind), value, err);
+    return expected == NULL ? 0 : config_wrong_type(location, key->path, expected, value, err);
 }
 
 /* Returns whether a value disables its feature: false, null, zero, a negative number (for ports),
@@ -321,27 +296,13 @@ static int config_check_use(struct config_settings *settings,
 {
     const bool off = config_is_off(key, value);
 
-    switch (key->use) {
-    case CONFIG_HONOURED:
-        return 0;
-    case CONFIG_IGNORED:
-        if (off) {
-            return 0;
-        }
-        break;
-    case CONFIG_ALWAYS:
-        if (!off) {
-            return 0;
-        }
-        break;
-    case CONFIG_REFUSED:
-        if (off) {
-            return 0;
-        }
+    if (key->use == CONFIG_REFUSED && !off) {
         return errmsg_set(err, -1, "config key %s%s is refused: %s", location->prefix, key->path,
                           key->note);
     }
-    buffer_printf(&settings->ignored, " %s%s", location->prefix, key->path);
+    if ((key->use == CONFIG_IGNORED && !off) || (key->use == CONFIG_ALWAYS && off)) {
+        buffer_printf(&settings->ignored, " %s%s", location->prefix, key->path);
+    }
     return 0;
 }
 

@@ -4,18 +4,17 @@
 
 #include <string.h>
 
+#include "kv/util/ascii.h"
+
 enum { METADATA_ERROR = -1 };
 
 /* Returns Consul's message for an invalid pair, or NULL if the pair is valid. */
 static const char *metadata_pair_problem(const char *key, size_t value_size, bool reserved)
 {
-    static const char allowed[] =
-        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
-
     if (key[0] == '\0') {
         return "Key cannot be blank";
     }
-    if (key[strspn(key, allowed)] != '\0') {
+    if (!ascii_is_name(slice_from_text(key), "-_")) {
         return "Key contains invalid characters";
     }
     if (strlen(key) > METADATA_KEY_BYTES_MAX) {
@@ -33,10 +32,6 @@ static const char *metadata_pair_problem(const char *key, size_t value_size, boo
 /* `reserved` allows the keys that only Consul may set. */
 static bool metadata_check_keys(const json_t *object, bool reserved, struct errmsg *err)
 {
-    union {
-        const json_t *in;
-        json_t *out; /* jansson's iterators take a non-const pointer. */
-    } pun = {.in = object};
     const char *first = NULL;
     const char *key;
     json_t *value;
@@ -48,7 +43,7 @@ static bool metadata_check_keys(const json_t *object, bool reserved, struct errm
                          METADATA_PAIRS_MAX);
         return false;
     }
-    json_object_foreach(pun.out, key, value)
+    json_object_foreach((json_t *)(uintptr_t)object, key, value)
     {
         const char *problem = metadata_pair_problem(key, json_string_length(value), reserved);
 

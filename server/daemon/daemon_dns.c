@@ -244,7 +244,6 @@ static int dns_take_socket(int type, const struct sockaddr *address)
 static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
 {
     const struct config *config = dns->daemon->config;
-    const char *list = config->dns_address != NULL ? config->dns_address : config->client_addr;
     char words[DNS_ADDRESSES_MAX * 64];
     char *rest = words;
     struct dns_config from = config->dns;
@@ -262,7 +261,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
         .take_socket = dns_take_socket,
     };
 
-    (void)snprintf(words, sizeof(words), "%s", list);
+    (void)snprintf(words, sizeof(words), "%s", config->dns_address);
     for (char *word = strtok_r(words, " \t\n", &rest); word != NULL;
          word = strtok_r(NULL, " \t\n", &rest)) {
         assert(options.address_count < DNS_ADDRESSES_MAX); /* config_load checked the count */

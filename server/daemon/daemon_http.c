@@ -121,7 +121,7 @@ int daemon_start_http(struct daemon *daemon, struct http_options *options, struc
     daemon->v1.monitor = daemon->monitor;
 
     options->loop = daemon->loop;
-    options->addresses = config->http_address != NULL ? config->http_address : config->client_addr;
+    options->addresses = config->http_address;
     options->unix_sockets = (struct unix_socket_access){
         config->unix_socket_user, config->unix_socket_group, config->unix_socket_mode};
     options->port = config->http_port;

@@ -254,8 +254,7 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
                    config->datacenter, config->dns.domain);
     /* The configuration has validated the address. */
     (void)stream_address(config->bind_addr, 0, &daemon->trust.source);
-    daemon->https.addresses =
-        config->https_address != NULL ? config->https_address : config->client_addr;
+    daemon->https.addresses = config->https_address;
     daemon->https.port = config->https_port;
     daemon->trust.lacks_ca = config->auto_encrypt.tls && config->tls_rpc.ca_file == NULL &&
                              config->tls_rpc.ca_path == NULL;
@@ -315,10 +314,9 @@ void daemon_security_report(const struct daemon *daemon)
         : config->acl.enabled
             ? "the servers' ACLs apply"
             : "anybody may control this agent, the servers' ACLs apply to the rest";
-    const char *http = config->http_address != NULL ? config->http_address : config->client_addr;
     struct buffer open = {0};
 
-    report_port(&open, "HTTP", http, config->http_port,
+    report_port(&open, "HTTP", config->http_address, config->http_port,
                 !config->acl.enabled ? open_to
                 : !config->server    ? "the servers' ACLs apply, not encrypted"
                 : token_required     ? "token required, not encrypted"
@@ -327,9 +325,7 @@ void daemon_security_report(const struct daemon *daemon)
         report_port(&open, "HTTPS", daemon->https.addresses, daemon->https.port, open_to);
     }
     if (!token_required) {
-        report_port(&open, "DNS",
-                    config->dns_address != NULL ? config->dns_address : config->client_addr,
-                    config->dns_port, "anybody may look up");
+        report_port(&open, "DNS", config->dns_address, config->dns_port, "anybody may look up");
     }
     if (!daemon->trust.key_incoming) {
         report_port(&open, "gossip", config->serf_lan, config->serf_lan_port,

@@ -143,9 +143,7 @@ static json_t *watch_options(const struct daemon *daemon, const struct config_tl
 {
     const struct config *config = daemon->config;
     const bool plain = config->http_port >= 0;
-    const char *all = !plain                         ? daemon->https.addresses
-                      : config->http_address != NULL ? config->http_address
-                                                     : config->client_addr;
+    const char *all = !plain ? daemon->https.addresses : config->http_address;
     const char *first = all + strspn(all, " \t");
     const int size = (int)strcspn(first, " \t");
     const bool v6 = memchr(first, ':', (size_t)size) != NULL;

@@ -71,15 +71,13 @@ static json_t *debug_identity(const struct v1 *v1)
 
 static json_t *debug_network(const struct config *config)
 {
-    const char *http = config->http_address != NULL ? config->http_address : config->client_addr;
-    const char *dns = config->dns_address != NULL ? config->dns_address : config->client_addr;
     json_t *clients = json_array(), *https = json_array(), *names = json_array();
     json_t *joins = json_array();
 
     debug_addresses(clients, NULL, config->client_addr, 0);
-    debug_addresses(https, "tcp", http, config->http_port);
-    debug_addresses(names, "tcp", dns, config->dns_port);
-    debug_addresses(names, "udp", dns, config->dns_port);
+    debug_addresses(https, "tcp", config->http_address, config->http_port);
+    debug_addresses(names, "tcp", config->dns_address, config->dns_port);
+    debug_addresses(names, "udp", config->dns_address, config->dns_port);
     for (size_t i = 0; i < config->retry_join_count; i++) {
         (void)json_array_append_new(joins, json_string(config->retry_join[i]));
     }
@@ -158,9 +156,7 @@ static json_t *debug_security(const struct config *config)
     const struct config_tls *rpc = &config->tls_rpc;
     json_t *addresses = json_array();
 
-    debug_addresses(addresses, "tcp",
-                    config->https_address != NULL ? config->https_address : config->client_addr,
-                    config->https_port);
+    debug_addresses(addresses, "tcp", config->https_address, config->https_port);
     return json_pack("{s:i, s:o, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b, s:b, s:b}",
                      "HTTPSPort", config->https_port, "HTTPSAddrs", addresses, "ACLDefaultPolicy",
                      config->acl.allow ? "allow" : "deny", "ACLMasterToken", "hidden", "EncryptKey",

@@ -298,8 +298,9 @@ static void daemon_report_unapplied(struct daemon *daemon, const struct config *
     }
 }
 
-int daemon_reload(struct daemon *daemon, struct errmsg *err)
+int daemon_reload(void *context, struct errmsg *err)
 {
+    struct daemon *daemon = context;
     struct daemon_certificates certificates;
     struct config *config;
     struct errmsg cause;
@@ -569,11 +570,6 @@ static bool daemon_close_handles(struct daemon_life *life)
 
 /* --- life cycle --- */
 
-static int daemon_on_reload_request(void *context, struct errmsg *err)
-{
-    return daemon_reload(context, err);
-}
-
 static int daemon_open_reload_socket(struct daemon_life *life, struct errmsg *err)
 {
     const char *path = getenv("PROCONSUL_RELOAD_SOCKET");
@@ -581,7 +577,7 @@ static int daemon_open_reload_socket(struct daemon_life *life, struct errmsg *er
     if (path == NULL) {
         return 0;
     }
-    life->reload_socket.reload = daemon_on_reload_request;
+    life->reload_socket.reload = daemon_reload;
     life->reload_socket.context = life->daemon;
     return reload_socket_open(&life->reload_socket, &life->loop, path, err);
 }

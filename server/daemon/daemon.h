@@ -48,8 +48,6 @@ struct daemon_role {
     /* Called when this agent's tokens or certificates have changed. `redial` is true if the TLS
      * mode of outgoing connections to the servers has changed. */
     void (*on_credentials)(void *context, bool redial);
-    /* Updates the gauges of the components that only this role has. */
-    void (*read_metrics)(void *context);
     /* Called at least once a second until shutdown begins. `elapsed_ms` is the time since the last
      * call. */
     void (*tick)(void *context, uint64_t elapsed_ms);
@@ -170,16 +168,17 @@ void daemon_drain(struct daemon *daemon);
 
 /* Rereads the configuration, as on SIGHUP, and applies the services, checks, log level, limits,
  * credentials, watches and the role's own settings. Returns 0 on success. On failure, logs the
- * error, keeps the previous configuration, and returns -1 with `err` set. */
-int daemon_reload(struct daemon *daemon, struct errmsg *err);
+ * error, keeps the previous configuration, and returns -1 with `err` set. `context` is the daemon.
+ */
+int daemon_reload(void *context, struct errmsg *err);
 
 /* Announces through gossip that this server has become the leader. It cannot fail. */
 void daemon_announce_leader(struct daemon *daemon);
 
 /* Makes the TLS listeners accept client certificates that the CAs in the PEM text `cas` have
  * signed. Such a certificate never counts as a server's. Copies `cas`. Returns false if memory runs
- * out. */
-bool daemon_trust_agents(struct daemon *daemon, struct slice cas);
+ * out. `context` is the daemon. */
+bool daemon_trust_agents(void *context, struct slice cas);
 /* Uses the issued certificate for new connections on every port that has no cert_file. Copies
  * `issued`. Returns 0, or -1 with `err` set if the certificate cannot be used. */
 int daemon_use_issued(struct daemon *daemon, const struct issued_certificate *issued,

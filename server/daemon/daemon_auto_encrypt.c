@@ -50,8 +50,9 @@ static int daemon_auto_encrypt_apply(struct daemon *daemon, struct errmsg *err)
     return rc;
 }
 
-bool daemon_trust_agents(struct daemon *daemon, struct slice cas)
+bool daemon_trust_agents(void *context, struct slice cas)
 {
+    struct daemon *daemon = context;
     struct errmsg err;
 
     return keep(&daemon->auto_encrypt.agent_cas, cas) &&

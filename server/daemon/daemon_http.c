@@ -9,11 +9,6 @@
 #include "server/daemon/daemon_internal.h"
 #include "server/net/hosts_file.h"
 
-static int http_on_reload(void *context, struct errmsg *err)
-{
-    return daemon_reload(context, err);
-}
-
 static bool http_on_leave(void *context)
 {
     struct daemon *daemon = context;
@@ -45,7 +40,7 @@ int daemon_start_events(struct daemon *daemon, struct errmsg *err)
         .trust = &daemon->trust,
         .certificates = &daemon->certificates,
         .context = daemon,
-        .reload = http_on_reload,
+        .reload = daemon_reload,
         .set_token = daemon_set_token,
         .leave = http_on_leave,
         .read_metrics = http_on_read_metrics,

@@ -85,7 +85,9 @@ void daemon_metrics_read(struct daemon *daemon)
     metrics_read_runtime(daemon->metrics);
     metrics_read_members(daemon);
     daemon_certificates_watch(daemon);
-    daemon->role->read_metrics(daemon->context);
+    if (daemon->v1.replica != NULL) {
+        replica_metrics(daemon->v1.replica);
+    }
     http_server_metrics(daemon->http);
     if (daemon->agent != NULL) {
         metrics_gauge(daemon->metrics, METRIC_AGENT_CHECKS_UNREPORTED,

@@ -258,11 +258,6 @@ static void client_on_credentials(void *context, bool redial)
     client_refresh(client);
 }
 
-static void client_read_metrics(void *context)
-{
-    (void)context;
-}
-
 static void client_publish_coordinate(void *context)
 {
     struct client *client = context;
@@ -306,7 +301,6 @@ int client_run(struct config *config)
                                             .on_back = client_on_back,
                                             .reload = client_reload,
                                             .on_credentials = client_on_credentials,
-                                            .read_metrics = client_read_metrics,
                                             .tick = client_tick,
                                             .publish_coordinate = client_publish_coordinate};
     struct client *client = calloc(1, sizeof(*client));

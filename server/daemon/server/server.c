@@ -242,11 +242,6 @@ static int server_start_http(struct server *server, struct errmsg *err)
     return rc;
 }
 
-static bool server_trust_agents(void *context, struct slice cas)
-{
-    return daemon_trust_agents(context, cas);
-}
-
 static void server_set_standby(void *context, bool standby)
 {
     struct server *server = context;
@@ -407,7 +402,7 @@ static int server_start(void *context, struct errmsg *err)
                                                              .replica = server->replica,
                                                              .watches = server->watches,
                                                              .context = daemon,
-                                                             .trust = server_trust_agents});
+                                                             .trust = daemon_trust_agents});
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
     server_start_takeover(server);
@@ -551,13 +546,6 @@ static void server_on_credentials(void *context, bool redial)
     server_acl_refresh(&server->acl);
 }
 
-static void server_read_metrics(void *context)
-{
-    const struct server *server = context;
-
-    replica_metrics(server->replica);
-}
-
 static void server_tick(void *context, uint64_t elapsed_ms)
 {
     struct server *server = context;
@@ -606,7 +594,6 @@ int server_run(struct config *config)
                                             .on_member = server_on_member,
                                             .reload = server_reload,
                                             .on_credentials = server_on_credentials,
-                                            .read_metrics = server_read_metrics,
                                             .tick = server_tick,
                                             .on_loss = server_on_loss,
                                             .publish_coordinate = server_publish_coordinate};

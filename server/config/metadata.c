@@ -6,8 +6,6 @@
 
 #include "kv/util/ascii.h"
 
-enum { METADATA_ERROR = -1 };
-
 /* Returns Consul's message for an invalid pair, or NULL if the pair is valid. */
 static const char *metadata_pair_problem(const char *key, size_t value_size, bool reserved)
 {
@@ -38,10 +36,8 @@ static bool metadata_check_keys(const json_t *object, bool reserved, struct errm
 
     if (json_object_size(object) > METADATA_PAIRS_MAX) {
         /* This is Consul's message, which says "Node metadata" even for a service. */
-        (void)errmsg_set(err, METADATA_ERROR,
-                         "Node metadata cannot contain more than %d key/value pairs",
-                         METADATA_PAIRS_MAX);
-        return false;
+        return errmsg_set(err, false, "Node metadata cannot contain more than %d key/value pairs",
+                          METADATA_PAIRS_MAX);
     }
     json_object_foreach((json_t *)(uintptr_t)object, key, value)
     {
@@ -50,8 +46,7 @@ static bool metadata_check_keys(const json_t *object, bool reserved, struct errm
         if (problem != NULL && (first == NULL || strcmp(key, first) < 0)) {
             first = key;
             /* Truncate the key and the value so that the reason fits in the message. */
-            (void)errmsg_set(err, METADATA_ERROR,
-                             "Couldn't load metadata pair ('%.128s', '%.256s'): %s", key,
+            (void)errmsg_set(err, 0, "Couldn't load metadata pair ('%.128s', '%.256s'): %s", key,
                              json_string_value(value), problem);
         }
     }

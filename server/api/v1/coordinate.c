@@ -39,11 +39,10 @@ static bool number_read(const json_t *value, const char *name, double *out, stru
     if (json_is_null(value)) {
         return true;
     }
-    (void)errmsg_set(err, -1,
-                     "json: cannot unmarshal %s into Go struct field Coordinate.Coord.%s of type "
-                     "float64",
-                     json_go_type(value), name);
-    return false;
+    return errmsg_set(err, false,
+                      "json: cannot unmarshal %s into Go struct field Coordinate.Coord.%s of type "
+                      "float64",
+                      json_go_type(value), name);
 }
 
 static bool vec_read(const json_t *value, struct coordinate *out, size_t *count, struct errmsg *err)
@@ -53,11 +52,10 @@ static bool vec_read(const json_t *value, struct coordinate *out, size_t *count,
         return true;
     }
     if (!json_is_array(value)) {
-        (void)errmsg_set(err, -1,
-                         "json: cannot unmarshal %s into Go struct field Coordinate.Coord.Vec of "
-                         "type []float64",
-                         json_go_type(value));
-        return false;
+        return errmsg_set(err, false,
+                          "json: cannot unmarshal %s into Go struct field Coordinate.Coord.Vec of "
+                          "type []float64",
+                          json_go_type(value));
     }
     *count = json_array_size(value);
     for (size_t i = 0; i < *count; i++) {

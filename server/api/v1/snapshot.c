@@ -510,8 +510,7 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     const char *loss = NULL;
 
     if (restore_keep_bootstrap(snapshot) != STORE_OK) {
-        (void)errmsg_set(&snapshot->err, -1, "the store cannot be read");
-        return false;
+        return errmsg_set(&snapshot->err, false, "the store cannot be read");
     }
     if (!here->enabled && (has_tokens || (lost & ACL_RESTRICTS_DEFAULT) != 0)) {
         loss = "the snapshot comes from a site with ACLs, but ACLs are disabled here, so its "
@@ -529,8 +528,7 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     if (loss == NULL || snapshot->may_open) {
         return true;
     }
-    (void)errmsg_set(&snapshot->err, -1, "%s restore with -without-acls (?without-acls)", loss);
-    return false;
+    return errmsg_set(&snapshot->err, false, "%s restore with -without-acls (?without-acls)", loss);
 }
 
 static void snapshot_work_done(uv_work_t *work, int status)

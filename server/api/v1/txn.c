@@ -18,8 +18,6 @@
 #include "server/state/json/registration_json.h"
 #include "server/state/json/service_json.h"
 
-enum { TXN_JSON_ERROR = -1 };
-
 /* --- Parsing --- */
 
 struct txn_kv_json {
@@ -108,9 +106,7 @@ static bool txn_text_fits(struct txn_read *read, const char *name, struct slice 
     if (text.size <= TXN_TEXT_BYTES_MAX) {
         return true;
     }
-    (void)errmsg_set(&read->err, TXN_JSON_ERROR, "%s is longer than %d bytes", name,
-                     TXN_TEXT_BYTES_MAX);
-    return false;
+    return errmsg_set(&read->err, false, "%s is longer than %d bytes", name, TXN_TEXT_BYTES_MAX);
 }
 
 static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice verb)
@@ -137,11 +133,10 @@ static bool txn_number_fits(struct txn_read *read, const char *name, int64_t num
     if (number >= 0) {
         return true;
     }
-    (void)errmsg_set(&read->err, TXN_JSON_ERROR,
-                     "json: cannot unmarshal number %lld into Go struct field KVTxnOp.KV.%s of "
-                     "type uint64",
-                     (long long)number, name);
-    return false;
+    return errmsg_set(&read->err, false,
+                      "json: cannot unmarshal number %lld into Go struct field KVTxnOp.KV.%s of "
+                      "type uint64",
+                      (long long)number, name);
 }
 
 static bool txn_read_kv(struct txn_read *read, const json_t *json)
@@ -159,9 +154,7 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
         return false;
     }
     if (input.key.size > COMMAND_KEY_BYTES_MAX) {
-        (void)errmsg_set(&read->err, TXN_JSON_ERROR, "Key is longer than %d bytes",
-                         COMMAND_KEY_BYTES_MAX);
-        return false;
+        return errmsg_set(&read->err, false, "Key is longer than %d bytes", COMMAND_KEY_BYTES_MAX);
     }
     if (!json_base64_decode(&value, input.value, &read->err)) {
         buffer_deinit(&value);
@@ -229,7 +222,6 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
                                              "api.AgentService", &buffers, &op.service, &read->err);
 
     if (ok) {
-
         /* registration_json_read_service uses the service's name as its ID if the ID is missing.
          * Undo that default here, because a "get" operation looks up a service by ID only and must
          * see that the ID is missing. */

@@ -118,9 +118,8 @@ static bool option_check(const struct cli_option *option, const char *value, str
     switch (option->kind) {
     case CLI_SWITCH:
         if (!cli_is_bool(value)) {
-            (void)errmsg_set(err, -1, "invalid boolean value \"%.100s\" for -%s: parse error",
-                             value, option->name);
-            return false;
+            return errmsg_set(err, false, "invalid boolean value \"%.100s\" for -%s: parse error",
+                              value, option->name);
         }
         break;
     case CLI_TEXT:
@@ -137,11 +136,10 @@ static bool option_check(const struct cli_option *option, const char *value, str
         break;
     case CLI_PAIR:
         if (strchr(value, '=') == NULL) {
-            (void)errmsg_set(err, -1,
-                             "invalid value \"%.100s\" for flag -%s: Missing \"=\" value in "
-                             "argument: %.100s",
-                             value, option->name, value);
-            return false;
+            return errmsg_set(err, false,
+                              "invalid value \"%.100s\" for flag -%s: Missing \"=\" value in "
+                              "argument: %.100s",
+                              value, option->name, value);
         }
         break;
     }
@@ -176,21 +174,18 @@ bool cli_parse(struct cli_call *call, const struct cli_command *command, int arg
             break;
         }
         if (option == NULL) {
-            (void)errmsg_set(err, -1, "flag provided but not defined: -%.*s", (int)size, name);
-            return false;
+            return errmsg_set(err, false, "flag provided but not defined: -%.*s", (int)size, name);
         }
         if (name[size] == '=') {
             value = name + size + 1;
         } else if (option->kind != CLI_SWITCH) {
             if (i == argc) {
-                (void)errmsg_set(err, -1, "flag needs an argument: -%s", option->name);
-                return false;
+                return errmsg_set(err, false, "flag needs an argument: -%s", option->name);
             }
             value = argv[i++];
         }
         if (call->given_count == CLI_GIVEN_MAX) {
-            (void)errmsg_set(err, -1, "too many options: the limit is %d", CLI_GIVEN_MAX);
-            return false;
+            return errmsg_set(err, false, "too many options: the limit is %d", CLI_GIVEN_MAX);
         }
         if (!option_check(option, value, err)) {
             return false;

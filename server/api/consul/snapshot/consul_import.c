@@ -386,11 +386,10 @@ static bool is_enterprise(struct slice packed)
 static bool record_open(struct record *record, bool as_json)
 {
     if (record->packed.size > CONSUL_RECORD_BYTES_MAX || is_enterprise(record->packed)) {
-        (void)errmsg_set(&record->err, 0, "%s",
-                         is_enterprise(record->packed)
-                             ? "it is in a namespace or partition of Consul Enterprise"
-                             : "it is too large");
-        return false;
+        return errmsg_set(&record->err, false, "%s",
+                          is_enterprise(record->packed)
+                              ? "it is in a namespace or partition of Consul Enterprise"
+                              : "it is too large");
     }
     if (as_json && record_to_json(&record->bytes, record->packed)) {
         record->json = json_loadb(record->bytes.data, record->bytes.size, JSON_ALLOW_NUL, NULL);

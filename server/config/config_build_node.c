@@ -1,6 +1,5 @@
 /* Builds the node's identity: datacenter, name, ID and metadata. */
 
-#include <ctype.h>
 #include <limits.h>
 #include <string.h>
 #include <unistd.h>

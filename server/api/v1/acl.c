@@ -2,16 +2,13 @@
 
 #include "server/api/v1/acl.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "server/api/v1/acl_secondary.h"
 #include "server/api/v1/listing.h"
-#include "server/base/json_decode.h"
 #include "server/base/wall.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/tables/cluster_id.h"
-#include "server/state/tables/site_token.h"
 
 enum {
     ACL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404,

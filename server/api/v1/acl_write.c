@@ -12,7 +12,6 @@
 #include "server/base/json_decode.h"
 #include "server/base/random.h"
 #include "server/base/wall.h"
-#include "server/state/commands/authorize.h"
 #include "server/state/tables/site_token.h"
 
 /* --- Writing --- */

@@ -1,15 +1,11 @@
 /* Implements the /v1/event/ endpoints for user events. */
 
-#include <assert.h>
-#include <stdlib.h>
-
 #include "server/api/v1/agent.h"
 #include "server/api/v1/v1.h"
 #include "server/base/random.h"
 #include "server/base/regex/regex.h"
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
-#include "server/gossip/pool.h"
 
 /* --- Firing events --- */
 

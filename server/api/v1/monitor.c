@@ -1,8 +1,6 @@
 /* Implements /v1/agent/monitor, an endless response with one line per log event. */
 
-#include <assert.h>
 #include <stdlib.h>
-#include <time.h>
 
 #include "server/api/v1/agent.h"
 #include "server/api/v1/v1.h"

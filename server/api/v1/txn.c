@@ -11,7 +11,6 @@
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/state/commands/authorize.h"
-#include "server/state/commands/session_check.h"
 #include "server/state/commands/txn.h"
 #include "server/state/json/catalog_json.h"
 #include "server/state/json/record_json.h"

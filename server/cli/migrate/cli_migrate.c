@@ -15,7 +15,6 @@
 #include <signal.h>
 #include <unistd.h>
 
-#include "server/base/json.h"
 #include "server/base/version.h"
 #include "server/base/wall.h"
 #include "server/cli/migrate/cli_migrate.h"

@@ -3,7 +3,6 @@
 
 #include "server/daemon/primary/server_ties.h"
 
-#include <assert.h>
 #include <stddef.h>
 
 #include "kv/catalog/primary.h"

@@ -2,7 +2,6 @@
 
 #include "server/daemon/server/server_acl.h"
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "server/base/log.h"

@@ -2,8 +2,6 @@
 
 #include "server/daemon/server/server_ca.h"
 
-#include <assert.h>
-
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/net/pki/pki.h"

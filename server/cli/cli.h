@@ -95,11 +95,10 @@ int cli_leave(const struct cli_call *call);
 /* `lock`: runs a child process while holding a lock or a semaphore slot. Returns 1 if the lock is
  * not acquired. If the child fails, returns 2 with -child-exit-code and 0 without it. */
 int cli_lock(const struct cli_call *call);
-/* `operator log dump`: like cli_log_verify(), but also prints every record. */
-int cli_log_dump(const struct cli_call *call);
-/* `operator log verify`: checks the Raft log in a data directory without changing it. Returns 1 if
- * the log is corrupt or missing, and 2 if -data-dir is missing or too long. */
-int cli_log_verify(const struct cli_call *call);
+/* `operator log verify` and `dump`: check the Raft log in a data directory without changing it.
+ * `dump` also prints every record. Returns 1 if the log is corrupt or missing, and 2 if -data-dir
+ * is missing or too long. */
+int cli_log_inspect(const struct cli_call *call);
 /* `login` and `logout`: reports that auth methods are not supported. Always returns 1. */
 int cli_login(const struct cli_call *call);
 /* `maint`: enables, disables or shows maintenance mode. Returns 1 if the options conflict or a
@@ -155,12 +154,10 @@ int cli_snapshot_restore(const struct cli_call *call);
 /* `snapshot save`: downloads and verifies a snapshot. On failure, returns 1 and leaves any existing
  * file unchanged. */
 int cli_snapshot_save(const struct cli_call *call);
-/* `operator snapshot dump`: prints every record of the newest or the named snapshot in a data
- * directory. Returns the same statuses as cli_state_verify(). */
-int cli_state_dump(const struct cli_call *call);
-/* `operator snapshot verify`: checks the snapshots in a data directory without changing them.
- * Returns 1 if a snapshot is corrupt or missing, and 2 if -data-dir is missing or too long. */
-int cli_state_verify(const struct cli_call *call);
+/* `operator snapshot verify` and `dump`: check the snapshots in a data directory without changing
+ * them. `dump` prints every record of the newest or the named one. Returns 1 if a snapshot is
+ * corrupt or missing, and 2 if -data-dir is missing or too long. */
+int cli_state_inspect(const struct cli_call *call);
 /* `troubleshoot ports`: prints which TCP ports of a host are open. Returns 1 if an option is
  * invalid or the host cannot be resolved, but 0 if a port is closed. */
 int cli_troubleshoot_ports(const struct cli_call *call);

@@ -255,7 +255,7 @@ static const struct cli_command log_commands[] = {
      .options = directory_options,
      .local = true,
      .examples = "operator log dump -data-dir=/var/lib/proconsul",
-     .run = cli_log_dump},
+     .run = cli_log_inspect},
     {.name = "verify",
      .synopsis = "Verifies the Raft log with the checks that a server runs at startup",
      .arguments = "-data-dir=DIR",
@@ -263,7 +263,7 @@ static const struct cli_command log_commands[] = {
      .options = directory_options,
      .local = true,
      .examples = "operator log verify -data-dir=/var/lib/proconsul",
-     .run = cli_log_verify},
+     .run = cli_log_inspect},
     CLI_END,
 };
 static const struct cli_command state_commands[] = {
@@ -275,7 +275,7 @@ static const struct cli_command state_commands[] = {
      .local = true,
      .arguments_max = 1,
      .examples = "operator snapshot dump -data-dir=/var/lib/proconsul",
-     .run = cli_state_dump},
+     .run = cli_state_inspect},
     {.name = "verify",
      .synopsis = "Verifies every snapshot in the data directory, or only FILE",
      .arguments = "-data-dir=DIR [FILE]",
@@ -284,7 +284,7 @@ static const struct cli_command state_commands[] = {
      .local = true,
      .arguments_max = 1,
      .examples = "operator snapshot verify -data-dir=/var/lib/proconsul",
-     .run = cli_state_verify},
+     .run = cli_state_inspect},
     CLI_END,
 };
 static const struct cli_option usage_options[] = {

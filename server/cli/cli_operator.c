@@ -56,8 +56,9 @@ static int operator_snapshot(const char *data_dir, bool dump, const char *name)
     return rc == 0 ? 0 : 1;
 }
 
-static int operator_look(const struct cli_call *call, bool log, bool dump)
+static int operator_look(const struct cli_call *call, bool log)
 {
+    const bool dump = strcmp(call->command->name, "dump") == 0;
     const char *directory = cli_option_text(call, "data-dir");
 
     if (directory == NULL) {
@@ -72,22 +73,12 @@ static int operator_look(const struct cli_call *call, bool log, bool dump)
                : operator_snapshot(directory, dump, call->argc > 0 ? call->argv[0] : NULL);
 }
 
-int cli_log_verify(const struct cli_call *call)
+int cli_log_inspect(const struct cli_call *call)
 {
-    return operator_look(call, true, false);
+    return operator_look(call, true);
 }
 
-int cli_log_dump(const struct cli_call *call)
+int cli_state_inspect(const struct cli_call *call)
 {
-    return operator_look(call, true, true);
-}
-
-int cli_state_verify(const struct cli_call *call)
-{
-    return operator_look(call, false, false);
-}
-
-int cli_state_dump(const struct cli_call *call)
-{
-    return operator_look(call, false, true);
+    return operator_look(call, false);
 }

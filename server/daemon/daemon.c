@@ -156,9 +156,10 @@ static void daemon_on_back(void *context)
     }
 }
 
-/* Called when retry_join has used up its attempts. As in Consul, the process exits, so that the
- * service manager restarts it or an operator notices. */
-static void daemon_on_alone(void *context)
+/* Ends the event loop once the HTTP server has drained, or retry_join has used up its attempts. In
+ * the second case Consul exits too, so that the service manager restarts it or an operator notices.
+ */
+static void daemon_end_loop(void *context)
 {
     const struct daemon *daemon = context;
 
@@ -208,7 +209,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .on_event = daemon_on_gossip,
         .on_back = daemon_on_back,
         .on_tick = daemon_on_gossip_tick,
-        .on_alone = daemon_on_alone,
+        .on_alone = daemon_end_loop,
         .context = daemon,
         .metrics = daemon->metrics,
     };
@@ -357,19 +358,12 @@ int daemon_reload(void *context, struct errmsg *err)
 
 /* --- signals --- */
 
-static void daemon_on_drained(void *context)
-{
-    struct daemon *daemon = context;
-
-    uv_stop(daemon->loop);
-}
-
 void daemon_drain(struct daemon *daemon)
 {
     /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
     daemon_stop_audit(daemon);
-    http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_on_drained, daemon);
+    http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_end_loop, daemon);
     v1_left(&daemon->v1);
     /* End the blocking queries that the agent serves itself, such as /v1/event/list. */
     if (daemon->agent != NULL) {

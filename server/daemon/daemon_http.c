@@ -161,12 +161,10 @@ void daemon_stop_monitor(struct daemon *daemon)
 
 void daemon_stop_http(struct daemon *daemon)
 {
-    if (daemon->http != NULL) {
-        /* Freeing the HTTP server ends its read transaction, which must happen before the store is
-         * closed. */
-        http_server_free(daemon->http);
-        daemon->http = NULL;
-    }
+    /* Freeing the HTTP server ends its read transaction, which must happen before the store is
+     * closed. */
+    http_server_free(daemon->http);
+    daemon->http = NULL;
     json_decref(daemon->hosts.own);
     json_decref(daemon->hosts.allowed);
     daemon->hosts = (struct http_hosts){0};

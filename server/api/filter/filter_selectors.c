@@ -135,24 +135,15 @@ static const struct filter_field patroni_fields[] = {
 
 const struct filter_field *filter_fields(enum filter_kind kind)
 {
-    switch (kind) {
-    case FILTER_NODE:
-        return node_fields;
-    case FILTER_NODE_SERVICE:
-        return node_service_fields;
-    case FILTER_INSTANCE:
-        return instance_fields;
-    case FILTER_CHECK:
-        return check_fields;
-    case FILTER_HEALTH:
-        return health_fields;
-    case FILTER_MEMBER:
-        return member_fields;
-    case FILTER_PATRONI:
-        return patroni_fields;
-    }
-    assert(false);
-    return NULL;
+    static const struct filter_field *const fields[] = {
+        [FILTER_NODE] = node_fields,         [FILTER_NODE_SERVICE] = node_service_fields,
+        [FILTER_INSTANCE] = instance_fields, [FILTER_CHECK] = check_fields,
+        [FILTER_HEALTH] = health_fields,     [FILTER_MEMBER] = member_fields,
+        [FILTER_PATRONI] = patroni_fields,
+    };
+
+    assert((size_t)kind < ARRAY_COUNT(fields));
+    return fields[kind];
 }
 
 /* Sets the type of `out` to that of a catalog field. Returns false if filters cannot select it. */

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog.h"
-#include "server/api/v1/catalog.h"
 #include "server/api/v1/listing.h"
 #include "server/api/v1/v1.h"
 #include "server/state/json/catalog_json.h"
@@ -19,8 +18,8 @@ static const char *catalog_datacenter(const struct http_request *request)
 
 /* --- Nodes --- */
 
-static int catalog_nodes_scan(struct http_request *request, struct store_txn *txn,
-                              struct catalog_scan *scan)
+int v1_catalog_nodes_begin(struct http_request *request, struct store_txn *txn,
+                           struct catalog_scan *scan)
 {
     (void)request;
     return catalog_nodes_begin(scan, txn);
@@ -44,7 +43,7 @@ static int catalog_put_node(struct listing *listing)
 static void catalog_nodes(struct http_request *request)
 {
     static const struct listing_source source = {
-        .index = catalog_index_nodes, .begin = catalog_nodes_scan, .put = catalog_put_node};
+        .index = catalog_index_nodes, .begin = v1_catalog_nodes_begin, .put = catalog_put_node};
     struct http_read_spec spec = {.flags = CATALOG_FLAGS};
 
     if (!http_check_common(request, CATALOG_FLAGS) ||

@@ -2,7 +2,6 @@
  * as Consul does and proposes a Raft command. */
 
 #include "kv/util/macros.h"
-#include "server/api/v1/catalog.h"
 #include "server/api/v1/v1.h"
 #include "server/base/json_decode.h"
 #include "server/config/config.h"

@@ -263,13 +263,6 @@ static void internal_ties(struct http_request *request)
 
 /* --- JSON dumps for Consul's agents, which use them for reverse DNS and for their web UI --- */
 
-static int dump_nodes_begin(struct http_request *request, struct store_txn *txn,
-                            struct catalog_scan *scan)
-{
-    (void)request;
-    return catalog_nodes_begin(scan, txn);
-}
-
 static int dump_services_begin(struct http_request *request, struct store_txn *txn,
                                struct catalog_scan *scan)
 {
@@ -357,7 +350,7 @@ static void internal_dump(struct http_request *request)
                                                    .put = dump_put_service,
                                                    .fixed = true};
     static const struct listing_source nodes = {.index = internal_node_index,
-                                                .begin = dump_nodes_begin,
+                                                .begin = v1_catalog_nodes_begin,
                                                 .put = dump_put_node,
                                                 .fixed = true};
     const bool of_nodes =

@@ -88,8 +88,7 @@ int listing_raise_index(struct store_txn *txn, int (*read)(struct store_txn *txn
 /* Decides whether a blocking query must keep waiting, for http_read_spec.chunk callbacks that do
  * not use listing_chunk. On the first chunk, it raises chunk->index to what `index` reads, if that
  * is set. Returns true if that read failed or the query must keep waiting. The callback must then
- * return
- * `*rc` without listing anything. */
+ * return `*rc` without listing anything. */
 bool listing_is_waited_for(struct http_request *request, struct store_txn *txn,
                            struct http_chunk *chunk,
                            int (*index)(struct store_txn *txn, uint64_t *index), int *rc);

@@ -12,16 +12,11 @@ struct monitor_stream {
     bool json;
 };
 
-static struct monitor_stream *monitor_stream_of(struct monitor_client *client)
-{
-    return CONTAINER_OF(client, struct monitor_stream, client);
-}
-
 /* --- Sending log lines --- */
 
 static void monitor_on_event(struct monitor_client *client, const struct log_event *event)
 {
-    struct monitor_stream *stream = monitor_stream_of(client);
+    struct monitor_stream *stream = CONTAINER_OF(client, struct monitor_stream, client);
     char line[LOG_LINE_BYTES_MAX];
 
     if (stream->json) {
@@ -76,7 +71,7 @@ static void monitor_on_free(struct http_request *request)
 
 static void monitor_on_close(struct monitor_client *client)
 {
-    http_follow_end(&monitor_stream_of(client)->follow);
+    http_follow_end(&CONTAINER_OF(client, struct monitor_stream, client)->follow);
 }
 
 /* Parses ?loglevel. On failure, sends an error response and returns false. */

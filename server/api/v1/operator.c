@@ -258,18 +258,9 @@ static void autopilot_configuration(struct http_request *request)
 
 static const char *health_status(uint8_t status)
 {
-    switch (status) {
-    case MEMBER_ALIVE:
-        return "alive";
-    case MEMBER_LEAVING:
-        return "leaving";
-    case MEMBER_LEFT:
-        return "left";
-    case MEMBER_FAILED:
-        return "failed";
-    default:
-        return "none";
-    }
+    static const char *const names[] = {"none", "alive", "leaving", "left", "failed"};
+
+    return status < ARRAY_COUNT(names) ? names[status] : "none";
 }
 
 static void health_put_contact(struct buffer *out, uint64_t last_contact_ms)

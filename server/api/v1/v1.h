@@ -154,6 +154,15 @@ bool v1_acl_enabled(struct http_request *request);
 /* An http_request.on_free callback that frees request->state. */
 void v1_free_state(struct http_request *request);
 
+/* PUT /v1/catalog/register: validates the request and submits it to Raft. Sends the response, with
+ * Consul's status and message for invalid input. */
+void v1_catalog_register(struct http_request *request);
+/* PUT /v1/catalog/deregister: submits the removal of a node, service or check to Raft. Sends the
+ * response, with Consul's status and message for invalid input. */
+void v1_catalog_deregister(struct http_request *request);
+/* A listing_source.begin callback that scans all nodes. */
+int v1_catalog_nodes_begin(struct http_request *request, struct store_txn *txn,
+                           struct catalog_scan *scan);
 /* A listing_source.index callback that gets the index of the last change to any node or service. */
 int v1_catalog_index(struct store_txn *txn, uint64_t *index);
 /* An http_write_start callback that responds with request->id as {"ID":...}. */

@@ -359,11 +359,6 @@ static void source_take(struct acl_fetch *fetch, const json_t *anonymous, uint64
     fetch_check(fetch, rc);
 }
 
-static bool stage_is_source(enum stage stage)
-{
-    return stage == STAGE_SOURCE || stage == STAGE_SOURCE_AGAIN;
-}
-
 static void take_response(struct acl_fetch *fetch, const struct upstream_response *response)
 {
     const enum acl_table table = fetch->stage <= STAGE_SECRETS ? ACL_TOKENS
@@ -373,7 +368,7 @@ static void take_response(struct acl_fetch *fetch, const struct upstream_respons
     const bool list = fetch->result.listed && !batch;
     json_t *json = acl_fetched_parse(response->body);
 
-    if (stage_is_source(fetch->stage)) {
+    if (fetch->stage == STAGE_SOURCE || fetch->stage == STAGE_SOURCE_AGAIN) {
         source_take(fetch, json, response->index);
     } else if (!acl_fetched_add(&fetch->fetched, table, json, !list)) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "the primary datacenter sent a malformed record",

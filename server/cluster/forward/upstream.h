@@ -177,10 +177,6 @@ void upstream_hurry(struct upstream_exchange *exchange);
 void upstream_pause(struct upstream_exchange *exchange);
 /* Resumes delivering the response after upstream_pause. */
 void upstream_resume(struct upstream_exchange *exchange);
-/* Returns the name of the server to which the request was last sent. Returns NULL if the request
- * has not been sent, or if that server is no longer listed. The string is valid until the next
- * event loop iteration. */
-const char *upstream_exchange_server(const struct upstream_exchange *exchange);
 /* Abandons and frees the exchange without calling on_end. */
 void upstream_close(struct upstream_exchange *exchange);
 

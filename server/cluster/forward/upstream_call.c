@@ -11,7 +11,6 @@
 
 struct upstream_call {
     LIST_ENTRY(upstream_call) entry;
-    struct upstream *upstream;
     struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
     uv_timer_t timer;                   /* Timeout for the whole response. */
     size_t response_bytes_max;
@@ -66,7 +65,7 @@ static void call_on_end(void *context, const char *problem)
 {
     struct upstream_call *call = context;
     struct http_response parsed = {0};
-    const char *server = upstream_exchange_server(call->exchange);
+    const char *server = upstream_name(call->exchange->upstream, &call->exchange->server);
     const bool resent = call->exchange->resent;
 
     call->exchange = NULL;
@@ -158,7 +157,6 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     buffer_append_slice(&bytes, request->body);
     (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */
     call->timer.data = call;
-    call->upstream = upstream;
     call->done = done;
     call->context = context;
     call->response_bytes_max = request->response_bytes_max == 0 ? UPSTREAM_RESPONSE_BYTES_MAX

@@ -407,11 +407,6 @@ void upstream_resume(struct upstream_exchange *exchange)
     (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
 }
 
-const char *upstream_exchange_server(const struct upstream_exchange *exchange)
-{
-    return upstream_name(exchange->upstream, &exchange->server);
-}
-
 void upstream_close(struct upstream_exchange *exchange)
 {
     if (exchange->closed) {

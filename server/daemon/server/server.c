@@ -464,10 +464,8 @@ static void server_stop(void *context)
         server->replica = NULL;
         server->store = NULL;
     }
-    if (server->watches != NULL) {
-        watch_table_free(server->watches);
-        server->watches = NULL;
-    }
+    watch_table_free(server->watches);
+    server->watches = NULL;
 }
 
 /* Called when the leadership transfer has finished, failed or was unnecessary. */

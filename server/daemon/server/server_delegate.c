@@ -312,10 +312,8 @@ void server_delegate_stop(struct server_delegate *delegate)
     }
     delegate->state = DELEGATE_OFF;
     delegate->daemon = NULL;
-    if (delegate->test != NULL) {
-        upstream_cancel(delegate->test);
-        delegate->test = NULL;
-    }
+    upstream_cancel(delegate->test);
+    delegate->test = NULL;
     if (delegate->confirming) {
         replica_read_cancel(delegate->replica, &delegate->confirmation);
     }

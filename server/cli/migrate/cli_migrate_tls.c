@@ -2,13 +2,13 @@
  * endpoint shows a server's certificate or an agent's CAs, so the command compares the certificates
  * that the server ports present. Nothing is sent over these connections. */
 
+#include <openssl/ssl.h>
 #include <openssl/x509v3.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
-#include "server/cli/migrate/tls_peek.h"
 #include "server/net/port.h"
 #include "server/net/stream.h"
 
@@ -39,12 +39,35 @@ static int certificate_connect(const json_t *member)
     return fd;
 }
 
-/* Returns the certificate of a member's server port, to be freed with X509_free, or NULL. */
+/* Keeps the certificate as soon as it arrives. With TLS 1.2, the handshake fails after that if the
+ * server demands a client certificate. */
+static int certificate_keep(X509_STORE_CTX *chain, void *context)
+{
+    X509 **out = context;
+
+    X509_free(*out);
+    *out = X509_dup(X509_STORE_CTX_get0_cert(chain));
+    return 1;
+}
+
+/* Returns the unverified certificate of a member's server port, to be freed with X509_free, or
+ * NULL. */
 static X509 *certificate_fetch(const json_t *member)
 {
     const int fd = certificate_connect(member);
-    X509 *certificate = fd < 0 ? NULL : tls_peek_certificate(fd);
+    SSL_CTX *context = SSL_CTX_new(TLS_client_method());
+    X509 *certificate = NULL;
 
+    if (fd >= 0 && context != NULL) {
+        SSL_CTX_set_cert_verify_callback(context, certificate_keep, (void *)&certificate);
+        SSL *ssl = SSL_new(context);
+
+        if (ssl != NULL && SSL_set_fd(ssl, fd) == 1) {
+            (void)SSL_connect(ssl); /* Only the certificate matters. */
+        }
+        SSL_free(ssl);
+    }
+    SSL_CTX_free(context);
     if (fd >= 0) {
         (void)close(fd); /* Nothing of value was sent. */
     }

@@ -14,22 +14,12 @@ struct doctor_request {
     struct http_request *request;
 };
 
-static void doctor_reply_buffer(struct http_request *request, struct buffer *json)
-{
-    if (json->failed) {
-        http_reply_failure(request, 0, "out of memory");
-    } else {
-        http_reply_json(request, buffer_slice(json));
-    }
-    buffer_deinit(json);
-}
-
 static void doctor_reply(struct http_request *request, bool quick)
 {
     struct buffer json = {0};
 
     (quick ? audit_put_quick : audit_put_result)(v1_of(request)->audit, &request->caller, &json);
-    doctor_reply_buffer(request, &json);
+    http_reply_json_take(request, &json);
 }
 
 static void doctor_on_done(struct audit_waiter *waiter, bool finished)
@@ -133,7 +123,7 @@ static void doctor_check(struct http_request *request)
 
     if (use != ACL_USES && doctor_read_ticket(request, &ticket) &&
         audit_check_token(v1_of(request)->audit, &ticket, use, &request->caller, &json)) {
-        doctor_reply_buffer(request, &json);
+        http_reply_json_take(request, &json);
     } else {
         http_reply_empty(request, 404);
     }

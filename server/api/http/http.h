@@ -321,10 +321,8 @@ struct http_request {
     void *state;
     void (*on_free)(struct http_request *request);
     void (*on_cancel)(struct http_request *request);
-    /* The ?filter expression that the handler compiled, or NULL. filter_free releases it when the
-     * request ends. */
+    /* The ?filter expression that the handler compiled, or NULL. The request owns it. */
     struct filter *filter;
-    void (*filter_free)(struct filter *filter);
     const struct listing_source *listing; /* What the handler lists with listing_start. */
     /* The memory of `filter` and `state`, which counts against the peer's budget. */
     uint32_t held_bytes;

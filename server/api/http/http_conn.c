@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/api/filter/filter.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_timeouts.h"
 #include "server/base/log.h"
@@ -23,10 +24,8 @@ void http_request_finish(struct http_request *request)
     if (request->on_free != NULL) {
         request->on_free(request);
     }
-    if (request->filter != NULL) {
-        request->filter_free(request->filter);
-        request->filter = NULL;
-    }
+    filter_free(request->filter);
+    request->filter = NULL;
     http_acl_release(request);
     conn->private.counted = false;
     request->held_bytes = 0;

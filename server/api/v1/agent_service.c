@@ -326,7 +326,6 @@ static bool agent_checks_filter(struct http_request *request)
         return true;
     }
     request->filter = filter_new(FILTER_CHECK, expression, &err);
-    request->filter_free = filter_free;
     if (request->filter != NULL) {
         return true;
     }

@@ -599,7 +599,6 @@ bool listing_filter_begin(struct http_request *request, enum filter_kind kind, b
     }
     assert(request->filter == NULL);
     request->filter = filter_new(kind, expression, &err);
-    request->filter_free = filter_free;
     if (request->filter != NULL) {
         request->held_bytes += (uint32_t)filter_bytes(request->filter);
         return true;

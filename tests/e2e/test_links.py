@@ -139,7 +139,6 @@ def slow_transfer():
     """Yields a leader, and a follower that has begun to fetch its snapshot over a slow link."""
     cluster = NetworkCluster(3)
     cluster.extra = {
-        **PATIENT,
         "raft_snapshot_threshold": 5,
         "raft_snapshot_interval": "200ms",
         "raft_trailing_logs": 1,
@@ -150,9 +149,10 @@ def slow_transfer():
         far = next(one for one in cluster.servers if one is not leader)
         far.stop()
         for number in range(10):
-            leader.store("large/%d" % number, os.urandom(300 * 1024))
+            leader.store("large/%d" % number, os.urandom(60 * 1024))
         take_snapshot(leader)
-        limit = "root tbf rate 4mbit burst 16k latency 100ms"
+        # A chunk of the largest size would take longer than the election timeout.
+        limit = "root tbf rate 600kbit burst 16k latency 100ms"
         run("tc", "-n", cluster.hub, "qdisc", "add", "dev", cluster.link(far), *limit.split())
         far.start()
         wait_for("the transfer", lambda: "fetching a snapshot" in far.log(), 60)

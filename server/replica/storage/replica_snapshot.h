@@ -10,7 +10,7 @@
 #define SNAPSHOT_LOG "agent.server.snapshot"
 
 enum {
-    /* A snapshot is transferred in chunks of this size, one at a time. */
+    /* A snapshot is transferred in chunks of up to this size, one at a time. */
     REPLICA_SNAPSHOT_CHUNK_BYTES = 256 * 1024,
     REPLICA_SNAPSHOT_REQUEST_MS =
         2000,                         /* how long to wait for a chunk before requesting it again */

@@ -13,6 +13,10 @@
 #include "server/replica/replica_internal.h"
 #include "server/replica/storage/replica_snapshot.h"
 
+/* Heartbeats wait behind a chunk, and a peer that misses them abandons its fetch. Chunks therefore
+ * start small, and grow only while each takes less than SEND_CHUNK_MS. */
+enum { SEND_CHUNK_BYTES_MIN = 32 * 1024, SEND_CHUNK_MS = 350 };
+
 /* A transfer to the server `to`, and the job that reads its chunk at `offset`. */
 struct snapshot_send {
     struct file_job job;
@@ -22,6 +26,7 @@ struct snapshot_send {
     raft_index floor;     /* The peer needs the entries after this index. */
     uint64_t progress_ms; /* when `offset` or `floor` last advanced */
     uint64_t offset;
+    size_t chunk_bytes;
     bool accepted; /* The peer has stored a chunk. */
     bool reading;  /* The job is running, and owns the remaining fields. */
     struct snapshot_file file;
@@ -51,7 +56,7 @@ static void send_run(struct file_job *job)
         send->rc = snapshot_file_open(send->file.dir, &send->meta, &send->file, &send->err);
     }
     if (send->rc == SNAPSHOT_OK) {
-        send->rc = snapshot_file_read(&send->file, send->offset, send->data, sizeof(send->data),
+        send->rc = snapshot_file_read(&send->file, send->offset, send->data, send->chunk_bytes,
                                       &send->size, &send->err);
     }
 }
@@ -111,6 +116,7 @@ static struct snapshot_send *send_new(struct replica *replica, raft_id to)
         send->job = (struct file_job){.run = send_run, .done = send_done};
         send->replica = replica;
         send->to = to;
+        send->chunk_bytes = SEND_CHUNK_BYTES_MIN;
         send->meta = replica->snapshots.newest;
         send->floor = send->meta.index;
         send->progress_ms = replica_now_ms(replica);
@@ -145,7 +151,12 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
 
     if (!replica_snapshot_is_named(&send->meta, &wanted)) {
         wanted.offset = 0;
+        send->chunk_bytes = SEND_CHUNK_BYTES_MIN;
     } else if (wanted.offset > send->offset) {
+        if (duration_since_ms(send->progress_ms, replica_now_ms(replica)) < SEND_CHUNK_MS &&
+            2 * send->chunk_bytes <= sizeof(send->data)) {
+            send->chunk_bytes *= 2;
+        }
         send->accepted = true;
         send->progress_ms = replica_now_ms(replica);
     }

@@ -143,6 +143,12 @@ def test_damaged_secrets_are_not_replaced(example, old, new):
     assert "secrets.json" in example.refuse("generate") and example.refuse("create")
 
 
+def test_no_file_outside_the_site_is_deleted(example):
+    example.write("../other", "mine")
+    example.edit("{", '{"../other": "",', "checksums.json")
+    assert "outside the site" in example.refuse("generate -overwrite")
+
+
 def test_commands_keep_the_comments_of_the_description(example):
     example.edit("5433", "5433 # See ticket 12. }")
     before = example.read("description.hcl")
@@ -182,6 +188,7 @@ def test_the_report_distinguishes_a_reload_from_a_restart(example):
     example.edit("{}", '{ address = "10.0.0.12" }')
     expected = {"app-21": "reload PgBouncer", "db-12": "restart the agent"}
     assert actions(example.run("generate")) == expected
+    assert actions(example.run("add -replace db-12=10.0.0.13"))["db-12"].count("the agent") == 1
     assert "gossip key" in actions(example.run("rotate gossip-key"))["db-12"]
     assert json.loads(example.read("secrets.json"))["gossip_key"] in example.read("site.hcl")
 

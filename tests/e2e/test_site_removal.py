@@ -6,6 +6,7 @@ import signal
 import pytest
 
 from cluster import wait_for
+from doctor import finds
 from test_site import known
 from test_site_tokens import Site
 
@@ -40,7 +41,8 @@ def wait_joined(site, host):
 
 
 def wait_called_removed(site, host):
-    wait_for("the finding", lambda: findings(site, host) == ["host-removed"], 60)
+    finds(site.server, "host-removed", exactly=False)
+    wait_for("no other finding", lambda: findings(site, host) == ["host-removed"], 60)
     assert host.name not in peers(site) and host.name not in site.run("catalog nodes")
 
 

@@ -44,6 +44,7 @@ def test_add_and_remove_hosts(site):
         database.run("systemctl stop patroni")
         site.remove(database)
         site.remove(application)
+        site.app.run(guide("deploy", "revoke", NAME="server-4"), token="")  # It never started.
         wait_for("four nodes", lambda: len(site.app.api("/v1/catalog/nodes")) == 4, 60)
 
 

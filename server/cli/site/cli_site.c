@@ -252,7 +252,6 @@ static bool rotate(struct site *site)
 {
     const struct cli_call *call = site->call;
     const char *name;
-    bool good = true;
     json_t *host;
 
     if (call->argc == 1 && strcmp(call->argv[0], "gossip-key") == 0) {
@@ -262,13 +261,17 @@ static bool rotate(struct site *site)
     } else if (call->argc == 1) {
         json_object_foreach(site->hosts, name, host)
         {
-            good = good && host_replace(site, name);
+            if (!host_replace(site, name)) {
+                return false;
+            }
         }
     }
-    for (int i = 1; good && i < call->argc; i++) {
-        good = host_replace(site, call->argv[i]);
+    for (int i = 1; i < call->argc; i++) {
+        if (!host_replace(site, call->argv[i])) {
+            return false;
+        }
     }
-    return good && site_commit(site);
+    return site_commit(site);
 }
 
 static int run(const struct cli_call *call)

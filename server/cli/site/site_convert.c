@@ -242,11 +242,12 @@ static bool take_clusters(struct site *site)
 {
     json_t *others = site_keep(site, json_copy(site->hosts)), *block;
     const char *name, *host;
-    bool good = true;
 
     json_object_foreach(site->clusters, name, block)
     {
-        good = good && take_pgbouncer(site, name, block);
+        if (!take_pgbouncer(site, name, block)) {
+            return false;
+        }
     }
     json_object_foreach(site->clusters, name, block)
     {
@@ -261,7 +262,7 @@ static bool take_clusters(struct site *site)
             site_use_all_clusters(site, block);
         }
     }
-    return good;
+    return true;
 }
 
 static json_t *without_lines(struct site *site, const regex_t *lines, const json_t *content)

@@ -129,6 +129,11 @@ bool site_plan(struct site *site)
     {
         const json_t *wanted = json_object_get(site->files, name);
 
+        if (name[0] == '/' || strstr(site_format(site, "/%s/", name), "/../") != NULL) {
+            return site_error(
+                site, SITE_CHECKSUMS " names %s, which is outside the site. Remove that entry",
+                name);
+        }
         if (!site_read(site, name, false, &present)) {
             return false;
         }
@@ -216,30 +221,39 @@ static bool write_all(struct site *site, const char *saved)
     json_t *checksums = site_keep(site, json_object()), *content;
     json_t *copies = site->converted ? site->changes : site->edited;
     const char *name;
-    bool good = true;
 
     json_object_foreach(copies, name, content)
     {
         if (json_is_string(content)) {
-            good = good && file_update(site, site_format(site, "%s/%s", saved, name), content);
+            if (!file_update(site, site_format(site, "%s/%s", saved, name), content)) {
+                return false;
+            }
         }
     }
     json_object_foreach(site->extras, name, content)
     {
-        good = good && file_update(site, name, content);
+        if (!file_update(site, name, content)) {
+            return false;
+        }
     }
-    good = good && file_update_json(site, SITE_SECRETS, site->secrets) &&
-           file_update(site, SITE_DESCRIPTION, site_description_write(site));
+    if (!file_update_json(site, SITE_SECRETS, site->secrets) ||
+        !file_update(site, SITE_DESCRIPTION, site_description_write(site))) {
+        return false;
+    }
     json_object_foreach(site->files, name, content)
     {
         site_set(checksums, name, site_checksum(site, content));
-        good = good && file_update(site, name, content);
+        if (!file_update(site, name, content)) {
+            return false;
+        }
     }
     json_object_foreach(site->changes, name, content)
     {
-        good = good && (json_object_get(site->files, name) != NULL || file_delete(site, name));
+        if (json_object_get(site->files, name) == NULL && !file_delete(site, name)) {
+            return false;
+        }
     }
-    return good && file_update_json(site, SITE_CHECKSUMS, checksums);
+    return file_update_json(site, SITE_CHECKSUMS, checksums);
 }
 
 bool site_commit(struct site *site)

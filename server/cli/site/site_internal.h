@@ -74,6 +74,8 @@ const char *site_item(const json_t *object, const char *key, size_t index);
 bool site_list_has(const json_t *object, const char *key, const char *item);
 /* Appends `item`, unless the list contains it. */
 void site_list_add(json_t *object, const char *key, const char *item);
+/* Removes `item` if the list contains it. */
+void site_list_remove(json_t *object, const char *key, const char *item);
 /* Calls site_list_add for each part of the comma-separated `text`. */
 void site_list_split(struct site *site, json_t *object, const char *key, const char *text);
 /* Returns the items with `separator` between them. */

@@ -131,6 +131,7 @@ static int file_remove(const char *path, const struct stat *status, int type, st
  * whose tokens are all revoked. */
 static bool revocation_commit(struct site *site, json_t *ids)
 {
+    const bool dry_run = cli_option_on(site->call, "dry-run");
     const char *id;
     json_t *owner;
 
@@ -142,9 +143,8 @@ static bool revocation_commit(struct site *site, json_t *ids)
         const char *name = json_string_value(owner);
         const char *path = site_format(site, "%s/replaced/%s", site->dir, name);
 
-        (void)printf("==> Revoked %s\n", id);
-        if (isalnum((unsigned char)name[0]) && strchr(name, '/') == NULL &&
-            !cli_option_on(site->call, "dry-run") &&
+        (void)printf("==> %s %s\n", dry_run ? "Would revoke" : "Revoked", id);
+        if (isalnum((unsigned char)name[0]) && strchr(name, '/') == NULL && !dry_run &&
             json_object_size(select_owned(site, site->unused, name)) == 0 &&
             nftw(path, file_remove, 1, FTW_DEPTH | FTW_PHYS) != 0 && errno != ENOENT) {
             return site_error(site, "Cannot delete %s: %s", path, strerror(errno));
@@ -355,17 +355,13 @@ static bool node_remove(struct site *site, const char *name)
 
 static void description_remove(struct site *site, const char *name)
 {
-    const char *scope, *host;
+    const char *scope;
     json_t *cluster;
 
     (void)json_object_del(site->hosts, name);
     json_object_foreach(site->clusters, scope, cluster)
     {
-        for (size_t i = 0; (host = site_item(cluster, "hosts", i)) != NULL; i++) {
-            if (strcmp(host, name) == 0) {
-                (void)json_array_remove(json_object_get(cluster, "hosts"), i);
-            }
-        }
+        site_list_remove(cluster, "hosts", name);
     }
 }
 
@@ -405,14 +401,23 @@ bool site_remove(struct site *site)
         return site_error(site, "The site has no host \"%s\". Give the name of one host", name);
     }
     servers_forget(site, name);
-    const bool good = (!is_online(site) || quorum_check(site, name, peers)) &&
-                      (json_array_size(peers) == 0 || connection_check(site, name)) &&
-                      (!is_careful(site) || locks_check(site, name)) &&
-                      ids_revoke(site, ids, "careful", true) &&
-                      (!is_online(site) || node_remove(site, name)) && revocation_commit(site, ids);
-
-    if (good && server) {
+    if ((is_online(site) && !quorum_check(site, name, peers)) ||
+        (json_array_size(peers) > 0 && !connection_check(site, name)) ||
+        (is_careful(site) && !locks_check(site, name))) {
+        return false;
+    }
+    /* The revocation comes first. It keeps the leader from adding a server again, and that server
+     * must learn of it while it still receives the log, so that it stops answering DNS queries. */
+    if (!ids_revoke(site, ids, "careful", true)) {
+        return false;
+    }
+    if (is_online(site) && !node_remove(site, name)) {
+        (void)cli_fail("%s has lost its tokens, but is not fully removed. Repeat the command.",
+                       name);
+        return false;
+    }
+    if (server) {
         print_server_secrets(name);
     }
-    return good;
+    return revocation_commit(site, ids);
 }

@@ -72,6 +72,9 @@ static void print_host(struct site *site, const char *name, json_t *host)
             }
         }
     }
+    if (site_list_has(host, "actions", RESTART)) {
+        site_list_remove(host, "actions", RELOAD);
+    }
     if (json_object_get(site->hosts, name) == NULL) {
         (void)printf("==> %s: no longer in the site, so stop its agent\n", name);
         return;

@@ -202,32 +202,38 @@ static bool setting_pin(struct site *site, const char *key)
 bool site_secrets_update(struct site *site)
 {
     json_t *surplus = site_keep(site, json_copy(site->tokens)), *value;
-    bool good = setting_pin(site, "datacenter") && setting_pin(site, "namespace") &&
-                setting_pin(site, "data_dir") &&
-                token_ensure(site, surplus, "", "operator", SITE_OPERATOR, "") &&
-                token_ensure(site, surplus, "", "monitoring", SITE_MONITORING, "");
     const char *name, *host;
 
+    if (!setting_pin(site, "datacenter") || !setting_pin(site, "namespace") ||
+        !setting_pin(site, "data_dir") ||
+        !token_ensure(site, surplus, "", "operator", SITE_OPERATOR, "") ||
+        !token_ensure(site, surplus, "", "monitoring", SITE_MONITORING, "")) {
+        return false;
+    }
     json_object_foreach(site->hosts, name, value)
     {
-        good = good && token_ensure(site, surplus, name, "agent", SITE_HOST,
-                                    host_services(site, name, value));
+        if (!token_ensure(site, surplus, name, "agent", SITE_HOST,
+                          host_services(site, name, value))) {
+            return false;
+        }
         if (site_is_server(value)) {
             site_set(site->servers, json_get_text(value, "address"), name);
         }
     }
     json_object_foreach(site->clusters, name, value)
     {
-        for (size_t i = 0; good && (host = site_item(value, "hosts", i)) != NULL; i++) {
-            good = token_ensure(site, surplus, host, site_format(site, "patroni-%s", name),
-                                SITE_PATRONI, name);
+        for (size_t i = 0; (host = site_item(value, "hosts", i)) != NULL; i++) {
+            if (!token_ensure(site, surplus, host, site_format(site, "patroni-%s", name),
+                              SITE_PATRONI, name)) {
+                return false;
+            }
         }
     }
     json_object_foreach(surplus, name, value)
     {
         token_retire(site, name);
     }
-    return good;
+    return true;
 }
 
 bool site_is_former_server(const struct site *site, const char *address)

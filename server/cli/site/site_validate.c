@@ -302,20 +302,26 @@ bool site_validate(struct site *site)
     json_t *reserved = site_keep(site, json_pack("{ss}", "consul", "the servers"));
     json_t *addresses = site_keep(site, json_object());
     json_t *providers = site_keep(site, json_object());
-    bool good = check_settings(site);
     const char *name;
     json_t *block;
 
+    if (!check_settings(site)) {
+        return false;
+    }
     json_object_foreach(site->clusters, name, block)
     {
-        good = good && check_cluster(site, name, block, reserved);
+        if (!check_cluster(site, name, block, reserved)) {
+            return false;
+        }
     }
     json_object_foreach(site->hosts, name, block)
     {
-        good = good && check_name(site, block, "", &host_rule, name) &&
-               check_address(site, name, block, addresses) &&
-               check_services(site, name, block, reserved, providers) &&
-               check_uses(site, name, block);
+        if (!check_name(site, block, "", &host_rule, name) ||
+            !check_address(site, name, block, addresses) ||
+            !check_services(site, name, block, reserved, providers) ||
+            !check_uses(site, name, block)) {
+            return false;
+        }
     }
-    return good;
+    return true;
 }

@@ -123,6 +123,17 @@ void site_list_add(json_t *object, const char *key, const char *item)
     }
 }
 
+void site_list_remove(json_t *object, const char *key, const char *item)
+{
+    const char *other;
+
+    for (size_t i = 0; (other = site_item(object, key, i)) != NULL; i++) {
+        if (strcmp(other, item) == 0) {
+            (void)json_array_remove(json_object_get(object, key), i);
+        }
+    }
+}
+
 void site_list_split(struct site *site, json_t *object, const char *key, const char *text)
 {
     do {

@@ -59,6 +59,22 @@ void membership_join(struct membership *membership, const char *address,
     done(context, "nobody is there");
 }
 
+/* No member here has been removed from a site. test_site_removal.py covers such members. */
+bool replica_member_is_removed(const struct replica *replica, const struct member *member)
+{
+    (void)replica;
+    (void)member;
+    return false;
+}
+
+bool membership_force_leave(struct membership *membership, struct slice name, bool prune)
+{
+    (void)membership;
+    (void)prune;
+    fail_msg("%.*s was forced to leave, although it was not removed", (int)name.size, name.data);
+    return false;
+}
+
 /* The fixture's endpoints need these symbols to link, but no test here calls an endpoint that uses
  * gossip. */
 int64_t membership_expelled_age_s(const struct membership *membership)

@@ -19,10 +19,8 @@
  * called twice. watch_remove works on both the table and the list, so a callback may remove any
  * waiter. */
 
-/* A circular list of waiters, oldest first. */
-struct watch_list {
-    struct watch *first;
-};
+/* A list of waiters, oldest first. */
+TAILQ_HEAD(watch_list, watch);
 
 struct watch_slot {
     /* The waiters for this key or prefix; never empty. It must be the first member, because
@@ -63,35 +61,14 @@ struct watch_table {
 
 static void watch_list_append(struct watch_list *list, struct watch *watch)
 {
-    if (list->first == NULL) {
-        watch->next = watch;
-        watch->previous = watch;
-        list->first = watch;
-    } else {
-        struct watch *last = list->first->previous;
-        watch->next = list->first;
-        watch->previous = last;
-        last->next = watch;
-        list->first->previous = watch;
-    }
+    TAILQ_INSERT_TAIL(list, watch, link);
     watch->slot = list;
 }
 
 static void watch_list_remove(struct watch_list *list, struct watch *watch)
 {
     assert(watch->slot == list);
-    if (watch->next == watch) {
-        assert(list->first == watch);
-        list->first = NULL;
-    } else {
-        watch->previous->next = watch->next;
-        watch->next->previous = watch->previous;
-        if (list->first == watch) {
-            list->first = watch->next;
-        }
-    }
-    watch->next = NULL;
-    watch->previous = NULL;
+    TAILQ_REMOVE(list, watch, link);
     watch->slot = NULL;
 }
 
@@ -197,6 +174,7 @@ static struct watch_slot *watch_slot_new(struct watch_table *table, uint32_t has
         return NULL;
     }
     *slot = (struct watch_slot){.topic = topic, .prefix = prefix, .key_size = key.size};
+    TAILQ_INIT(&slot->list);
     if (key.size > 0) {
         memcpy(slot->key, key.data, key.size);
     }
@@ -206,7 +184,7 @@ static struct watch_slot *watch_slot_new(struct watch_table *table, uint32_t has
 
 static void watch_slot_free(struct watch_table *table, struct watch_slot *slot)
 {
-    assert(slot->list.first == NULL);
+    assert(TAILQ_EMPTY(&slot->list));
     hash_table_remove(&table->slots, &slot->link);
     if (slot->prefix) {
         watch_lengths_remove(&table->lengths[slot->topic], slot->key_size);
@@ -223,6 +201,7 @@ int watch_table_new(struct watch_table **out)
     if (table == NULL) {
         return STORE_ENOMEM;
     }
+    TAILQ_INIT(&table->waking);
     *out = table;
     return STORE_OK;
 }
@@ -290,7 +269,7 @@ void watch_remove(struct watch_table *table, struct watch *watch)
     assert(table->watch_count > 0);
     watch_list_remove(list, watch);
     table->watch_count--;
-    if (list != &table->waking && list->first == NULL) {
+    if (list != &table->waking && TAILQ_EMPTY(list)) {
         watch_slot_free(table, (struct watch_slot *)list);
     }
 }
@@ -318,8 +297,8 @@ void watch_table_ignore(struct watch_table *table, struct watch_observer *observ
 /* Moves a slot's waiters to the `waking` list and frees the slot. */
 static void watch_slot_wake(struct watch_table *table, struct watch_slot *slot)
 {
-    while (slot->list.first != NULL) {
-        struct watch *watch = slot->list.first;
+    while (!TAILQ_EMPTY(&slot->list)) {
+        struct watch *watch = TAILQ_FIRST(&slot->list);
         watch_list_remove(&slot->list, watch);
         watch_list_append(&table->waking, watch);
     }
@@ -366,8 +345,8 @@ void watch_table_signal(struct watch_table *table, enum store_topic topic, struc
 
 static void watch_table_call(struct watch_table *table)
 {
-    while (table->waking.first != NULL) {
-        struct watch *watch = table->waking.first;
+    while (!TAILQ_EMPTY(&table->waking)) {
+        struct watch *watch = TAILQ_FIRST(&table->waking);
         watch_list_remove(&table->waking, watch);
         table->watch_count--;
         watch->on_wake(watch);
@@ -380,7 +359,7 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
     enum store_topic topic;
     struct slice key;
 
-    table->committed = table->waking.first == NULL ? committed : NULL;
+    table->committed = TAILQ_EMPTY(&table->waking) ? committed : NULL;
     while (store_changes_next(&it, &topic, &key)) {
         for (struct watch_observer *one = table->observers; one != NULL; one = one->next) {
             one->on_change(one, topic, key);

@@ -9,6 +9,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <sys/queue.h>
 
 #include "kv/store.h"
 #include "kv/util/slice.h"
@@ -22,7 +23,7 @@ struct watch {
      * time in the same wake-up. */
     void (*on_wake)(struct watch *watch);
     /* The remaining fields are private to the watch table. */
-    struct watch *next, *previous;
+    TAILQ_ENTRY(watch) link;
     void *slot; /* The list that the waiter is in, or NULL if it is not waiting. */
 };
 

@@ -25,7 +25,7 @@ struct forward {
     enum dns_upstream_kind kind;
     struct job *job;
     struct forward *next_free;
-    struct forward *sooner, *later; /* List of outstanding attempts, ordered by deadline. */
+    TAILQ_ENTRY(forward) link; /* List of outstanding attempts, ordered by deadline. */
     uint64_t deadline_ms;
     size_t recursor_tries; /* Number of recursors that have failed or were skipped. */
     uint8_t *response;     /* The response to our query for an external name; owned. */
@@ -68,7 +68,7 @@ struct dns_forwarder {
     size_t forward_count;
     struct job *free_jobs;
     struct forward *free_forwards;
-    struct forward *soonest, *latest;
+    TAILQ_HEAD(forward_list, forward) attempts;
     struct job_key keys[DNS_JOBS_MAX];
     struct job jobs[DNS_JOBS_MAX];
     struct forward forwards[DNS_FORWARDS_MAX];
@@ -78,7 +78,12 @@ static_assert(DNS_TCP_QUERY_BYTES_MAX <= DNS_UDP_QUERY_BYTES_MAX, "a job holds a
 
 struct dns_forwarder *dns_forwarder_new(void)
 {
-    return calloc(1, sizeof(struct dns_forwarder));
+    struct dns_forwarder *forwarder = calloc(1, sizeof(*forwarder));
+
+    if (forwarder != NULL) {
+        TAILQ_INIT(&forwarder->attempts);
+    }
+    return forwarder;
 }
 
 void dns_forwarder_free(struct dns_forwarder *forwarder)
@@ -197,41 +202,20 @@ void dns_forward_prepare(struct dns_worker *worker)
 
 /* --- attempts --- */
 
-static void forward_unlink(struct dns_forwarder *forwarder, struct forward *forward)
-{
-    if (forward->sooner != NULL) {
-        forward->sooner->later = forward->later;
-    } else {
-        forwarder->soonest = forward->later;
-    }
-    if (forward->later != NULL) {
-        forward->later->sooner = forward->sooner;
-    } else {
-        forwarder->latest = forward->sooner;
-    }
-}
-
 /* Inserts an attempt into the deadline list. The attempt normally goes at the end, because all
  * attempts have the same timeout unless a reload changed it. */
 static void forward_link(struct dns_forwarder *forwarder, struct forward *forward)
 {
-    struct forward *sooner = forwarder->latest;
+    struct forward *sooner = TAILQ_LAST(&forwarder->attempts, forward_list);
 
     forward->deadline_ms = dns_upstream_deadline_ms(&forward->upstream);
     while (sooner != NULL && sooner->deadline_ms > forward->deadline_ms) {
-        sooner = sooner->sooner;
-    }
-    forward->sooner = sooner;
-    forward->later = sooner != NULL ? sooner->later : forwarder->soonest;
-    if (forward->later != NULL) {
-        forward->later->sooner = forward;
-    } else {
-        forwarder->latest = forward;
+        sooner = TAILQ_PREV(sooner, forward_list, link);
     }
     if (sooner != NULL) {
-        sooner->later = forward;
+        TAILQ_INSERT_AFTER(&forwarder->attempts, sooner, forward, link);
     } else {
-        forwarder->soonest = forward;
+        TAILQ_INSERT_HEAD(&forwarder->attempts, forward, link);
     }
 }
 
@@ -239,7 +223,7 @@ static void forward_link(struct dns_forwarder *forwarder, struct forward *forwar
 static void forward_stop(struct dns_forwarder *forwarder, struct forward *forward)
 {
     if (forward->upstream.state != DNS_UPSTREAM_IDLE) {
-        forward_unlink(forwarder, forward);
+        TAILQ_REMOVE(&forwarder->attempts, forward, link);
         dns_upstream_stop(&forward->upstream);
     }
 }
@@ -547,7 +531,7 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
     /* A retry over TCP may have extended the deadline, so move the attempt to its new position in
      * the sorted list. */
     if (state == DNS_UPSTREAM_WAITING) {
-        forward_unlink(forwarder, forward);
+        TAILQ_REMOVE(&forwarder->attempts, forward, link);
         forward_link(forwarder, forward);
         return;
     }
@@ -588,17 +572,15 @@ int dns_forward_expire(struct dns_worker *worker)
 {
     struct dns_forwarder *forwarder = worker->forwarder;
 
-    while (forwarder->soonest != NULL && forwarder->soonest->deadline_ms <= worker->now_ms) {
-        struct forward *forward = forwarder->soonest;
-
+    for (struct forward *forward; (forward = TAILQ_FIRST(&forwarder->attempts)) != NULL;) {
+        if (forward->deadline_ms > worker->now_ms) {
+            return (int)(forward->deadline_ms - worker->now_ms);
+        }
         /* Each call ends the expired query or retries it with a later deadline, so the loop
          * terminates. */
         forward_follow(worker, forward, dns_upstream_expire(&forward->upstream));
     }
-    if (forwarder->soonest == NULL) {
-        return -1;
-    }
-    return (int)(forwarder->soonest->deadline_ms - worker->now_ms);
+    return -1;
 }
 
 void dns_forward_drop(struct dns_worker *worker, const struct dns_conn *conn)

@@ -681,6 +681,7 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
         struct dns_worker *worker = &server->workers[i];
 
         worker->server = server;
+        TAILQ_INIT(&worker->conns);
         worker->epoll_fd = -1;
         worker->notice.fd = -1;
         worker->spare_fd = -1;

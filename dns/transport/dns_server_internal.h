@@ -7,6 +7,7 @@
 #include <netinet/in.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <sys/queue.h>
 #include <sys/socket.h>
 #include <sys/uio.h>
 
@@ -79,7 +80,7 @@ enum { DNS_SOURCE_MAGIC = 0x444e5353 };
 struct dns_conn {
     struct dns_source source;
     /* Links in the thread's list of connections, which is ordered by last activity. */
-    struct dns_conn *older, *newer;
+    TAILQ_ENTRY(dns_conn) link;
     struct in6_addr client; /* The client's IP address, with IPv4 mapped to IPv6. */
     uint64_t progress_ms;
     size_t waiting_count; /* Number of its queries that wait for recursors or the store. */
@@ -202,7 +203,7 @@ struct dns_worker {
     /* True while resolving a query that has already waited for the store to catch up with the
      * cluster. */
     bool confirming;
-    struct dns_conn *oldest, *newest;
+    TAILQ_HEAD(, dns_conn) conns; /* The one that has been idle longest comes first. */
     size_t conn_count;
     struct dns_forwarder *forwarder;
     struct dns_confirmer *confirmer;

@@ -13,36 +13,15 @@
 
 #include "dns/transport/dns_server_internal.h"
 
-static void conn_unlink(struct dns_worker *worker, struct dns_conn *conn)
-{
-    if (conn->older != NULL) {
-        conn->older->newer = conn->newer;
-    } else {
-        worker->oldest = conn->newer;
-    }
-    if (conn->newer != NULL) {
-        conn->newer->older = conn->older;
-    } else {
-        worker->newest = conn->older;
-    }
-}
-
 static void conn_link_newest(struct dns_worker *worker, struct dns_conn *conn)
 {
     conn->progress_ms = worker->now_ms;
-    conn->newer = NULL;
-    conn->older = worker->newest;
-    if (worker->newest != NULL) {
-        worker->newest->newer = conn;
-    } else {
-        worker->oldest = conn;
-    }
-    worker->newest = conn;
+    TAILQ_INSERT_TAIL(&worker->conns, conn, link);
 }
 
 static void conn_progress(struct dns_worker *worker, struct dns_conn *conn)
 {
-    conn_unlink(worker, conn);
+    TAILQ_REMOVE(&worker->conns, conn, link);
     conn_link_newest(worker, conn);
 }
 
@@ -62,7 +41,8 @@ static void conn_close(struct dns_worker *worker, struct dns_conn *conn)
         dns_mirror_drop(worker, conn);
     }
     assert(conn->waiting_count == 0);
-    conn_unlink(worker, conn);
+    TAILQ_REMOVE(&worker->conns, conn, link);
+    assert(TAILQ_FIRST(&worker->conns) != conn);
     worker->conn_count--;
     count_open(worker);
     (void)close(conn->source.fd); /* This also removes it from epoll. Errors are ignored. */
@@ -73,9 +53,11 @@ static void conn_close(struct dns_worker *worker, struct dns_conn *conn)
 
 static size_t client_conns(const struct dns_worker *worker, const struct in6_addr *client)
 {
+    const struct dns_conn *conn;
     size_t count = 0;
 
-    for (const struct dns_conn *conn = worker->oldest; conn != NULL; conn = conn->newer) {
+    TAILQ_FOREACH(conn, &worker->conns, link)
+    {
         count += memcmp(&conn->client, client, sizeof(*client)) == 0;
     }
     return count;
@@ -99,7 +81,7 @@ static bool conn_add(struct dns_worker *worker, int fd, const struct sockaddr_st
         return false;
     }
     if (worker->conn_count >= DNS_TCP_CONNS_MAX) {
-        conn_drop(worker, worker->oldest);
+        conn_drop(worker, TAILQ_FIRST(&worker->conns));
     }
     struct dns_conn *conn = malloc(sizeof(*conn));
 
@@ -157,8 +139,8 @@ static int accept_without_descriptors(struct dns_worker *worker, int listener,
          * waiting, or another descriptor became free. */
         return fd;
     }
-    if (worker->oldest != NULL) {
-        conn_drop(worker, worker->oldest);
+    if (!TAILQ_EMPTY(&worker->conns)) {
+        conn_drop(worker, TAILQ_FIRST(&worker->conns));
     } else if (fd >= 0) {
         dns_worker_count(worker, DNS_COUNT_CONNECTIONS_REFUSED);
         (void)close(fd);
@@ -391,11 +373,12 @@ void dns_tcp_serve(struct dns_worker *worker, struct dns_conn *conn, uint32_t ev
 
 int dns_tcp_expire(struct dns_worker *worker)
 {
-    while (worker->oldest != NULL &&
-           worker->now_ms - worker->oldest->progress_ms >= worker->server->tcp_idle_ms) {
-        struct dns_conn *conn = worker->oldest;
+    for (struct dns_conn *conn; (conn = TAILQ_FIRST(&worker->conns)) != NULL;) {
+        const uint64_t idle_ms = worker->now_ms - conn->progress_ms;
 
-        assert(conn->older == NULL);
+        if (idle_ms < worker->server->tcp_idle_ms) {
+            return (int)(worker->server->tcp_idle_ms - idle_ms);
+        }
         if (conn->waiting_count > 0) {
             /* The connection is not idle: the client is waiting for a delayed response, and that
              * wait has its own timeout. */
@@ -404,16 +387,12 @@ int dns_tcp_expire(struct dns_worker *worker)
             conn_drop(worker, conn);
         }
     }
-    if (worker->oldest == NULL) {
-        return -1;
-    }
-    return (int)(worker->server->tcp_idle_ms - (worker->now_ms - worker->oldest->progress_ms));
+    return -1;
 }
 
 void dns_tcp_close_all(struct dns_worker *worker)
 {
-    while (worker->oldest != NULL) {
-        assert(worker->oldest->older == NULL);
-        conn_close(worker, worker->oldest);
+    while (!TAILQ_EMPTY(&worker->conns)) {
+        conn_close(worker, TAILQ_FIRST(&worker->conns));
     }
 }

@@ -7,6 +7,7 @@
 #include <jansson.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "kv/catalog/catalog.h"
@@ -251,7 +252,7 @@ struct agent {
     bool leaving; /* The node is leaving, so nothing more is written to the catalog. */
 
     /* agent_sync.c and agent_proposal.c */
-    struct agent_proposal *proposals;
+    LIST_HEAD(, agent_proposal) proposals;
     unsigned proposals_in_flight;
     struct agent_sync node;
     bool compared; /* A comparison of all records with the catalog has succeeded at least once. */

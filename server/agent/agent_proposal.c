@@ -23,7 +23,7 @@ struct agent_proposal_object {
 
 struct agent_proposal {
     struct agent *agent; /* NULL once the agent has been freed */
-    struct agent_proposal *next, *previous;
+    LIST_ENTRY(agent_proposal) link;
     enum agent_proposal_kind kind;
     uint64_t sent_ms;
     struct slice token; /* ACL token for the write; borrowed until the write has been sent */
@@ -257,11 +257,7 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
                   proposal->kind == AGENT_PROPOSAL_NODE ? agent->node_id : proposal->object.id,
                   failure);
     }
-    proposal->next->previous = proposal->previous;
-    proposal->previous->next = proposal->next;
-    if (agent->proposals == proposal) {
-        agent->proposals = proposal->next == proposal ? NULL : proposal->next;
-    }
+    LIST_REMOVE(proposal, link);
     assert(agent->proposals_in_flight > 0);
     agent->proposals_in_flight--;
     /* The records of an outdated write stay dirty. They are sent again at once, because the catalog
@@ -298,15 +294,7 @@ static void agent_propose(struct agent *agent, struct agent_proposal *proposal)
 {
     proposal->agent = agent;
     proposal->sent_ms = uv_now(agent->loop);
-    if (agent->proposals == NULL) {
-        proposal->next = proposal->previous = proposal;
-        agent->proposals = proposal;
-    } else {
-        proposal->next = agent->proposals;
-        proposal->previous = agent->proposals->previous;
-        proposal->previous->next = proposal;
-        proposal->next->previous = proposal;
-    }
+    LIST_INSERT_HEAD(&agent->proposals, proposal, link);
     agent->proposals_in_flight++;
 }
 
@@ -533,11 +521,12 @@ void agent_send_changes(struct agent *agent)
 
 void agent_proposals_abandon(struct agent *agent)
 {
-    struct agent_proposal *it = agent->proposals;
-    while (it != NULL && it->agent != NULL) {
+    struct agent_proposal *it;
+
+    LIST_FOREACH(it, &agent->proposals, link)
+    {
         /* The catalog write still completes, and agent_proposal_on_done() then frees its state. */
         it->agent = NULL;
-        it = it->next;
     }
-    agent->proposals = NULL;
+    LIST_INIT(&agent->proposals);
 }

@@ -11,8 +11,7 @@
 
 struct monitor {
     uv_async_t async;
-    /* head of the circular list of subscribed clients; not a client itself */
-    struct monitor_client clients;
+    TAILQ_HEAD(, monitor_client) clients;
     size_t count;
     /* Any thread may use the next fields while it holds `lock`. */
     pthread_mutex_t lock;
@@ -89,8 +88,8 @@ static void monitor_set_tap(struct monitor *monitor)
 {
     enum log_level level = LOG_ERROR;
 
-    for (const struct monitor_client *it = monitor->clients.next; it != &monitor->clients;
-         it = it->next) {
+    for (const struct monitor_client *it = TAILQ_FIRST(&monitor->clients); it != NULL;
+         it = TAILQ_NEXT(it, link)) {
         level = it->level < level ? it->level : level;
     }
     log_tap_set(monitor->count == 0 ? NULL : monitor_tap, monitor, level);
@@ -100,8 +99,8 @@ static void monitor_notify(struct monitor *monitor, const struct log_event *even
 {
     struct monitor_client *next;
 
-    for (struct monitor_client *it = monitor->clients.next; it != &monitor->clients; it = next) {
-        next = it->next;
+    for (struct monitor_client *it = TAILQ_FIRST(&monitor->clients); it != NULL; it = next) {
+        next = TAILQ_NEXT(it, link);
         if (event->level >= it->level) {
             it->on_event(it, event);
         }
@@ -112,8 +111,8 @@ static void monitor_notify_dropped(struct monitor *monitor, uint64_t count)
 {
     struct monitor_client *next;
 
-    for (struct monitor_client *it = monitor->clients.next; it != &monitor->clients; it = next) {
-        next = it->next;
+    for (struct monitor_client *it = TAILQ_FIRST(&monitor->clients); it != NULL; it = next) {
+        next = TAILQ_NEXT(it, link);
         it->on_dropped(it, count);
     }
 }
@@ -150,7 +149,7 @@ int monitor_new(uv_loop_t *loop, struct monitor **out)
     if (monitor == NULL) {
         return UV_ENOMEM;
     }
-    monitor->clients.next = monitor->clients.previous = &monitor->clients;
+    TAILQ_INIT(&monitor->clients);
     const int rc = uv_async_init(loop, &monitor->async, monitor_on_async);
     if (rc != 0) {
         free(monitor);
@@ -178,8 +177,8 @@ void monitor_free(struct monitor *monitor)
         return;
     }
     monitor_on_async(&monitor->async); /* Deliver the events that are still queued. */
-    while (monitor->clients.next != &monitor->clients) {
-        struct monitor_client *client = monitor->clients.next;
+    while (!TAILQ_EMPTY(&monitor->clients)) {
+        struct monitor_client *client = TAILQ_FIRST(&monitor->clients);
 
         monitor_remove(monitor, client);
         client->on_close(client);
@@ -195,10 +194,7 @@ bool monitor_add(struct monitor *monitor, struct monitor_client *client)
     }
     assert(!client->added);
     client->added = true;
-    client->previous = monitor->clients.previous;
-    client->next = &monitor->clients;
-    monitor->clients.previous->next = client;
-    monitor->clients.previous = client;
+    TAILQ_INSERT_TAIL(&monitor->clients, client, link);
     monitor->count++;
     monitor_set_tap(monitor);
     return true;
@@ -208,8 +204,7 @@ void monitor_remove(struct monitor *monitor, struct monitor_client *client)
 {
     if (client->added) {
         client->added = false;
-        client->next->previous = client->previous;
-        client->previous->next = client->next;
+        TAILQ_REMOVE(&monitor->clients, client, link);
         monitor->count--;
         monitor_set_tap(monitor);
     }

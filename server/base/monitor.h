@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "server/base/log.h"
@@ -28,7 +29,7 @@ struct monitor_client {
     void (*on_dropped)(struct monitor_client *client, uint64_t count);
     void (*on_close)(
         struct monitor_client *client); /* Called at shutdown, after the client has been removed. */
-    struct monitor_client *next, *previous;
+    TAILQ_ENTRY(monitor_client) link;
     bool added;
 };
 

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include "kv/store.h"
 #include "raft/crc32c.h"
@@ -41,7 +42,7 @@ struct link {
     void *context;
     /* The listener that accepted this link, or NULL for an outgoing link. */
     struct link_listener *listener;
-    struct link *next, *previous; /* Neighbors in the listener's list. */
+    LIST_ENTRY(link) entry; /* Neighbors in the listener's list. */
 
     char host_name[256];
     char address[280];
@@ -71,7 +72,7 @@ struct link_listener {
     uv_loop_t *loop;
     const struct link_identity *self;
     const struct link_handlers *handlers;
-    struct link *links;
+    LIST_HEAD(, link) links;
     size_t link_count;
 };
 
@@ -151,14 +152,7 @@ static void link_unlist(struct link *link)
     if (listener == NULL) {
         return;
     }
-    if (link->previous != NULL) {
-        link->previous->next = link->next;
-    } else {
-        listener->links = link->next;
-    }
-    if (link->next != NULL) {
-        link->next->previous = link->previous;
-    }
+    LIST_REMOVE(link, entry);
     assert(listener->link_count > 0);
     listener->link_count--;
     link->listener = NULL;
@@ -732,11 +726,7 @@ static struct link *link_new_incoming(struct link_listener *listener)
     }
     link->handles_open++;
     link->listener = listener;
-    link->next = listener->links;
-    if (listener->links != NULL) {
-        listener->links->previous = link;
-    }
-    listener->links = link;
+    LIST_INSERT_HEAD(&listener->links, link, entry);
     listener->link_count++;
     link->state = LINK_CONNECTING;
     return link;
@@ -792,8 +782,8 @@ void link_listener_identity_changed(struct link_listener *listener)
 {
     struct link *next;
 
-    for (struct link *link = listener->links; link != NULL; link = next) {
-        next = link->next; /* The call below may remove `link` from the list. */
+    for (struct link *link = LIST_FIRST(&listener->links); link != NULL; link = next) {
+        next = LIST_NEXT(link, entry); /* The call below may remove `link` from the list. */
         link_identity_changed(link);
     }
 }
@@ -803,8 +793,8 @@ void link_listener_free(struct link_listener *listener)
     if (listener == NULL) {
         return;
     }
-    while (listener->links != NULL) {
-        link_free(listener->links);
+    while (!LIST_EMPTY(&listener->links)) {
+        link_free(LIST_FIRST(&listener->links));
     }
     port_serve(listener->port, LINK_PROTOCOL_BYTE, NULL, NULL);
     free(listener);

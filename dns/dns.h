@@ -379,11 +379,4 @@ bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out);
 /* Accepts NULL. */
 void dns_peek_free(struct dns_peek *peek);
 
-/* Answers a single query without a server, for tests and fuzzing. Writes the response to `out` and
- * returns its size, or 0 if there is no response. `now_s` is the Unix time for the SOA serial, and
- * `*random` is the state of the generator that shuffles the records. */
-size_t dns_respond(struct store_txn *txn, const struct dns_config *config, const void *query,
-                   size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
-                   size_t out_bytes);
-
 #endif

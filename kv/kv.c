@@ -240,14 +240,13 @@ static int kv_store(struct store_txn *txn, uint64_t index, struct kv_entry *next
  * `next`. If the two entries are equal, nothing changes, not even ModifyIndex. `next` must not
  * point into the store. */
 static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
-                      bool exists, struct kv_entry *next, bool *changed)
+                      bool exists, struct kv_entry *next)
 {
     /* Save the old lock holder before the entry is overwritten. */
     const struct uuid holder = previous->session;
 
     assert(index > 0);
     if (exists && kv_entry_same(previous, next)) {
-        *changed = false;
         return STORE_OK;
     }
     next->create_index = exists ? previous->create_index : index;
@@ -256,32 +255,28 @@ static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_ent
     if (rc == 0) {
         rc = kv_holder_change(txn, next->key, &holder, &next->session);
     }
-    if (rc == 0) {
-        *changed = true;
-    }
     return rc;
 }
 
 /* Writes a value without acquiring or releasing the lock. As in Consul, Session is kept and
  * LockIndex is reset to 0. */
 static int kv_overwrite(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
-                        bool exists, struct slice key, struct slice value, uint64_t flags,
-                        bool *changed)
+                        bool exists, struct slice key, struct slice value, uint64_t flags)
 {
     struct kv_entry next = {
         .key = key, .value = value, .flags = flags, .session = previous->session};
 
-    return kv_replace(txn, index, previous, exists, &next, changed);
+    return kv_replace(txn, index, previous, exists, &next);
 }
 
 int kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-           uint64_t flags, bool *changed)
+           uint64_t flags)
 {
     struct kv_entry previous;
     bool exists;
     const int rc = kv_find(txn, key, &previous, &exists);
 
-    return rc != 0 ? rc : kv_overwrite(txn, index, &previous, exists, key, value, flags, changed);
+    return rc != 0 ? rc : kv_overwrite(txn, index, &previous, exists, key, value, flags);
 }
 
 int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
@@ -289,7 +284,6 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
 {
     struct kv_entry previous;
     bool exists;
-    bool changed;
 
     int rc = kv_find(txn, key, &previous, &exists);
     if (rc != 0) {
@@ -301,7 +295,7 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
         *done = false;
         return STORE_OK;
     }
-    rc = kv_overwrite(txn, index, &previous, exists, key, value, flags, &changed);
+    rc = kv_overwrite(txn, index, &previous, exists, key, value, flags);
     if (rc == 0) {
         *done = true;
     }
@@ -313,7 +307,6 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
 {
     struct kv_entry previous;
     bool exists;
-    bool changed;
 
     assert(!uuid_is_zero(session));
     int rc = kv_find(txn, key, &previous, &exists);
@@ -328,7 +321,7 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
     }
     struct kv_entry next = {.key = key, .value = value, .flags = flags, .session = *session};
     next.lock_index = held ? previous.lock_index : previous.lock_index + 1;
-    rc = kv_replace(txn, index, &previous, exists, &next, &changed);
+    rc = kv_replace(txn, index, &previous, exists, &next);
     if (rc == 0) {
         *granted = true;
     }
@@ -340,7 +333,6 @@ int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct sl
 {
     struct kv_entry previous;
     bool exists;
-    bool changed;
 
     int rc = kv_find(txn, key, &previous, &exists);
     if (rc != 0) {
@@ -352,7 +344,7 @@ int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct sl
     }
     struct kv_entry next = {
         .key = key, .value = value, .flags = flags, .lock_index = previous.lock_index};
-    rc = kv_replace(txn, index, &previous, exists, &next, &changed);
+    rc = kv_replace(txn, index, &previous, exists, &next);
     if (rc == 0) {
         *released = true;
     }
@@ -363,7 +355,6 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key)
 {
     struct kv_entry previous;
     struct buffer value = {0};
-    bool changed;
 
     int rc = kv_get(txn, key, &previous);
     if (rc != 0) {
@@ -376,7 +367,7 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key)
     struct kv_entry next = previous;
     next.value = buffer_slice(&value);
     next.session = kv_no_session;
-    rc = kv_replace(txn, index, &previous, true, &next, &changed);
+    rc = kv_replace(txn, index, &previous, true, &next);
     buffer_deinit(&value);
     return rc;
 }
@@ -472,9 +463,6 @@ int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint6
 /* Adds a key to the step, which may be NULL. Returns false if the step has ended before it. */
 static bool kv_step_add(struct kv_step *step, size_t bytes)
 {
-    if (step == NULL) {
-        return true;
-    }
     step->unfinished = step->keys >= KV_STEP_KEYS_MAX || step->bytes >= KV_STEP_BYTES_MAX;
     step->keys++;
     step->bytes += bytes;
@@ -508,11 +496,6 @@ static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-int kv_delete_prefix(struct store_txn *txn, uint64_t index, struct slice prefix)
-{
-    return kv_delete_prefix_step(txn, index, prefix, NULL);
-}
-
 int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
                           struct kv_step *step)
 {
@@ -539,27 +522,6 @@ int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice pr
     return rc == 0 && removed ? kv_removed(txn, index) : rc;
 }
 
-static int kv_tombstone_reap(struct store_txn *txn, struct slice key, struct slice record,
-                             void *context)
-{
-    const uint64_t *index = context;
-    uint64_t deleted;
-    const int rc = store_number_decode(record, &deleted);
-
-    if (rc != 0) {
-        return rc;
-    }
-    return deleted <= *index ? store_delete(txn, STORE_TOMBSTONE, key) : STORE_OK;
-}
-
-int kv_tombstones_reap(struct store_txn *txn, uint64_t index)
-{
-    if (index == 0) {
-        return STORE_OK; /* Raft indexes start at 1, so no tombstone is that old. */
-    }
-    return store_visit(txn, STORE_TOMBSTONE, SLICE_EMPTY, kv_tombstone_reap, &index);
-}
-
 struct kv_reaping {
     uint64_t index;
     struct kv_step *step;
@@ -567,17 +529,21 @@ struct kv_reaping {
 
 enum { KV_STEP_ENDED = 1 }; /* Stops store_visit. It differs from all store errors. */
 
-static int kv_tombstone_reap_in_step(struct store_txn *txn, struct slice key, struct slice record,
-                                     void *context)
+static int kv_tombstone_reap(struct store_txn *txn, struct slice key, struct slice record,
+                             void *context)
 {
-    struct kv_reaping *reaping = context;
+    const struct kv_reaping *reaping = context;
+    uint64_t deleted;
 
-    if (kv_step_add(reaping->step, key.size + record.size)) {
-        return kv_tombstone_reap(txn, key, record, &reaping->index);
+    if (!kv_step_add(reaping->step, key.size + record.size)) {
+        const int rc = store_put(txn, STORE_SETTING, KV_REAP_FROM_KEY, key);
+        return rc != STORE_OK ? rc : KV_STEP_ENDED;
     }
-    const int rc = store_put(txn, STORE_SETTING, KV_REAP_FROM_KEY, key);
-
-    return rc != STORE_OK ? rc : KV_STEP_ENDED;
+    const int rc = store_number_decode(record, &deleted);
+    if (rc != STORE_OK || deleted > reaping->index) {
+        return rc;
+    }
+    return store_delete(txn, STORE_TOMBSTONE, key);
 }
 
 int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_step *step)
@@ -585,14 +551,13 @@ int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_ste
     struct kv_reaping reaping = {.index = index, .step = step};
     struct slice from = SLICE_EMPTY;
 
-    if (index == 0 || step == NULL) {
-        return kv_tombstones_reap(txn, index);
+    if (index == 0) {
+        return STORE_OK; /* No tombstone has this index. */
     }
     int rc = store_get(txn, STORE_SETTING, KV_REAP_FROM_KEY, &from);
 
     if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
-        rc = store_visit_from(txn, STORE_TOMBSTONE, SLICE_EMPTY, from, kv_tombstone_reap_in_step,
-                              &reaping);
+        rc = store_visit_from(txn, STORE_TOMBSTONE, SLICE_EMPTY, from, kv_tombstone_reap, &reaping);
     }
     if (rc == STORE_OK) {
         rc = store_delete(txn, STORE_SETTING, KV_REAP_FROM_KEY);

@@ -73,10 +73,10 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
                        uint64_t *index, bool *more);
 
 /* Creates or overwrites an entry. As in Consul, the write keeps Session but resets LockIndex to 0.
- * If the value, flags and LockIndex are all unchanged, `*changed` is false, ModifyIndex stays the
+ * If the value, flags and LockIndex are all unchanged, ModifyIndex stays the
  * same and no waiter is woken. Returns 0 or a store error. */
 int kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-           uint64_t flags, bool *changed);
+           uint64_t flags);
 /* Like kv_set, but writes only if the entry's ModifyIndex equals `cas`. A `cas` of 0 requires that
  * the key does not exist. `*done` reports whether the condition held. */
 int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
@@ -88,9 +88,6 @@ int kv_delete(struct store_txn *txn, uint64_t index, struct slice key);
  * ModifyIndex differs. It is true if the key was deleted or did not exist. */
 int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas,
                   bool *done);
-/* Deletes every entry whose key starts with `prefix`, and leaves a tombstone for each. Returns 0 or
- * a store error. */
-int kv_delete_prefix(struct store_txn *txn, uint64_t index, struct slice prefix);
 
 /* Acquires the lock on `key` for `session` and stores the value and flags. If another session holds
  * the lock, `*granted` is false and nothing changes. LockIndex increases by 1 unless `session`
@@ -115,9 +112,6 @@ int kv_touch(struct store_txn *txn, uint64_t index, struct slice key);
 /* The functions that lock, unlock and delete keys also maintain the STORE_SESSION_KEY table. Scan
  * that table to find the keys that a session holds. */
 
-/* Removes the tombstones of deletions at or before `index`. Returns 0 or a store error. */
-int kv_tombstones_reap(struct store_txn *txn, uint64_t index);
-
 /* --- removing many records in steps --- */
 
 enum {
@@ -133,11 +127,12 @@ struct kv_step {
     size_t bytes;
     bool unfinished; /* The step has ended before all keys were handled. */
 };
-/* Like kv_delete_prefix, but stops at the end of the step. A NULL `step` has no end. */
+/* Deletes the entries whose keys start with `prefix`, until the step ends, and leaves a tombstone
+ * for each. Returns 0 or a store error. */
 int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
                           struct kv_step *step);
-/* Like kv_tombstones_reap, but stops at the end of the step. It stores its position, and the next
- * call continues there. */
+/* Removes the tombstones of deletions at or before `index`, until the step ends. It stores its
+ * position, and the next call continues there. Returns 0 or a store error. */
 int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_step *step);
 
 #endif

@@ -4,6 +4,7 @@
 
 #include <assert.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/catalog/query.h"
 #include "kv/journal_hook.h"
 #include "kv/util/units.h"
@@ -204,17 +205,26 @@ void session_scan_end(struct session_scan *scan)
 
 /* --- creating --- */
 
-static int session_check_verify(struct store_txn *txn, const struct session_catalog *catalog,
-                                struct slice node, struct slice check_id, struct errmsg *err)
+bool session_check_is(const struct catalog_check *check)
 {
-    bool critical = false;
-    const int rc = catalog->check_get(txn, node, check_id, &critical);
+    static const struct slice member = SLICE_LITERAL("\"SessionName\":");
+
+    return slice_equal(check->type, SLICE_LITERAL("session")) && check->definition.size > 0 &&
+           memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
+}
+
+static int session_check_verify(struct store_txn *txn, struct slice node, struct slice check_id,
+                                struct errmsg *err)
+{
+    struct catalog_check check;
+    const int rc = catalog_check_get(txn, node, check_id, &check);
 
     if (rc == STORE_ENOTFOUND) {
         return errmsg_set(err, SESSION_ECHECK, "Missing check '%.*s' registration",
                           (int)check_id.size, check_id.data);
     }
-    if (rc == 0 && critical) {
+    /* A check that follows a session is critical until that session has been created. */
+    if (rc == 0 && catalog_check_is_critical(&check) && !session_check_is(&check)) {
         return errmsg_set(err, SESSION_ECHECK, "Check '%.*s' is in critical state",
                           (int)check_id.size, check_id.data);
     }
@@ -223,16 +233,15 @@ static int session_check_verify(struct store_txn *txn, const struct session_cata
 
 /* Verifies that each listed check exists and is not critical. If `stride` is 2, the list contains
  * pairs, and the first string of each pair is the check id. */
-static int session_checks_verify(struct store_txn *txn, const struct session_catalog *catalog,
-                                 struct slice node, struct strings checks, uint32_t stride,
-                                 struct errmsg *err)
+static int session_checks_verify(struct store_txn *txn, struct slice node, struct strings checks,
+                                 uint32_t stride, struct errmsg *err)
 {
     struct reader it = strings_begin(checks);
     struct slice each;
 
     for (uint32_t i = 0; strings_next(&it, &each); i++) {
         if (i % stride == 0) {
-            const int rc = session_check_verify(txn, catalog, node, each, err);
+            const int rc = session_check_verify(txn, node, each, err);
             if (rc != 0) {
                 return rc;
             }
@@ -241,29 +250,29 @@ static int session_checks_verify(struct store_txn *txn, const struct session_cat
     return STORE_OK;
 }
 
-static int session_verify(struct store_txn *txn, const struct session_catalog *catalog,
-                          const struct session *session, struct errmsg *err)
+static int session_verify(struct store_txn *txn, const struct session *session, struct errmsg *err)
 {
     struct session existing;
+    struct catalog_node node;
 
     int rc = session_get(txn, &session->id, &existing);
     if (rc != STORE_ENOTFOUND) {
         return rc != 0 ? rc : errmsg_set(err, SESSION_EEXIST, "Session id is taken");
     }
-    rc = catalog->node_get(txn, session->node);
+    rc = catalog_node_get(txn, session->node, &node);
     if (rc == STORE_ENOTFOUND) {
         return errmsg_set(err, SESSION_ENODE, "Missing node registration");
     }
     /* Verify the three lists of checks in Consul's order, so that the same error is reported if
      * several checks are bad. */
     if (rc == 0) {
-        rc = session_checks_verify(txn, catalog, session->node, session->checks, 1, err);
+        rc = session_checks_verify(txn, session->node, session->checks, 1, err);
     }
     if (rc == 0) {
-        rc = session_checks_verify(txn, catalog, session->node, session->node_checks, 1, err);
+        rc = session_checks_verify(txn, session->node, session->node_checks, 1, err);
     }
     if (rc == 0) {
-        rc = session_checks_verify(txn, catalog, session->node, session->service_checks, 2, err);
+        rc = session_checks_verify(txn, session->node, session->service_checks, 2, err);
     }
     return rc;
 }
@@ -321,15 +330,15 @@ int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct sl
     return session_put(txn, &session);
 }
 
-int session_create(struct store_txn *txn, const struct session_catalog *catalog, uint64_t index,
-                   const struct session *session, struct errmsg *err)
+int session_create(struct store_txn *txn, uint64_t index, const struct session *session,
+                   struct errmsg *err)
 {
     struct session created = *session;
 
     assert(index > 0);
     assert(!uuid_is_zero(&session->id));
     assert(session->service_checks.count % 2 == 0);
-    int rc = session_verify(txn, catalog, session, err);
+    int rc = session_verify(txn, session, err);
     if (rc != 0) {
         return rc;
     }

@@ -9,6 +9,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/kv.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
@@ -89,20 +90,14 @@ struct session_stamp {
     struct buffer *end_records;
 };
 
-/* Callbacks for reading the catalog, so that session/ does not depend on server/. */
-struct session_catalog {
-    /* Returns STORE_ENOTFOUND if the node is not registered. Ignores case. */
-    int (*node_get)(struct store_txn *txn, struct slice node);
-    /* Sets `*critical`. Returns STORE_ENOTFOUND if the node has no such check. */
-    int (*check_get)(struct store_txn *txn, struct slice node, struct slice check_id,
-                     bool *critical);
-};
+/* Returns true if the check follows a session (see server/state/commands/session_check.h). */
+bool session_check_is(const struct catalog_check *check);
 
 /* Creates a session, with `index` as its create and modify index. `session` is borrowed, and its
  * slices must not point into this transaction. If the session is rejected, nothing changes, and the
  * result is SESSION_EEXIST, SESSION_ENODE or SESSION_ECHECK with the error text in `err`. */
-int session_create(struct store_txn *txn, const struct session_catalog *catalog, uint64_t index,
-                   const struct session *session, struct errmsg *err);
+int session_create(struct store_txn *txn, uint64_t index, const struct session *session,
+                   struct errmsg *err);
 /* Replaces a session's `accessor`. No index changes, and a missing session is not an error. */
 int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor);
 /* Looks up a session. `*out` borrows from the transaction until its next write. Returns

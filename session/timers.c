@@ -235,11 +235,6 @@ void session_timers_remove(struct session_timers *timers, const struct uuid *id)
     }
 }
 
-bool session_timers_has(const struct session_timers *timers, const struct uuid *id)
-{
-    return timers->count > 0 && timers->slots[timers_slot_find(timers, id)] != 0;
-}
-
 struct session_timer *session_timers_find(struct session_timers *timers, const struct uuid *id)
 {
     const size_t position = timers->count == 0 ? 0 : timers->slots[timers_slot_find(timers, id)];

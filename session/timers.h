@@ -45,8 +45,6 @@ int session_timers_reset(struct session_timers *timers, const struct uuid *id, u
 /* Removes a session's timer and frees its renewal record. Does nothing if the session has no
  * timer. */
 void session_timers_remove(struct session_timers *timers, const struct uuid *id);
-/* Returns true if the session has a timer. */
-bool session_timers_has(const struct session_timers *timers, const struct uuid *id);
 /* Returns the session's timer, or NULL if it has none. The result is valid until any timer is set
  * or removed. */
 struct session_timer *session_timers_find(struct session_timers *timers, const struct uuid *id);

@@ -5,7 +5,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-enum { TYPE_MX = 15, TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36 };
+enum { TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36 };
 
 static bool names_equal(const uint8_t *a, size_t a_size, const uint8_t *b, size_t b_size)
 {

@@ -267,20 +267,3 @@ size_t dns_resolver_respond(struct dns_resolver *r, struct dns_zone *zone, struc
     respond_to_question(r);
     return dns_message_write(r, out, out_bytes);
 }
-
-size_t dns_respond(struct store_txn *txn, const struct dns_config *config, const void *query,
-                   size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
-                   size_t out_bytes)
-{
-    struct dns_zone *zone = dns_zone_new(config);
-    struct dns_resolver *resolver = dns_resolver_new();
-    size_t size = 0;
-
-    if (zone != NULL && resolver != NULL) {
-        size = dns_resolver_respond(resolver, zone, txn, query, query_size, tcp, now_s, random, out,
-                                    out_bytes);
-    }
-    dns_resolver_free(resolver);
-    dns_zone_free(zone);
-    return size;
-}

@@ -465,10 +465,11 @@ struct dns_resolver *dns_resolver_new(void);
 /* Frees a resolver, but not its cache. Accepts NULL. */
 void dns_resolver_free(struct dns_resolver *resolver);
 
-/* Like dns_respond in dns.h, but uses an existing resolver and zone, and does not allocate. The
- * response may be provisional. Afterwards, `forward` in the resolver says whether the query should
- * go to a recursor, `wanted` lists external names to resolve, and `view.missing` says whether a
- * mirror entry must be fetched. */
+/* Answers one query without allocating. Writes the response to `out` and returns its size, or 0 if
+ * there is no response. `now_s` is the Unix time for the SOA serial, and `*random` is the state of
+ * the generator that shuffles the records. The response may be provisional. Afterwards, `forward`
+ * in the resolver says whether the query should go to a recursor, `wanted` lists external names to
+ * resolve, and `view.missing` says whether a mirror entry must be fetched. */
 size_t dns_resolver_respond(struct dns_resolver *resolver, struct dns_zone *zone,
                             struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                             uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);

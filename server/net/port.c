@@ -70,7 +70,6 @@ struct port {
         port_take take;
         void *context;
     } protocols[UINT8_MAX + 1]; /* Indexed by protocol byte. */
-    bool freed;
     size_t references; /* Reference count: one for each libuv handle, port_guest and port_client. */
 };
 

@@ -185,7 +185,7 @@ bool sim_session_is_ending(struct sim *sim, size_t node, uint64_t op_number)
 
     return session_timers_run(sim, node) &&
            sim_state_session(sim, node, sim->full->ops[op_number].session) && session->ttl_ms > 0 &&
-           !session_timers_has(sim->full->servers[node].timers, &session->id);
+           session_timers_find(sim->full->servers[node].timers, &session->id) == NULL;
 }
 
 bool sim_session_touch(struct sim *sim, size_t node, uint64_t op_number)

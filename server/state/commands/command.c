@@ -111,12 +111,11 @@ static int apply_kv(struct apply *apply, const struct command *command)
     const struct slice value = command->kv.value;
     const uint64_t flags = command->kv.flags;
     bool *ok = &apply->result->ok;
-    bool changed;
 
     switch (command->kv.verb) {
     case COMMAND_KV_SET:
         *ok = true;
-        return kv_set(txn, index, key, value, flags, &changed);
+        return kv_set(txn, index, key, value, flags);
     case COMMAND_KV_CAS:
         return kv_cas(txn, index, key, value, flags, command->kv.cas, ok);
     case COMMAND_KV_LOCK:
@@ -164,8 +163,8 @@ static int observe_sessions(struct apply *apply, const struct command *command)
 
 static int apply_session_create(struct apply *apply, const struct command *command)
 {
-    const int rc = session_create(apply->txn, &catalog_for_sessions, apply->index, &command->create,
-                                  &apply->result->error);
+    const int rc =
+        session_create(apply->txn, apply->index, &command->create, &apply->result->error);
 
     if (rc == SESSION_EEXIST) {
         (void)errmsg_set(&apply->result->error, rc, "session id already exists");

@@ -187,11 +187,10 @@ static int txn_kv_check_not_exists(struct txn_run_state *run, const struct txn_o
 static int txn_kv_set(struct txn_run_state *run, const struct txn_op *op)
 {
     bool done = true;
-    bool changed;
     const int rc =
         op->verb == TXN_CAS
             ? kv_cas(run->txn, run->index, op->key, op->value, op->flags, op->index, &done)
-            : kv_set(run->txn, run->index, op->key, op->value, op->flags, &changed);
+            : kv_set(run->txn, run->index, op->key, op->value, op->flags);
 
     if (rc == 0 && !done) {
         return TXN_REFUSE(run, {"failed to set key ", op->key}, {", index is stale", TXN_NO_NAME});

@@ -583,39 +583,3 @@ bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *n
 
     return catalog_node_read_retired(txn, node, &retired) == 0 && retired;
 }
-
-/* --- lookups for the session module --- */
-
-bool session_check_is(const struct catalog_check *check)
-{
-    static const struct slice member = SLICE_LITERAL("\"SessionName\":");
-
-    return slice_equal(check->type, SLICE_LITERAL("session")) && check->definition.size > 0 &&
-           memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
-}
-
-static int sessions_node_get(struct store_txn *txn, struct slice node)
-{
-    struct catalog_node found;
-
-    return catalog_node_get(txn, node, &found);
-}
-
-static int sessions_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
-                              bool *critical)
-{
-    struct catalog_check check;
-    const int rc = catalog_check_get(txn, node, check_id, &check);
-
-    if (rc != 0) {
-        return rc;
-    }
-    /* A check that follows a session is critical until that session has been created. */
-    *critical = catalog_check_is_critical(&check) && !session_check_is(&check);
-    return 0;
-}
-
-const struct session_catalog catalog_for_sessions = {
-    .node_get = sessions_node_get,
-    .check_get = sessions_check_get,
-};

@@ -33,9 +33,5 @@ int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_sta
 /* Returns true if the node's gossip member has left, and the node remains in the catalog only
  * because it still has sessions. */
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node);
-/* Returns true if the check follows a session (see session_check.h). */
-bool session_check_is(const struct catalog_check *check);
-/* The catalog lookups that session_create needs. */
-extern const struct session_catalog catalog_for_sessions;
 
 #endif

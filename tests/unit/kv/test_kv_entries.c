@@ -265,7 +265,7 @@ static void many_write(struct story *story)
         check_ok(
             kv_lock(&story->txn, story->index, many_key(i, key), text("v"), 0, &session, &done));
     }
-    check_ok(kv_set(&story->txn, story->index, text("other"), text("v"), 0, &done));
+    check_ok(kv_set(&story->txn, story->index, text("other"), text("v"), 0));
     check_ok(store_write_commit(&story->txn));
     store_changes_free(&story->txn);
 }
@@ -293,7 +293,7 @@ static void deleting_many_keys_records_each_change(void **state)
     many_write(&story);
     assert_int_equal(many_count(&story, STORE_SESSION_KEY), MANY_KEYS);
     check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_delete_prefix(&story.txn, ++story.index, text("many/")));
+    check_ok(kv_delete_prefix_step(&story.txn, ++story.index, text("many/"), &(struct kv_step){0}));
     check_ok(store_write_commit(&story.txn));
     struct reader it = store_changes_begin(&story.txn);
     while (store_changes_next(&it, &topic, &key)) {
@@ -327,11 +327,11 @@ static void reaping_many_tombstones_leaves_later_ones(void **state)
         store_changes_free(&story.txn);
     }
     check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_tombstones_reap(&story.txn, story.index - 1));
+    check_ok(kv_tombstones_reap_step(&story.txn, story.index - 1, &(struct kv_step){0}));
     check_ok(store_write_commit(&story.txn));
     assert_int_equal(many_count(&story, STORE_TOMBSTONE), MANY_KEYS / 2);
     check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_tombstones_reap(&story.txn, story.index));
+    check_ok(kv_tombstones_reap_step(&story.txn, story.index, &(struct kv_step){0}));
     check_ok(store_write_commit(&story.txn));
     assert_int_equal(many_count(&story, STORE_TOMBSTONE), 0);
     story_end(&story);
@@ -353,13 +353,12 @@ static void a_damaged_record_is_an_error(void **state)
         struct story story;
         struct kv_entry entry;
         struct kv_scan scan;
-        bool done;
 
         story_begin(&story);
         check_ok(store_write_begin(story.fixture.store, &story.txn));
         check_ok(store_put(&story.txn, STORE_KV, text("a"), records[i]));
         check_rc(kv_get(&story.txn, text("a"), &entry), STORE_ECORRUPT);
-        check_rc(kv_set(&story.txn, 1, text("a"), text("v"), 0, &done), STORE_ECORRUPT);
+        check_rc(kv_set(&story.txn, 1, text("a"), text("v"), 0), STORE_ECORRUPT);
         check_rc(kv_delete(&story.txn, 1, text("a")), STORE_ECORRUPT);
         check_ok(kv_scan_begin(&scan, &story.txn, SLICE_EMPTY));
         check_rc(kv_scan_next(&scan, &entry), STORE_ECORRUPT);
@@ -402,7 +401,7 @@ static void a_full_store_releases_and_deletes(void **state)
     check_rc(rc, STORE_EFULL);
     story.index = (uint64_t)count;
     check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_rc(kv_set(&story.txn, story.index + 1, text("one"), text("more"), 0, &done), STORE_EFULL);
+    check_rc(kv_set(&story.txn, story.index + 1, text("one"), text("more"), 0), STORE_EFULL);
     store_write_abort(&story.txn);
     const struct story_line lines[] = {{"clear key/00000", "yes !key/00000"},
                                        {"delete key/00001", "yes !key/00001"}};
@@ -410,7 +409,8 @@ static void a_full_store_releases_and_deletes(void **state)
         story_step(&story, &lines[i], story_run_kv_write, story_run_kv_read);
     }
     check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_delete_prefix(&story.txn, ++story.index, text("key/000")));
+    check_ok(
+        kv_delete_prefix_step(&story.txn, ++story.index, text("key/000"), &(struct kv_step){0}));
     check_ok(store_write_commit(&story.txn));
     store_changes_free(&story.txn);
     story_step(&story, &(struct story_line){"set key/00001 small", "yes !key/00001"},

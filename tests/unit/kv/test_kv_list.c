@@ -21,14 +21,13 @@ enum { ENTRIES = KV_LIST_COUNT_MAX + 10, KEY_BYTES = 600 };
 static uint64_t write_entries(struct store_txn *txn)
 {
     char key[KEY_BYTES + 1];
-    bool changed;
     uint64_t index = 0;
 
     while (index < ENTRIES) {
         (void)snprintf(key, sizeof(key), "d/%05d/%0*d", (int)index, KEY_BYTES - 8, 0);
-        check_ok(kv_set(txn, ++index, text(key), text("v"), 0, &changed));
+        check_ok(kv_set(txn, ++index, text(key), text("v"), 0));
     }
-    check_ok(kv_set(txn, ++index, text("e"), text("v"), 0, &changed));
+    check_ok(kv_set(txn, ++index, text("e"), text("v"), 0));
     (void)snprintf(key, sizeof(key), "d/%05d/%0*d", 0, KEY_BYTES - 8, 0);
     check_ok(kv_delete(txn, ++index, text(key)));
     return index;

@@ -10,61 +10,31 @@
 
 #include <cmocka.h>
 
+#include "kv/catalog/catalog_key.h"
 #include "session/session.h"
 #include "tests/unit/support/kv_story.h"
 #include "tests/unit/support/unit.h"
 
 #define STORY(lines) run_story(lines, sizeof(lines) / sizeof((lines)[0]))
 
-/* --- a fake catalog, keyed by node name in STORE_NODE and by "node check" in STORE_CHECK --- */
+/* --- catalog records --- */
 
-static void fake_key(struct buffer *out, struct slice node, struct slice check_id)
+static void record_put(struct story *story, enum store_table table, struct slice node,
+                       struct slice check_id, struct slice value)
 {
-    buffer_append_slice(out, node);
-    buffer_append_char(out, ' ');
-    buffer_append_slice(out, check_id);
-    for (size_t i = 0; i < out->size; i++) {
-        out->data[i] = slice_lower(out->data[i]);
+    struct buffer record = {0};
+    struct catalog_key key;
+
+    assert_true(catalog_key_begin(&key, node));
+    if (table == STORE_NODE) {
+        catalog_node_encode(&record, &(struct catalog_node){.name = node});
+    } else {
+        assert_true(catalog_key_add(&key, check_id));
+        catalog_check_encode(
+            &record, &(struct catalog_check){.node = node, .id = check_id, .status = value});
     }
-}
-
-static int fake_node_get(struct store_txn *txn, struct slice node)
-{
-    struct buffer key = {0};
-    struct slice value;
-
-    fake_key(&key, node, SLICE_EMPTY);
-    const int rc = store_get(txn, STORE_NODE, buffer_slice(&key), &value);
-    buffer_deinit(&key);
-    return rc;
-}
-
-static int fake_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
-                          bool *critical)
-{
-    struct buffer key = {0};
-    struct slice value;
-
-    fake_key(&key, node, check_id);
-    const int rc = store_get(txn, STORE_CHECK, buffer_slice(&key), &value);
-    buffer_deinit(&key);
-    if (rc == STORE_OK) {
-        *critical = slice_equal(value, text("critical"));
-    }
-    return rc;
-}
-
-static const struct session_catalog fake_catalog = {.node_get = fake_node_get,
-                                                    .check_get = fake_check_get};
-
-static void fake_put(struct story *story, enum store_table table, struct slice node,
-                     struct slice check_id, struct slice value)
-{
-    struct buffer key = {0};
-
-    fake_key(&key, node, check_id);
-    check_ok(store_put(&story->txn, table, buffer_slice(&key), value));
-    buffer_deinit(&key);
+    check_ok(store_put(&story->txn, table, catalog_key_slice(&key), buffer_slice(&record)));
+    buffer_deinit(&record);
 }
 
 /* --- story commands --- */
@@ -124,7 +94,7 @@ static void story_create(struct story *story)
         .checks = story_strings(story, 7, false, &lists[2]),
     };
 
-    const int rc = session_create(&story->txn, &fake_catalog, story->index, &session, &err);
+    const int rc = session_create(&story->txn, story->index, &session, &err);
     if (rc != STORE_OK) {
         assert_true(rc <= SESSION_ENODE);
     }
@@ -178,9 +148,9 @@ static bool story_write(struct story *story)
     struct buffer ended = {0};
 
     if (strcmp(verb, "node") == 0) {
-        fake_put(story, STORE_NODE, one, SLICE_EMPTY, SLICE_EMPTY);
+        record_put(story, STORE_NODE, one, SLICE_EMPTY, SLICE_EMPTY);
     } else if (strcmp(verb, "check") == 0) {
-        fake_put(story, STORE_CHECK, one, story_slice(story, 2), story_slice(story, 3));
+        record_put(story, STORE_CHECK, one, story_slice(story, 2), story_slice(story, 3));
     } else if (strcmp(verb, "create") == 0) {
         story_create(story);
     } else if (strcmp(verb, "acquire") == 0) {
@@ -632,7 +602,7 @@ static void held_locks_always_agree_with_the_entries(void **state)
     (void)state;
     story_begin(&story);
     check_ok(store_write_begin(story.fixture.store, &story.txn));
-    fake_put(&story, STORE_NODE, text("n"), SLICE_EMPTY, SLICE_EMPTY);
+    record_put(&story, STORE_NODE, text("n"), SLICE_EMPTY, SLICE_EMPTY);
     for (uint64_t index = 1; index <= STEPS; index++) {
         const uint64_t which = fixture_random(&seed) % KEYS;
         const struct slice key = text(keys[which]);
@@ -647,7 +617,7 @@ static void held_locks_always_agree_with_the_entries(void **state)
         stamp.now_ms += fixture_random(&seed) % 10;
         switch (fixture_random(&seed) % 6) {
         case 0:
-            rc = session_create(&story.txn, &fake_catalog, index, &session, NULL);
+            rc = session_create(&story.txn, index, &session, NULL);
             assert_true(rc == STORE_OK || rc == SESSION_EEXIST);
             break;
         case 1:

@@ -38,7 +38,7 @@ static void a_session_is_due_at_twice_its_ttl(void **state)
     (void)state;
     assert_int_equal(session_timers_new(&timers), 0);
     assert_true(session_timers_next_ms(timers) == UINT64_MAX);
-    assert_false(session_timers_has(timers, &a));
+    assert_false(session_timers_find(timers, &a) != NULL);
     session_timers_remove(timers, &a);
 
     assert_int_equal(session_timers_reset(timers, &a, 10000, 500), 0);
@@ -111,7 +111,7 @@ static void clear_removes_all_timers(void **state)
         assert_int_equal(session_timers_count(timers), 500);
         session_timers_clear(timers);
         assert_int_equal(session_timers_count(timers), 0);
-        assert_false(session_timers_has(timers, &id));
+        assert_false(session_timers_find(timers, &id) != NULL);
         assert_false(session_timers_expire(timers, UINT64_MAX, &id));
     }
     session_timers_free(timers);
@@ -177,7 +177,7 @@ static void timers_behave_as_a_plain_list(void **state)
         assert_int_equal(session_timers_count(timers), count);
         assert_true(session_timers_next_ms(timers) == model_next_ms(due_ms));
         id = number_uuid(which);
-        assert_int_equal(session_timers_has(timers, &id), due_ms[which] != 0);
+        assert_int_equal(session_timers_find(timers, &id) != NULL, due_ms[which] != 0);
     }
     session_timers_free(timers);
 }

@@ -12,6 +12,7 @@
 
 #include "dns/dns.h"
 #include "dns/dns_wire.h"
+#include "dns/resolver/dns_resolver.h"
 #include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "server/state/commands/catalog_register.h"
@@ -399,6 +400,24 @@ static inline void dns_fixture_print(const uint8_t *message, size_t size, struct
     }
     buffer_append_char(out, '\0');
     buffer_deinit(&lines);
+}
+
+/* Calls dns_resolver_respond with a new resolver and zone. */
+static inline size_t dns_respond(struct store_txn *txn, const struct dns_config *config,
+                                 const void *query, size_t query_size, bool tcp, uint64_t now_s,
+                                 uint64_t *random, void *out, size_t out_bytes)
+{
+    struct dns_zone *zone = dns_zone_new(config);
+    struct dns_resolver *resolver = dns_resolver_new();
+    size_t size = 0;
+
+    if (zone != NULL && resolver != NULL) {
+        size = dns_resolver_respond(resolver, zone, txn, query, query_size, tcp, now_s, random, out,
+                                    out_bytes);
+    }
+    dns_resolver_free(resolver);
+    dns_zone_free(zone);
+    return size;
 }
 
 #endif

@@ -161,7 +161,10 @@ static inline bool story_run_kv_write(struct story *story)
     bool done = true;
 
     if (strcmp(verb, "set") == 0) {
-        check_ok(kv_set(txn, story->index, one, two, story_number(story, 3), &done));
+        const size_t mark = store_changes_mark(txn);
+
+        check_ok(kv_set(txn, story->index, one, two, story_number(story, 3)));
+        done = store_changes_mark(txn) > mark;
     } else if (strcmp(verb, "cas") == 0) {
         check_ok(kv_cas(txn, story->index, two, three, 0, story_number(story, 1), &done));
     } else if (strcmp(verb, "lock") == 0) {
@@ -177,9 +180,9 @@ static inline bool story_run_kv_write(struct story *story)
     } else if (strcmp(verb, "delete-cas") == 0) {
         check_ok(kv_delete_cas(txn, story->index, two, story_number(story, 1), &done));
     } else if (strcmp(verb, "delete-prefix") == 0) {
-        check_ok(kv_delete_prefix(txn, story->index, one));
+        check_ok(kv_delete_prefix_step(txn, story->index, one, &(struct kv_step){0}));
     } else if (strcmp(verb, "reap") == 0) {
-        check_ok(kv_tombstones_reap(txn, story_number(story, 1)));
+        check_ok(kv_tombstones_reap_step(txn, story_number(story, 1), &(struct kv_step){0}));
     } else {
         return false;
     }

@@ -198,7 +198,7 @@ static void a_session_with_many_locks_ends_on_a_worker(void **state)
     create_session(cluster);
     fill(cluster, COMMAND_KV_LOCK);
     assert_int_equal(count(cluster, STORE_SESSION_KEY), KEYS);
-    assert_true(session_timers_has(replica->sessions.timers, &session_id));
+    assert_true(session_timers_find(replica->sessions.timers, &session_id) != NULL);
     command_encode_session_destroy(&command, &session_id, SLICE_LITERAL("test"));
     run(cluster, &work, &command, "tree/77");
     assert_true(work.held);
@@ -207,7 +207,7 @@ static void a_session_with_many_locks_ends_on_a_worker(void **state)
     assert_int_equal(count(cluster, STORE_SESSION), 0);
     assert_int_equal(count(cluster, STORE_SESSION_KEY), 0);
     assert_int_equal(count(cluster, STORE_KV), KEYS);
-    assert_false(session_timers_has(replica->sessions.timers, &session_id));
+    assert_false(session_timers_find(replica->sessions.timers, &session_id) != NULL);
     cluster_free(cluster);
 }
 
@@ -253,7 +253,7 @@ static void a_session_that_a_worker_creates_gets_its_timer(void **state)
     encode_session(&command, 1, text("n"), text("s"), SLICE_EMPTY);
     run(cluster, &work, &command, "k");
     assert_true(work.held);
-    assert_true(session_timers_has(cluster->servers[0].replica->sessions.timers, &id));
+    assert_true(session_timers_find(cluster->servers[0].replica->sessions.timers, &id) != NULL);
     cluster_free(cluster);
 }
 

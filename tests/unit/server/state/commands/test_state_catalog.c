@@ -729,7 +729,7 @@ static void test_sessions_end_with_what_they_depend_on(void **state)
                                .status = "passing"});
         do_step(&fixture, 3, &(struct step){"", '+', .node = "n2", .address = "1.1.1.1"});
         session.node_checks = pack(&checks, 2, "c", "s");
-        assert_int_equal(session_create(&fixture.txn, &catalog_for_sessions, 4, &session, &err), 0);
+        assert_int_equal(session_create(&fixture.txn, 4, &session, &err), 0);
         assert_int_equal(step_do(&fixture.txn, 5, &cases[i].step, &ended, &err), 0);
 
         struct reader it = reader_from(buffer_slice(&ended));
@@ -760,7 +760,7 @@ static void make_session(struct fixture *fixture, uint8_t id, const char *node, 
                                     .service_checks = STRINGS_NULL,
                                     .checks = STRINGS_NULL};
 
-    assert_int_equal(session_create(&fixture->txn, &catalog_for_sessions, 3, &session, &err), 0);
+    assert_int_equal(session_create(&fixture->txn, 3, &session, &err), 0);
     buffer_deinit(&checks);
 }
 
@@ -840,8 +840,7 @@ static void test_sessions_need_existing_and_non_critical_checks(void **state)
                                   .checks = STRINGS_NULL};
 
         session.node_checks = pack(&checks, 1, cases[i].check);
-        assert_int_equal(session_create(&fixture.txn, &catalog_for_sessions, 3, &session, &err),
-                         cases[i].rc);
+        assert_int_equal(session_create(&fixture.txn, 3, &session, &err), cases[i].rc);
         buffer_deinit(&checks);
     }
     fixture_commit(&fixture);

@@ -570,12 +570,11 @@ static void a_large_tree_is_deleted_and_reaped_in_steps(void **state)
 {
     const struct txn_op op = {.kind = TXN_KV, .verb = TXN_DELETE_TREE, .key = text("t/")};
     struct machine machine;
-    bool changed;
 
     (void)state;
     machine_open(&machine, LARGE_LIMIT);
     for (size_t i = 0; i < KV_STEP_KEYS_MAX + 10; i++) {
-        assert_int_equal(kv_set(&machine.txn, 1, numbered("t/", i), SLICE_EMPTY, 0, &changed), 0);
+        assert_int_equal(kv_set(&machine.txn, 1, numbered("t/", i), SLICE_EMPTY, 0), 0);
     }
     assert_false(run_txn(&machine, &op, 1, 1));
     for (int step = 0; step < 2; step++) {

@@ -32,11 +32,10 @@ int kv_entry_decode(struct slice key, struct slice record, struct kv_entry *out)
     entry.lock_index = reader_u64(&reader);
     entry.create_index = reader_u64(&reader);
     entry.modify_index = reader_u64(&reader);
-    const struct slice session = reader_bytes(&reader, UUID_BYTES);
+    entry.session = reader_uuid(&reader);
     if (reader.failed || entry.create_index == 0 || entry.create_index > entry.modify_index) {
         return STORE_ECORRUPT;
     }
-    memcpy(entry.session.bytes, session.data, UUID_BYTES);
     entry.value = slice_from(reader.at, (size_t)(reader.end - reader.at));
     *out = entry;
     return STORE_OK;
@@ -402,12 +401,10 @@ static int kv_remove_entry(struct store_txn *txn, uint64_t index, struct slice k
     if (rc == 0) {
         rc = kv_holder_change(txn, key, &holder, NULL);
     }
-    buffer_put_u64(&record, index);
     if (rc == 0) {
-        rc = record.failed ? STORE_ENOMEM
-                           : store_put(txn, STORE_TOMBSTONE, key, buffer_slice(&record));
+        buffer_put_u64(&record, index);
+        rc = store_put_buffer(txn, STORE_TOMBSTONE, key, &record);
     }
-    buffer_deinit(&record);
     if (rc == 0) {
         store_note(txn, STORE_TOPIC_KV, key);
     }
@@ -508,12 +505,10 @@ int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice pr
         rc = kv_delete_prefix_collect(txn, prefix, step, &batch, &count);
         struct reader it = reader_from(buffer_slice(&batch));
         for (size_t i = 0; rc == 0 && i < count; i++) {
-            const struct slice bytes = reader_bytes(&it, UUID_BYTES);
+            const struct uuid session = reader_uuid(&it);
             const struct slice key = reader_string(&it);
-            struct uuid session;
 
             assert(!it.failed);
-            memcpy(session.bytes, bytes.data, UUID_BYTES);
             rc = kv_remove_entry(txn, index, key, &session);
         }
         removed = removed || count > 0;

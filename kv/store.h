@@ -269,6 +269,9 @@ int store_get_small(struct store_txn *txn, enum store_table table, struct slice 
  * read from this transaction. Returns STORE_EFULL if the size limit is reached. After a failure,
  * the caller must abort the transaction. */
 int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value);
+/* Like store_put, but takes the buffer and frees it. Returns STORE_ENOMEM if it has failed. */
+int store_put_buffer(struct store_txn *txn, enum store_table table, struct slice key,
+                     struct buffer *value);
 /* Like store_put, for the value that consists of `head` followed by `tail`. It saves the caller
  * from copying a large value in order to join the two. */
 int store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,

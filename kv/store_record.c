@@ -615,6 +615,15 @@ int store_put(struct store_txn *txn, enum store_table table, struct slice key, s
     return store_put_parts(txn, table, key, value, SLICE_EMPTY);
 }
 
+int store_put_buffer(struct store_txn *txn, enum store_table table, struct slice key,
+                     struct buffer *value)
+{
+    const int rc = value->failed ? STORE_ENOMEM : store_put(txn, table, key, buffer_slice(value));
+
+    buffer_deinit(value);
+    return rc;
+}
+
 int store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
                     struct slice head, struct slice tail)
 {

@@ -79,7 +79,7 @@ bool session_decode(struct slice bytes, struct session *out)
     struct reader reader = reader_from(bytes);
     struct session session = {0};
 
-    const struct slice id = reader_bytes(&reader, UUID_BYTES);
+    session.id = reader_uuid(&reader);
     session.name = reader_string(&reader);
     session.node = reader_string(&reader);
     session.lock_delay_ns = reader_u64(&reader);
@@ -100,7 +100,6 @@ bool session_decode(struct slice bytes, struct session *out)
         session.service_checks.count % 2 != 0) {
         return false;
     }
-    memcpy(session.id.bytes, id.data, UUID_BYTES);
     if (uuid_is_zero(&session.id)) {
         /* A session cannot have the zero id, because KV entries use it to mean "not locked". */
         return false;
@@ -308,14 +307,9 @@ static int session_changed(struct store_txn *txn, uint64_t index, const struct u
 static int session_put(struct store_txn *txn, const struct session *session)
 {
     struct buffer record = {0};
-    int rc = STORE_ENOMEM;
 
     session_encode(&record, session);
-    if (!record.failed) {
-        rc = store_put(txn, STORE_SESSION, session_id_slice(&session->id), buffer_slice(&record));
-    }
-    buffer_deinit(&record);
-    return rc;
+    return store_put_buffer(txn, STORE_SESSION, session_id_slice(&session->id), &record);
 }
 
 int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor)
@@ -378,10 +372,7 @@ static int session_lock_delay_put(struct store_txn *txn, struct session_stamp st
     buffer_put_u64(&record, stamp.term);
     buffer_put_u64(&record, session_lock_delay_until_ms(stamp, duration_ns));
     buffer_put_u64(&record, duration_ns);
-    const int rc =
-        record.failed ? STORE_ENOMEM : store_put(txn, STORE_LOCK_DELAY, key, buffer_slice(&record));
-    buffer_deinit(&record);
-    return rc;
+    return store_put_buffer(txn, STORE_LOCK_DELAY, key, &record);
 }
 
 static int session_lock_delay_decode(struct slice record, struct session_lock_delay *out)
@@ -677,19 +668,16 @@ static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
     if (ended->failed) {
         return STORE_ENOMEM;
     }
-    for (size_t at = ended_before_bytes; at < ended->size; at += UUID_BYTES + sizeof(uint32_t)) {
-        struct reader position =
-            reader_from(slice_from(ended->data + at + UUID_BYTES, sizeof(uint32_t)));
-        struct uuid id;
+    struct reader it = reader_from(buffer_slice(ended));
+    (void)reader_bytes(&it, ended_before_bytes);
+    for (rc = STORE_OK; rc == STORE_OK && !reader_done(&it);) {
+        const struct uuid id = reader_uuid(&it);
+        const uint32_t position = reader_u32(&it);
 
-        memcpy(id.bytes, ended->data + at, UUID_BYTES);
         rc = session_end(txn, index, stamp, &id,
-                         lost != NULL ? lost->check_ids[reader_u32(&position)] : SLICE_EMPTY);
-        if (rc != 0) {
-            return rc;
-        }
+                         lost != NULL ? lost->check_ids[position] : SLICE_EMPTY);
     }
-    return STORE_OK;
+    return rc;
 }
 
 int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,

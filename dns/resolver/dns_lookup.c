@@ -342,9 +342,7 @@ static struct dns_name *lower_question_name(struct dns_resolver *r)
     uint8_t lower[DNS_NAME_BYTES_MAX];
     const size_t size = r->question_name.size;
 
-    for (size_t i = 0; i < size; i++) {
-        lower[i] = (uint8_t)slice_lower((char)r->question_name.labels[i]);
-    }
+    slice_copy_lower(slice_from((const char *)r->question_name.labels, size), lower);
     return memcmp(lower, r->question_name.labels, size) == 0 ? &r->question_name
                                                              : dns_name_make(r, lower, size, NULL);
 }
@@ -394,11 +392,8 @@ size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *record
         if (!is_host_label(node.name)) {
             continue;
         }
-        for (size_t j = 0; j < node.name.size; j++) {
-            lower[j] = slice_lower(node.name.data[j]);
-        }
         struct dns_name *target =
-            dns_name_from_text(r, slice_from(lower, node.name.size), &r->zone->node_name);
+            dns_name_from_text(r, slice_copy_lower(node.name, lower), &r->zone->node_name);
 
         if (target == NULL) {
             continue;

@@ -112,9 +112,7 @@ static uint32_t result_ttl_s(const struct dns_resolver *r, const struct query_re
     char lower[CATALOG_NAME_BYTES_MAX];
     const size_t size = result->service.size <= sizeof(lower) ? result->service.size : 0;
 
-    for (size_t i = 0; i < size; i++) {
-        lower[i] = slice_lower(result->service.data[i]);
-    }
+    slice_copy_lower(slice_from(result->service.data, size), lower);
     return result->has_ttl ? result->ttl_s
                            : dns_zone_service_ttl_s(r->zone, slice_from(lower, size));
 }

@@ -60,9 +60,7 @@ static bool suffix_from_text(const char *text, struct dns_suffix *out)
     if (size == 0 && !text_is_root(text)) {
         return false;
     }
-    for (size_t i = 0; i < size; i++) {
-        out->wire[i] = (uint8_t)slice_lower((char)out->wire[i]);
-    }
+    slice_copy_lower(slice_from((const char *)out->wire, size), out->wire);
     out->wire[size] = 0;
     out->size = size + 1;
     return true;
@@ -104,9 +102,7 @@ static bool zone_names(struct dns_zone *zone)
         !suffix_from_text(alt_domain, &zone->alt_domain)) {
         return false;
     }
-    for (size_t i = 0; i < datacenter.size; i++) {
-        zone->datacenter[i] = slice_lower(datacenter.data[i]);
-    }
+    slice_copy_lower(datacenter, zone->datacenter);
     zone->datacenter[datacenter.size] = '\0';
     zone->datacenter_label[0] = (uint8_t)datacenter.size;
     memcpy(zone->datacenter_label + 1, zone->datacenter, datacenter.size);

@@ -18,9 +18,7 @@ static void key_append_lower(struct catalog_key *key, struct slice name)
 {
     assert(name.size <= CATALOG_NAME_BYTES_MAX);
     assert(key->size + name.size <= sizeof(key->data));
-    for (size_t i = 0; i < name.size; i++) {
-        key->data[key->size++] = slice_lower(name.data[i]);
-    }
+    key->size += slice_copy_lower(name, key->data + key->size).size;
 }
 
 bool catalog_key_begin(struct catalog_key *key, struct slice name)
@@ -239,9 +237,7 @@ int catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum st
     if (scan->empty) {
         return 0;
     }
-    for (size_t i = 0; i < name.size; i++) {
-        scan->prefix[scan->prefix_size++] = slice_lower(name.data[i]);
-    }
+    scan->prefix_size = slice_copy_lower(name, scan->prefix).size;
     if (name.size > 0) {
         scan->prefix[scan->prefix_size++] = '\0';
     }

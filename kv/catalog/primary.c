@@ -123,13 +123,8 @@ bool primary_tie_decode(struct slice bytes, struct primary_tie *out)
     out->member = reader_string(&it);
     out->holder = reader_string(&it);
     out->address = reader_string(&it);
-    const struct slice session = reader_bytes(&it, UUID_BYTES);
-
-    if (!reader_done(&it)) {
-        return false;
-    }
-    memcpy(out->session.bytes, session.data, UUID_BYTES);
-    return catalog_name_valid(out->node) && catalog_name_valid(out->service) &&
+    out->session = reader_uuid(&it);
+    return reader_done(&it) && catalog_name_valid(out->node) && catalog_name_valid(out->service) &&
            catalog_name_valid(out->service_id) && out->service_id.size <= PRIMARY_ID_BYTES_MAX &&
            out->leader_key.size > 0 && out->leader_key.size <= PRIMARY_KEY_BYTES_MAX;
 }

@@ -49,15 +49,6 @@ void query_encode(struct buffer *out, const struct query *query)
     }
 }
 
-static struct uuid read_id(struct reader *it)
-{
-    const struct slice bytes = reader_bytes(it, UUID_BYTES);
-    struct uuid id = {{0}};
-
-    memcpy(id.bytes, bytes.data, bytes.size);
-    return id;
-}
-
 static bool read_flag(struct reader *it)
 {
     const uint8_t flag = reader_u8(it);
@@ -79,8 +70,8 @@ bool query_decode(struct slice bytes, struct query *out)
 {
     struct reader it = reader_from(bytes);
 
-    out->id = read_id(&it);
-    out->session = read_id(&it);
+    out->id = reader_uuid(&it);
+    out->session = reader_uuid(&it);
     out->create_index = reader_u64(&it);
     out->modify_index = reader_u64(&it);
     out->nearest_count = reader_u64(&it);
@@ -113,9 +104,7 @@ static struct slice key_of_name(struct link_key *key, struct slice name)
 {
     assert(name.size <= QUERY_NAME_BYTES_MAX);
     key->data[0] = LINK_NAME;
-    for (size_t i = 0; i < name.size; i++) {
-        key->data[1 + i] = slice_lower(name.data[i]);
-    }
+    slice_copy_lower(name, key->data + 1);
     key->size = 1 + name.size;
     return slice_from(key->data, key->size);
 }
@@ -321,7 +310,7 @@ static int remove_linked(struct store_txn *txn, struct slice key, struct slice v
 {
     const uint64_t *index = context;
     struct reader it = reader_from(value);
-    const struct uuid id = read_id(&it);
+    const struct uuid id = reader_uuid(&it);
     const int rc = query_remove(txn, *index, &id);
 
     (void)key;

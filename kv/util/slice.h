@@ -86,6 +86,15 @@ static inline char slice_lower(char c)
     return (c >= 'A' && c <= 'Z') ? (char)(c + ('a' - 'A')) : c;
 }
 
+/* Copies `text` in lower case to `out`, which must hold text.size bytes. Returns the copy. */
+static inline struct slice slice_copy_lower(struct slice text, void *out)
+{
+    for (size_t i = 0; i < text.size; i++) {
+        ((char *)out)[i] = slice_lower(text.data[i]);
+    }
+    return slice_from(out, text.size);
+}
+
 /* Returns the value of a hexadecimal digit in either case, or -1 for any other byte. */
 static inline int slice_hex(char c)
 {

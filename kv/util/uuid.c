@@ -64,3 +64,12 @@ bool uuid_parse(struct slice text, struct uuid *out)
     *out = uuid;
     return true;
 }
+
+struct uuid reader_uuid(struct reader *reader)
+{
+    const struct slice bytes = reader_bytes(reader, UUID_BYTES);
+    struct uuid uuid = {{0}};
+
+    memcpy(uuid.bytes, bytes.data, bytes.size);
+    return uuid;
+}

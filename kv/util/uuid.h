@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/util/slice.h"
+#include "kv/util/buffer.h"
 
 enum { UUID_BYTES = 16, UUID_TEXT_BYTES = 36 };
 
@@ -23,5 +23,7 @@ void uuid_format(const struct uuid *uuid, char out[UUID_TEXT_BYTES + 1]);
 /* Parses text in 8-4-4-4-12 format, with hex digits in either case. Returns false and leaves `*out`
  * unchanged for any other input. */
 bool uuid_parse(struct slice text, struct uuid *out);
+/* Reads a UUID in binary form. Returns the zero UUID on failure. */
+struct uuid reader_uuid(struct reader *reader);
 
 #endif

@@ -36,7 +36,7 @@ bool hello_get(struct slice payload, struct link_identity *out)
 {
     struct reader reader = reader_from(payload);
     const uint16_t version = reader_u16(&reader);
-    const struct slice id = reader_bytes(&reader, UUID_BYTES);
+    const struct uuid id = reader_uuid(&reader);
     const struct slice name = reader_string(&reader);
     const struct slice datacenter = reader_string(&reader);
     const struct slice address = reader_string(&reader);
@@ -44,14 +44,13 @@ bool hello_get(struct slice payload, struct link_identity *out)
     memset(out, 0, sizeof(*out));
     out->serf_port = reader_u16(&reader);
     out->server_port = reader_u16(&reader);
-    const struct slice cluster_id = reader_bytes(&reader, UUID_BYTES);
+    out->cluster_id = reader_uuid(&reader);
 
     out->supported_level = reader_done(&reader) ? FEATURE_LEVEL_0_4 : reader_u8(&reader);
     if (reader.failed || version == 0 || out->supported_level < FEATURE_LEVEL_0_4) {
         return false;
     }
-    memcpy(out->id.bytes, id.data, UUID_BYTES);
-    memcpy(out->cluster_id.bytes, cluster_id.data, UUID_BYTES);
+    out->id = id;
     return !uuid_is_zero(&out->id) && slice_copy_text(name, out->name, sizeof(out->name)) &&
            slice_copy_text(datacenter, out->datacenter, sizeof(out->datacenter)) &&
            slice_copy_text(address, out->address, sizeof(out->address)) &&

@@ -328,13 +328,9 @@ void message_put_heartbeat(struct buffer *out, const struct message_heartbeat *h
 
 bool message_next_heartbeat(struct reader *it, struct message_heartbeat *out)
 {
-    const struct slice id = reader_bytes(it, UUID_BYTES);
-
+    out->id = reader_uuid(it);
     out->node = reader_u64(it);
     out->state = reader_u8(it);
-    if (!it->failed) {
-        memcpy(out->id.bytes, id.data, UUID_BYTES);
-    }
     return !it->failed;
 }
 
@@ -379,16 +375,11 @@ bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *ses
 {
     struct reader reader = reader_from(payload);
     struct journal_entry evidence;
-    struct slice id;
 
     *request = reader_u64(&reader);
-    id = reader_bytes(&reader, UUID_BYTES);
+    *session = reader_uuid(&reader);
     *sender = slice_from(reader.at, (size_t)(reader.end - reader.at));
-    if (reader.failed || (sender->size > 0 && !journal_decode(*sender, &evidence))) {
-        return false;
-    }
-    memcpy(session->bytes, id.data, UUID_BYTES);
-    return true;
+    return !reader.failed && (sender->size == 0 || journal_decode(*sender, &evidence));
 }
 
 void message_put_timers(struct buffer *out, uint64_t term, uint64_t index)
@@ -421,9 +412,7 @@ bool message_next_timer(struct reader *reader, struct message_timer *timer)
     if (reader_done(reader)) {
         return false;
     }
-    const struct slice id = reader_bytes(reader, UUID_BYTES);
-
-    *timer = (struct message_timer){.sender = SLICE_EMPTY};
+    *timer = (struct message_timer){.session = reader_uuid(reader), .sender = SLICE_EMPTY};
     timer->remaining_ms = reader_u64(reader);
     timer->renewal_index = reader_u64(reader);
     if (timer->renewal_index != 0) {
@@ -433,7 +422,6 @@ bool message_next_timer(struct reader *reader, struct message_timer *timer)
     if (reader->failed) {
         return false;
     }
-    memcpy(timer->session.bytes, id.data, UUID_BYTES);
     return true;
 }
 

@@ -95,11 +95,7 @@ static int mark_put_at(struct store_txn *txn, struct slice key, const struct mar
     buffer_put_u8(&value, mark->exists);
     buffer_put_u8(&value, mark->of_service);
     buffer_put_string(&value, mark->name);
-    const int rc =
-        value.failed ? STORE_ENOMEM : store_put(txn, STORE_SETTING, key, buffer_slice(&value));
-
-    buffer_deinit(&value);
-    return rc;
+    return store_put_buffer(txn, STORE_SETTING, key, &value);
 }
 
 static int mark_put(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
@@ -376,9 +372,7 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 
     assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by records_valid. */
     memcpy(out, NODE_PREFIX, size);
-    for (size_t i = 0; i < node.size; i++) {
-        out[size + i] = slice_lower(node.data[i]);
-    }
+    slice_copy_lower(node, out + size);
     return slice_from(out, size + node.size);
 }
 
@@ -459,10 +453,7 @@ static int instance_is_lost(struct response *response,
         service.name.size > sizeof(lower)) {
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
-    for (size_t i = 0; i < service.name.size; i++) {
-        lower[i] = slice_lower(service.name.data[i]);
-    }
-    rc = mark_get(&response->txn, DNS_MIRROR_SERVICE, slice_from(lower, service.name.size), &mark);
+    rc = mark_get(&response->txn, DNS_MIRROR_SERVICE, slice_copy_lower(service.name, lower), &mark);
     *lost = rc == 0 && response->update.source != MIRROR_FROM_POLL &&
             mark.index > response->update.index;
     return rc == STORE_ENOTFOUND ? 0 : rc;

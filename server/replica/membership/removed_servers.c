@@ -66,17 +66,13 @@ void removed_servers_encode(struct buffer *out, const struct removed_servers *li
 
 static bool removed_read(struct reader *reader, struct removed_server *out)
 {
-    const struct slice node_id = reader_bytes(reader, UUID_BYTES);
+    out->node_id = reader_uuid(reader);
     const struct slice name = reader_string(reader);
     const struct slice address = reader_string(reader);
 
     out->index = reader_u64(reader);
     out->until_ms = reader_u64(reader);
-    if (reader->failed) {
-        return false;
-    }
-    memcpy(out->node_id.bytes, node_id.data, UUID_BYTES);
-    return slice_copy_text(name, out->name, sizeof(out->name)) &&
+    return !reader->failed && slice_copy_text(name, out->name, sizeof(out->name)) &&
            slice_copy_text(address, out->address, sizeof(out->address));
 }
 

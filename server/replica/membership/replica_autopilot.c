@@ -316,12 +316,8 @@ bool replica_health_decode(struct slice bytes, struct replica_health *out)
     }
     for (uint32_t i = 0; i < count && !reader.failed; i++) {
         struct replica_server_health *server = &out->servers[i];
-        const struct slice id = reader_bytes(&reader, UUID_BYTES);
-        struct uuid uuid = {{0}};
+        const struct uuid uuid = reader_uuid(&reader);
 
-        if (id.size == UUID_BYTES) {
-            memcpy(uuid.bytes, id.data, UUID_BYTES);
-        }
         uuid_format(&uuid, server->id);
         health_read_text(&reader, server->name, sizeof(server->name));
         health_read_text(&reader, server->address, sizeof(server->address));

@@ -425,24 +425,13 @@ bool command_stamp(void *command, size_t size, uint64_t now_ms)
 
 /* --- decoding --- */
 
-static struct uuid read_uuid(struct reader *reader)
-{
-    struct uuid uuid = {{0}};
-    const struct slice bytes = reader_bytes(reader, UUID_BYTES);
-
-    if (bytes.size == UUID_BYTES) {
-        memcpy(uuid.bytes, bytes.data, UUID_BYTES);
-    }
-    return uuid;
-}
-
 static bool decode_kv(struct reader *reader, struct command *out)
 {
     const uint8_t verb = reader_u8(reader);
 
     out->kv.flags = reader_u64(reader);
     out->kv.cas = reader_u64(reader);
-    out->kv.session = read_uuid(reader);
+    out->kv.session = reader_uuid(reader);
     out->kv.key = reader_string(reader);
     out->kv.value = reader_string(reader);
     if (!reader_done(reader) || verb < COMMAND_KV_SET || verb > COMMAND_KV_DELETE_PREFIX) {
@@ -455,7 +444,7 @@ static bool decode_kv(struct reader *reader, struct command *out)
 
 static bool decode_destroy(struct reader *reader, struct command *out)
 {
-    out->destroy.id = read_uuid(reader);
+    out->destroy.id = reader_uuid(reader);
     out->destroy.cause = reader_string(reader);
     return reader_done(reader) && out->destroy.cause.size <= COMMAND_CAUSE_BYTES_MAX;
 }
@@ -493,7 +482,7 @@ static bool decode_restore(struct reader *reader, struct command *out)
 {
     const uint8_t step = reader_u8(reader);
 
-    out->restore.id = read_uuid(reader);
+    out->restore.id = reader_uuid(reader);
     out->restore.sum.records = reader_u64(reader);
     out->restore.sum.hash = reader_u64(reader);
     if (reader->failed || step < COMMAND_RESTORE_BEGIN || step > COMMAND_RESTORE_ABORT ||
@@ -523,7 +512,7 @@ static bool decode_keep(struct reader *reader, uint8_t version, struct primary_k
 {
     out->node = reader_string(reader);
     out->service_id = reader_string(reader);
-    out->session = read_uuid(reader);
+    out->session = reader_uuid(reader);
     out->check_index = reader_u64(reader);
     out->accepting = version >= FEATURE_LEVEL_0_5 && reader_u8(reader) == 1;
     return decode_last_flag(reader, &out->kept);
@@ -568,7 +557,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_SESSION_DESTROY:
         return decode_destroy(&reader, out);
     case COMMAND_SESSION_TOKEN:
-        out->session_token.id = read_uuid(&reader);
+        out->session_token.id = reader_uuid(&reader);
         out->session_token.accessor = reader_bytes(&reader, UUID_TEXT_BYTES);
         return reader_done(&reader) && version >= FEATURE_LEVEL_0_6;
     case COMMAND_REGISTER:
@@ -614,7 +603,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
         out->acl_status = rest;
         return acl_replication_status_decode(rest, &(struct acl_replication_status){0});
     case COMMAND_CLUSTER_ID:
-        out->cluster_id = read_uuid(&reader);
+        out->cluster_id = reader_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);
     case COMMAND_FEATURE_LEVEL: /* The version is the new level. */
         out->feature_level = (enum feature_level)version;

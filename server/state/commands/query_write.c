@@ -117,12 +117,8 @@ static int query_put(struct store_txn *txn, const struct query *query)
     struct buffer record = {0};
 
     query_encode(&record, query);
-    int rc = record.failed ? STORE_ENOMEM
-                           : store_put(txn, STORE_QUERY,
-                                       slice_from((const char *)query->id.bytes, UUID_BYTES),
-                                       buffer_slice(&record));
-
-    buffer_deinit(&record);
+    int rc = store_put_buffer(txn, STORE_QUERY,
+                              slice_from((const char *)query->id.bytes, UUID_BYTES), &record);
     rc = rc != STORE_OK ? rc : query_link(txn, query);
     return rc != STORE_OK ? rc : query_changed(txn, query->modify_index);
 }

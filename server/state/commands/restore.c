@@ -149,7 +149,7 @@ static int head_get(struct store_txn *txn, struct restore_head *out)
         return rc;
     }
     struct reader reader = reader_from(record);
-    const struct slice id = reader_bytes(&reader, UUID_BYTES);
+    out->id = reader_uuid(&reader);
 
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
@@ -157,7 +157,6 @@ static int head_get(struct store_txn *txn, struct restore_head *out)
     if (!reader_done(&reader)) {
         return STORE_ECORRUPT;
     }
-    memcpy(out->id.bytes, id.data, UUID_BYTES);
     return STORE_OK;
 }
 
@@ -169,11 +168,7 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_put_u64(&record, head->stamp.term);
     buffer_put_u64(&record, head->stamp.now_ms);
     buffer_put_u8(&record, head->done ? 1 : 0);
-    const int rc = record.failed ? STORE_ENOMEM
-                                 : store_put(txn, STORE_STAGED, SLICE_EMPTY, buffer_slice(&record));
-
-    buffer_deinit(&record);
-    return rc;
+    return store_put_buffer(txn, STORE_STAGED, SLICE_EMPTY, &record);
 }
 
 /* Reads the head record. Returns RESTORE_EINVAL if it is missing or belongs to another restore. */

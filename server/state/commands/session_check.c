@@ -176,9 +176,8 @@ int session_checks_ended(struct store_txn *txn, uint64_t index, struct session_s
     /* The buffer may grow and move during the loop, so the position is kept as an offset. */
     for (size_t at = 0; rc == 0 && !records->failed && at < records->size;) {
         struct reader it = reader_from(slice_from(records->data + at, records->size - at));
-        struct session session = {0};
+        struct session session = {.id = reader_uuid(&it)};
 
-        memcpy(session.id.bytes, reader_bytes(&it, UUID_BYTES).data, UUID_BYTES);
         session.name = reader_string(&it);
         session.node = reader_string(&it);
         (void)reader_string(&it);

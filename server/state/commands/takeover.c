@@ -62,9 +62,7 @@ int takeover_set(struct store_txn *txn, const struct takeover *change, bool *don
     buffer_put_u8(&record, (uint8_t)change->phase);
     buffer_put_u8(&record, before.serial == 0 ? change->hidden : before.hidden);
     buffer_put_u64(&record, before.serial + 1);
-    rc = record.failed ? STORE_ENOMEM
-                       : store_put(txn, STORE_SETTING, TAKEOVER_KEY, buffer_slice(&record));
-    buffer_deinit(&record);
+    rc = store_put_buffer(txn, STORE_SETTING, TAKEOVER_KEY, &record);
     store_note(txn, STORE_TOPIC_TAKEOVER, SLICE_EMPTY);
     /* A server records TAKEOVER_ESTABLISHED by itself, which must not disturb an operator. */
     return rc != STORE_OK || change->phase == TAKEOVER_ESTABLISHED ? rc : restore_abort(txn, NULL);

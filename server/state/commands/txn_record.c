@@ -305,20 +305,15 @@ bool txn_result_next(struct reader *it, struct txn_result *out)
     const uint8_t kind = reader_u8(it);
     out->kind = (enum txn_kind)kind;
     switch (kind) {
-    case TXN_KV: {
+    case TXN_KV:
         out->entry.flags = reader_u64(it);
         out->entry.lock_index = reader_u64(it);
         out->entry.create_index = reader_u64(it);
         out->entry.modify_index = reader_u64(it);
-        const struct slice session = reader_bytes(it, UUID_BYTES);
+        out->entry.session = reader_uuid(it);
         out->entry.key = reader_string(it);
         out->entry.value = reader_string(it);
-        if (it->failed) {
-            return false;
-        }
-        memcpy(out->entry.session.bytes, session.data, UUID_BYTES);
-        return true;
-    }
+        return !it->failed;
     case TXN_NODE:
         return catalog_node_decode(reader_string(it), &out->node) && !it->failed;
     case TXN_SERVICE:

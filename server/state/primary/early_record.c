@@ -80,9 +80,7 @@ int early_record_apply(const struct primary_write *write, const struct early_rec
         rc = store_ignore_missing(store_delete(write->txn, STORE_PRIMARY, key));
     } else {
         early_record_encode(&value, record);
-        rc = value.failed ? STORE_ENOMEM
-                          : store_put(write->txn, STORE_PRIMARY, key, buffer_slice(&value));
-        buffer_deinit(&value);
+        rc = store_put_buffer(write->txn, STORE_PRIMARY, key, &value);
     }
     store_note(write->txn, STORE_TOPIC_PATRONI, record->leader_key);
     return rc != STORE_OK ? rc : wake_agents(write, record->leader_key);

@@ -46,11 +46,7 @@ static int remembered_put(struct store_txn *txn, const struct remembered *record
     buffer_put_u64(&value, record->index);
     buffer_put_u64(&value, record->wall_ms);
     primary_tie_encode(&value, &record->tie);
-    const int rc =
-        value.failed ? STORE_ENOMEM : store_put(txn, STORE_PRIMARY, at, buffer_slice(&value));
-
-    buffer_deinit(&value);
-    return rc;
+    return store_put_buffer(txn, STORE_PRIMARY, at, &value);
 }
 
 bool primary_remembered_valid(struct slice key, struct slice value)

@@ -19,13 +19,9 @@ static void source_encode(struct buffer *out, const struct acl_source *source)
 
 static struct acl_source source_read(struct reader *it)
 {
-    const struct slice cluster = reader_bytes(it, UUID_BYTES);
-    struct acl_source source = {.created_ms = reader_u64(it)};
+    const struct uuid cluster = reader_uuid(it);
 
-    if (cluster.size == UUID_BYTES) {
-        memcpy(source.cluster.bytes, cluster.data, UUID_BYTES);
-    }
-    return source;
+    return (struct acl_source){.cluster = cluster, .created_ms = reader_u64(it)};
 }
 
 static const char *source_name(const struct acl_source *source, char text[UUID_TEXT_BYTES + 1])
@@ -74,11 +70,7 @@ static int source_set(struct store_txn *txn, const struct acl_source *source)
     struct buffer bytes = {0};
 
     source_encode(&bytes, source);
-    const int rc = bytes.failed ? STORE_ENOMEM
-                                : store_put(txn, STORE_SETTING, SOURCE_KEY, buffer_slice(&bytes));
-
-    buffer_deinit(&bytes);
-    return rc;
+    return store_put_buffer(txn, STORE_SETTING, SOURCE_KEY, &bytes);
 }
 
 /* --- copies --- */
@@ -166,11 +158,7 @@ static int tombstone_put(struct store_txn *txn, uint64_t index, const struct acl
 
     buffer_put_u64(&value, index);
     buffer_append(&value, tombstone.id.bytes, UUID_BYTES);
-    const int rc =
-        value.failed ? STORE_ENOMEM : store_put(txn, STORE_SETTING, key, buffer_slice(&value));
-
-    buffer_deinit(&value);
-    return rc;
+    return store_put_buffer(txn, STORE_SETTING, key, &value);
 }
 
 /* Gets the index at which the record was last written or removed, or 0 if that is not known. */

@@ -72,9 +72,7 @@ int agent_cas_add(struct store_txn *txn, uint64_t index, const struct agent_cas 
     all.index = index;
     agent_cas_merge(&all, &stored);
     agent_cas_encode(&record, &all);
-    rc = record.failed ? STORE_ENOMEM
-                       : store_put(txn, STORE_SETTING, AGENT_CA_KEY, buffer_slice(&record));
-    buffer_deinit(&record);
+    rc = store_put_buffer(txn, STORE_SETTING, AGENT_CA_KEY, &record);
     store_note(txn, STORE_TOPIC_AGENT_CA, SLICE_EMPTY);
     return rc;
 }

@@ -87,8 +87,5 @@ int autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode
     buffer_put_u64(&record, found ? before.create_index : index);
     buffer_put_u64(&record, index);
     autopilot_config_encode(&record, config);
-    rc = record.failed ? STORE_ENOMEM
-                       : store_put(txn, STORE_SETTING, autopilot_key, buffer_slice(&record));
-    buffer_deinit(&record);
-    return rc;
+    return store_put_buffer(txn, STORE_SETTING, autopilot_key, &record);
 }

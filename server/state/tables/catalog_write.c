@@ -249,11 +249,7 @@ static int change_remember(struct catalog_change *change, struct slice node)
         buffer_append(&record, older.at, (size_t)(older.end - older.at));
     }
     record.size = record.size < RECENT_CHANGES_BYTES ? record.size : RECENT_CHANGES_BYTES;
-    rc = record.failed
-             ? STORE_ENOMEM
-             : store_put(change->txn, STORE_META, CATALOG_RECENT_CHANGES, buffer_slice(&record));
-    buffer_deinit(&record);
-    return rc;
+    return store_put_buffer(change->txn, STORE_META, CATALOG_RECENT_CHANGES, &record);
 }
 
 int catalog_change_finish(struct catalog_change *change, struct slice node)
@@ -555,14 +551,9 @@ bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
     if (it->failed || it->at == it->end) {
         return false;
     }
-    const struct slice bytes = reader_bytes(it, UUID_BYTES);
-    const struct slice text = reader_string(it);
-    if (it->failed) {
-        return false;
-    }
-    memcpy(id->bytes, bytes.data, UUID_BYTES);
-    *cause = text;
-    return true;
+    *id = reader_uuid(it);
+    *cause = reader_string(it);
+    return !it->failed;
 }
 
 int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node, bool *retired)

@@ -119,7 +119,7 @@ struct dns_mirror {
     bool (*find)(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
     /* Asks the agent to fetch a missing entry from the servers, because a query is waiting for it.
-     * Once the entry is in the store, the agent must call dns_server_mirrored, from any thread.
+     * Once the entry is in the store, the agent must call dns_server_wake, from any thread.
      * `name` is borrowed. */
     void (*want)(void *context, enum dns_mirror_kind kind, struct slice name);
     /* Reports that queries are being answered from the mirror. Each thread calls it at most ten
@@ -160,7 +160,7 @@ enum {
 #define DNS_FRESH_NEVER INT64_MIN
 
 /* Another datacenter. Only the agent writes the members, except `queried`. It calls
- * dns_server_mirrored after a change that waiting queries must see. Times are in milliseconds of
+ * dns_server_wake after a change that waiting queries must see. Times are in milliseconds of
  * CLOCK_MONOTONIC. */
 struct dns_remote {
     char datacenter[DNS_DATACENTER_BYTES_MAX + 1]; /* It never changes. */
@@ -286,7 +286,7 @@ void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good);
 
 /* Tells the DNS threads that a client agent's partial store (the mirror) has a new entry, so that
  * they answer the queries that were waiting for it. May be called from any thread. */
-void dns_server_mirrored(struct dns_server *dns);
+void dns_server_wake(struct dns_server *dns);
 /* Returns when a DNS query last used the given mirror entry, in seconds of CLOCK_MONOTONIC, or 0 if
  * never. The times are stored in a hash table that ignores collisions, so the result may belong to
  * another entry. May be called from any thread. */

@@ -528,16 +528,10 @@ static void writer_rdata(struct dns_writer *writer, const struct dns_record *rec
     }
     switch (record->type) {
     case DNS_A:
-        at = writer_take(writer, 4);
-        if (at != NULL) {
-            memcpy(at, record->address, 4);
-        }
+        dns_writer_bytes(writer, record->address, 4);
         break;
     case DNS_AAAA:
-        at = writer_take(writer, 16);
-        if (at != NULL) {
-            memcpy(at, record->address, 16);
-        }
+        dns_writer_bytes(writer, record->address, 16);
         break;
     case DNS_CNAME:
     case DNS_NS:

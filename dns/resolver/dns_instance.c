@@ -40,26 +40,23 @@ static struct slice dns_address_choose(struct slice plain, struct strings tagged
     struct dns_ip ip;
 
     if (tagged.count > 0) {
-        struct slice v6 = SLICE_EMPTY, v4 = SLICE_EMPTY, any = SLICE_EMPTY;
+        struct catalog_wan_addresses found = {SLICE_EMPTY, SLICE_EMPTY, SLICE_EMPTY};
 
         if (wan) {
-            const struct catalog_wan_addresses found = catalog_wan_addresses(plain, tagged, stride);
-
-            v6 = found.v6;
-            v4 = found.v4;
-            any = found.any;
+            found = catalog_wan_addresses(plain, tagged, stride);
         }
-        if (v6.size + v4.size + any.size > 0) {
-            plain = any; /* Another datacenter cannot be expected to reach the other addresses. */
+        if (found.v6.size + found.v4.size + found.any.size > 0) {
+            plain =
+                found.any; /* Another datacenter cannot be expected to reach the other addresses. */
         } else {
-            v6 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("lan_ipv6"));
-            v4 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("lan_ipv4"));
+            found.v6 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("lan_ipv6"));
+            found.v4 = catalog_tagged_address(tagged, stride, SLICE_LITERAL("lan_ipv4"));
         }
-        if (accept != DNS_ACCEPT_V4 && v6.size > 0) {
-            return v6;
+        if (accept != DNS_ACCEPT_V4 && found.v6.size > 0) {
+            return found.v6;
         }
-        if (accept != DNS_ACCEPT_V6 && v4.size > 0) {
-            return v4;
+        if (accept != DNS_ACCEPT_V6 && found.v4.size > 0) {
+            return found.v4;
         }
     }
     if (accept == DNS_ACCEPT_ANY || plain.size == 0 || !dns_ip_parse(plain, &ip)) {
@@ -111,14 +108,13 @@ struct dns_address dns_instance_address_plain(const struct dns_instance *instanc
                    : dns_node_address(instance->node_address, instance->node_tagged, accept,
                                       instance->wan);
     }
+    address.own = true;
     if (dns_ip_parse(chosen, &address.ip)) {
         address.kind = DNS_ADDRESS_IP;
-        address.own = true;
-        return address;
+    } else {
+        address.kind = DNS_ADDRESS_HOST;
+        address.host = chosen;
     }
-    address.kind = DNS_ADDRESS_HOST;
-    address.own = true;
-    address.host = chosen;
     return address;
 }
 

@@ -241,11 +241,8 @@ static bool ip_parse_v4(struct slice text, uint8_t out[4])
     for (size_t i = 0; i < 4; i++) {
         uint64_t value;
 
-        if (i > 0) {
-            if (!slice_starts_with(text, SLICE_LITERAL("."))) {
-                return false;
-            }
-            text = slice_from(text.data + 1, text.size - 1);
+        if (i > 0 && !slice_take_prefix(&text, SLICE_LITERAL("."))) {
+            return false;
         }
         if (!decimal_take(&text, UINT8_MAX, &value)) {
             return false;
@@ -267,12 +264,8 @@ bool dns_ip_parse(struct slice text, struct dns_ip *out)
         out->size = 4;
         return true;
     }
-    if (memchr(text.data, ':', text.size) == NULL || memchr(text.data, '\0', text.size) != NULL) {
-        return false;
-    }
-    memcpy(copy, text.data, text.size);
-    copy[text.size] = '\0';
-    if (inet_pton(AF_INET6, copy, out->bytes) != 1) {
+    if (memchr(text.data, ':', text.size) == NULL || !slice_copy_text(text, copy, sizeof(copy)) ||
+        inet_pton(AF_INET6, copy, out->bytes) != 1) {
         return false;
     }
     out->size = 16;

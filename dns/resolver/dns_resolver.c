@@ -81,17 +81,6 @@ static struct dns_record uncacheable_ns(struct dns_resolver *r)
         .owner = &r->zone->domain_name, .type = DNS_NS, .target = &r->zone->server_name};
 }
 
-/* Answers an NS query with the domain's name servers, whichever name in the domain was queried. */
-static void respond_ns(struct dns_resolver *r)
-{
-    struct dns_record servers[DNS_NAME_SERVERS_MAX];
-    const size_t count = dns_lookup_name_servers(r, servers);
-
-    for (size_t i = 0; i < count; i++) {
-        dns_add_answer(r, &servers[i]);
-    }
-}
-
 /* Answers an SOA query for any name in the domain. PgBouncer polls the SOA serial to notice a
  * failover, so its resolver (c-ares) must not cache the response. The response therefore always
  * includes an NS record with TTL 0. */
@@ -213,7 +202,8 @@ static void respond_to_question(struct dns_resolver *r)
         } else if (type == DNS_SOA) {
             respond_soa(r);
         } else if (type == DNS_NS) {
-            respond_ns(r);
+            /* Every name in the domain gets the domain's name servers. */
+            r->answer_count = dns_lookup_name_servers(r, r->answers);
         } else {
             respond_in_domain(r);
             dns_site_use(r, NULL);

@@ -33,11 +33,6 @@ struct dns_confirmer *dns_confirmer_new(void)
     return calloc(1, sizeof(struct dns_confirmer));
 }
 
-void dns_confirmer_free(struct dns_confirmer *confirmer)
-{
-    free(confirmer);
-}
-
 bool dns_confirm_is_needed(const struct dns_worker *worker)
 {
     const struct dns_config *config = &worker->zone->config;
@@ -143,14 +138,14 @@ uint64_t dns_server_confirm_wanted(const struct dns_server *dns)
     return atomic_load(&dns->confirm_wanted);
 }
 
-void dns_server_wake(struct dns_server *server)
+void dns_server_wake(struct dns_server *dns)
 {
     const uint64_t one = 1;
 
-    for (unsigned i = 0; i < server->worker_count; i++) {
+    for (unsigned i = 0; i < dns->worker_count; i++) {
         /* A write to an eventfd fails only if its counter is full, and then a wake-up is already
          * pending. */
-        (void)!write(server->workers[i].notice.fd, &one, sizeof(one));
+        (void)!write(dns->workers[i].notice.fd, &one, sizeof(one));
     }
 }
 

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "dns/transport/dns_server_internal.h"
+#include "kv/util/hash.h"
 
 /* Maximum size of our query for an external host name: header, name, type and class. */
 enum { LOOKUP_QUERY_BYTES_MAX = 12 + DNS_NAME_BYTES_MAX + 4 };
@@ -86,16 +87,6 @@ struct dns_forwarder *dns_forwarder_new(void)
     return forwarder;
 }
 
-void dns_forwarder_free(struct dns_forwarder *forwarder)
-{
-    if (forwarder != NULL) {
-        for (size_t i = 0; i < forwarder->forward_count; i++) {
-            dns_upstream_stop(&forwarder->forwards[i].upstream);
-        }
-        free(forwarder);
-    }
-}
-
 /* --- detecting recursors that are this server itself --- */
 
 static bool address_is_wildcard(const struct sockaddr_storage *address)
@@ -122,18 +113,10 @@ static uint16_t address_port(const struct sockaddr_storage *address)
 
 static bool address_hosts_equal(const struct sockaddr_storage *a, const struct sockaddr_storage *b)
 {
-    if (a->ss_family == AF_INET6) {
-        struct sockaddr_in6 a6, b6;
+    const struct in6_addr left = dns_client_address(a);
+    const struct in6_addr right = dns_client_address(b);
 
-        memcpy(&a6, a, sizeof(a6));
-        memcpy(&b6, b, sizeof(b6));
-        return memcmp(&a6.sin6_addr, &b6.sin6_addr, sizeof(a6.sin6_addr)) == 0;
-    }
-    struct sockaddr_in a4, b4;
-
-    memcpy(&a4, a, sizeof(a4));
-    memcpy(&b4, b, sizeof(b4));
-    return a4.sin_addr.s_addr == b4.sin_addr.s_addr;
+    return IN6_ARE_ADDR_EQUAL(&left, &right);
 }
 
 /* Returns true if the address belongs to this machine, which is tested by binding a socket to
@@ -264,26 +247,15 @@ static bool forward_start(struct dns_worker *worker, struct forward *forward)
 
 /* --- jobs --- */
 
-static uint32_t hash_add(uint32_t hash, const void *data, size_t size)
-{
-    const uint8_t *bytes = data;
-
-    for (size_t i = 0; i < size; i++) { /* Case-insensitive FNV-1a. */
-        hash = (hash ^ (uint8_t)slice_lower((char)bytes[i])) * 0x01000193u;
-    }
-    return hash;
-}
-
 static struct job_key job_key(const struct dns_resolver *resolver, const struct dns_sender *sender)
 {
     const struct dns_query *query = &resolver->query;
-    struct job_key key = {.client_hash = dns_client_hash(sender), .busy = true};
-    const uint8_t kind[] = {(uint8_t)(query->type >> 8), (uint8_t)query->type,
-                            (uint8_t)(query->class >> 8), (uint8_t)query->class};
+    const struct slice name = slice_from((const char *)query->name.wire, query->name.size);
+    const uint64_t hash = hash_step(hash_step(HASH_INITIAL, query->type), query->class);
 
-    key.question_hash = hash_add(0x811c9dc5u, query->name.wire, query->name.size);
-    key.question_hash = hash_add(key.question_hash, kind, sizeof(kind));
-    return key;
+    return (struct job_key){.question_hash = (uint32_t)hash_slice_nocase(hash, name),
+                            .client_hash = dns_client_hash(sender),
+                            .busy = true};
 }
 
 /* Returns true if a new query may be sent to the recursors. It is refused if too many queries from

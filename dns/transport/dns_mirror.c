@@ -52,11 +52,6 @@ struct dns_mirror_waiters *dns_mirror_waiters_new(void)
     return calloc(1, sizeof(struct dns_mirror_waiters));
 }
 
-void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters)
-{
-    free(waiters);
-}
-
 /* Queries for other datacenters get only half of the slots, so that a failed link leaves room for
  * local names. */
 static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t hash,
@@ -242,11 +237,6 @@ void dns_mirror_report_use(struct dns_worker *worker)
 }
 
 /* --- functions for the agent --- */
-
-void dns_server_mirrored(struct dns_server *dns)
-{
-    dns_server_wake(dns);
-}
 
 uint32_t dns_server_queried_s(const struct dns_server *dns, enum dns_mirror_kind kind,
                               struct slice name)

@@ -458,10 +458,7 @@ static uint16_t port_claim(const struct address *address)
     if (bind(fd, (const struct sockaddr *)&address->storage, address->size) == 0) {
         port = socket_port(fd);
     }
-    const int error = errno;
-
-    (void)close(fd);
-    errno = error;
+    socket_close(fd);
     return port;
 }
 
@@ -545,15 +542,9 @@ static void worker_deinit(struct dns_worker *worker)
         (void)close(worker->udp[i].fd);
         (void)close(worker->listeners[i].fd);
     }
-    if (worker->notice.fd >= 0) {
-        (void)close(worker->notice.fd);
-    }
-    if (worker->spare_fd >= 0) {
-        (void)close(worker->spare_fd);
-    }
-    if (worker->epoll_fd >= 0) {
-        (void)close(worker->epoll_fd);
-    }
+    socket_close(worker->notice.fd);
+    socket_close(worker->spare_fd);
+    socket_close(worker->epoll_fd);
     dns_zone_free(worker->zone);
     if (worker->resolver != NULL) {
         dns_cache_free(worker->resolver->cache);
@@ -561,9 +552,9 @@ static void worker_deinit(struct dns_worker *worker)
     dns_resolver_free(worker->resolver);
     free(worker->batch);
     free(worker->tcp_out);
-    dns_forwarder_free(worker->forwarder);
-    dns_confirmer_free(worker->confirmer);
-    dns_mirror_waiters_free(worker->waiters);
+    free(worker->forwarder);
+    free(worker->confirmer);
+    free(worker->waiters);
 }
 
 static int worker_init(struct dns_worker *worker, const struct dns_options *options,
@@ -596,12 +587,11 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
     }
     dns_udp_prepare(worker->batch);
     worker->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
-    worker->wake = (struct dns_source){DNS_SOURCE_MAGIC, DNS_SOURCE_WAKE, server->wake_fd};
     worker->notice = (struct dns_source){DNS_SOURCE_MAGIC, DNS_SOURCE_NOTICE,
                                          eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)};
     worker->spare_fd = dns_spare_open(worker);
     if (worker->epoll_fd < 0 || worker->notice.fd < 0 || worker->spare_fd < 0 ||
-        worker_watch(worker, &worker->wake) != 0 || worker_watch(worker, &worker->notice) != 0) {
+        worker_watch(worker, &worker->notice) != 0) {
         return errmsg_set_errno(err, DNS_EIO, "failed to set up a DNS thread");
     }
     for (size_t i = 0; i < options->address_count; i++) {
@@ -657,11 +647,8 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     pthread_mutex_init(&server->lock, NULL);
     atomic_init(&server->stopping, false);
     atomic_init(&server->generation, 0);
-    server->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     server->config = dns_zone_new(options->config);
-    if (server->wake_fd < 0) {
-        rc = errmsg_set_errno(err, DNS_EIO, "failed to set up the DNS server");
-    } else if (server->config == NULL) {
+    if (server->config == NULL) {
         const struct dns_config *config = options->config;
 
         rc = errmsg_set(
@@ -807,19 +794,11 @@ void dns_server_stats(const struct dns_server *dns, struct dns_stats *out)
 
 void dns_server_stop(struct dns_server *dns)
 {
-    const uint64_t one = 1;
-
     if (dns == NULL) {
         return;
     }
     atomic_store(&dns->stopping, true);
-    if (dns->wake_fd >= 0) {
-        /* No thread ever reads this eventfd, so it stays readable and one write wakes all threads.
-         * The write cannot fail, because the counter is 0. */
-        const ssize_t rc = write(dns->wake_fd, &one, sizeof(one));
-
-        assert(rc == (ssize_t)sizeof(one));
-    }
+    dns_server_wake(dns);
     for (unsigned i = 0; i < dns->worker_count; i++) {
         if (dns->workers[i].started) {
             pthread_join(dns->workers[i].thread, NULL);
@@ -829,9 +808,6 @@ void dns_server_stop(struct dns_server *dns)
         worker_deinit(&dns->workers[i]);
     }
     free(dns->workers);
-    if (dns->wake_fd >= 0) {
-        (void)close(dns->wake_fd);
-    }
     dns_zone_free(dns->config);
     pthread_mutex_destroy(&dns->lock);
     free(dns);

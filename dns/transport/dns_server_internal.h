@@ -59,7 +59,6 @@ enum {
 };
 
 enum dns_source_kind {
-    DNS_SOURCE_WAKE,
     DNS_SOURCE_NOTICE,
     DNS_SOURCE_UDP,
     DNS_SOURCE_LISTENER,
@@ -171,9 +170,8 @@ struct dns_worker {
     pthread_t thread;
     bool started;
     int epoll_fd;
-    struct dns_source wake; /* The server's eventfd, which signals shutdown. */
     /* This thread's eventfd. dns_server_wake signals it when waiting queries may have become
-     * answerable. */
+     * answerable, and at shutdown. */
     struct dns_source notice;
     struct dns_source udp[DNS_ADDRESSES_MAX];
     struct dns_source listeners[DNS_ADDRESSES_MAX];
@@ -217,7 +215,6 @@ struct dns_worker {
 struct dns_server {
     struct store *store;
     uint16_t port;
-    int wake_fd;
     atomic_bool stopping;
     /* The lock protects `config`. A worker reads `generation` without the lock to find out whether
      * its copy of the configuration is outdated. */
@@ -287,8 +284,7 @@ void dns_client_respond(struct dns_worker *worker, struct dns_client *client,
 
 /* --- dns_confirm.c: queries that wait for the store to be brought up to date --- */
 
-struct dns_confirmer *dns_confirmer_new(void); /* Returns NULL if memory runs out. */
-void dns_confirmer_free(struct dns_confirmer *confirmer);
+struct dns_confirmer *dns_confirmer_new(void); /* Freed with free(); may be NULL. */
 bool dns_confirm_is_needed(const struct dns_worker *worker);
 /* Asks the agent to bring the store up to date with the cluster, and holds the query back until
  * that has finished. Returns false if too many queries are waiting, the query is too large, or
@@ -300,14 +296,9 @@ void dns_confirm_serve(struct dns_worker *worker);
 /* Discards a connection's queries that wait for a store update. */
 void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
-/* Wakes every DNS thread, so that it answers the waiting queries for which a store update has
- * finished or a mirror entry has arrived. */
-void dns_server_wake(struct dns_server *server);
-
 /* --- dns_mirror.c: queries that wait for a mirror entry --- */
 
-struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* Returns NULL if memory runs out. */
-void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters);
+struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* Freed with free(); may be NULL. */
 /* Makes a query wait until its missing mirror entry arrives. The resolver must have just processed
  * this query. Returns false if the query cannot wait or its deadline has passed. */
 bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender, const void *query,
@@ -402,8 +393,7 @@ void dns_upstream_stop(struct dns_upstream *upstream);
 
 /* --- dns_forward.c: queries that wait for recursors --- */
 
-struct dns_forwarder *dns_forwarder_new(void); /* Returns NULL if memory runs out. */
-void dns_forwarder_free(struct dns_forwarder *forwarder);
+struct dns_forwarder *dns_forwarder_new(void); /* Freed with free(); may be NULL. */
 /* Marks the recursors that are this server itself. Call it after each change of the worker's
  * zone. */
 void dns_forward_prepare(struct dns_worker *worker);

@@ -113,7 +113,7 @@ static bool conn_add(struct dns_worker *worker, int fd, const struct sockaddr_st
 
 int dns_spare_open(const struct dns_worker *worker)
 {
-    return fcntl(worker->wake.fd, F_DUPFD_CLOEXEC, 0);
+    return fcntl(worker->notice.fd, F_DUPFD_CLOEXEC, 0);
 }
 
 /* Accepts a client when the process is out of file descriptors. Otherwise the listener would stay

@@ -27,9 +27,6 @@ void dns_udp_reuse_control(struct msghdr *response, struct msghdr *query)
 {
     response->msg_control = NULL;
     response->msg_controllen = 0;
-    if (query->msg_controllen == 0) {
-        return;
-    }
     struct cmsghdr *control = CMSG_FIRSTHDR(query);
 
     if (control == NULL) {

@@ -346,7 +346,7 @@ static void feed_on_update(void *context)
 {
     const struct dns_feed *feed = context;
 
-    dns_server_mirrored(feed->options.agent.responder(feed->options.agent.context));
+    dns_server_wake(feed->options.agent.responder(feed->options.agent.context));
 }
 
 static void feed_on_confirmed(void *context, bool good)

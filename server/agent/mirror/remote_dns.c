@@ -61,7 +61,7 @@ static struct remote *remote_find(const struct remote_dns *remotes, struct slice
 /* Makes the DNS threads look at their waiting queries again. */
 static void remotes_wake(const struct remote_dns *remotes)
 {
-    dns_server_mirrored(remotes->agent.responder(remotes->agent.context));
+    dns_server_wake(remotes->agent.responder(remotes->agent.context));
 }
 
 /* --- one datacenter --- */

@@ -103,7 +103,7 @@ static void mirror_fill(enum dns_mirror_kind kind, const char *name, const char 
                                slice_from_text(value)),
                      0);
     dns_fixture_commit(&fixture);
-    dns_server_mirrored(server);
+    dns_server_wake(server);
 }
 
 /* --- clients --- */
@@ -208,7 +208,7 @@ static void the_first_query_waits_for_its_service(void **state)
                                                                    .address = "10.0.0.7",
                                                                    .service = services[i]});
         /* The mirror has changed, but this entry is still incomplete. */
-        dns_server_mirrored(server);
+        dns_server_wake(server);
         assert_true(is_silent(fd));
         mirror_fill(DNS_MIRROR_SERVICE, services[i], "");
         expect(fd, types[i], expected);

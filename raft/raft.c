@@ -238,7 +238,6 @@ void raft_entry_append(struct raft *raft, const struct raft_entry *entry)
         raft->configuration_before = raft->configuration;
         const int rc = raft_configuration_decode(entry->data, entry->size, &raft->configuration);
         assert(rc == 0); /* raft_step has already checked that the entry decodes. */
-        (void)rc;
         raft->configuration.index = entry->index;
         raft->configuration_changed = true;
     }

@@ -289,7 +289,6 @@ void wal_close(struct wal *wal)
     } else {
         int error = pthread_join(wal->thread, NULL);
         assert(error == 0);
-        (void)error;
     }
     wal_free(wal);
 }

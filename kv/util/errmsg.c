@@ -7,10 +7,8 @@
 #include <string.h>
 
 /* Formats the message, truncating it if it does not fit. */
-static void errmsg_format(struct errmsg *err, const char *format, va_list arguments)
-    __attribute__((format(printf, 2, 0)));
-
-static void errmsg_format(struct errmsg *err, const char *format, va_list arguments)
+__attribute__((format(printf, 2, 0))) static void
+errmsg_format(struct errmsg *err, const char *format, va_list arguments)
 {
     if (vsnprintf(err->text, sizeof(err->text), format, arguments) < 0) {
         err->text[0] = '\0';

@@ -33,7 +33,6 @@ static void agent_start_timer(struct agent *agent, uv_timer_t *timer, uv_timer_c
     agent->handles_open++;
     rc = uv_timer_start(timer, callback, first_ms, repeat_ms);
     assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
-    (void)rc;
 }
 
 void agent_set_config(struct agent *agent, const struct config *config)

@@ -19,7 +19,6 @@ void agent_service_set_record(struct agent *agent, struct agent_service *service
     *encoded = (struct buffer){0};
     const bool decoded = catalog_service_decode(buffer_slice(&service->encoded), &service->record);
     assert(decoded); /* The agent encoded this record itself. */
-    (void)decoded;
     agent_wake(agent, UINT64_MAX);
 }
 

@@ -21,7 +21,6 @@ static void agent_check_schedule(struct agent_check *check, uint64_t delay_ms)
     const int rc = uv_timer_start(&check->timer, agent_check_on_due, delay_ms, 0);
 
     assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
-    (void)rc;
 }
 
 /* Converts a threshold from a check definition, such as failures_before_critical, to an unsigned

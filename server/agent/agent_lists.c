@@ -181,7 +181,6 @@ struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
     check->status = PROBE_CRITICAL;
     const int rc = uv_timer_init(agent->loop, &check->timer);
     assert(rc == 0); /* uv_timer_init() cannot fail. */
-    (void)rc;
     check->timer.data = check;
     memmove(&agent->checks[position + 1], &agent->checks[position],
             (agent->check_count - position) * sizeof(agent->checks[0]));

@@ -52,7 +52,6 @@ bool agent_tls_prepare(struct agent *agent)
     tls->work.data = tls;
     const int rc = uv_queue_work(agent->loop, &tls->work, agent_tls_on_work, agent_tls_on_done);
     assert(rc == 0); /* uv_queue_work() fails only if the callback is NULL. */
-    (void)rc;
     agent->tls_work = tls;
     return false;
 }

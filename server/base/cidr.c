@@ -13,11 +13,10 @@ bool cidr_parse(const char *text, struct cidr *out)
     const char *slash = strchr(text, '/');
     uint64_t bits;
 
-    if (slash == NULL || (size_t)(slash - text) >= sizeof(ip)) {
+    if (slash == NULL ||
+        !slice_copy_text(slice_from(text, (size_t)(slash - text)), ip, sizeof(ip))) {
         return false;
     }
-    memcpy(ip, text, (size_t)(slash - text));
-    ip[slash - text] = '\0';
     *out = (struct cidr){.ip_size = strchr(ip, ':') == NULL ? 4 : 16};
     if (!decimal_parse(slice_from_text(slash + 1), 8UL * out->ip_size, &bits)) {
         return false;

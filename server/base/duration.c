@@ -121,18 +121,13 @@ static bool duration_part(struct slice text, struct slice *rest, int64_t *ns, st
     int64_t fraction = 0, unit_ns;
     double scale = 1;
 
-    if (rest->data[0] != '.' && !ascii_is_digit(rest->data[0])) {
-        return duration_invalid(text, err);
-    }
     size_t size_before = rest->size;
     if (decimal_span(*rest) > 0 && !decimal_take(rest, INT64_MAX, &digits)) {
         return duration_invalid(text, err);
     }
     const int64_t whole = (int64_t)digits;
     bool has_digits = rest->size != size_before;
-    if (rest->size > 0 && rest->data[0] == '.') {
-        rest->data++;
-        rest->size--;
+    if (slice_take_prefix(rest, SLICE_LITERAL("."))) {
         size_before = rest->size;
         duration_fraction(rest, &fraction, &scale);
         has_digits = has_digits || rest->size != size_before;
@@ -201,15 +196,9 @@ static void duration_format_fraction(char *out, size_t out_bytes, uint64_t value
     for (unsigned i = 0; i < digits; i++) {
         scale *= 10;
     }
-    int size = snprintf(fraction, sizeof(fraction), ".%0*" PRIu64, (int)(digits > 0 ? digits : 1),
-                        value % scale);
+    int size = snprintf(fraction, sizeof(fraction), ".%0*" PRIu64, (int)digits, value % scale);
     while (size > 0 && (fraction[size - 1] == '0' || fraction[size - 1] == '.')) {
-        const bool at_point = fraction[size - 1] == '.';
-
         size--;
-        if (at_point) {
-            break;
-        }
     }
     (void)snprintf(out, out_bytes, "%" PRIu64 "%.*s%s", value / scale, size, fraction, unit);
 }

@@ -14,29 +14,12 @@ static const char HEX[] = "0123456789abcdef";
 
 static void json_put_escape(struct buffer *out, unsigned char c)
 {
-    switch (c) {
-    case '"':
-        buffer_append(out, "\\\"", 2);
-        break;
-    case '\\':
-        buffer_append(out, "\\\\", 2);
-        break;
-    case '\n':
-        buffer_append(out, "\\n", 2);
-        break;
-    case '\r':
-        buffer_append(out, "\\r", 2);
-        break;
-    case '\t':
-        buffer_append(out, "\\t", 2);
-        break;
-    default: {
-        const char text[6] = {'\\', 'u', '0', '0', HEX[c >> 4], HEX[c & 15]};
+    static const char *const named[0x80] = {
+        ['"'] = "\\\"", ['\\'] = "\\\\", ['\n'] = "\\n", ['\r'] = "\\r", ['\t'] = "\\t"};
+    const char numbered[] = {'\\', 'u', '0', '0', HEX[c >> 4], HEX[c & 15], '\0'};
 
-        buffer_append(out, text, sizeof(text));
-        break;
-    }
-    }
+    assert(c < ARRAY_COUNT(named));
+    buffer_append_text(out, named[c] != NULL ? named[c] : numbered);
 }
 
 /* Returns true if Go's encoder copies the byte unchanged. One bit test replaces seven comparisons.
@@ -399,16 +382,7 @@ json_t *json_find(const json_t *object, const char *name)
     const char *key;
     json_t *value;
 
-    /* jansson's iterators take a non-const pointer, although they modify nothing. */
-    union {
-        const json_t *in;
-        json_t *out;
-    } unconst = {.in = object};
-
-    if (!json_is_object(object)) {
-        return NULL;
-    }
-    json_object_foreach(unconst.out, key, value)
+    json_object_foreach(json_unconst(object), key, value)
     {
         if (slice_equal_nocase(slice_from_text(key), wanted)) {
             found = value;

@@ -131,6 +131,17 @@ static inline uint64_t json_get_u64(const json_t *object, const char *name)
     return (uint64_t)json_integer_value(json_object_get(object, name));
 }
 
+/* Removes const for jansson's functions that iterate over an object, which do not change it. */
+static inline json_t *json_unconst(const json_t *value)
+{
+    const union {
+        const json_t *in;
+        json_t *out;
+    } pun = {.in = value};
+
+    return pun.out;
+}
+
 /* Returns the member `name`, borrowed from `object`, or NULL if it is missing or `object` is not an
  * object. As in Go, names are case-insensitive and the last match wins. */
 json_t *json_find(const json_t *object, const char *name);

@@ -1,6 +1,7 @@
 /* Encodes and decodes base64 (RFC 4648, section 4) as Go's JSON package does for byte slices. */
 
 #include <assert.h>
+#include <openssl/evp.h>
 #if defined(__x86_64__)
 #include <tmmintrin.h>
 #endif
@@ -10,8 +11,6 @@
 /* A few members usually follow a value. Without room for them, a buffer that has grown to hold a
  * large value would be copied again at once. */
 enum { BASE64_TAIL_BYTES = 256 };
-
-static const char BASE64[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 #if defined(__x86_64__)
 /* Encodes twelve bytes at a time, by the method of Mula and Lemire, "Faster Base64 Encoding and
@@ -66,27 +65,7 @@ void json_put_base64(struct buffer *out, struct slice bytes)
         to += at / 3 * 4;
     }
 #endif
-    for (; at + 3 <= bytes.size; at += 3) {
-        const unsigned v = (unsigned)in[at] << 16 | (unsigned)in[at + 1] << 8 | in[at + 2];
-
-        *to++ = BASE64[v >> 18];
-        *to++ = BASE64[(v >> 12) & 63];
-        *to++ = BASE64[(v >> 6) & 63];
-        *to++ = BASE64[v & 63];
-    }
-    if (bytes.size - at == 1) {
-        *to++ = BASE64[in[at] >> 2];
-        *to++ = BASE64[(in[at] & 3) << 4];
-        *to++ = '=';
-        *to++ = '=';
-    } else if (bytes.size - at == 2) {
-        const unsigned v = (unsigned)in[at] << 8 | in[at + 1];
-
-        *to++ = BASE64[v >> 10];
-        *to++ = BASE64[(v >> 4) & 63];
-        *to++ = BASE64[(v & 15) << 2];
-        *to++ = '=';
-    }
+    to += EVP_EncodeBlock((unsigned char *)to, in + at, (int)(bytes.size - at));
     *to++ = '"';
     out->size += size;
     assert(to == out->data + out->size);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/base/duration.h"
+#include "server/base/json.h"
 
 enum { JSON_DECODE_ERROR = -1 };
 
@@ -65,8 +66,7 @@ static bool json_decode_mismatch(const json_t *value, const char *type_name, con
 static bool json_decode_duration(const json_t *value, int64_t *out, struct errmsg *err)
 {
     if (json_is_string(value)) {
-        return duration_parse(slice_from(json_string_value(value), json_string_length(value)), out,
-                              err);
+        return duration_parse(json_slice(value), out, err);
     }
     if (json_is_integer(value)) {
         *out = json_integer_value(value);
@@ -78,17 +78,6 @@ static bool json_decode_duration(const json_t *value, int64_t *out, struct errms
         *out = 0; /* Consul treats a value of any other type as zero. */
     }
     return true;
-}
-
-/* jansson's iterators take a non-const pointer, although they modify nothing. */
-static json_t *json_decode_unconst(const json_t *value)
-{
-    union {
-        const json_t *in;
-        json_t *out;
-    } pun = {.in = value};
-
-    return pun.out;
 }
 
 /* Checks that `value` is an array of strings, and returns NULL if it is. Otherwise returns the
@@ -108,7 +97,7 @@ static const json_t *json_decode_bad_strings(const json_t *value, const char **w
     {
         if (!json_is_string(item) &&
             (!json_is_null(item) ||
-             json_array_set_new(json_decode_unconst(value), i, json_string("")) != 0)) {
+             json_array_set_new(json_unconst(value), i, json_string("")) != 0)) {
             return item;
         }
     }
@@ -121,7 +110,7 @@ static const json_t *json_decode_bad_map(const json_t *value, bool of_lists, con
     if (!json_is_object(value)) {
         return value;
     }
-    json_t *object = json_decode_unconst(value);
+    json_t *object = json_unconst(value);
     for (void *it = json_object_iter(object); it != NULL; it = json_object_iter_next(object, it)) {
         if (json_is_null(json_object_iter_value(it))) {
             (void)json_object_iter_set_new(object, it, of_lists ? json_array() : json_string(""));
@@ -151,7 +140,7 @@ static bool json_decode_field(const json_t *value, const char *type_name,
         if (!json_is_string(value)) {
             return json_decode_mismatch(value, type_name, field->name, "string", err);
         }
-        *(struct slice *)target = slice_from(json_string_value(value), json_string_length(value));
+        *(struct slice *)target = json_slice(value);
         return true;
     case JSON_FIELD_BOOL:
         if (!json_is_boolean(value)) {
@@ -221,7 +210,7 @@ static bool json_decode_by(bool (*equal)(const char *, const char *), const json
                          type_name);
         return false;
     }
-    json_t *object = json_decode_unconst(value);
+    json_t *object = json_unconst(value);
     for (void *it = json_object_iter(object); it != NULL; it = json_object_iter_next(object, it)) {
         const char *name = json_object_iter_key(it);
         const json_t *item = json_object_iter_value(it);

@@ -58,19 +58,13 @@ bool log_enabled(enum log_level level)
 
 const char *log_level_name(enum log_level level)
 {
-    switch (level) {
-    case LOG_TRACE:
-        return "trace";
-    case LOG_DEBUG:
-        return "debug";
-    case LOG_INFO:
-        return "info";
-    case LOG_WARN:
-        return "warn";
-    case LOG_ERROR:
-        return "error";
-    }
-    return "error";
+    static const char *const names[] = {[LOG_TRACE] = "trace",
+                                        [LOG_DEBUG] = "debug",
+                                        [LOG_INFO] = "info",
+                                        [LOG_WARN] = "warn",
+                                        [LOG_ERROR] = "error"};
+
+    return names[level];
 }
 
 void log_tap_set(log_tap tap, void *context, enum log_level level)
@@ -88,19 +82,13 @@ void log_tap_set(log_tap tap, void *context, enum log_level level)
 /* Returns the level's label, padded to a fixed width so that module names line up. */
 static const char *log_level_label(enum log_level level)
 {
-    switch (level) {
-    case LOG_TRACE:
-        return "[TRACE]";
-    case LOG_DEBUG:
-        return "[DEBUG]";
-    case LOG_INFO:
-        return "[INFO] ";
-    case LOG_WARN:
-        return "[WARN] ";
-    case LOG_ERROR:
-        return "[ERROR]";
-    }
-    return "[?]    ";
+    static const char *const labels[] = {[LOG_TRACE] = "[TRACE]",
+                                         [LOG_DEBUG] = "[DEBUG]",
+                                         [LOG_INFO] = "[INFO] ",
+                                         [LOG_WARN] = "[WARN] ",
+                                         [LOG_ERROR] = "[ERROR]"};
+
+    return labels[level];
 }
 
 /* Formats a timestamp as Consul does, in local time with the UTC offset:

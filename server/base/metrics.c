@@ -11,6 +11,9 @@
 #include <string.h>
 #include <time.h>
 
+#include "kv/util/ascii.h"
+#include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/base/usage.h"
 
@@ -76,8 +79,6 @@ static const struct {
     const char *name, *label, *help;
 } metrics_table[METRICS_FIXED] = {
 #define METRIC(number, kind, name, label, help) {METRIC_##kind, name, label, help},
-#include "kv/util/macros.h"
-#include "kv/util/units.h"
 #include "server/base/metrics_table.h"
 #undef METRIC
 };
@@ -629,10 +630,7 @@ void metrics_put_json(struct metrics *metrics, struct buffer *out)
 static void metrics_put_flat(struct buffer *out, const char *text)
 {
     for (; *text != '\0'; text++) {
-        const bool plain = (*text >= 'a' && *text <= 'z') || (*text >= 'A' && *text <= 'Z') ||
-                           (*text >= '0' && *text <= '9');
-
-        buffer_append_char(out, plain ? *text : '_');
+        buffer_append_char(out, ascii_is_letter(*text) || ascii_is_digit(*text) ? *text : '_');
     }
 }
 

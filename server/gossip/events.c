@@ -182,7 +182,6 @@ void events_receive(struct events *events, struct slice name, struct slice paylo
     stored->bytes = copy;
     const bool decoded = events_decode(name, buffer_slice(&stored->bytes), &stored->event);
     assert(decoded); /* The same bytes were decoded successfully above. */
-    (void)decoded;
     stored->event.ltime = ltime;
     events->stored_total++;
     events->handlers.on_event(events->handlers.context);

@@ -428,7 +428,6 @@ static void self_announce(struct membership *membership)
     const bool fits =
         gossip_set_tags(pool_gossip(membership->pool), pool_now_us(), tags.list, tags.count);
     assert(fits); /* The tags always fit into GOSSIP_META_BYTES_MAX. */
-    (void)fits;
     pool_wake(membership->pool);
     entry_update(membership, membership->self, gossip_self(pool_gossip(membership->pool)));
 }

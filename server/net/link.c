@@ -174,13 +174,6 @@ void link_free(struct link *link)
 
 /* --- sending frames --- */
 
-static void link_put_u32(char *at, uint32_t value)
-{
-    for (int i = 0; i < 4; i++) {
-        at[i] = (char)(value >> (8 * i));
-    }
-}
-
 size_t link_queue_bytes(const struct link *link)
 {
     return link->out.size + repair_queue_bytes(&link->repair);
@@ -201,17 +194,13 @@ static bool link_queue(struct link *link, uint8_t type, struct slice payload)
         link->out.failed = false;
         return false;
     }
-    link_put_u32(header, (uint32_t)payload.size);
-    header[4] = LINK_VERSION;
-    header[5] = (char)type;
-    header[6] = 0;
-    header[7] = 0;
-    link_put_u32(header + 8, link_checksum(payload.data, payload.size));
-    link_put_u32(header + 12, link_checksum(header, 12));
-    if (payload.size > 0) {
-        memcpy(header + LINK_FRAME_HEADER_BYTES, payload.data, payload.size);
-    }
-    link->out.size += LINK_FRAME_HEADER_BYTES + payload.size;
+    buffer_put_u32(&link->out, (uint32_t)payload.size);
+    buffer_put_u8(&link->out, LINK_VERSION);
+    buffer_put_u8(&link->out, type);
+    buffer_put_u16(&link->out, 0);
+    buffer_put_u32(&link->out, link_checksum(payload.data, payload.size));
+    buffer_put_u32(&link->out, link_checksum(header, 12));
+    buffer_append_slice(&link->out, payload);
     return true;
 }
 

@@ -63,7 +63,6 @@ static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
     rc = family == AF_UNIX ? uv_pipe_init(loop, &stream->uv.pipe, 0)
                            : uv_tcp_init(loop, &stream->uv.tcp);
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
-    (void)rc;
     if (family != AF_UNIX) {
         /* TCP_NODELAY is only an optimization, so a failure to set it is ignored. */
         (void)uv_tcp_nodelay(&stream->uv.tcp, 1);
@@ -697,7 +696,6 @@ static void listener_init(struct stream_listener *listener, uv_loop_t *loop)
     const int rc = uv_tcp_init(loop, &listener->uv.tcp);
 
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
-    (void)rc;
     listener->uv.handle.data = listener;
     listener->closed = false;
 }
@@ -807,7 +805,6 @@ void stream_refuse(struct stream_listener *listener)
     const int rc = uv_tcp_init(listener->uv.handle.loop, &listener->spare);
 
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
-    (void)rc;
     listener->spare.data = listener;
     listener->spare_closing = true;
     (void)uv_accept((uv_stream_t *)&listener->uv, (uv_stream_t *)&listener->spare);

@@ -281,11 +281,7 @@ static bool compile_class_named(struct compiler *compiler)
         return false;
     }
     struct slice name = slice_from(begin, (size_t)(end - begin));
-    const bool negated = name.size > 0 && name.data[0] == '^';
-
-    if (negated) {
-        name = slice_from(name.data + 1, name.size - 1);
-    }
+    const bool negated = slice_take_prefix(&name, SLICE_LITERAL("^"));
     compiler->at = (size_t)(end + 2 - compiler->pattern.data);
     if (name.size < 2 || !regex_class_add_named(&compiler->class, name, negated)) {
         compile_fail(compiler, "invalid character class range", from);
@@ -508,9 +504,6 @@ static void compile_open_named(struct compiler *compiler, size_t from)
     }
     while (compile_peek(compiler, 0) >= 0 && compiler->pattern.data[compiler->at - 1] != '>') {
         compiler->at++;
-    }
-    if (compiler->pattern.data[compiler->at - 1] != '>') {
-        compile_fail_to_end(compiler, "invalid named capture", from);
     }
     compile_fail(compiler, "invalid named capture", from);
 }

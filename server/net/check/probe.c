@@ -182,7 +182,6 @@ static bool probe_redirect(struct probe *probe)
     struct buffer next = {0};
     const bool parsed = probe_url_parse(buffer_slice(&probe->current), &base, &next);
     assert(parsed); /* Parsing cannot fail, because we have already sent a request to this URL. */
-    (void)parsed;
     probe_url_resolve(&base, location, &next);
     buffer_deinit(&probe->current);
     probe->current = next;
@@ -499,6 +498,5 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->timer.data = probe;
     rc = uv_timer_start(&probe->timer, probe_on_timer, 0, 0);
     assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
-    (void)rc;
     return probe;
 }

@@ -3,6 +3,7 @@
 #include "server/net/check/probe_request.h"
 
 #include "kv/util/macros.h"
+#include "server/base/json.h"
 #include "server/net/http/http_head.h"
 #include "server/net/http/http_writer.h"
 
@@ -59,14 +60,10 @@ static void probe_request_add_all(struct probe_request *request, const json_t *h
 {
     bool agent_given = false;
     bool accept_given = false;
-    union {
-        const json_t *in;
-        json_t *out; /* Jansson's iteration requires a non-const pointer, although it only reads. */
-    } pun = {.in = header};
     const char *name;
     json_t *values;
 
-    json_object_foreach(pun.out, name, values)
+    json_object_foreach(json_unconst(header), name, values)
     {
         const struct slice key = slice_from_text(name);
         size_t i;
@@ -76,8 +73,7 @@ static void probe_request_add_all(struct probe_request *request, const json_t *h
         accept_given = accept_given || slice_equal_nocase(key, SLICE_LITERAL("accept"));
         json_array_foreach(values, i, value)
         {
-            probe_request_add(request, name,
-                              slice_from(json_string_value(value), json_string_length(value)));
+            probe_request_add(request, name, json_slice(value));
         }
     }
     if (!agent_given) {

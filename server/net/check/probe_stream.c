@@ -120,20 +120,8 @@ static void probe_stream_end(struct probe_stream *stream, const char *problem)
 /* Returns Go's message for a system error. Go's messages start with a lowercase letter. */
 static const char *probe_stream_errno_text(int uv_code)
 {
-    switch (uv_code) {
-    case UV_ECONNREFUSED:
-        return "connection refused";
-    case UV_ETIMEDOUT:
-        return "connection timed out";
-    case UV_ENETUNREACH:
-        return "network is unreachable";
-    case UV_EHOSTUNREACH:
-        return "no route to host";
-    case UV_ECONNRESET:
-        return "connection reset by peer";
-    default:
-        return uv_strerror(uv_code);
-    }
+    /* For the other common errors, libuv has the same texts as Go. */
+    return uv_code == UV_EHOSTUNREACH ? "no route to host" : uv_strerror(uv_code);
 }
 
 /* --- sending and receiving --- */

@@ -99,21 +99,20 @@ static void script_on_closed(uv_handle_t *handle)
     script_free_when_idle(script);
 }
 
-static void script_close(struct script *script, uv_handle_t *handle)
+static void script_close(uv_handle_t *handle)
 {
     if (handle->loop != NULL && !uv_is_closing(handle)) {
         uv_close(handle, script_on_closed);
     }
-    (void)script;
 }
 
 /* Closes the handles once the process has exited and its output has been read. */
 static void script_end(struct script *script)
 {
     script->gone = true;
-    script_close(script, (uv_handle_t *)&script->timer);
-    script_close(script, (uv_handle_t *)&script->exit);
-    script_close(script, (uv_handle_t *)&script->output);
+    script_close((uv_handle_t *)&script->timer);
+    script_close((uv_handle_t *)&script->exit);
+    script_close((uv_handle_t *)&script->output);
     script_free_when_idle(script);
 }
 
@@ -220,7 +219,7 @@ static void script_report_status(struct script *script, int status)
                       (unsigned long long)script->written);
     }
     buffer_append_slice(&output, buffer_slice(&script->text));
-    script_report(script, result, output.size == 0 ? SLICE_EMPTY : buffer_slice(&output));
+    script_report(script, result, buffer_slice(&output));
     buffer_deinit(&output);
 }
 
@@ -322,11 +321,9 @@ static void script_spawn(uv_work_t *work)
      * pidfd the event loop cannot notice when the process exits, so kill the process and report the
      * error. */
     if (script->pid_fd < 0) {
-        int ignored;
-
         script->error = errno;
         (void)kill(-script->pid, SIGKILL);
-        (void)waitpid(script->pid, &ignored, 0);
+        (void)waitpid(script->pid, NULL, 0);
         script->pid = 0;
     }
 }
@@ -380,11 +377,9 @@ static void script_on_spawned(uv_work_t *work, int status)
         script_kill(script); /* The script was cancelled or timed out while it was being started. */
     }
     if (script_watch(script, &script->exit, script->pid_fd, script_on_exit) != 0) {
-        int ignored;
-
         script_kill(script);
         /* The process was just killed, so this blocking waitpid() returns quickly. */
-        (void)waitpid(script->pid, &ignored, 0);
+        (void)waitpid(script->pid, NULL, 0);
         script_report(script, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
         script_end(script);
         return;
@@ -441,6 +436,5 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
     script->working = true;
     const int rc = uv_queue_work(loop, &script->work, script_spawn, script_on_spawned);
     assert(rc == 0); /* uv_queue_work() fails only if the callback is NULL. */
-    (void)rc;
     return script;
 }

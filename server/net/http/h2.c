@@ -207,8 +207,6 @@ static size_t session_process(struct h2_session *session, struct slice bytes, ui
 
 #define H2_INPUT_NS_MAX ((uint64_t)H2_INPUT_US_MAX * NS_PER_US)
 
-static void scheduler_on_idle(uv_idle_t *idle);
-
 /* Like session_process, within the time that the scheduler has left. */
 static size_t scheduler_process(struct h2_session *session, struct slice bytes)
 {

@@ -9,11 +9,6 @@
 #include "kv/util/percent.h"
 #include "server/base/json.h"
 
-static void put_line_end(struct buffer *out)
-{
-    buffer_append(out, "\r\n", 2);
-}
-
 /* --- the first line --- */
 
 void http_put_request_line(struct buffer *out, struct slice method, struct slice target)
@@ -68,7 +63,7 @@ void http_put_status_line(struct buffer *out, bool http_1_0, int status)
     json_put_u64(out, (uint64_t)status);
     buffer_append_char(out, ' ');
     buffer_append_text(out, status_text(status));
-    put_line_end(out);
+    buffer_append(out, "\r\n", 2);
 }
 
 void http_path_escape(struct buffer *out, struct slice path)
@@ -115,7 +110,7 @@ void http_put_header_number(struct buffer *out, const char *name, uint64_t value
     buffer_append_text(out, name);
     buffer_append(out, ": ", 2);
     json_put_u64(out, value);
-    put_line_end(out);
+    buffer_append(out, "\r\n", 2);
 }
 
 void http_put_basic_authorization(struct buffer *out, struct slice credentials)
@@ -127,7 +122,7 @@ void http_put_basic_authorization(struct buffer *out, struct slice credentials)
     if (!quoted.failed) {
         buffer_append_text(out, "Authorization: Basic ");
         buffer_append(out, quoted.data + 1, quoted.size - 2);
-        put_line_end(out);
+        buffer_append(out, "\r\n", 2);
     }
     buffer_deinit(&quoted);
 }
@@ -139,7 +134,7 @@ bool http_header_is_safe(const char *name, const char *value)
 
 void http_put_head_end(struct buffer *out)
 {
-    put_line_end(out);
+    buffer_append(out, "\r\n", 2);
 }
 
 void http_put_head_end_sized(struct buffer *out, uint64_t body_bytes)

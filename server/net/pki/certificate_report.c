@@ -74,8 +74,7 @@ void certificate_report_put_json(struct buffer *out, const struct certificate_re
         json_member_bool(out, "CA", status->ca);
         json_member_bool(out, "Renews", status->renews);
         if (status->seconds_left != INT64_MAX) {
-            json_member(out, "SecondsLeft");
-            buffer_printf(out, "%lld", (long long)status->seconds_left);
+            json_member_i64(out, "SecondsLeft", status->seconds_left);
         }
         json_member_text(out, "State", states[status->state]);
         json_member_text(out, "Problem", status->problem);

@@ -61,7 +61,6 @@ static void autopilot_progress(const struct replica *replica, raft_id id, uint64
     const bool known = raft_progress(replica->raft, id, now_ms, out);
 
     assert(known); /* Callers pass only servers that are in the configuration. */
-    (void)known;
 }
 
 static bool autopilot_is_healthy(const struct replica *replica, const struct member *member,

@@ -9,6 +9,7 @@
 #include "kv/catalog/catalog_fields.h"
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
+#include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/state/commands/catalog_internal.h"
 #include "server/state/commands/command_internal.h"
@@ -54,9 +55,7 @@ static bool is_duration(json_t *value)
     struct errmsg ignored;
     int64_t ns;
 
-    return json_is_string(value) &&
-           duration_parse(slice_from(json_string_value(value), json_string_length(value)), &ns,
-                          &ignored);
+    return json_is_string(value) && duration_parse(json_slice(value), &ns, &ignored);
 }
 
 /* Go decodes null as an empty list or string, so it is allowed in both places. */

@@ -345,7 +345,7 @@ struct strings catalog_json_pack_list(struct buffer *buffer, const json_t *list)
     buffer_clear(buffer);
     json_array_foreach(list, i, item)
     {
-        strings_pack_add(buffer, slice_from(json_string_value(item), json_string_length(item)));
+        strings_pack_add(buffer, json_slice(item));
         count++;
     }
     return strings_from_packed(buffer_slice(buffer), count);
@@ -366,17 +366,12 @@ const char **catalog_json_sorted_keys(const json_t *object, size_t *count)
     const char *key;
     size_t position = 0;
     json_t *value;
-    /* Jansson's iteration requires a non-const pointer, although it only reads. */
-    union {
-        const json_t *in;
-        json_t *out;
-    } pun = {.in = object};
 
     *count = 0;
     if (keys == NULL) {
         return NULL;
     }
-    json_object_foreach(pun.out, key, value)
+    json_object_foreach(json_unconst(object), key, value)
     {
         (void)value;
         assert(position < size);
@@ -400,7 +395,7 @@ struct strings catalog_json_pack_map(struct buffer *buffer, const json_t *object
     for (size_t i = 0; i < count; i++) {
         const json_t *value = json_object_get(object, keys[i]);
         strings_pack_add(buffer, slice_from_text(keys[i]));
-        strings_pack_add(buffer, slice_from(json_string_value(value), json_string_length(value)));
+        strings_pack_add(buffer, json_slice(value));
     }
     free(keys);
     return strings_from_packed(buffer_slice(buffer), (uint32_t)(2 * count));

@@ -203,16 +203,14 @@ static int kv_holder_change(struct store_txn *txn, struct slice key, const struc
 
 /* Reads the entry that a write is about to replace, or an all-zero entry if there is none. The
  * slices in `previous` are valid until the next write. */
-static int kv_find(struct store_txn *txn, struct slice key, struct kv_entry *previous, bool *exists)
+static int kv_find(struct store_txn *txn, struct slice key, struct kv_entry *previous)
 {
     const int rc = kv_get(txn, key, previous);
 
     if (rc == STORE_ENOTFOUND) {
         *previous = (struct kv_entry){.key = key, .value = SLICE_EMPTY};
-        *exists = false;
         return STORE_OK;
     }
-    *exists = rc == 0;
     return rc;
 }
 
@@ -239,10 +237,11 @@ static int kv_store(struct store_txn *txn, uint64_t index, struct kv_entry *next
  * `next`. If the two entries are equal, nothing changes, not even ModifyIndex. `next` must not
  * point into the store. */
 static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
-                      bool exists, struct kv_entry *next)
+                      struct kv_entry *next)
 {
     /* Save the old lock holder before the entry is overwritten. */
     const struct uuid holder = previous->session;
+    const bool exists = previous->create_index > 0;
 
     assert(index > 0);
     if (exists && kv_entry_same(previous, next)) {
@@ -260,31 +259,29 @@ static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_ent
 /* Writes a value without acquiring or releasing the lock. As in Consul, Session is kept and
  * LockIndex is reset to 0. */
 static int kv_overwrite(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
-                        bool exists, struct slice key, struct slice value, uint64_t flags)
+                        struct slice key, struct slice value, uint64_t flags)
 {
     struct kv_entry next = {
         .key = key, .value = value, .flags = flags, .session = previous->session};
 
-    return kv_replace(txn, index, previous, exists, &next);
+    return kv_replace(txn, index, previous, &next);
 }
 
 int kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
            uint64_t flags)
 {
     struct kv_entry previous;
-    bool exists;
-    const int rc = kv_find(txn, key, &previous, &exists);
+    const int rc = kv_find(txn, key, &previous);
 
-    return rc != 0 ? rc : kv_overwrite(txn, index, &previous, exists, key, value, flags);
+    return rc != 0 ? rc : kv_overwrite(txn, index, &previous, key, value, flags);
 }
 
 int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
            uint64_t flags, uint64_t cas, bool *done)
 {
     struct kv_entry previous;
-    bool exists;
 
-    int rc = kv_find(txn, key, &previous, &exists);
+    int rc = kv_find(txn, key, &previous);
     if (rc != 0) {
         return rc;
     }
@@ -294,7 +291,7 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
         *done = false;
         return STORE_OK;
     }
-    rc = kv_overwrite(txn, index, &previous, exists, key, value, flags);
+    rc = kv_overwrite(txn, index, &previous, key, value, flags);
     if (rc == 0) {
         *done = true;
     }
@@ -305,10 +302,9 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
             uint64_t flags, const struct uuid *session, bool *granted)
 {
     struct kv_entry previous;
-    bool exists;
 
     assert(!uuid_is_zero(session));
-    int rc = kv_find(txn, key, &previous, &exists);
+    int rc = kv_find(txn, key, &previous);
     if (rc != 0) {
         return rc;
     }
@@ -320,7 +316,7 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
     }
     struct kv_entry next = {.key = key, .value = value, .flags = flags, .session = *session};
     next.lock_index = held ? previous.lock_index : previous.lock_index + 1;
-    rc = kv_replace(txn, index, &previous, exists, &next);
+    rc = kv_replace(txn, index, &previous, &next);
     if (rc == 0) {
         *granted = true;
     }
@@ -331,9 +327,8 @@ int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct sl
               uint64_t flags, const struct uuid *session, bool *released)
 {
     struct kv_entry previous;
-    bool exists;
 
-    int rc = kv_find(txn, key, &previous, &exists);
+    int rc = kv_find(txn, key, &previous);
     if (rc != 0) {
         return rc;
     }
@@ -343,7 +338,7 @@ int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct sl
     }
     struct kv_entry next = {
         .key = key, .value = value, .flags = flags, .lock_index = previous.lock_index};
-    rc = kv_replace(txn, index, &previous, exists, &next);
+    rc = kv_replace(txn, index, &previous, &next);
     if (rc == 0) {
         *released = true;
     }
@@ -366,7 +361,7 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key)
     struct kv_entry next = previous;
     next.value = buffer_slice(&value);
     next.session = kv_no_session;
-    rc = kv_replace(txn, index, &previous, true, &next);
+    rc = kv_replace(txn, index, &previous, &next);
     buffer_deinit(&value);
     return rc;
 }
@@ -441,10 +436,9 @@ int kv_delete(struct store_txn *txn, uint64_t index, struct slice key)
 int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas, bool *done)
 {
     struct kv_entry previous;
-    bool exists;
 
-    int rc = kv_find(txn, key, &previous, &exists);
-    if (rc == 0 && exists) {
+    int rc = kv_find(txn, key, &previous);
+    if (rc == 0 && previous.create_index > 0) {
         if (previous.modify_index != cas) {
             *done = false;
             return STORE_OK;

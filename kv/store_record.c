@@ -76,13 +76,6 @@ int store_number_decode(struct slice value, uint64_t *number)
     return STORE_OK;
 }
 
-static void store_number_encode(uint64_t number, char out[sizeof(uint64_t)])
-{
-    for (size_t i = 0; i < sizeof(number); i++) {
-        out[i] = (char)(number >> (8 * i));
-    }
-}
-
 /* Gets the write transaction's cached cursor for the level's table, and opens it if necessary. The
  * cursor is cached because most writes replace the record that was just read, and a cursor that is
  * still on that record saves a second B-tree search. LMDB frees the cursor with the transaction.
@@ -306,10 +299,9 @@ static int store_number_get(struct store_txn *txn, enum store_table table, struc
 static int store_meta_number_set(struct store_txn *txn, struct slice name, uint64_t number)
 {
     const struct store_level meta = store_level_table(txn->store, STORE_META);
-    char value[sizeof(number)];
+    const uint64_t value = htole64(number);
 
-    store_number_encode(number, value);
-    return store_level_put(txn, &meta, name, slice_from(value, sizeof(value)));
+    return store_level_put(txn, &meta, name, slice_from((const char *)&value, sizeof(value)));
 }
 
 /* Gets the value that a counter has after a change that is not saved yet. */
@@ -363,7 +355,6 @@ static int store_directory_make(struct store_txn *txn, const struct store_level 
                                 struct slice chunk, struct store_level *directory)
 {
     const struct slice name = SLICE_LITERAL("folder-id-last");
-    char value[sizeof(uint64_t)];
     uint64_t id;
 
     int rc = store_number_get(txn, STORE_META, name, &id);
@@ -375,8 +366,8 @@ static int store_directory_make(struct store_txn *txn, const struct store_level 
     if (rc != 0) {
         return rc;
     }
-    store_number_encode(id, value);
-    rc = store_level_put(txn, level, chunk, slice_from(value, sizeof(value)));
+    const uint64_t value = htole64(id);
+    rc = store_level_put(txn, level, chunk, slice_from((const char *)&value, sizeof(value)));
     if (rc == 0) {
         *directory = store_level_directory(txn->store, id);
     }
@@ -803,11 +794,10 @@ int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index)
 
 int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index)
 {
-    char value[2 * sizeof(uint64_t)];
+    const uint64_t numbers[] = {htole64(term), htole64(index)};
+    const struct slice value = slice_from((const char *)numbers, sizeof(numbers));
 
-    store_number_encode(term, value);
-    store_number_encode(index, value + sizeof(uint64_t));
-    return store_put(txn, STORE_META, SLICE_LITERAL("applied"), slice_from(value, sizeof(value)));
+    return store_put(txn, STORE_META, SLICE_LITERAL("applied"), value);
 }
 
 int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)
@@ -817,17 +807,16 @@ int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)
 
 int store_index_set(struct store_txn *txn, struct slice name, uint64_t index)
 {
-    char value[sizeof(index)];
+    const uint64_t value = htole64(index);
     int rc;
 
-    store_number_encode(index, value);
-    const struct slice encoded = slice_from(value, sizeof(value));
+    const struct slice encoded = slice_from((const char *)&value, sizeof(value));
 
     if (name.size > 0 && slice_equal(name, store_last_index_name(txn))) {
         /* The work must equal that of a put, because servers group commands differently. */
         rc = store_work_add(txn, name.size + sizeof(value));
         if (rc == STORE_OK) {
-            memcpy(txn->last_index.value, value, sizeof(value));
+            memcpy(txn->last_index.value, &value, sizeof(value));
             txn->last_index.unsaved = true;
             txn->tables_written |= UINT64_C(1) << STORE_INDEX;
             store_cache_set(&txn->store->cache, STORE_INDEX, name, &encoded);

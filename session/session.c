@@ -36,9 +36,8 @@ bool session_check_id(struct slice id, struct errmsg *err)
     }
     for (size_t i = 0; i < id.size; i++) {
         const unsigned char c = (unsigned char)id.data[i];
-        const bool hex = (c >= '0' && c <= '9') || (c >= 'a' && c <= 'f') || (c >= 'A' && c <= 'F');
 
-        if (!hex && c != '-') {
+        if (slice_hex(id.data[i]) < 0 && c != '-') {
             (void)errmsg_set(err, 0, "%sInvalid UUID: encoding/hex: invalid byte: U+%04X '%c'",
                              prefix, c, c >= 0x20 && c < 0x7f ? c : '?');
             return false;

@@ -138,7 +138,7 @@ static bool node_find_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_
             dashes++;
             continue;
         }
-        if (!((c >= '0' && c <= '9') || (c >= 'a' && c <= 'f')) || count == DIGITS_MAX) {
+        if (slice_hex(c) < 0 || count == DIGITS_MAX) {
             return false;
         }
         digits[count++] = c;
@@ -420,12 +420,8 @@ int catalog_service_exists(struct store_txn *txn, struct slice service)
 {
     struct catalog_scan scan;
     struct slice key, value;
-    int rc;
+    int rc = catalog_instances_begin(&scan, txn, service);
 
-    if (service.size == 0) {
-        return STORE_ENOTFOUND;
-    }
-    rc = catalog_scan_begin(&scan, txn, STORE_SERVICE_NAME, service);
     if (rc != 0) {
         return rc;
     }

@@ -55,9 +55,8 @@ static int check_node_id(struct slice id, struct errmsg *err)
         return errmsg_set(err, CATALOG_EINVAL, "Bad node ID: uuid is improperly formatted");
     }
     for (size_t i = 0; i < id.size; i++) {
-        const char c = slice_lower(id.data[i]);
         const bool dash = i == 8 || i == 13 || i == 18 || i == 23;
-        if (dash || (c >= '0' && c <= '9') || (c >= 'a' && c <= 'f')) {
+        if (dash || slice_hex(id.data[i]) >= 0) {
             continue;
         }
         const unsigned byte = (unsigned char)id.data[i];

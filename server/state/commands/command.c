@@ -81,12 +81,6 @@ static int apply_lock(struct apply *apply, const struct command *command)
                               : rc;
 }
 
-/* Treats deleting a missing key as success. */
-static int apply_delete_result(int rc)
-{
-    return rc == STORE_ENOTFOUND ? 0 : rc;
-}
-
 /* Deletes a tree or reaps tombstones. One entry does only one step of that work, because reads and
  * session renewals wait for the entry. */
 static int apply_step(struct apply *apply, const struct command *command)
@@ -124,7 +118,7 @@ static int apply_kv(struct apply *apply, const struct command *command)
         return kv_unlock(txn, index, key, value, flags, &command->kv.session, ok);
     case COMMAND_KV_DELETE:
         *ok = true;
-        return apply_delete_result(kv_delete(txn, index, key));
+        return kv_delete(txn, index, key);
     case COMMAND_KV_DELETE_CAS:
         return kv_delete_cas(txn, index, key, command->kv.cas, ok);
     case COMMAND_KV_DELETE_PREFIX:

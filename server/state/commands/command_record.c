@@ -232,15 +232,13 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct uuid *id, struct slice records,
                             const struct restore_sum *sum)
 {
-    static const struct restore_sum none;
-
     encode_header_at(out, COMMAND_RESTORE,
                      step == COMMAND_RESTORE_ADD ? restore_records_level(records)
                                                  : FEATURE_LEVEL_0_4);
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
-    buffer_put_u64(out, sum == NULL ? none.records : sum->records);
-    buffer_put_u64(out, sum == NULL ? none.hash : sum->hash);
+    buffer_put_u64(out, sum == NULL ? 0 : sum->records);
+    buffer_put_u64(out, sum == NULL ? 0 : sum->hash);
     buffer_append_slice(out, records);
 }
 
@@ -345,21 +343,16 @@ enum command_kv_verb command_kv_verb_of(struct slice command)
 {
     struct reader reader = reader_from(command);
 
-    (void)reader_u8(&reader);
-    (void)reader_u8(&reader);
-    (void)reader_u64(&reader);
+    (void)reader_bytes(&reader, COMMAND_HEADER_BYTES);
     return (enum command_kv_verb)reader_u8(&reader);
 }
 
 bool command_grows(struct slice command)
 {
     struct reader reader = reader_from(command_unwrap(command));
-    enum command_type type;
 
-    (void)reader_u8(&reader);
-    type = (enum command_type)reader_u8(&reader);
-    (void)reader_u64(&reader);
-    switch (type) {
+    (void)reader_bytes(&reader, COMMAND_HEADER_BYTES);
+    switch (command_type_of(command_unwrap(command))) {
     case COMMAND_KV:
         return reader_u8(&reader) <= COMMAND_KV_UNLOCK;
     case COMMAND_SESSION_CREATE:
@@ -470,14 +463,6 @@ static bool decode_autopilot(struct reader *reader, struct command *out)
     return true;
 }
 
-static bool decode_txn(struct slice ops, struct command *out)
-{
-    uint32_t count;
-
-    out->txn_ops = ops;
-    return txn_decode(ops, &count);
-}
-
 static bool decode_restore(struct reader *reader, struct command *out)
 {
     const uint8_t step = reader_u8(reader);
@@ -574,7 +559,8 @@ static bool decode_plain(struct slice bytes, struct command *out)
         out->tombstone_index = reader_u64(&reader);
         return reader_done(&reader);
     case COMMAND_TXN:
-        return decode_txn(rest, out);
+        out->txn_ops = rest;
+        return txn_decode(rest, &(uint32_t){0});
     case COMMAND_RESTORE:
         return decode_restore(&reader, out);
     case COMMAND_COORDINATES:

@@ -117,10 +117,8 @@ enum feature_level restore_records_level(struct slice records)
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value)
 {
-    const char head[1] = {(char)table};
-    uint64_t hash = HASH_INITIAL;
+    uint64_t hash = hash_step(HASH_INITIAL, table);
 
-    hash = hash_slice(hash, slice_from(head, 1));
     hash = hash_slice(hash, key);
     /* Hash the key's length too, so that moving bytes between key and value changes the hash. */
     hash = hash_step(hash, key.size);
@@ -588,21 +586,12 @@ static int service_index_prune(struct store_txn *txn, struct slice name, struct 
                                void *context)
 {
     const size_t prefix_bytes = CATALOG_INDEX_SERVICE_PREFIX.size;
-    struct catalog_scan scan;
-    struct catalog_service found;
-    int rc = catalog_instances_begin(
-        &scan, txn, slice_from(name.data + prefix_bytes, name.size - prefix_bytes));
+    const int rc =
+        catalog_service_exists(txn, slice_from(name.data + prefix_bytes, name.size - prefix_bytes));
 
     (void)value;
     (void)context;
-    if (rc == STORE_OK) {
-        rc = catalog_instances_next(&scan, &found, NULL);
-        catalog_scan_end(&scan);
-    }
-    if (rc == STORE_ENOTFOUND) {
-        rc = store_delete(txn, STORE_INDEX, name);
-    }
-    return rc;
+    return rc == STORE_ENOTFOUND ? store_delete(txn, STORE_INDEX, name) : rc;
 }
 
 static int state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,

@@ -13,20 +13,12 @@
 
 void session_request_resolve_checks(struct session *session)
 {
-    struct reader it = strings_begin(session->checks);
-    struct slice first = SLICE_EMPTY;
-
-    if (session->checks.null || session->checks.count == 0) {
+    if (session->checks.count == 0) {
         session->node_checks = strings_from_packed(SLICE_EMPTY, 0);
-        session->checks = STRINGS_NULL;
-        return;
     }
-    if (session->node_checks.null || session->node_checks.count == 0) {
-        session->checks = STRINGS_NULL;
-        return;
-    }
-    (void)strings_next(&it, &first);
-    if (session->checks.count == 1 && slice_equal(first, slice_from_text(CATALOG_SERF_CHECK_ID))) {
+    if (session->node_checks.count == 0 ||
+        (session->checks.count == 1 &&
+         strings_contain(session->checks, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)))) {
         session->checks = STRINGS_NULL;
     }
 }

@@ -35,9 +35,8 @@ static int txn_register(struct txn_run_state *run, const struct catalog_registra
 static int txn_deregister(struct txn_run_state *run, struct slice node, struct slice service_id,
                           struct slice check_id)
 {
-    return node.size == 0 ? 0
-                          : catalog_deregister(run->txn, run->index, run->stamp, node, service_id,
-                                               check_id, run->ended);
+    return catalog_deregister(run->txn, run->index, run->stamp, node, service_id, check_id,
+                              run->ended);
 }
 
 /* The node, service or check that a transaction operation refers to. */
@@ -191,8 +190,7 @@ static int txn_service_set(struct txn_run_state *run, const struct txn_op *op, s
     struct catalog_service service;
     struct catalog_node node;
     bool registered;
-    int rc = op->service.node.size == 0 ? STORE_ENOTFOUND
-                                        : catalog_node_get(run->txn, op->service.node, &node);
+    int rc = catalog_node_get(run->txn, op->service.node, &node);
 
     if (rc == STORE_ENOTFOUND) {
         return txn_refuse_text(run, "Missing node registration");

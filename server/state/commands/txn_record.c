@@ -222,10 +222,7 @@ int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size
 
 int txn_refuse_slice(struct txn_run_state *run, struct slice text)
 {
-    buffer_put_u32(&run->errors, run->op);
-    buffer_put_u8(&run->errors, 1);
-    buffer_put_u8(&run->errors, TXN_PART_PLAIN);
-    buffer_put_string(&run->errors, text);
+    txn_error_put(&run->errors, run->op, text);
     run->failed = true;
     return 0;
 }

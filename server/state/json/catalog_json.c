@@ -31,20 +31,14 @@ static void catalog_json_warn(const char *field, struct slice node, struct slice
 
 void catalog_json_tags(struct buffer *out, struct strings tags)
 {
-    if (tags.count == 0) {
-        buffer_append_text(out, "[]");
-    } else {
-        json_put_strings(out, tags);
-    }
+    tags.null = false;
+    json_put_strings(out, tags);
 }
 
 void catalog_json_map(struct buffer *out, struct strings pairs)
 {
-    if (pairs.count == 0) {
-        buffer_append_text(out, "{}");
-    } else {
-        json_put_map(out, pairs);
-    }
+    pairs.null = false;
+    json_put_map(out, pairs);
 }
 
 void catalog_json_tagged_addresses(struct buffer *out, const struct catalog_service *service)
@@ -285,7 +279,7 @@ static void catalog_json_definition(struct buffer *out, const struct catalog_che
 }
 
 static void catalog_json_check_with(struct buffer *out, const struct catalog_check *check,
-                                    void (*put_tags)(struct buffer *out, struct strings tags))
+                                    struct strings tags)
 {
     struct check_schedule schedule;
 
@@ -298,14 +292,12 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
     json_member_string(out, "Output", check->output);
     json_member_string(out, "ServiceID", check->service_id);
     json_member_string(out, "ServiceName", check->service_name);
-    json_member(out, "ServiceTags");
-    put_tags(out, check->service_tags);
+    json_member_strings(out, "ServiceTags", tags);
     json_member_string(out, "Type", check->type);
     if (check_schedule_parse(check->definition, &schedule)) {
         json_member_string(out, "Interval", schedule.interval);
         json_member_string(out, "Timeout", schedule.timeout);
-        json_member(out, "Definition");
-        buffer_append_text(out, "{}");
+        json_member_json(out, "Definition", "{}");
     } else {
         json_member(out, "Definition");
         catalog_json_definition(out, check);
@@ -317,20 +309,15 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
 
 void catalog_json_check(struct buffer *out, const struct catalog_check *check)
 {
-    catalog_json_check_with(out, check, catalog_json_tags);
-}
-
-static void catalog_json_no_tags(struct buffer *out, struct strings tags)
-{
-    (void)tags;
-    buffer_append_text(out, "null");
+    catalog_json_check_with(
+        out, check, strings_from_packed(check->service_tags.packed, check->service_tags.count));
 }
 
 void catalog_json_check_stored(struct buffer *out, const struct catalog_check *check)
 {
     const bool own = check->service_id.size == 0; /* A node check has no service tags. */
 
-    catalog_json_check_with(out, check, own ? catalog_json_no_tags : json_put_strings);
+    catalog_json_check_with(out, check, own ? STRINGS_NULL : check->service_tags);
 }
 
 struct strings catalog_json_pack_list(struct buffer *buffer, const json_t *list)

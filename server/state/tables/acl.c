@@ -567,9 +567,8 @@ static int apply_delete(struct store_txn *txn, const struct acl_record *record, 
                            slice_equal(before.id, SLICE_LITERAL(ACL_ANONYMOUS_ID)))) {
         return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the %s",
                           before.kind == ACL_TOKEN ? "anonymous token"
-                          : slice_equal(before.id, SLICE_LITERAL(ACL_READ_ONLY_ID))
-                              ? ACL_READ_ONLY_NAME " policy"
-                              : "builtin global-management policy");
+
+                                                   : "builtin global-management policy");
     }
     if (rc == STORE_OK) {
         rc = store_delete(txn, STORE_ACL, key_of_name(&key, before.kind, before.name));

@@ -48,17 +48,14 @@ bool autopilot_config_read(struct reader *reader, struct autopilot_config *out)
 int autopilot_get(struct store_txn *txn, struct autopilot_config *out)
 {
     struct slice value;
-    struct reader reader;
-    uint64_t create_index;
-    uint64_t modify_index;
     const int rc = store_get(txn, STORE_SETTING, autopilot_key, &value);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    reader = reader_from(value);
-    create_index = reader_u64(&reader);
-    modify_index = reader_u64(&reader);
+    struct reader reader = reader_from(value);
+    const uint64_t create_index = reader_u64(&reader);
+    const uint64_t modify_index = reader_u64(&reader);
     if (!autopilot_config_read(&reader, out) || !reader_done(&reader)) {
         return STORE_ECORRUPT;
     }

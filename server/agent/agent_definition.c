@@ -195,23 +195,15 @@ int agent_definition_read_service(const json_t *json, enum agent_origin origin,
 int agent_definition_visit_checks(const struct agent_service_definition *service,
                                   int (*visit)(void *context, const json_t *check), void *context)
 {
-    size_t i;
-    json_t *item;
+    int rc = 0;
 
-    if (service->check != NULL && json_object_size(service->check) > 0) {
-        const int rc = visit(context, service->check);
-        if (rc != 0) {
-            return rc;
-        }
+    if (json_object_size(service->check) > 0) {
+        rc = visit(context, service->check);
     }
-    json_array_foreach(service->checks, i, item)
-    {
-        const int rc = visit(context, item);
-        if (rc != 0) {
-            return rc;
-        }
+    for (size_t i = 0; rc == 0 && i < json_array_size(service->checks); i++) {
+        rc = visit(context, json_array_get(service->checks, i));
     }
-    return 0;
+    return rc;
 }
 
 bool agent_status_valid(struct slice status)
@@ -306,21 +298,11 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
                                   const struct agent_scripts *scripts, bool local,
                                   struct errmsg *err)
 {
-    const struct {
-        bool requested;
-        const char *name;
-    } kinds[] = {
-        {check->docker.size > 0, "Docker"},
-        {check->os_service.size > 0, "Operating system service"},
-    };
-
-    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
-        if (kinds[i].requested) {
-            return errmsg_set(err, AGENT_EINTERNAL,
-                              "%s checks are not part of Proconsul: use HTTP, TCP, UDP, gRPC, "
-                              "H2PING, TTL, script or alias checks",
-                              kinds[i].name);
-        }
+    if (check->docker.size > 0 || check->os_service.size > 0) {
+        return errmsg_set(err, AGENT_EINTERNAL,
+                          "%s checks are not part of Proconsul: use HTTP, TCP, UDP, gRPC, "
+                          "H2PING, TTL, script or alias checks",
+                          check->docker.size > 0 ? "Docker" : "Operating system service");
     }
     if (json_array_size(check->args) > 0 && !(local ? scripts->local : scripts->remote)) {
         return errmsg_set(err, AGENT_EINTERNAL, "%s",
@@ -354,9 +336,7 @@ static bool agent_definition_is_mesh(const struct agent_service_definition *serv
     static const char *const kinds[] = {"connect-proxy", "mesh-gateway", "terminating-gateway",
                                         "ingress-gateway", "api-gateway"};
     const struct slice kind = service->common.fields.record.service.kind;
-    const json_t *sidecar = service->common.connect == NULL
-                                ? NULL
-                                : json_find(service->common.connect, "SidecarService");
+    const json_t *sidecar = json_find(service->common.connect, "SidecarService");
 
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         if (slice_equal(kind, slice_from_text(kinds[i]))) {

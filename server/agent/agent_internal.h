@@ -223,9 +223,9 @@ struct agent {
     uint64_t open_files; /* open file limit for scripts, or 0 to inherit this process's */
     struct agent_catalog catalog;
     struct agent_service **services; /* sorted by id */
-    size_t service_count, service_capacity;
+    size_t service_count;
     struct agent_check **checks; /* sorted by id */
-    size_t check_count, check_capacity;
+    size_t check_count;
     uint64_t next_generation;
     struct agent_store *store; /* NULL if nothing is saved to disk */
     uint64_t check_update_interval_ms;

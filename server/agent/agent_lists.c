@@ -94,22 +94,6 @@ bool agent_has(const struct agent *agent, struct slice id)
     return agent_service_find(agent, id) != NULL || agent_check_find(agent, id) != NULL;
 }
 
-/* Ensures that a list has capacity for one more pointer. Returns false if memory runs out. */
-static bool agent_list_grow(void **list, size_t count, size_t *capacity)
-{
-    if (count < *capacity) {
-        return true;
-    }
-    const size_t wanted = *capacity == 0 ? 16 : 2 * *capacity;
-    void *grown = realloc(*list, wanted * sizeof(void *));
-    if (grown == NULL) {
-        return false;
-    }
-    *list = grown;
-    *capacity = wanted;
-    return true;
-}
-
 static void agent_service_destroy(struct agent_service *service)
 {
     agent_promotion_stop(service);
@@ -128,8 +112,9 @@ struct agent_service *agent_service_obtain(struct agent *agent, struct slice id)
     if (found) {
         return agent->services[position];
     }
-    void *list = agent->services;
-    if (!agent_list_grow(&list, agent->service_count, &agent->service_capacity)) {
+    void *list =
+        reallocarray(agent->services, agent->service_count + 1, sizeof(struct agent_service *));
+    if (list == NULL) {
         return NULL;
     }
     agent->services = list;
@@ -166,8 +151,8 @@ struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
     if (found) {
         return agent->checks[position];
     }
-    void *list = agent->checks;
-    if (!agent_list_grow(&list, agent->check_count, &agent->check_capacity)) {
+    void *list = reallocarray(agent->checks, agent->check_count + 1, sizeof(struct agent_check *));
+    if (list == NULL) {
         return NULL;
     }
     agent->checks = list;

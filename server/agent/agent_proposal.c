@@ -304,8 +304,7 @@ static void agent_encode_checks(struct buffer *out, struct catalog_check *check)
 
     check->service_tags = STRINGS_NULL; /* The catalog copies them from the service. */
     catalog_check_encode(&encoded, check);
-    buffer_put_u32(out, (uint32_t)encoded.size);
-    buffer_append_slice(out, buffer_slice(&encoded));
+    buffer_put_string(out, buffer_slice(&encoded));
     out->failed = out->failed || encoded.failed;
     buffer_deinit(&encoded);
 }

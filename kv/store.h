@@ -327,7 +327,7 @@ int store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_t
 /* Reads the next record, or returns STORE_ENOTFOUND at the end. `*value` borrows from the
  * transaction. `*key` is valid only until the scan advances or ends. */
 int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value);
-/* Ends a scan and frees its resources. Safe to call twice. */
+/* Ends a scan and frees its resources. Safe to call twice, and if the scan failed to begin. */
 void store_scan_end(struct store_scan *scan);
 
 /* The callback of store_visit. `key` and `value` are valid only during the call. A nonzero result

@@ -648,10 +648,7 @@ static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
     const size_t ended_before_bytes = ended->size;
 
     int rc = session_scan_begin_node(&scan, txn, node);
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = session_scan_next(&scan, &session)) == 0) {
+    while (rc == 0 && (rc = session_scan_next(&scan, &session)) == 0) {
         uint32_t position = 0;
 
         if (lost != NULL ? session_depends_on(&session, lost, &position)

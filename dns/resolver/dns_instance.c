@@ -360,10 +360,7 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     size_t index;
     int rc = dns_reading_begin(&reading, r, service);
 
-    if (!dns_store_read_ok(r, rc)) {
-        return 0;
-    }
-    while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
+    while (rc == 0 && (rc = dns_reading_next(&reading, r, &instance)) == 0) {
         total++;
         if (dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag) &&
             collect_slot(r, first, &seen, &index)) {

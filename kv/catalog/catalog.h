@@ -231,7 +231,7 @@ int catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out);
  * prefix. To resume after a record, pass that record's key with a NUL appended. On failure, ends
  * the scan and returns a store error. */
 int catalog_scan_seek(struct catalog_scan *scan, struct slice key);
-/* Ends a scan and frees its resources. Safe to call twice. */
+/* Ends a scan and frees its resources. Safe to call twice, and if the scan failed to begin. */
 void catalog_scan_end(struct catalog_scan *scan);
 
 /* Gets the X-Consul-Index of the nodes table, or 0 if it has never changed. Returns 0 or a store

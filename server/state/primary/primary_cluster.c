@@ -45,10 +45,7 @@ static int cluster_read_ties(struct cluster *cluster, struct slice leader_key)
     struct buffer record = {0};
     int rc = primary_scan_cluster(&scan, cluster->txn, leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         buffer_clear(&record);
         primary_tie_encode(&record, &tie);
         buffer_put_string(&cluster->records, buffer_slice(&record));

@@ -402,7 +402,8 @@ void dns_writer_u16(struct dns_writer *writer, uint16_t value)
     }
 }
 
-void dns_writer_u32(struct dns_writer *writer, uint32_t value)
+/* Appends a big-endian 32-bit integer. */
+static void dns_writer_u32(struct dns_writer *writer, uint32_t value)
 {
     uint8_t *at = writer_take(writer, 4);
 
@@ -429,7 +430,9 @@ void dns_writer_set_u16(struct dns_writer *writer, size_t offset, uint16_t value
     }
 }
 
-void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool pointers)
+/* Appends a name and records its offset in `name` for later compression. If `pointers` is false,
+ * the name itself is not compressed, as RFC 2782 requires for SRV targets. */
+static void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool pointers)
 {
     for (; name != NULL; name = name->parent) {
         if (name->pass == writer->pass) {

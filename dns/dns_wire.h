@@ -189,15 +189,10 @@ struct dns_writer {
 void dns_writer_u8(struct dns_writer *writer, uint8_t value);
 /* Appends a big-endian 16-bit integer. */
 void dns_writer_u16(struct dns_writer *writer, uint16_t value);
-/* Appends a big-endian 32-bit integer. */
-void dns_writer_u32(struct dns_writer *writer, uint32_t value);
 /* Appends a copy of `size` bytes. */
 void dns_writer_bytes(struct dns_writer *writer, const void *data, size_t size);
 /* Overwrites the 16-bit integer at `offset`, which must have been written already. Cannot fail. */
 void dns_writer_set_u16(struct dns_writer *writer, size_t offset, uint16_t value);
-/* Appends a name and records its offset in `name` for later compression. If `pointers` is false,
- * the name itself is not compressed, as RFC 2782 requires for SRV targets. */
-void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool pointers);
 
 /* --- records --- */
 

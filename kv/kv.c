@@ -535,7 +535,7 @@ int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_ste
     struct slice from = SLICE_EMPTY;
 
     if (index == 0) {
-        return STORE_OK; /* No tombstone has this index. */
+        return STORE_OK; /* Raft indexes start at 1, so no tombstone is that old. */
     }
     int rc = store_get(txn, STORE_SETTING, KV_REAP_FROM_KEY, &from);
 

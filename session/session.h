@@ -133,10 +133,6 @@ void session_scan_end(struct session_scan *scan);
 int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id);
 
-/* Returns true if the session has a TTL and no health checks, like the sessions of Patroni. Such a
- * session depends only on being renewed, so it outlives the server through which it was created. */
-bool session_lives_by_ttl(const struct session *session);
-
 /* Returns true if the session depends on the check `check_id` of its node, so that the session ends
  * when the check turns critical. Ignores case. */
 bool session_names_check(const struct session *session, struct slice check_id);

@@ -182,9 +182,6 @@ int catalog_service_get(struct store_txn *txn, struct slice node, struct slice s
 int catalog_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
                       struct catalog_check *out);
 
-/* Gets the number of nodes without scanning them. Returns 0 or a store error. */
-int catalog_nodes_count(struct store_txn *txn, uint64_t *count);
-
 /* An iterator over catalog records, ordered by node name and then by ID. The struct needs no
  * initialization. It must not be moved during the scan, because the scan points to the key prefix
  * inside the struct. Each successful _begin call must be paired with catalog_scan_end. The records

@@ -221,11 +221,6 @@ int catalog_check_get(struct store_txn *txn, struct slice node, struct slice che
     return catalog_check_decode(value, out) ? 0 : STORE_ECORRUPT;
 }
 
-int catalog_nodes_count(struct store_txn *txn, uint64_t *count)
-{
-    return store_table_count(txn, STORE_NODE, count);
-}
-
 /* --- scans --- */
 
 int catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum store_table table,

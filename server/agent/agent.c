@@ -135,7 +135,8 @@ void agent_free(struct agent *agent)
     agent_wake(agent, UINT64_MAX);
     agent_wake_synced(agent);
     agent_tls_free(agent);
-    agent_sync_free(agent);
+    agent_compare_cancel(agent);
+    agent_proposals_abandon(agent);
     while (agent->check_count > 0) {
         agent_check_drop(agent, agent->checks[agent->check_count - 1]);
     }

@@ -577,7 +577,6 @@ void agent_sync_note(struct agent *agent, struct agent_sync *sync, enum agent_sy
  * if the catalog has all changes. */
 uint64_t agent_sync_oldest(const struct agent *agent);
 void agent_sync_on_timer(uv_timer_t *timer);
-void agent_sync_free(struct agent *agent);
 /* Logs a failure and suspends all writes until the retry delay has passed. */
 void agent_sync_failed(struct agent *agent, const char *failure);
 /* Logs a failure and doubles the retry delay, up to `limit_ms`. Returns the time of the next

@@ -7,7 +7,6 @@
  * files are not synced, because they are rewritten often and losing one is acceptable. */
 
 #include <jansson.h>
-#include <stdint.h>
 #include <uv.h>
 
 #include "kv/util/slice.h"

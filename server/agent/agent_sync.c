@@ -174,9 +174,3 @@ void agent_sync_on_timer(uv_timer_t *timer)
         agent_sync_schedule(agent, due_ms > now_ms ? due_ms : now_ms + 1);
     }
 }
-
-void agent_sync_free(struct agent *agent)
-{
-    agent_compare_cancel(agent);
-    agent_proposals_abandon(agent);
-}

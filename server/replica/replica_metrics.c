@@ -70,7 +70,7 @@ static void replica_metrics_catalog(struct store *store, struct metrics *metrics
     if (store_read_begin(store, &txn) != STORE_OK) {
         return;
     }
-    if (catalog_nodes_count(&txn, &nodes) == STORE_OK &&
+    if (store_table_count(&txn, STORE_NODE, &nodes) == STORE_OK &&
         store_table_count(&txn, STORE_SERVICE, &instances) == STORE_OK &&
         catalog_names_begin(&scan, &txn) == STORE_OK) {
         while (catalog_names_next(&scan, &name) == STORE_OK) {

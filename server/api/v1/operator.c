@@ -533,7 +533,7 @@ static int usage_chunk(struct http_request *request, struct store_txn *txn,
         catalog_scan_end(&listing.scan);
     }
     if (rc == STORE_ENOTFOUND) {
-        rc = catalog_nodes_count(txn, &nodes);
+        rc = store_table_count(txn, STORE_NODE, &nodes);
         if (rc == STORE_OK) {
             usage_put(request, chunk->state, nodes, chunk);
         }

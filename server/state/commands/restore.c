@@ -5,9 +5,9 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/catalog/catalog_key.h"
 #include "kv/kv.h"
 #include "kv/util/hash.h"
-#include "server/state/commands/catalog_internal.h"
 #include "server/state/commands/restore_internal.h"
 #include "server/state/commands/state_limit.h"
 #include "server/state/primary/claim.h"

@@ -425,7 +425,7 @@ int validate_service(const struct catalog_service *service, struct errmsg *err)
     return validate_service_in(service, false, err);
 }
 
-int validate_check(const struct catalog_check *check, struct errmsg *err)
+static int validate_check(const struct catalog_check *check, struct errmsg *err)
 {
     struct catalog_check copy = *check;
     struct review review = {0};

@@ -39,7 +39,6 @@ int validate_command(struct slice command, struct errmsg *err);
 int validate_feature_level(struct slice command, enum feature_level level, struct errmsg *err);
 /* These functions validate one record, and return like validate_command. */
 int validate_service(const struct catalog_service *service, struct errmsg *err);
-int validate_check(const struct catalog_check *check, struct errmsg *err);
 /* Returns the size of a check as it counts toward VALIDATE_RECORD_BYTES_MAX, in bytes. */
 size_t validate_check_bytes(const struct catalog_check *check);
 

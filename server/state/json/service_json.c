@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
-#include "server/base/json.h"
 #include "server/state/json/catalog_json.h"
 
 struct service_json_address {

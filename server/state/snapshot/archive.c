@@ -17,7 +17,6 @@
 
 #include "server/state/commands/validate.h"
 #include "server/state/snapshot/sha256.h"
-#include "server/state/tables/journal.h"
 
 enum archive_member { MEMBER_NONE, MEMBER_META, MEMBER_STATE, MEMBER_SUMS };
 

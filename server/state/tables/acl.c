@@ -9,7 +9,6 @@
 #include <endian.h>
 #include <inttypes.h>
 #include <openssl/sha.h>
-#include <string.h>
 
 #include "kv/util/ascii.h"
 #include "kv/util/macros.h"

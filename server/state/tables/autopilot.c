@@ -7,15 +7,6 @@
 
 static const struct slice autopilot_key = {"autopilot", sizeof("autopilot") - 1};
 
-void autopilot_config_init(struct autopilot_config *config)
-{
-    memset(config, 0, sizeof(*config));
-    config->cleanup_dead_servers = true;
-    config->last_contact_threshold_ns = AUTOPILOT_LAST_CONTACT_NS;
-    config->max_trailing_logs = AUTOPILOT_TRAILING_LOGS;
-    config->server_stabilization_time_ns = AUTOPILOT_STABILIZATION_NS;
-}
-
 void autopilot_config_encode(struct buffer *out, const struct autopilot_config *config)
 {
     buffer_put_u8(out, config->cleanup_dead_servers ? 1 : 0);

@@ -37,9 +37,6 @@ struct autopilot_config {
 #define AUTOPILOT_STABILIZATION_NS INT64_C(10000000000)
 enum { AUTOPILOT_TRAILING_LOGS = 250 };
 
-/* Initializes `config` with Consul's defaults and zero indexes. */
-void autopilot_config_init(struct autopilot_config *config);
-
 /* Appends the configuration, without its indexes, to `out`. Sets out->failed if memory runs out. */
 void autopilot_config_encode(struct buffer *out, const struct autopilot_config *config);
 /* Reads the output of autopilot_config_encode from untrusted input. Returns false if it is

@@ -80,9 +80,5 @@ int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *
 /* The following functions remove a record, and succeed if it does not exist. `node` and the IDs
  * must not borrow from the store. */
 int catalog_remove_node(struct catalog_change *change, struct slice node);
-int catalog_remove_service(struct catalog_change *change, struct slice node,
-                           struct slice service_id);
-int catalog_remove_check(struct catalog_change *change, struct slice node, struct slice check_id,
-                         const char *reason);
 
 #endif

@@ -306,8 +306,8 @@ int catalog_change_touch_check(struct catalog_change *change, struct slice node,
     return rc;
 }
 
-int catalog_remove_check(struct catalog_change *change, struct slice node, struct slice check_id,
-                         const char *reason)
+static int catalog_remove_check(struct catalog_change *change, struct slice node,
+                                struct slice check_id, const char *reason)
 {
     struct catalog_key key;
     struct catalog_check check;
@@ -375,8 +375,8 @@ static int remove_service_checks(struct catalog_change *change, struct slice nod
     return rc;
 }
 
-int catalog_remove_service(struct catalog_change *change, struct slice node,
-                           struct slice service_id)
+static int catalog_remove_service(struct catalog_change *change, struct slice node,
+                                  struct slice service_id)
 {
     struct catalog_key key;
     struct catalog_service service;

@@ -16,6 +16,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
+#include "tests/unit/support/autopilot_defaults.h"
 
 enum { CLUSTER_SERVERS_MAX = 6, CLUSTER_WAIT_MS_MAX = 120 * 1000 };
 

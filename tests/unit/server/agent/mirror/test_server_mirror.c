@@ -256,7 +256,7 @@ static void count_nodes(void)
     uint64_t count;
 
     assert_int_equal(store_read_begin(world.store, &txn), 0);
-    assert_int_equal(catalog_nodes_count(&txn, &count), 0);
+    assert_int_equal(store_table_count(&txn, STORE_NODE, &count), 0);
     say("%llu nodes", (unsigned long long)count);
     store_read_end(&txn);
 }

@@ -5,6 +5,7 @@
 
 #include "server/state/commands/command.h"
 #include "tests/unit/support/unit.h"
+#include "tests/unit/support/autopilot_defaults.h"
 
 static const struct {
     const char *name;

@@ -513,6 +513,8 @@ static int record_put(struct store_txn *txn, const struct restore_table *rules, 
     buffer_clear(scratch);
     if (adopts && rules->adopt != NULL) {
         ok = rules->adopt(txn, value, scratch);
+    } else if (!adopts && rules->schema != NULL) {
+        ok = restore_catalog_adapt(rules->schema, value, index, scratch);
     } else if (!adopts && rules->adapt != NULL) {
         ok = rules->adapt(key, value, index, scratch);
     } else {

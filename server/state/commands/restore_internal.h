@@ -58,6 +58,10 @@ extern const size_t restore_table_count;
 /* Returns the descriptor of `table`, or NULL if a restore does not transfer that table. */
 const struct restore_table *restore_table_find(enum store_table table);
 
+/* Serves as `adapt` for every table that has a schema. */
+bool restore_catalog_adapt(const struct catalog_schema *schema, struct slice value, uint64_t index,
+                           struct buffer *out);
+
 /* Returns true if a KV entry may have this key and these indexes. */
 bool restore_entry_valid(struct slice key, uint64_t create_index, uint64_t modify_index);
 

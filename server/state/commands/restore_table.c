@@ -30,6 +30,21 @@ static void indexes_adapt(uint64_t *create_index, uint64_t *modify_index, uint64
     *modify_index = index;
 }
 
+bool restore_catalog_adapt(const struct catalog_schema *schema, struct slice value, uint64_t index,
+                           struct buffer *out)
+{
+    union catalog_record record;
+
+    if (!catalog_record_decode(value, schema, &record)) {
+        return false;
+    }
+    /* The first two fields of every schema are its indexes. */
+    indexes_adapt(catalog_field_target(&schema->fields[0], &record),
+                  catalog_field_target(&schema->fields[1], &record), index);
+    catalog_record_encode(out, schema, &record);
+    return true;
+}
+
 static bool kv_key_valid(struct slice key)
 {
     return key.size > 0 && key.size <= RESTORE_KEY_BYTES_MAX;
@@ -278,19 +293,6 @@ static int node_fits(struct store_txn *txn, struct slice key, struct slice value
     return rc;
 }
 
-static bool node_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
-{
-    struct catalog_node node;
-
-    (void)key;
-    if (!catalog_node_decode(value, &node)) {
-        return false;
-    }
-    indexes_adapt(&node.create_index, &node.modify_index, index);
-    catalog_node_encode(out, &node);
-    return true;
-}
-
 static int node_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
 {
     struct catalog_node node;
@@ -328,19 +330,6 @@ static int service_fits(struct store_txn *txn, struct slice key, struct slice va
     (void)err;
     return catalog_service_decode(value, &service) ? staged_has_node(txn, service.node)
                                                    : STORE_ECORRUPT;
-}
-
-static bool service_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
-{
-    struct catalog_service service;
-
-    (void)key;
-    if (!catalog_service_decode(value, &service)) {
-        return false;
-    }
-    indexes_adapt(&service.create_index, &service.modify_index, index);
-    catalog_service_encode(out, &service);
-    return true;
 }
 
 static int service_derive(struct store_txn *txn, struct slice key, struct slice value,
@@ -392,19 +381,6 @@ static int check_fits(struct store_txn *txn, struct slice key, struct slice valu
     return catalog_key_begin(&service, check.node) && catalog_key_add(&service, check.service_id)
                ? restore_staged_has(txn, STORE_SERVICE, catalog_key_slice(&service))
                : STORE_ENOTFOUND;
-}
-
-static bool check_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
-{
-    struct catalog_check check;
-
-    (void)key;
-    if (!catalog_check_decode(value, &check)) {
-        return false;
-    }
-    indexes_adapt(&check.create_index, &check.modify_index, index);
-    catalog_check_encode(out, &check);
-    return true;
 }
 
 /* A check gets its service's name and tags, as in Consul's own restore. */
@@ -528,7 +504,6 @@ const struct restore_table restore_tables[] = {
         .indexes = {"nodes"},
         .valid = node_valid,
         .fits = node_fits,
-        .adapt = node_adapt,
         .derive = node_derive,
     },
     {
@@ -538,7 +513,6 @@ const struct restore_table restore_tables[] = {
         .indexes = {"services", "service_last_extinction"},
         .valid = service_valid,
         .fits = service_fits,
-        .adapt = service_adapt,
         .derive = service_derive,
     },
     {
@@ -547,7 +521,6 @@ const struct restore_table restore_tables[] = {
         .indexes = {"checks"},
         .valid = check_valid,
         .fits = check_fits,
-        .adapt = check_adapt,
         .adopt = check_adopt,
     },
     {

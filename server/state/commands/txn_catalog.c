@@ -280,7 +280,7 @@ static int txn_check_set(struct txn_run_state *run, const struct txn_op *op, str
         return rc;
     }
     check.id = id;
-    txn_put_check(&record, &check);
+    txn_put_record(&record, &catalog_check_schema, &check);
     if (record.failed) {
         buffer_deinit(&record);
         return STORE_ENOMEM;

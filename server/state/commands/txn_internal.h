@@ -45,9 +45,8 @@ int txn_result_put_node(struct txn_run_state *run, const struct catalog_node *no
 int txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service);
 int txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check);
 
-/* Appends a check with a size prefix, the format used in operations, results and
- * catalog_registration. */
-void txn_put_check(struct buffer *out, const struct catalog_check *check);
+/* Appends a node, service or check as a string. Sets `out->failed` if memory runs out. */
+void txn_put_record(struct buffer *out, const struct catalog_schema *schema, const void *record);
 
 /* These functions perform the validation that Consul does before it appends an operation to its
  * log. They return 0 or a store error. Rejecting the operation also returns 0. */

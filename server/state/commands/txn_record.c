@@ -56,36 +56,14 @@ bool txn_verb_writes(enum txn_kind kind, enum txn_verb verb)
 
 /* --- operations --- */
 
-/* Appends `record` with a size prefix, and frees it. */
-static void txn_put_record(struct buffer *out, struct buffer *record)
+void txn_put_record(struct buffer *out, const struct catalog_schema *schema, const void *record)
 {
-    out->failed = out->failed || record->failed;
-    buffer_put_string(out, buffer_slice(record));
-    buffer_deinit(record);
-}
+    struct buffer encoded = {0};
 
-static void txn_put_node(struct buffer *out, const struct catalog_node *node)
-{
-    struct buffer record = {0};
-
-    catalog_node_encode(&record, node);
-    txn_put_record(out, &record);
-}
-
-static void txn_put_service(struct buffer *out, const struct catalog_service *service)
-{
-    struct buffer record = {0};
-
-    catalog_service_encode(&record, service);
-    txn_put_record(out, &record);
-}
-
-void txn_put_check(struct buffer *out, const struct catalog_check *check)
-{
-    struct buffer record = {0};
-
-    catalog_check_encode(&record, check);
-    txn_put_record(out, &record);
+    catalog_record_encode(&encoded, schema, record);
+    out->failed |= encoded.failed;
+    buffer_put_string(out, buffer_slice(&encoded));
+    buffer_deinit(&encoded);
 }
 
 void txn_op_encode(struct buffer *out, const struct txn_op *op)
@@ -103,13 +81,13 @@ void txn_op_encode(struct buffer *out, const struct txn_op *op)
         buffer_put_string(out, op->value);
         break;
     case TXN_NODE:
-        txn_put_node(out, &op->node);
+        txn_put_record(out, &catalog_node_schema, &op->node);
         break;
     case TXN_SERVICE:
-        txn_put_service(out, &op->service);
+        txn_put_record(out, &catalog_service_schema, &op->service);
         break;
     case TXN_CHECK:
-        txn_put_check(out, &op->check);
+        txn_put_record(out, &catalog_check_schema, &op->check);
         break;
     }
 }
@@ -275,21 +253,21 @@ int txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry
 int txn_result_put_node(struct txn_run_state *run, const struct catalog_node *node)
 {
     buffer_put_u8(&run->results, TXN_NODE);
-    txn_put_node(&run->results, node);
+    txn_put_record(&run->results, &catalog_node_schema, node);
     return 0;
 }
 
 int txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service)
 {
     buffer_put_u8(&run->results, TXN_SERVICE);
-    txn_put_service(&run->results, service);
+    txn_put_record(&run->results, &catalog_service_schema, service);
     return 0;
 }
 
 int txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check)
 {
     buffer_put_u8(&run->results, TXN_CHECK);
-    txn_put_check(&run->results, check);
+    txn_put_record(&run->results, &catalog_check_schema, check);
     return 0;
 }
 

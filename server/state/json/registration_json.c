@@ -216,13 +216,6 @@ bool registration_json_read_service(const json_t *json, const char *type_name,
 
 /* --- Checks --- */
 
-static void catalog_put_definition_text(json_t *out, const char *name, struct slice text)
-{
-    if (text.size > 0) {
-        (void)json_object_set_new(out, name, json_stringn(text.data, text.size));
-    }
-}
-
 static void catalog_put_definition_duration(json_t *out, const char *name, int64_t ns)
 {
     char text[64];
@@ -247,13 +240,6 @@ static void catalog_put_definition_flag(json_t *out, const char *name, bool flag
     }
 }
 
-static void catalog_put_definition_list(json_t *out, const char *name, const json_t *list)
-{
-    if (json_array_size(list) > 0 || json_object_size(list) > 0) {
-        (void)json_object_set_new(out, name, json_deep_copy(list));
-    }
-}
-
 /* Builds the JSON of a check definition as it appears in responses, in Consul's member order and
  * without empty members. The caller owns the result. */
 static json_t *catalog_definition_shown(const struct definition_request *definition)
@@ -265,28 +251,28 @@ static json_t *catalog_definition_shown(const struct definition_request *definit
     catalog_put_definition_duration(out, "Timeout", definition->timeout_ns);
     catalog_put_definition_duration(out, "DeregisterCriticalServiceAfter",
                                     definition->deregister_ns);
-    catalog_put_definition_text(out, "HTTP", definition->http);
+    service_json_set_text(out, "HTTP", definition->http);
     catalog_put_definition_flag(out, "TLSSkipVerify", definition->tls_skip_verify);
-    catalog_put_definition_list(out, "Header", definition->header);
-    catalog_put_definition_text(out, "Method", definition->method);
-    catalog_put_definition_text(out, "Body", definition->body);
-    catalog_put_definition_text(out, "TCP", definition->tcp);
-    catalog_put_definition_list(out, "ScriptArgs", definition->script_args);
-    catalog_put_definition_text(out, "DockerContainerID", definition->docker);
-    catalog_put_definition_text(out, "Shell", definition->shell);
-    catalog_put_definition_text(out, "GRPC", definition->grpc);
+    service_json_set_copy(out, "Header", definition->header);
+    service_json_set_text(out, "Method", definition->method);
+    service_json_set_text(out, "Body", definition->body);
+    service_json_set_text(out, "TCP", definition->tcp);
+    service_json_set_copy(out, "ScriptArgs", definition->script_args);
+    service_json_set_text(out, "DockerContainerID", definition->docker);
+    service_json_set_text(out, "Shell", definition->shell);
+    service_json_set_text(out, "GRPC", definition->grpc);
     catalog_put_definition_flag(out, "GRPCUseTLS", definition->grpc_use_tls);
-    catalog_put_definition_text(out, "AliasNode", definition->alias_node);
-    catalog_put_definition_text(out, "AliasService", definition->alias_service);
+    service_json_set_text(out, "AliasNode", definition->alias_node);
+    service_json_set_text(out, "AliasService", definition->alias_service);
     catalog_put_definition_int(out, "TTL", definition->ttl_ns);
-    catalog_put_definition_text(out, "TLSServerName", definition->tls_server_name);
+    service_json_set_text(out, "TLSServerName", definition->tls_server_name);
     catalog_put_definition_flag(out, "DisableRedirects", definition->disable_redirects);
     catalog_put_definition_flag(out, "TCPUseTLS", definition->tcp_use_tls);
-    catalog_put_definition_text(out, "UDP", definition->udp);
-    catalog_put_definition_text(out, "H2PING", definition->h2ping);
+    service_json_set_text(out, "UDP", definition->udp);
+    service_json_set_text(out, "H2PING", definition->h2ping);
     catalog_put_definition_flag(out, "H2PingUseTLS", definition->h2ping_use_tls);
-    catalog_put_definition_text(out, "OSService", definition->os_service);
-    catalog_put_definition_text(out, "SessionName", definition->session_name);
+    service_json_set_text(out, "OSService", definition->os_service);
+    service_json_set_text(out, "SessionName", definition->session_name);
     return out;
 }
 
@@ -322,16 +308,7 @@ static void catalog_definition_prefer(int64_t *ns, int64_t other_ns)
 static bool catalog_read_definition(const json_t *json, bool in_txn, char **text,
                                     struct slice *type, struct errmsg *err)
 {
-    struct definition_request definition = {.http = SLICE_EMPTY,
-                                            .method = SLICE_EMPTY,
-                                            .body = SLICE_EMPTY,
-                                            .tcp = SLICE_EMPTY,
-                                            .docker = SLICE_EMPTY,
-                                            .shell = SLICE_EMPTY,
-                                            .grpc = SLICE_EMPTY,
-                                            .alias_node = SLICE_EMPTY,
-                                            .alias_service = SLICE_EMPTY,
-                                            .other_interval_ns = DEFINITION_NOT_GIVEN,
+    struct definition_request definition = {.other_interval_ns = DEFINITION_NOT_GIVEN,
                                             .other_timeout_ns = DEFINITION_NOT_GIVEN,
                                             .other_deregister_ns = DEFINITION_NOT_GIVEN};
 
@@ -404,8 +381,7 @@ bool registration_json_read_check(const json_t *json, bool in_txn, struct slice 
                                     catalog_read_duration(json, "Timeout"), schedule);
     record.modify_index = check.modify_index < 0 ? 0 : (uint64_t)check.modify_index;
     catalog_check_encode(&encoded, &record);
-    buffer_put_u32(out, (uint32_t)encoded.size);
-    buffer_append_slice(out, buffer_slice(&encoded));
+    buffer_put_string(out, buffer_slice(&encoded));
     out->failed = out->failed || encoded.failed || lists.failed;
     buffer_deinit(&encoded);
     fields_json_buffers_deinit(&lists);

@@ -240,16 +240,16 @@ struct strings service_json_pack_addresses(struct buffer *buffer,
 
 /* --- fields that are only stored --- */
 
-static void service_json_set_text(json_t *object, const char *name, struct slice text)
+void service_json_set_text(json_t *object, const char *name, struct slice text)
 {
     if (text.size > 0) {
         (void)json_object_set_new(object, name, json_stringn(text.data, text.size));
     }
 }
 
-static void service_json_set_object(json_t *object, const char *name, const json_t *value)
+void service_json_set_copy(json_t *object, const char *name, const json_t *value)
 {
-    if (json_object_size(value) > 0) {
+    if (json_array_size(value) > 0 || json_object_size(value) > 0) {
         (void)json_object_set_new(object, name, json_deep_copy(value));
     }
 }
@@ -305,8 +305,8 @@ static char *service_json_extra(const struct service_json *service)
     if (json_object_size(service->locality) > 0) {
         (void)json_object_set_new(extra, "Locality", service_json_copy_locality(service->locality));
     }
-    service_json_set_object(extra, "Proxy", service->proxy);
-    service_json_set_object(extra, "Connect", service->connect);
+    service_json_set_copy(extra, "Proxy", service->proxy);
+    service_json_set_copy(extra, "Connect", service->connect);
     char *text = json_object_size(extra) == 0 ? NULL : json_dumps(extra, JSON_COMPACT);
     json_decref(extra);
     return text;

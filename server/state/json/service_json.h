@@ -98,4 +98,8 @@ struct catalog_service service_json_record(const struct service_json *service, b
 /* Frees the buffers, which invalidates the record. */
 void catalog_service_buffers_deinit(struct catalog_service_buffers *buffers);
 
+/* Adds a copy of the text, array or object to `object`, unless it is empty or memory runs out. */
+void service_json_set_text(json_t *object, const char *name, struct slice text);
+void service_json_set_copy(json_t *object, const char *name, const json_t *value);
+
 #endif

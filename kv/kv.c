@@ -133,10 +133,9 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
         uint64_t deleted;
 
         rc = store_number_decode(record, &deleted);
-        if (rc != 0) {
-            break;
+        if (rc == 0 && deleted > highest) {
+            highest = deleted;
         }
-        highest = deleted > highest ? deleted : highest;
         count++;
     }
     if (rc == 0) {

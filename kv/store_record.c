@@ -24,16 +24,10 @@ struct store_level store_level_directory(const struct store *store, uint64_t id)
                                 .id = id};
 }
 
-/* Returns the size of the header (tag or directory ID) that precedes the chunk in an LMDB key. */
-static size_t store_level_head_bytes(const struct store_level *level)
-{
-    return level->directory ? STORE_DIRECTORY_ID_BYTES : 1;
-}
-
 MDB_val store_key_compose(struct store_key *key, const struct store_level *level,
                           struct slice chunk)
 {
-    const size_t head = store_level_head_bytes(level);
+    const size_t head = level->directory ? STORE_DIRECTORY_ID_BYTES : 1;
 
     assert(chunk.size <= STORE_KEY_INLINE_BYTES);
     if (level->directory) {

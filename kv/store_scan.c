@@ -436,11 +436,8 @@ int store_checksum(struct store_txn *txn, uint64_t *checksum)
         struct slice value = SLICE_EMPTY;
 
         int rc = store_scan_begin(&scan, txn, (enum store_table)table, SLICE_EMPTY);
-        if (rc != 0) {
-            return rc;
-        }
         sum = store_checksum_word(sum, (uint64_t)table);
-        while ((rc = store_scan_next(&scan, &key, &value)) == 0) {
+        while (rc == 0 && (rc = store_scan_next(&scan, &key, &value)) == 0) {
             sum = store_checksum_slice(sum, key);
             sum = store_checksum_slice(sum, value);
         }

@@ -45,7 +45,6 @@ struct watch_length {
 struct watch_lengths {
     struct watch_length *items;
     size_t count;
-    size_t capacity;
 };
 
 struct watch_table {
@@ -113,15 +112,11 @@ static int watch_lengths_add(struct watch_lengths *lengths, size_t size)
         lengths->items[at].slot_count++;
         return STORE_OK;
     }
-    if (lengths->count == lengths->capacity) {
-        const size_t capacity = lengths->capacity == 0 ? 8 : lengths->capacity * 2;
-        struct watch_length *items = realloc(lengths->items, capacity * sizeof(*items));
-        if (items == NULL) {
-            return STORE_ENOMEM;
-        }
-        lengths->items = items;
-        lengths->capacity = capacity;
+    struct watch_length *items = reallocarray(lengths->items, lengths->count + 1, sizeof(*items));
+    if (items == NULL) {
+        return STORE_ENOMEM;
     }
+    lengths->items = items;
     memmove(&lengths->items[at + 1], &lengths->items[at],
             (lengths->count - at) * sizeof(*lengths->items));
     lengths->items[at] = (struct watch_length){.size = size, .slot_count = 1};

@@ -324,9 +324,6 @@ int query_session_is_full(struct store_txn *txn, const struct uuid *session, boo
     struct slice key, value;
     int rc = store_scan_begin(&scan, txn, STORE_QUERY_NAME, key_of_session(&prefix, session, NULL));
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
     for (size_t count = 0; rc == STORE_OK && count < QUERY_PER_SESSION_MAX; count++) {
         rc = store_scan_next(&scan, &key, &value);
     }

@@ -215,29 +215,15 @@ bool agent_status_valid(struct slice status)
 
 const char *agent_check_type_text(enum agent_check_type type)
 {
-    switch (type) {
-    case AGENT_CHECK_NONE:
-        return "";
-    case AGENT_CHECK_TTL:
-        return "ttl";
-    case AGENT_CHECK_HTTP:
-        return "http";
-    case AGENT_CHECK_TCP:
-        return "tcp";
-    case AGENT_CHECK_UDP:
-        return "udp";
-    case AGENT_CHECK_GRPC:
-        return "grpc";
-    case AGENT_CHECK_H2PING:
-        return "h2ping";
-    case AGENT_CHECK_SCRIPT:
-        return "script";
-    case AGENT_CHECK_ALIAS:
-        return "alias";
-    case AGENT_CHECK_MAINTENANCE:
-        return "maintenance";
-    }
-    return "";
+    static const char *const texts[] = {
+        [AGENT_CHECK_NONE] = "",         [AGENT_CHECK_TTL] = "ttl",
+        [AGENT_CHECK_HTTP] = "http",     [AGENT_CHECK_TCP] = "tcp",
+        [AGENT_CHECK_UDP] = "udp",       [AGENT_CHECK_GRPC] = "grpc",
+        [AGENT_CHECK_H2PING] = "h2ping", [AGENT_CHECK_SCRIPT] = "script",
+        [AGENT_CHECK_ALIAS] = "alias",   [AGENT_CHECK_MAINTENANCE] = "maintenance",
+    };
+
+    return texts[type];
 }
 
 bool agent_check_type_repeats(enum agent_check_type type)

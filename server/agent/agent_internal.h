@@ -451,7 +451,7 @@ struct agent_service_input {
     /* State used while the service's checks are registered one by one. */
     size_t check_total;
     size_t check_position;
-    json_t *check_ids; /* JSON array of the check ids registered so far */
+    json_t *check_ids; /* JSON object whose keys are the check ids registered so far */
 };
 /* Adds or replaces a service with its checks, and fills input->spec. `origin` determines which
  * field names `json` may use. All definitions are validated before anything changes. If one of the

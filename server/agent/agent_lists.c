@@ -13,19 +13,18 @@ static char *agent_copy_text(struct slice text)
     return strndup(text.size == 0 ? "" : text.data, text.size);
 }
 
-/* Finds `id` by binary search in a sorted list of `count` ids, which it reads through `id_at`.
- * Returns the position of the id, or its insertion point if `*found` is false. */
-static size_t agent_position(const struct agent *agent, size_t count,
-                             const char *(*id_at)(const struct agent *agent, size_t position),
-                             struct slice id, bool *found)
+/* Returns the position at which the sorted list of checks or of services has `id`, or would have
+ * it. */
+static size_t agent_position(const struct agent *agent, bool of_check, struct slice id, bool *found)
 {
     size_t low = 0;
-    size_t high = count;
+    size_t high = of_check ? agent->check_count : agent->service_count;
 
     *found = false;
     while (low < high) {
         const size_t middle = low + (high - low) / 2;
-        const int order = slice_compare(slice_from_text(id_at(agent, middle)), id);
+        const char *other = of_check ? agent->checks[middle]->id : agent->services[middle]->id;
+        const int order = slice_compare(slice_from_text(other), id);
         if (order == 0) {
             *found = true;
             return middle;
@@ -39,30 +38,10 @@ static size_t agent_position(const struct agent *agent, size_t count,
     return low;
 }
 
-static const char *agent_service_id_at(const struct agent *agent, size_t position)
-{
-    return agent->services[position]->id;
-}
-
-static const char *agent_check_id_at(const struct agent *agent, size_t position)
-{
-    return agent->checks[position]->id;
-}
-
-static size_t agent_service_position(const struct agent *agent, struct slice id, bool *found)
-{
-    return agent_position(agent, agent->service_count, agent_service_id_at, id, found);
-}
-
-static size_t agent_check_position(const struct agent *agent, struct slice id, bool *found)
-{
-    return agent_position(agent, agent->check_count, agent_check_id_at, id, found);
-}
-
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id)
 {
     bool found;
-    const size_t position = agent_service_position(agent, id, &found);
+    const size_t position = agent_position(agent, false, id, &found);
 
     return found ? agent->services[position] : NULL;
 }
@@ -70,7 +49,7 @@ struct agent_service *agent_service_find_any(const struct agent *agent, struct s
 struct agent_check *agent_check_find_any(const struct agent *agent, struct slice id)
 {
     bool found;
-    const size_t position = agent_check_position(agent, id, &found);
+    const size_t position = agent_position(agent, true, id, &found);
 
     return found ? agent->checks[position] : NULL;
 }
@@ -107,7 +86,7 @@ static void agent_service_destroy(struct agent_service *service)
 struct agent_service *agent_service_obtain(struct agent *agent, struct slice id)
 {
     bool found;
-    const size_t position = agent_service_position(agent, id, &found);
+    const size_t position = agent_position(agent, false, id, &found);
 
     if (found) {
         return agent->services[position];
@@ -133,7 +112,7 @@ struct agent_service *agent_service_obtain(struct agent *agent, struct slice id)
 void agent_service_drop(struct agent *agent, struct agent_service *service)
 {
     bool found;
-    const size_t position = agent_service_position(agent, slice_from_text(service->id), &found);
+    const size_t position = agent_position(agent, false, slice_from_text(service->id), &found);
 
     assert(found);
     assert(agent->services[position] == service);
@@ -146,7 +125,7 @@ void agent_service_drop(struct agent *agent, struct agent_service *service)
 struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
 {
     bool found;
-    const size_t position = agent_check_position(agent, id, &found);
+    const size_t position = agent_position(agent, true, id, &found);
 
     if (found) {
         return agent->checks[position];
@@ -190,7 +169,7 @@ static void agent_check_on_closed(uv_handle_t *handle)
 void agent_check_drop(struct agent *agent, struct agent_check *check)
 {
     bool found;
-    const size_t position = agent_check_position(agent, slice_from_text(check->id), &found);
+    const size_t position = agent_position(agent, true, slice_from_text(check->id), &found);
 
     assert(found);
     assert(agent->checks[position] == check);

@@ -12,12 +12,19 @@ static const char *const NO_REASON_NODE =
     "Maintenance mode is enabled for this node, but no reason was provided. This is a default "
     "message.";
 
-static int agent_maintenance_enable(struct agent *agent, const struct agent_client *client,
-                                    const char *check_id, const char *name, const char *service_id,
-                                    struct slice reason, const char *no_reason, struct errmsg *err)
+static int agent_maintenance_set(struct agent *agent, const struct agent_client *client,
+                                 bool enable, const char *check_id, const char *name,
+                                 const char *service_id, struct slice reason, const char *no_reason,
+                                 struct errmsg *err)
 {
-    if (agent_check_find(agent, slice_from_text(check_id)) != NULL) {
-        return AGENT_OK; /* Maintenance is already enabled, and its reason stays unchanged. */
+    struct agent_check *check = agent_check_find(agent, slice_from_text(check_id));
+
+    if (check != NULL && !enable) {
+        agent_token_offer(agent, &check->sync, client);
+        agent_check_remove(agent, check);
+    }
+    if (check != NULL || !enable) {
+        return AGENT_OK; /* If maintenance was already enabled, its reason stays unchanged. */
     }
     const struct slice notes = reason.size > 0 ? reason : slice_from_text(no_reason);
     json_t *json = json_pack("{s:s%, s:s}", "Notes", notes.data, notes.size, "Status", "critical");
@@ -38,18 +45,6 @@ static int agent_maintenance_enable(struct agent *agent, const struct agent_clie
     return rc;
 }
 
-static int agent_maintenance_disable(struct agent *agent, const struct agent_client *client,
-                                     const char *check_id)
-{
-    struct agent_check *check = agent_check_find(agent, slice_from_text(check_id));
-
-    if (check != NULL) {
-        agent_token_offer(agent, &check->sync, client);
-        agent_check_remove(agent, check);
-    }
-    return AGENT_OK;
-}
-
 int agent_service_maintenance(struct agent *agent, const struct agent_client *client,
                               struct slice service_id, bool enable, struct slice reason,
                               struct errmsg *err)
@@ -67,11 +62,10 @@ int agent_service_maintenance(struct agent *agent, const struct agent_client *cl
     buffer_append_text(&id, AGENT_SERVICE_MAINTENANCE_PREFIX);
     buffer_append_text(&id, service->id);
     buffer_append_char(&id, '\0');
-    const int rc =
-        id.failed ? agent_no_memory(err)
-        : enable  ? agent_maintenance_enable(agent, client, id.data, "Service Maintenance Mode",
-                                             service->id, reason, NO_REASON_SERVICE, err)
-                  : agent_maintenance_disable(agent, client, id.data);
+    const int rc = id.failed ? agent_no_memory(err)
+                             : agent_maintenance_set(agent, client, enable, id.data,
+                                                     "Service Maintenance Mode", service->id,
+                                                     reason, NO_REASON_SERVICE, err);
     buffer_deinit(&id);
     return rc;
 }
@@ -79,8 +73,6 @@ int agent_service_maintenance(struct agent *agent, const struct agent_client *cl
 int agent_node_maintenance(struct agent *agent, const struct agent_client *client, bool enable,
                            struct slice reason, struct errmsg *err)
 {
-    return enable
-               ? agent_maintenance_enable(agent, client, AGENT_NODE_MAINTENANCE_ID,
-                                          "Node Maintenance Mode", "", reason, NO_REASON_NODE, err)
-               : agent_maintenance_disable(agent, client, AGENT_NODE_MAINTENANCE_ID);
+    return agent_maintenance_set(agent, client, enable, AGENT_NODE_MAINTENANCE_ID,
+                                 "Node Maintenance Mode", "", reason, NO_REASON_NODE, err);
 }

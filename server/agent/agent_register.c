@@ -269,25 +269,11 @@ static int agent_service_add_check(void *context, const json_t *json)
     rc = id.failed || name.failed ? agent_no_memory(input->err)
                                   : agent_check_add(input->agent, &add, input->err);
     if (rc == AGENT_OK) {
-        (void)json_array_append_new(input->check_ids, json_stringn(add.id.data, add.id.size));
+        (void)json_object_setn_new(input->check_ids, add.id.data, add.id.size, json_true());
     }
     buffer_deinit(&id);
     buffer_deinit(&name);
     return rc;
-}
-
-static bool agent_list_has(const json_t *list, const char *text)
-{
-    size_t i;
-    json_t *item;
-
-    json_array_foreach(list, i, item)
-    {
-        if (strcmp(json_string_value(item), text) == 0) {
-            return true;
-        }
-    }
-    return false;
 }
 
 /* Removes the service's checks that the new definition does not contain. The maintenance check is
@@ -300,7 +286,7 @@ static void agent_service_remove_other_checks(const struct agent_service_input *
         struct agent_check *check = agent->checks[i];
         if (!check->deleted && check->type != AGENT_CHECK_MAINTENANCE &&
             slice_equal(check->spec.service_id, input->id) &&
-            !agent_list_has(input->check_ids, check->id)) {
+            json_object_get(input->check_ids, check->id) == NULL) {
             agent_check_remove(agent, check);
         }
     }
@@ -394,7 +380,7 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
     if (rc != AGENT_OK) {
         return rc;
     }
-    input->check_ids = json_array();
+    input->check_ids = json_object();
     rc = agent_definition_visit_checks(&input->spec, agent_service_add_check, input);
     if (rc == AGENT_OK && input->replace_checks) {
         agent_service_remove_other_checks(input);

@@ -433,10 +433,7 @@ static int strip_node_collect(struct catalog_change *change, struct slice node,
     }
     catalog_scan_end(&scan);
     rc = rc == STORE_ENOTFOUND ? catalog_services_begin(&scan, change->txn, node) : rc;
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_services_next(&scan, &service)) == 0) {
+    while (rc == 0 && (rc = catalog_services_next(&scan, &service)) == 0) {
         buffer_put_string(services, service.id);
     }
     catalog_scan_end(&scan);

@@ -1,5 +1,5 @@
-/* Implements the session timers as a binary heap ordered by expiry time. An open-addressing hash
- * table maps a session id to its position in the heap. Both grow by doubling and never shrink. */
+/* Implements the session timers as a binary heap ordered by expiry time. A hash table finds the
+ * timer of a session id. */
 
 #include "session/timers.h"
 
@@ -7,20 +7,15 @@
 #include <stdlib.h>
 
 #include "kv/store.h"
+#include "kv/util/hash.h"
 
-enum {
-    /* Initial number of timers that the heap can hold; must be a power of two. */
-    TIMERS_CAPACITY_MIN = 64,
-    TIMERS_SLOTS_PER_TIMER = 2,
-};
+enum { TIMERS_CAPACITY_MIN = 64 };
 
 struct session_timers {
-    struct session_timer *heap;
+    struct session_timer **heap;
     size_t count;
     size_t capacity;
-    /* The hash table by session id. Each slot holds a heap position plus 1, or 0 if it is free. */
-    size_t *slots;
-    size_t slot_count;
+    struct hash_table by_id;
 };
 
 int session_timers_new(struct session_timers **out)
@@ -39,7 +34,6 @@ void session_timers_free(struct session_timers *timers)
     if (timers != NULL) {
         session_timers_clear(timers);
         free(timers->heap);
-        free(timers->slots);
         free(timers);
     }
 }
@@ -47,11 +41,12 @@ void session_timers_free(struct session_timers *timers)
 void session_timers_clear(struct session_timers *timers)
 {
     while (timers->count > 0) {
-        free(timers->heap[--timers->count].renewal);
+        struct session_timer *timer = timers->heap[--timers->count];
+
+        free(timer->renewal);
+        free(timer);
     }
-    if (timers->slots != NULL) {
-        memset(timers->slots, 0, timers->slot_count * sizeof(*timers->slots));
-    }
+    hash_table_deinit(&timers->by_id);
 }
 
 void session_timers_swap(struct session_timers *a, struct session_timers *b)
@@ -62,98 +57,48 @@ void session_timers_swap(struct session_timers *a, struct session_timers *b)
     *b = former_a;
 }
 
-/* --- the hash table --- */
-
-/* Returns the slot at which the hash table search for `id` starts. All bytes of the id are hashed:
- * servers generate random ids, but a Raft command may contain any id. */
-static size_t timers_slot_home(const struct session_timers *timers, const struct uuid *id)
+static uint32_t timers_hash(const struct uuid *id)
 {
-    uint64_t low;
-    uint64_t high;
-
-    memcpy(&low, id->bytes, sizeof(low));
-    memcpy(&high, id->bytes + sizeof(low), sizeof(high));
-    uint64_t hash = (low ^ (high << 32 | high >> 32)) * UINT64_C(0x9e3779b97f4a7c15);
-    hash ^= hash >> 32;
-    return (size_t)hash & (timers->slot_count - 1);
+    return (uint32_t)hash_bytes(HASH_INITIAL, id->bytes, UUID_BYTES);
 }
 
-/* Returns the session's slot, or the free slot where it would be inserted. */
-static size_t timers_slot_find(const struct session_timers *timers, const struct uuid *id)
+/* Adds a timer, which the caller must sift into the heap. Returns NULL if memory runs out. */
+static struct session_timer *timers_add(struct session_timers *timers, const struct uuid *id)
 {
-    size_t slot = timers_slot_home(timers, id);
+    if (timers->count == timers->capacity) {
+        const size_t capacity = timers->capacity == 0 ? TIMERS_CAPACITY_MIN : timers->capacity * 2;
+        void *heap = reallocarray(timers->heap, capacity, sizeof(struct session_timer *));
 
-    assert(timers->count < timers->slot_count); /* The search needs a free slot to terminate. */
-    while (timers->slots[slot] != 0 && !uuid_equal(&timers->heap[timers->slots[slot] - 1].id, id)) {
-        slot = (slot + 1) & (timers->slot_count - 1);
-    }
-    return slot;
-}
-
-/* Frees a slot and shifts later colliding entries back, so that no search stops at the hole. */
-static void timers_slot_free(struct session_timers *timers, size_t slot)
-{
-    const size_t mask = timers->slot_count - 1;
-    size_t hole = slot;
-    size_t next = slot;
-
-    timers->slots[hole] = 0;
-    for (;;) {
-        next = (next + 1) & mask;
-        if (timers->slots[next] == 0) {
-            return;
+        if (heap == NULL) {
+            return NULL;
         }
-        struct session_timer *timer = &timers->heap[timers->slots[next] - 1];
-        const size_t home = timers_slot_home(timers, &timer->id);
-        if (((next - home) & mask) >= ((next - hole) & mask)) {
-            timers->slots[hole] = timers->slots[next];
-            timers->slots[next] = 0;
-            timer->slot = hole;
-            hole = next;
-        }
+        timers->heap = heap;
+        timers->capacity = capacity;
     }
-}
+    struct session_timer *timer =
+        hash_table_reserve(&timers->by_id) ? malloc(sizeof(*timer)) : NULL;
 
-static int timers_grow(struct session_timers *timers)
-{
-    const size_t capacity = timers->capacity == 0 ? TIMERS_CAPACITY_MIN : timers->capacity * 2;
-    const size_t slot_count = capacity * TIMERS_SLOTS_PER_TIMER;
-
-    struct session_timer *heap = realloc(timers->heap, capacity * sizeof(*heap));
-    if (heap == NULL) {
-        return STORE_ENOMEM;
+    if (timer != NULL) {
+        *timer = (struct session_timer){.id = *id, .position = timers->count++};
+        hash_table_insert(&timers->by_id, &timer->link, timers_hash(id));
     }
-    timers->heap = heap;
-    size_t *slots = calloc(slot_count, sizeof(*slots));
-    if (slots == NULL) {
-        return STORE_ENOMEM;
-    }
-    free(timers->slots);
-    timers->slots = slots;
-    timers->slot_count = slot_count;
-    timers->capacity = capacity;
-    for (size_t i = 0; i < timers->count; i++) {
-        const size_t slot = timers_slot_find(timers, &heap[i].id);
-        slots[slot] = i + 1;
-        heap[i].slot = slot;
-    }
-    return STORE_OK;
+    return timer;
 }
 
 /* --- the heap --- */
 
 static void timers_set_at(struct session_timers *timers, size_t position,
-                          struct session_timer timer)
+                          struct session_timer *timer)
 {
     assert(position < timers->count);
     timers->heap[position] = timer;
-    timers->slots[timer.slot] = position + 1;
+    timer->position = position;
 }
 
 /* Inserts `timer` at the vacant heap `position`, sifting it up or down as needed. */
-static void timers_sift(struct session_timers *timers, size_t position, struct session_timer timer)
+static void timers_sift(struct session_timers *timers, size_t position, struct session_timer *timer)
 {
-    while (position > 0 && timer.due_ms < timers->heap[(position - 1) / 2].due_ms) {
+    while (position > 0 && timer->due_ms < timers->heap[(position - 1) / 2]->due_ms) {
         timers_set_at(timers, position, timers->heap[(position - 1) / 2]);
         position = (position - 1) / 2;
     }
@@ -163,10 +108,10 @@ static void timers_sift(struct session_timers *timers, size_t position, struct s
             break;
         }
         if (child + 1 < timers->count &&
-            timers->heap[child + 1].due_ms < timers->heap[child].due_ms) {
+            timers->heap[child + 1]->due_ms < timers->heap[child]->due_ms) {
             child++;
         }
-        if (timer.due_ms <= timers->heap[child].due_ms) {
+        if (timer->due_ms <= timers->heap[child]->due_ms) {
             break;
         }
         timers_set_at(timers, position, timers->heap[child]);
@@ -178,8 +123,9 @@ static void timers_sift(struct session_timers *timers, size_t position, struct s
 static void timers_remove_at(struct session_timers *timers, size_t position)
 {
     assert(position < timers->count);
-    free(timers->heap[position].renewal);
-    timers_slot_free(timers, timers->heap[position].slot);
+    free(timers->heap[position]->renewal);
+    hash_table_remove(&timers->by_id, &timers->heap[position]->link);
+    free(timers->heap[position]);
     timers->count--;
     if (position < timers->count) {
         timers_sift(timers, position, timers->heap[timers->count]);
@@ -190,23 +136,15 @@ static void timers_remove_at(struct session_timers *timers, size_t position)
 
 int session_timers_retry(struct session_timers *timers, const struct uuid *id, uint64_t due_ms)
 {
-    if (timers->count == timers->capacity) {
-        const int rc = timers_grow(timers);
-        if (rc != 0) {
-            return rc;
-        }
-    }
-    const size_t slot = timers_slot_find(timers, id);
-    struct session_timer timer = {.id = *id, .due_ms = due_ms, .slot = slot};
-    size_t position;
+    struct session_timer *timer = session_timers_find(timers, id);
 
-    if (timers->slots[slot] != 0) {
-        position = timers->slots[slot] - 1;
-        timer.renewal = timers->heap[position].renewal;
-    } else {
-        position = timers->count++;
+    if (timer == NULL && (timer = timers_add(timers, id)) == NULL) {
+        return STORE_ENOMEM;
     }
-    timers_sift(timers, position, timer);
+    timer->due_ms = due_ms;
+    timer->ending_index = 0;
+    timer->provisional = false;
+    timers_sift(timers, timer->position, timer);
     return STORE_OK;
 }
 
@@ -226,20 +164,24 @@ int session_timers_reset(struct session_timers *timers, const struct uuid *id, u
 
 void session_timers_remove(struct session_timers *timers, const struct uuid *id)
 {
-    if (timers->count == 0) {
-        return;
-    }
-    const size_t slot = timers_slot_find(timers, id);
-    if (timers->slots[slot] != 0) {
-        timers_remove_at(timers, timers->slots[slot] - 1);
+    const struct session_timer *timer = session_timers_find(timers, id);
+
+    if (timer != NULL) {
+        timers_remove_at(timers, timer->position);
     }
 }
 
 struct session_timer *session_timers_find(struct session_timers *timers, const struct uuid *id)
 {
-    const size_t position = timers->count == 0 ? 0 : timers->slots[timers_slot_find(timers, id)];
+    for (struct hash_link *link = hash_table_find(&timers->by_id, timers_hash(id)); link != NULL;
+         link = hash_table_find_next(link)) {
+        struct session_timer *timer = CONTAINER_OF(link, struct session_timer, link);
 
-    return position == 0 ? NULL : &timers->heap[position - 1];
+        if (uuid_equal(&timer->id, id)) {
+            return timer;
+        }
+    }
+    return NULL;
 }
 
 void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
@@ -267,20 +209,20 @@ struct session_renewal *session_timers_last_renewal(struct session_timers *timer
 
 struct session_timer *session_timers_first(struct session_timers *timers)
 {
-    return timers->count == 0 ? NULL : &timers->heap[0];
+    return timers->count == 0 ? NULL : timers->heap[0];
 }
 
 uint64_t session_timers_next_ms(const struct session_timers *timers)
 {
-    return timers->count == 0 ? UINT64_MAX : timers->heap[0].due_ms;
+    return timers->count == 0 ? UINT64_MAX : timers->heap[0]->due_ms;
 }
 
 bool session_timers_expire(struct session_timers *timers, uint64_t now_ms, struct uuid *id)
 {
-    if (timers->count == 0 || timers->heap[0].due_ms > now_ms) {
+    if (timers->count == 0 || timers->heap[0]->due_ms > now_ms) {
         return false;
     }
-    *id = timers->heap[0].id;
+    *id = timers->heap[0]->id;
     timers_remove_at(timers, 0);
     return true;
 }
@@ -289,7 +231,7 @@ void session_timers_extend(struct session_timers *timers, uint64_t gap_ms)
 {
     /* The heap order is preserved, because all timers move equally or saturate at UINT64_MAX. */
     for (size_t i = 0; i < timers->count; i++) {
-        uint64_t *due_ms = &timers->heap[i].due_ms;
+        uint64_t *due_ms = &timers->heap[i]->due_ms;
         *due_ms = *due_ms > UINT64_MAX - gap_ms ? UINT64_MAX : *due_ms + gap_ms;
     }
 }

@@ -9,6 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "kv/util/hash_table.h"
 #include "kv/util/uuid.h"
 
 struct session_timers;
@@ -23,7 +24,8 @@ struct session_timer {
     uint64_t ending_index;
     /* A new leader started the timer with the full TTL, without knowing the last renewal. */
     bool provisional;
-    size_t slot; /* the hash table slot that points to this timer */
+    size_t position; /* in the heap */
+    struct hash_link link;
     /* Details of the session's last renewal; owned, and may be NULL. */
     struct session_renewal *renewal;
 };

@@ -62,8 +62,8 @@ int membership_load_keys(struct membership *membership, struct gossip_keyring *o
     const struct gossip_key *key = &keys->setting.key;
     const bool damaged = keys->saved && serf_dir_read_keys(dir, SERF_FILE_KEYS, out, err) != 0;
 
-    /* A client agent may fall back on its configured key, but never on plain text. */
-    if (damaged && (key->size == 0 || membership->identity.server_port != 0)) {
+    /* An agent may fall back on its configured key, but never on plain text. */
+    if (damaged && key->size == 0) {
         return -1;
     }
     if (keys->saved) {

@@ -100,6 +100,21 @@ def test_each_kind_of_damage_is_repaired_from_the_other_servers():
         cluster.wait_equal()
 
 
+def test_a_damaged_cluster_id_or_keyring_does_not_keep_a_server_out():
+    with Cluster(2, {**SETTINGS, "encrypt": "A" * 43 + "="}) as cluster:
+        server = cluster.servers[0]
+        take_snapshot(server)
+        server.stop()
+        (path,) = files(server, "raft/cluster-id")
+        cluster_id = path.read_text()
+        path.write_text(cluster_id[:-8] + "0" * 8)
+        files(server, "serf/local.keyring")[0].write_bytes(bytes(8))
+        server.start()
+        server.store("late", TEXT)
+        wait_for("the repair", lambda: path.read_text() == cluster_id, 60)
+        finds(server, "host-file", exactly=False)
+
+
 def test_a_damaged_majority_changes_nothing_and_founds_nothing():
     with Cluster(3, SETTINGS) as cluster:
         empty, damaged, repaired = cluster.servers

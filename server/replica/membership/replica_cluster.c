@@ -74,9 +74,10 @@ static void cluster_write(const struct replica *replica, const char *id)
 
 /* --- learning the ID --- */
 
-/* Reads the ID from the store and saves it in the file. Returns false if the store has no ID. */
+/* Reads the ID from the store and saves it in the file. Returns false if it is not new. */
 static bool cluster_learn(struct replica *replica)
 {
+    const struct uuid saved = replica->cluster.id;
     char text[UUID_TEXT_BYTES + 1];
     struct store_txn txn;
     int rc = store_read_begin(replica->store, &txn);
@@ -86,7 +87,7 @@ static bool cluster_learn(struct replica *replica)
     }
     rc = cluster_id_get(&txn, &replica->cluster.id);
     store_read_end(&txn);
-    if (rc != STORE_OK) {
+    if (rc != STORE_OK || uuid_equal(&saved, &replica->cluster.id)) {
         return false;
     }
     uuid_format(&replica->cluster.id, text);
@@ -102,8 +103,8 @@ int replica_cluster_open(struct replica *replica, struct errmsg *err)
     if (replica->options.data_dir != NULL) {
         rc = cluster_read(replica, &replica->cluster.id, err);
     }
-    if (rc == 0 && uuid_is_zero(&replica->cluster.id)) {
-        (void)cluster_learn(replica);
+    if (rc == 0) {
+        (void)cluster_learn(replica); /* Unlike the file, a snapshot has a checksum. */
     }
     return rc;
 }

@@ -509,6 +509,7 @@ static void persisted_keys_override_the_configured_key(void **state)
     stop(one);
     (void)snprintf(path, sizeof(path), "%s/serf/local.keyring", one->dir);
     assert_int_equal(truncate(path, 5), 0);
+    one->options.encrypt.key.size = 0; /* Damage must not turn encryption off. */
     assert_int_not_equal(membership_new(&one->options, &one->membership, &err), 0);
     assert_non_null(strstr(err.text, "local.keyring: the file is not a JSON array"));
     one->options.forget_keys = true;

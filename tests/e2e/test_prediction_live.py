@@ -27,7 +27,7 @@ BRIEF = set(
 @pytest.mark.release
 def test_random_states_with_patroni_4():
     with recent_patroni():
-        assert patroni_states.main(1, 110, 8) == 0
+        assert patroni_states.main(1, 126, 8) == 0
 
 
 @pytest.mark.release

@@ -89,7 +89,7 @@ def test_every_finding_is_documented_and_caused_by_a_test():
     statuses = re.findall(
         r'\[PATRONI_\w+\] =\s*\{"([a-z-]+)"', read("server/diagnostics/patroni/patroni_text.c")
     )
-    codes |= {"patroni-" + status for status in statuses if status != "unknown"}
+    codes |= {"patroni-" + status for status in statuses}
     assert len(codes) > 40 and codes == set(
         re.findall(
             r"^\| `([a-z-]+)` \| (?:critical|warning|info|as) ",

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from cluster import Cluster, wait_for
-from doctor import findings
+from doctor import finds
 from patroni_records import Member
 from patroni_states import PORT, QUIET_S, misses
 from test_acl import grant
@@ -145,7 +145,7 @@ def test_waiting_commits_are_critical_and_cannot_be_dismissed(server):
     new.register("primary")
     server.cli("operator", "patroni", "dismiss", "-no-replica", new.prefix + "/leader")
     assert problems(new) == "former-primary strict-mode stale-claim"
-    finding = findings(server)["patroni-no-commits"]
+    finding = finds(server, "patroni-no-commits", exactly=False)["patroni-no-commits"]
     assert (finding["LeaderKey"], finding["Severity"]) == (new.prefix + "/leader", "critical")
     write_check(new, response("pg_receivewal"))
     assert predicted(new) == "yes no no"
@@ -188,6 +188,16 @@ def test_a_member_that_moves_is_not_a_duplicate(server):
         replica.address = "10.0.0.%d" % number
         replica.start("replica")
         assert (status_of(replica)["Status"] == "duplicate-member") == duplicate
+    finds(server, "patroni-duplicate-member", exactly=False)
+
+
+def test_doctor_reports_a_diverged_candidate(server):
+    _, replica = healthy(server, "diverged")
+    replica.report("replica", **REPLICA | {"timeline": 1, "xlog_location": 130 * MIB})
+    finds(server, "patroni-lossy-failover patroni-degraded", exactly=False)
+    assert (predicted(replica), problems(replica)) == ("yes yes yes", "diverged not-replicating")
+    server.put("service/diverged/sync", "{")
+    finds(server, "patroni-unknown", exactly=False)
 
 
 def test_a_stall_wakes_a_blocking_query_and_lasts_until_the_replica_advances(server):

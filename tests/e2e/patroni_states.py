@@ -145,6 +145,10 @@ class Databases(Cluster):
     def close(self, failed=False):
         for node in filter(None, [*self.nodes, self.source]):
             node.die()
+            # A killed PostgreSQL leaves the shared memory segment that its pid file names.
+            with contextlib.suppress(OSError, IndexError):
+                with open(node.directory + "/pg/postmaster.pid", encoding="utf-8") as file:
+                    subprocess.run(["ipcrm", "-m", file.readlines()[6].split()[1]], check=False)
             if failed and "patroni" in node.started:
                 print(node.name, node.log("patroni")[-1500:], file=sys.stderr)
         super().close()

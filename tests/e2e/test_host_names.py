@@ -175,7 +175,6 @@ def test_a_silent_name_server_delays_neither_other_lookups_nor_a_shutdown():
     cluster = Cluster(
         1,
         {
-            "retry_join": names[:3],
             "recursors": names[3:5],
             "telemetry": {"statsd_address": names[5]},
         },
@@ -185,6 +184,10 @@ def test_a_silent_name_server_delays_neither_other_lookups_nor_a_shutdown():
     with name_server(
         cluster, None
     ) as queries, concurrent.futures.ThreadPoolExecutor() as pool, cluster:
+        # An empty server would not bootstrap while its join addresses are silent.
+        server.stop()
+        cluster.extra["retry_join"] = names[:3]
+        cluster.start()
         for name, host in (("far", "check.example"), ("near", "localhost")):
             check = {"Name": name, "TCP": "%s:1" % host, "Interval": "1s", "Timeout": "1h"}
             assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200

@@ -346,9 +346,11 @@ class NewServer(Server):
         super().__init__(cluster, 10 + number)
 
     def config(self):
+        # A single server would wait for the other addresses before it bootstraps.
+        numbers = [11] if self.cluster.size == 1 else [11, 12, 13]
         return {
             **super().config(),
-            "retry_join": [self.cluster.network + str(number) for number in (11, 12, 13)],
+            "retry_join": [self.cluster.network + str(number) for number in numbers],
         }
 
     def command(self, path):

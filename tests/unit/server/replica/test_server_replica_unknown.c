@@ -19,8 +19,8 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
-#include "tests/unit/support/unit.h"
 #include "tests/unit/support/autopilot_defaults.h"
+#include "tests/unit/support/unit.h"
 
 /* WAIT_MS_MAX is the longest that a test waits for the server. TEXT_BYTES_MAX is the size of the
  * buffer for the server's stderr output. */

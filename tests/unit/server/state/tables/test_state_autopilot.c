@@ -4,8 +4,8 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/commands/command.h"
-#include "tests/unit/support/unit.h"
 #include "tests/unit/support/autopilot_defaults.h"
+#include "tests/unit/support/unit.h"
 
 static const struct {
     const char *name;

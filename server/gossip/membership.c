@@ -10,11 +10,11 @@
 #include "kv/util/decimal.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
+#include "server/base/handle.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
 #include "server/gossip/membership_internal.h"
 #include "server/gossip/serf_dir.h"
-#include "server/net/address.h"
 #include "server/net/hello.h"
 
 enum {
@@ -700,11 +700,6 @@ int membership_new(const struct membership_options *options, struct membership *
     return 0;
 }
 
-static void on_timer_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void membership_free(struct membership *membership)
 {
     if (membership == NULL) {
@@ -713,7 +708,7 @@ void membership_free(struct membership *membership)
     pool_free(membership->pool);
     serf_dir_free(membership->dir);
     member_index_deinit(&membership->member_index);
-    uv_close((uv_handle_t *)&membership->timer, on_timer_closed);
+    uv_close((uv_handle_t *)&membership->timer, handle_free_data);
 }
 
 /* --- operations and accessors --- */

@@ -7,7 +7,6 @@
 #include "server/gossip/serf_dir.h"
 #include "server/gossip/serf_snapshot.h"
 #include "server/net/address.h"
-#include "server/net/hello.h"
 
 void membership_put_peer(struct buffer *out, const char *id, const char *name, const char *address,
                          uint16_t port)

@@ -475,15 +475,13 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
     if (rc == 0) {
         rc = uv_udp_recv_start(&pool->udp, pool_on_alloc, pool_on_datagram);
     }
-    pool->handles++;
-    pool->listener = (struct stream_listener){
-        .on_connection = pool_on_connection, .on_close = pool_on_listener_closed, .context = pool};
     if (rc == 0) {
+        pool->handles++;
+        pool->listener = (struct stream_listener){.on_connection = pool_on_connection,
+                                                  .on_close = pool_on_listener_closed,
+                                                  .context = pool};
         rc = stream_listen_for_members(&pool->listener, pool->loop, (struct sockaddr *)&address,
                                        BACKLOG);
-    } else {
-        pool->handles--;
-        pool->listener.context = NULL; /* Tells pool_free() that the listener was never opened. */
     }
     return rc == 0 ? 0
                    : errmsg_set(err, rc, "failed to listen for gossip on %s:%u: %s", bind_addr,
@@ -565,7 +563,7 @@ void pool_free(struct pool *pool)
         exchange_end(LIST_FIRST(&pool->exchanges), SHUTTING_DOWN);
     }
     pool_join_cancel(pool);
-    if (pool->listener.context != NULL) {
+    if (pool->listener.context != NULL) { /* NULL if the listener was never opened. */
         stream_listener_close(&pool->listener);
     }
     uv_close((uv_handle_t *)&pool->udp, pool_on_closed);

@@ -132,8 +132,7 @@ void wan_lan_changed(struct wan *wan)
 /* Returns whether the WAN pool has its own keys in serf/remote.keyring. */
 static bool wan_keeps_keys(const struct wan *wan)
 {
-    return wan->dir != NULL && !wan->options.forget_keys &&
-           (wan->federated || wan->options.join_count > 0);
+    return wan->dir != NULL && !wan->options.forget_keys && wan_floods(wan);
 }
 
 static const struct gossip_keyring *wan_lan_keys(const struct wan *wan)
@@ -321,12 +320,6 @@ static void wan_on_timer(uv_timer_t *timer)
 
 /* --- callbacks of the pool --- */
 
-static void wan_format_ip(const struct gossip_address *address, char *out, size_t out_bytes)
-{
-    /* Callers pass a buffer that holds any address. */
-    (void)uv_inet_ntop(address->ip_size == 4 ? AF_INET : AF_INET6, address->ip, out, out_bytes);
-}
-
 static void wan_on_event(void *context, const struct gossip_event *event)
 {
     struct wan *wan = context;
@@ -342,7 +335,8 @@ static void wan_on_event(void *context, const struct gossip_event *event)
         wan_save_keys(wan);
     } else if (event->member != NULL) {
         if (change != NULL) {
-            wan_format_ip(&event->member->address, ip, sizeof(ip));
+            (void)uv_inet_ntop(event->member->address.ip_size == 4 ? AF_INET : AF_INET6,
+                               event->member->address.ip, ip, sizeof(ip));
             log_write(LOG_INFO, LOG_MODULE, "serf: EventMember%s: %.*s %s", change,
                       (int)event->member->name.size, event->member->name.data, ip);
         }

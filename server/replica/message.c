@@ -38,11 +38,9 @@ bool message_get_raft(struct slice payload, struct raft_message *message,
                       struct raft_entry *entries)
 {
     struct reader reader = reader_from(payload);
-    uint8_t type;
-    uint8_t flags;
 
     memset(message, 0, sizeof(*message));
-    type = reader_u8(&reader);
+    const uint8_t type = reader_u8(&reader);
     message->from = reader_u64(&reader);
     message->to = reader_u64(&reader);
     message->term = reader_u64(&reader);
@@ -52,7 +50,7 @@ bool message_get_raft(struct slice payload, struct raft_message *message,
     message->prev_term = reader_u64(&reader);
     message->commit_index = reader_u64(&reader);
     message->round = reader_u64(&reader);
-    flags = reader_u8(&reader);
+    const uint8_t flags = reader_u8(&reader);
     message->granted = (flags & MESSAGE_GRANTED) != 0;
     message->transfer = (flags & MESSAGE_TRANSFER) != 0;
     message->match_index = reader_u64(&reader);
@@ -69,13 +67,11 @@ bool message_get_raft(struct slice payload, struct raft_message *message,
     message->type = (enum raft_message_type)type;
     for (size_t i = 0; i < message->entry_count; i++) {
         struct raft_entry *entry = &entries[i];
-        uint8_t entry_type;
-        struct slice data;
 
         entry->index = message->prev_index + 1 + i;
         entry->term = reader_u64(&reader);
-        entry_type = reader_u8(&reader);
-        data = reader_string(&reader);
+        const uint8_t entry_type = reader_u8(&reader);
+        const struct slice data = reader_string(&reader);
         if (reader.failed || entry_type < RAFT_ENTRY_NOOP ||
             entry_type > RAFT_ENTRY_CONFIGURATION) {
             return false;
@@ -96,15 +92,13 @@ void message_put_propose(struct buffer *out, uint64_t request, uint32_t count)
 bool message_get_propose(struct slice payload, uint64_t *request, uint32_t *count,
                          struct reader *reader)
 {
-    struct reader check;
-
     *reader = reader_from(payload);
     *request = reader_u64(reader);
     *count = reader_u32(reader);
     if (reader->failed || *count == 0 || *count > MESSAGE_COMMANDS_MAX) {
         return false;
     }
-    check = *reader;
+    struct reader check = *reader;
     for (uint32_t i = 0; i < *count; i++) {
         (void)reader_string(&check);
     }
@@ -124,11 +118,10 @@ void message_put_response(struct buffer *out, const struct message_response *res
 bool message_get_response(struct slice payload, struct message_response *response)
 {
     struct reader reader = reader_from(payload);
-    uint8_t status;
 
     memset(response, 0, sizeof(*response));
     response->request = reader_u64(&reader);
-    status = reader_u8(&reader);
+    const uint8_t status = reader_u8(&reader);
     response->error = reader_string(&reader);
     response->term = reader_u64(&reader);
     response->index = reader_u64(&reader);
@@ -185,21 +178,15 @@ bool message_get_operate(struct slice payload, uint64_t *request, uint8_t *opera
 void message_put_operated(struct buffer *out, uint64_t request, enum message_status status,
                           struct slice text)
 {
-    buffer_put_u64(out, request);
-    buffer_put_u8(out, (uint8_t)status);
-    buffer_put_string(out, text);
+    message_put_operate(out, request, (uint8_t)status, text);
 }
 
 bool message_get_operated(struct slice payload, uint64_t *request, enum message_status *status,
                           struct slice *text)
 {
-    struct reader reader = reader_from(payload);
     uint8_t byte;
 
-    *request = reader_u64(&reader);
-    byte = reader_u8(&reader);
-    *text = reader_string(&reader);
-    if (!reader_done(&reader) || byte > MESSAGE_FAILED) {
+    if (!message_get_operate(payload, request, &byte, text) || byte > MESSAGE_FAILED) {
         return false;
     }
     *status = (enum message_status)byte;
@@ -419,10 +406,7 @@ bool message_next_timer(struct reader *reader, struct message_timer *timer)
         timer->renewal_age_ms = reader_u64(reader);
         timer->sender = reader_string(reader);
     }
-    if (reader->failed) {
-        return false;
-    }
-    return true;
+    return !reader->failed;
 }
 
 bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,

@@ -258,7 +258,6 @@ int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct 
               const struct peers_handlers *handlers, struct peers **out, struct errmsg *err)
 {
     struct peers *peers = calloc(1, sizeof(*peers));
-    int rc;
 
     if (peers == NULL) {
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
@@ -277,7 +276,7 @@ int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct 
                                              .on_down = peers_on_incoming_down,
                                              .on_frame = peers_on_frame,
                                              .on_refused = peers_on_refused};
-    rc = port_new(loop, bind_ip, port, &peers->port, err);
+    int rc = port_new(loop, bind_ip, port, &peers->port, err);
     if (rc == 0) {
         rc = link_serve(loop, peers->port, &peers->self, &peers->incoming, &peers->listener, err);
     }

@@ -56,8 +56,8 @@ int replica_open(const struct replica_options *options, struct replica **out, st
     }
     replica->options = *options;
     TAILQ_INIT(&replica->agents.by_age);
-    replica_read_init(replica);
-    replica_operator_init(replica);
+    TAILQ_INIT(&replica->reads.waiting);
+    TAILQ_INIT(&replica->operators.requests);
     replica->id = peers_id(&options->self.id);
     replica_clock_init(replica);
     /* Start request numbers at a random value, so that a late response to a previous run of this
@@ -65,7 +65,7 @@ int replica_open(const struct replica_options *options, struct replica **out, st
     random_bytes(&replica->last_request, sizeof(replica->last_request));
     replica->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*replica->entries));
     replica->files = file_queue_new(options->loop, LOG_WARN, REPLICA_LOG);
-    replica_probe_init(replica);
+    TAILQ_INIT(&replica->probes.clusters);
     const bool writes_ready = replica_write_init(replica);
     const bool sessions_ready = replica_session_init(replica) && replica_succession_init(replica);
 

@@ -341,7 +341,6 @@ void replica_apply(struct replica *replica)
     raft_index last = replica->apply_index;
     raft_index reached = before;
     struct buffer responses = {0};
-    int rc;
 
     assert(replica->loop.in_iteration);
     if (replica->apply.stalled && now_ms >= replica->apply.retry_ms) {
@@ -356,7 +355,7 @@ void replica_apply(struct replica *replica)
     }
     const uint64_t start_ns = uv_hrtime();
 
-    rc = replica_apply_begin(replica, now_ms);
+    int rc = replica_apply_begin(replica, now_ms);
     if (rc == STORE_OK) {
         rc = replica_apply_batch(replica, &replica->apply.batch.txn, last, &responses, &reached);
     }

@@ -82,11 +82,9 @@ static void replica_note_suspend(struct replica *replica)
  * length of the pause. */
 uint64_t replica_clock_ms(struct replica *replica)
 {
-    uint64_t now_ms;
-
     uv_update_time(replica->options.loop);
     replica_note_suspend(replica);
-    now_ms = replica_now_ms(replica);
+    const uint64_t now_ms = replica_now_ms(replica);
     if (replica->loop.seen_ms != 0 &&
         duration_since_ms(replica->loop.seen_ms, now_ms) > REPLICA_PAUSE_MS) {
         log_write(LOG_WARN, REPLICA_LOG, "this server was paused, extending sessions: pause=%llums",
@@ -152,19 +150,19 @@ bool replica_log_entry(struct replica *replica, raft_index index, struct raft_en
     return false;
 }
 
+const struct raft_server *replica_server(const struct replica *replica, raft_id id)
+{
+    return raft_configuration_find(raft_configuration(replica->raft), id);
+}
+
 const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
                                 size_t out_bytes)
 {
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct replica_server_info info;
 
-    for (size_t i = 0; i < configuration->count; i++) {
-        struct replica_server_info info;
-
-        if (configuration->servers[i].id == id &&
-            replica_server_info(&configuration->servers[i], &info)) {
-            (void)snprintf(out, out_bytes, "%s", info.name);
-            return out;
-        }
+    if (replica_server_info(replica_server(replica, id), &info)) {
+        (void)snprintf(out, out_bytes, "%s", info.name);
+        return out;
     }
     /* The server is not in our Raft configuration, which is still empty if we have just joined.
      * Look up its name in gossip instead. */
@@ -174,6 +172,12 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
         return "unknown";
     }
     (void)snprintf(out, out_bytes, "%s", member->name);
+    return out;
+}
+
+const char *replica_path(const struct replica *replica, const char *name, char out[PATH_MAX])
+{
+    (void)snprintf(out, PATH_MAX, "%s/%s", replica->options.data_dir, name);
     return out;
 }
 
@@ -199,18 +203,12 @@ bool replica_is_leader(const struct replica *replica)
 
 void replica_leader_address(const struct replica *replica, char *out, size_t out_bytes)
 {
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct replica_server_info info;
 
     assert(out_bytes > 0);
-    out[0] = 0;
-    for (size_t i = 0; i < configuration->count; i++) {
-        struct replica_server_info info;
-
-        if (configuration->servers[i].id == replica->leader &&
-            replica_server_info(&configuration->servers[i], &info)) {
-            (void)snprintf(out, out_bytes, "%s", info.address);
-        }
-    }
+    /* The address stays empty if no leader is known. */
+    (void)replica_server_info(replica_server(replica, replica->leader), &info);
+    (void)snprintf(out, out_bytes, "%s", info.address);
 }
 
 size_t replica_peers(const struct replica *replica, struct replica_peer *out, size_t out_max)

@@ -18,6 +18,7 @@
  * - Reading the store commits its open transaction. If that fails, apply.index moves back. */
 
 #include <assert.h>
+#include <limits.h>
 #include <stdatomic.h>
 #include <uv.h>
 
@@ -219,6 +220,10 @@ uint64_t replica_clock_ms(struct replica *replica);
 /* Writes the name of server `id` to `out` and returns `out`, or returns "unknown". */
 const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
                                 size_t out_bytes);
+/* Returns the server `id` of the latest Raft configuration, or NULL. */
+const struct raft_server *replica_server(const struct replica *replica, raft_id id);
+/* Writes the path of `name` within data_dir, which must be set, to `out`. Returns `out`. */
+const char *replica_path(const struct replica *replica, const char *name, char out[PATH_MAX]);
 /* Logs an error and exits the process immediately with status 1. */
 _Noreturn void replica_fatal(const char *format, ...) __attribute__((format(printf, 1, 2)));
 /* Reads a log entry, which stays valid until the next call on the log. Logs an error and returns
@@ -228,9 +233,9 @@ bool replica_log_entry(struct replica *replica, raft_index index, struct raft_en
 
 /* --- replica_step.c --- */
 
-/* Passes one event to the Raft core and acts on the update. Sets `*rc` to the core's result. An
+/* Passes one event to the Raft core and acts on the update. Returns the core's result. An
  * event that fails changes nothing. */
-void replica_step(struct replica *replica, const struct raft_event *event, int *rc);
+int replica_step(struct replica *replica, const struct raft_event *event);
 /* Acts on an update from the Raft core. New entries go to the log first, because the outgoing
  * messages read their entries from there. */
 void replica_take(struct replica *replica, const struct raft_update *update);

@@ -40,10 +40,9 @@
 static void replica_tick_raft(struct replica *replica, uint64_t now_ms)
 {
     const struct raft_event event = {.type = RAFT_EVENT_TICK, .now_ms = now_ms};
-    int rc;
 
     if (now_ms >= replica->raft_deadline_ms) {
-        replica_step(replica, &event, &rc);
+        (void)replica_step(replica, &event);
     }
 }
 
@@ -184,8 +183,6 @@ static void replica_schedule(struct replica *replica)
  * callbacks. The order of the phases matters, and so does the order within each phase. */
 static void replica_end_iteration(struct replica *replica)
 {
-    uint64_t now_ms;
-
     if (!uv_is_active((uv_handle_t *)replica->loop.idle) || replica->stopping) {
         return; /* There is no pending work. */
     }
@@ -196,7 +193,7 @@ static void replica_end_iteration(struct replica *replica)
      * more work arrives. */
     (void)uv_idle_stop(replica->loop.idle);
     replica->loop.in_iteration = true;
-    now_ms = replica_clock_ms(replica);
+    const uint64_t now_ms = replica_clock_ms(replica);
     replica_tick_raft(replica, now_ms);
     replica_submit(replica, now_ms);
     const bool sweeps = replica_sweep_is_due(replica, now_ms);
@@ -230,13 +227,12 @@ static void replica_on_durable_async(uv_async_t *async)
     const struct raft_event event = {.type = RAFT_EVENT_PERSISTED,
                                      .now_ms = replica_clock_ms(replica),
                                      .sequence = atomic_load(&replica->log.durable_sequence)};
-    int rc;
 
     if (event.sequence > 0) {
         /* A leader takes a quick acknowledgement as a reason to hand over. It must learn first if
          * storing those entries has used up this server's space. */
         replica_space_report_change(replica);
-        replica_step(replica, &event, &rc);
+        (void)replica_step(replica, &event);
     }
 }
 

@@ -125,8 +125,7 @@ void replica_metrics(struct replica *replica)
                   (double)replica->snapshots.load_waits.bytes);
     replica_metrics_wal(replica, metrics);
     replica_metrics_catalog(replica->store, metrics);
-    metrics_gauge(replica->options.metrics, METRIC_SERVER_FEATURE_LEVEL,
-                  replica->feature_level.cluster);
+    metrics_gauge(metrics, METRIC_SERVER_FEATURE_LEVEL, replica->feature_level.cluster);
     replica_primary_metrics(replica);
 }
 
@@ -173,7 +172,6 @@ static int follower_metric(struct metrics *metrics, enum metric_kind kind, const
  * servers are reused. Returns NULL if the follower is not in the configuration. */
 static struct replica_follower *follower_of(struct replica *replica, raft_id id)
 {
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
     struct metrics *metrics = replica->options.metrics;
     struct replica_follower *slot = NULL;
     struct replica_server_info info;
@@ -189,24 +187,19 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
             slot = follower;
         }
     }
-    for (size_t i = 0; slot != NULL && i < configuration->count; i++) {
-        if (configuration->servers[i].id == id &&
-            replica_server_info(&configuration->servers[i], &info)) {
-            *slot = (struct replica_follower){
-                .id = id,
-                .responses =
-                    follower_metric(metrics, METRIC_SAMPLE, "appendEntries.rpc", &info.node_id,
-                                    "Milliseconds until this follower acknowledges log entries"),
-                .heartbeats =
-                    follower_metric(metrics, METRIC_SAMPLE, "heartbeat", &info.node_id,
-                                    "Milliseconds until this follower responds to a heartbeat"),
-                .logged = follower_metric(metrics, METRIC_COUNTER, "appendEntries.logs",
-                                          &info.node_id, "Log entries sent to this follower"),
-            };
-            return slot;
-        }
+    if (slot == NULL || !replica_server_info(replica_server(replica, id), &info)) {
+        return NULL;
     }
-    return NULL;
+    *slot = (struct replica_follower){
+        .id = id,
+        .responses = follower_metric(metrics, METRIC_SAMPLE, "appendEntries.rpc", &info.node_id,
+                                     "Milliseconds until this follower acknowledges log entries"),
+        .heartbeats = follower_metric(metrics, METRIC_SAMPLE, "heartbeat", &info.node_id,
+                                      "Milliseconds until this follower responds to a heartbeat"),
+        .logged = follower_metric(metrics, METRIC_COUNTER, "appendEntries.logs", &info.node_id,
+                                  "Log entries sent to this follower"),
+    };
+    return slot;
 }
 
 void replica_metrics_sent(struct replica *replica, const struct raft_message *message)

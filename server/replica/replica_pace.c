@@ -183,13 +183,12 @@ void replica_pace_flush(struct replica *replica)
 static struct replica_paced *pace_of(struct replica *replica, raft_id id)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    const struct raft_server *server = raft_configuration_find(configuration, id);
 
-    for (size_t i = 0; i < configuration->count; i++) {
-        if (configuration->servers[i].id == id) {
-            return &replica->pace.servers[i];
-        }
+    if (server == NULL) {
+        return NULL;
     }
-    return NULL;
+    return &replica->pace.servers[server - configuration->servers];
 }
 
 void replica_pace_on_response(struct replica *replica, const struct raft_message *response)

@@ -105,7 +105,6 @@ static bool read_submit_core(struct replica *replica, raft_id from, uint64_t req
                                      .now_ms = replica_clock_ms(replica),
                                      .read_token = replica_next_request(replica),
                                      .read_quorum = quorum};
-    int rc;
 
     assert(replica->role == RAFT_LEADER);
     assert(replica->reads.token_count <= REPLICA_TOKENS_MAX);
@@ -114,8 +113,7 @@ static bool read_submit_core(struct replica *replica, raft_id from, uint64_t req
     }
     replica->reads.tokens[replica->reads.token_count++] = (struct replica_token){
         .token = event.read_token, .from = from, .request = from == 0 ? event.read_token : request};
-    replica_step(replica, &event, &rc);
-    if (rc != RAFT_OK) {
+    if (replica_step(replica, &event) != RAFT_OK) {
         assert(replica->reads.tokens[replica->reads.token_count - 1].token == event.read_token);
         replica->reads.token_count--;
         return false;
@@ -128,19 +126,6 @@ static bool read_submit_core(struct replica *replica, raft_id from, uint64_t req
 
 /* --- local reads --- */
 
-static void read_begin(struct replica *replica, struct replica_read *read,
-                       enum replica_consistency consistency, replica_read_done done, void *context)
-{
-    read->done = done;
-    read->context = context;
-    read->consistency = consistency;
-    read->deadline_ms = replica_now_ms(replica) + replica->options.rpc_hold_timeout_ms;
-    read->start_ns = uv_hrtime();
-    read->index = 0;
-    read->state = READ_QUEUED;
-    TAILQ_INSERT_TAIL(&replica->reads.waiting, read, entry);
-}
-
 void replica_read(struct replica *replica, struct replica_read *read,
                   enum replica_consistency consistency, replica_read_done done, void *context)
 {
@@ -148,10 +133,10 @@ void replica_read(struct replica *replica, struct replica_read *read,
     if (consistency == REPLICA_STALE && !replica_has_state(replica)) {
         consistency = REPLICA_DEFAULT;
     }
+    read->consistency = consistency;
+    read->done = done;
+    read->context = context;
     if (consistency == REPLICA_STALE) {
-        read->consistency = consistency;
-        read->done = done;
-        read->context = context;
         read_finish(replica, read, REPLICA_OK);
         return;
     }
@@ -164,13 +149,14 @@ void replica_read(struct replica *replica, struct replica_read *read,
         raft_term_at(replica->raft, replica->apply.index) == replica->term &&
         replica->apply.index == raft_commit_index(replica->raft)) {
         /* The lease is valid, and the store has everything that this leader has committed. */
-        read->consistency = consistency;
-        read->done = done;
-        read->context = context;
         read_finish(replica, read, REPLICA_OK);
         return;
     }
-    read_begin(replica, read, consistency, done, context);
+    read->deadline_ms = replica_now_ms(replica) + replica->options.rpc_hold_timeout_ms;
+    read->start_ns = uv_hrtime();
+    read->index = 0;
+    read->state = READ_QUEUED;
+    TAILQ_INSERT_TAIL(&replica->reads.waiting, read, entry);
     replica->reads.dirty = true;
     replica_wake(replica);
 }
@@ -346,8 +332,7 @@ void replica_read_on_result(struct replica *replica, const struct raft_read *res
 
 void replica_on_read(struct replica *replica, raft_id from, struct slice payload)
 {
-    const struct message_response refused = {.status = MESSAGE_NOT_LEADER, .error = SLICE_EMPTY};
-    struct message_response reply = refused;
+    struct message_response reply = {.status = MESSAGE_NOT_LEADER, .error = SLICE_EMPTY};
     uint64_t request;
     bool quorum;
 
@@ -446,9 +431,8 @@ void replica_read_stop(struct replica *replica)
 {
     assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->reads.waiting)) {
-        struct replica_read *read;
+        struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting);
 
-        read = TAILQ_FIRST(&replica->reads.waiting);
         read_remove(replica, read);
         read_finish(replica, read, REPLICA_ESTOPPED);
     }
@@ -457,9 +441,4 @@ void replica_read_stop(struct replica *replica)
 void replica_read_recheck(struct replica *replica)
 {
     replica->reads.dirty = true;
-}
-
-void replica_read_init(struct replica *replica)
-{
-    TAILQ_INIT(&replica->reads.waiting);
 }

@@ -44,7 +44,6 @@ struct replica_reads {
     size_t token_count;
 };
 
-void replica_read_init(struct replica *replica);
 /* Makes the next replica_read_tick examine the waiting reads. */
 void replica_read_recheck(struct replica *replica);
 void replica_read_tick(struct replica *replica);

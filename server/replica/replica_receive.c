@@ -30,7 +30,6 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
 {
     struct raft_message message;
     struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ms = replica_clock_ms(replica)};
-    int rc;
 
     if (!message_get_raft(payload, &message, replica->entries) || message.from != from ||
         message.to != replica->id) {
@@ -51,7 +50,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     const uint64_t start_ns = uv_hrtime();
     const raft_term term_before = replica->term;
 
-    replica_step(replica, &event, &rc);
+    const int rc = replica_step(replica, &event);
     if (message.type == RAFT_TIMEOUT_NOW && message.term == term_before &&
         replica->term == term_before + 1) {
         replica_succession_accepted(replica, from);
@@ -183,7 +182,6 @@ static void replica_on_peer_down(void *context, raft_id id)
     struct replica *replica = context;
     const struct raft_event event = {
         .type = RAFT_EVENT_PEER_LOST, .now_ms = replica_clock_ms(replica), .peer = id};
-    int rc;
 
     if (replica->stopping) {
         return;
@@ -207,7 +205,7 @@ static void replica_on_peer_down(void *context, raft_id id)
     /* On a follower, the event can trigger an early election. A dead leader would close both links,
      * so the loss of only the incoming link is no reason for that. */
     if (replica->role == RAFT_LEADER || !peers_is_up(replica->peers, id)) {
-        replica_step(replica, &event, &rc);
+        (void)replica_step(replica, &event);
     }
 }
 

@@ -328,15 +328,13 @@ void replica_session_reap(struct replica *replica)
     }
     replica->sessions.reap_next_ms = now_ms + REPLICA_REAP_MS;
     if (replica->sessions.reap_mark_count == REPLICA_REAP_MARKS) {
-        index = replica->sessions.reap_marks[0].index;
+        index = replica->sessions.reap_marks[0];
         memmove(replica->sessions.reap_marks, replica->sessions.reap_marks + 1,
                 (REPLICA_REAP_MARKS - 1) * sizeof(replica->sessions.reap_marks[0]));
         replica->sessions.reap_mark_count--;
     }
     assert(replica->sessions.reap_mark_count < REPLICA_REAP_MARKS);
-    replica->sessions.reap_marks[replica->sessions.reap_mark_count].at_ms = now_ms;
-    replica->sessions.reap_marks[replica->sessions.reap_mark_count].index = replica->apply.index;
-    replica->sessions.reap_mark_count++;
+    replica->sessions.reap_marks[replica->sessions.reap_mark_count++] = replica->apply.index;
     if (session_nothing_to_reap(replica)) {
         return;
     }
@@ -736,9 +734,8 @@ void replica_session_stop(struct replica *replica)
 {
     assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->sessions.renewals)) {
-        struct replica_renewal *renewal;
+        struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
 
-        renewal = TAILQ_FIRST(&replica->sessions.renewals);
         TAILQ_REMOVE(&replica->sessions.renewals, renewal, entry);
         renewal->done(renewal->context, REPLICA_ESTOPPED, false);
         buffer_deinit(&renewal->sender);

@@ -67,10 +67,7 @@ struct replica_sessions {
      * `held_index`, or 0 if they are not stopped. */
     uint64_t held_ms;
     raft_index held_index;
-    struct {
-        uint64_t at_ms;
-        raft_index index;
-    } reap_marks[REPLICA_REAP_MARKS];
+    raft_index reap_marks[REPLICA_REAP_MARKS]; /* the applied index at each recent reap */
     size_t reap_mark_count;
     uint64_t reap_next_ms;
 };

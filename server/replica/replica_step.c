@@ -1,7 +1,6 @@
 /* Passes events to the Raft core, and acts on the core's updates. */
 
 #include <assert.h>
-#include <string.h>
 
 #include "server/base/log.h"
 #include "server/replica/membership/replica_bootstrap.h"
@@ -155,17 +154,18 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     }
 }
 
-void replica_step(struct replica *replica, const struct raft_event *event, int *rc)
+int replica_step(struct replica *replica, const struct raft_event *event)
 {
     struct raft_event step = *event;
-    struct raft_update update;
+    struct raft_update update = {0};
 
     step.catching_up = replica->catch_up.active;
-    memset(&update, 0, sizeof(update));
-    *rc = raft_step(replica->raft, &step, &update);
-    if (*rc == RAFT_OK) {
+    const int rc = raft_step(replica->raft, &step, &update);
+
+    if (rc == RAFT_OK) {
         replica_take(replica, &update);
-    } else if (*rc == RAFT_ENOMEM) {
+    } else if (rc == RAFT_ENOMEM) {
         replica_fatal("out of memory");
     }
+    return rc;
 }

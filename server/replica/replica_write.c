@@ -55,9 +55,8 @@ static void write_enqueue(struct replica *replica, struct replica_proposal *prop
 void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
                      void *context)
 {
-    struct replica_proposal *proposal;
+    struct replica_proposal *proposal = malloc(sizeof(*proposal) + command.size);
 
-    proposal = malloc(sizeof(*proposal) + command.size);
     if (proposal == NULL) {
         replica_fatal("out of memory");
     }
@@ -357,7 +356,6 @@ static void write_collect_local(struct replica *replica, struct write_round *rou
  * starves. */
 static void write_collect(struct replica *replica, struct write_round *round)
 {
-    memset(round, 0, sizeof(*round));
     if (replica->writes.start_pending) {
         write_collect_start(replica, round);
     }
@@ -429,12 +427,10 @@ static void write_accepted(struct replica *replica, const struct write_round *ro
  * followers lag far behind, the commands stay in their queues, whose size is limited. */
 static void write_tick_leader(struct replica *replica)
 {
-    struct write_round round;
+    struct write_round round = {0};
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE, .now_ms = replica_now_ms(replica)};
     const raft_index first = raft_last_index(replica->raft) + 1;
     const uint64_t term = raft_term_now(replica->raft);
-    int rc;
-
     size_t waiting = replica->writes.queued_count + replica->writes.start_pending;
 
     assert(replica->role == RAFT_LEADER);
@@ -450,8 +446,8 @@ static void write_tick_leader(struct replica *replica)
     assert(round.count > 0);
     event.entries = replica->writes.batch;
     event.entry_count = round.count;
-    replica_step(replica, &event, &rc); /* The core borrows the commands during this call. */
-    if (rc != RAFT_OK) {
+    /* The core borrows the commands during this call. */
+    if (replica_step(replica, &event) != RAFT_OK) {
         /* The Raft core refused the batch, because too many entries are uncommitted or a leadership
          * transfer is in progress. The commands stay queued. */
         return;
@@ -476,8 +472,6 @@ static void write_tick_leader(struct replica *replica)
 static bool write_forward(struct replica *replica, uint32_t count)
 {
     struct buffer *out = &replica->scratch;
-    struct replica_proposal *proposal;
-
     const uint64_t request = replica_next_request(replica);
 
     assert(replica->leader != replica->id);
@@ -486,7 +480,7 @@ static bool write_forward(struct replica *replica, uint32_t count)
     assert(count <= MESSAGE_COMMANDS_MAX);
     buffer_clear(out);
     message_put_propose(out, request, count);
-    proposal = TAILQ_FIRST(&replica->writes.queued);
+    struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
     for (uint32_t i = 0; i < count; i++, proposal = TAILQ_NEXT(proposal, entry)) {
         assert(!proposal->malformed);
         assert(!proposal->alone || count == 1);
@@ -713,9 +707,8 @@ void replica_write_skipped(struct replica *replica, raft_index last)
 void replica_write_complete(struct replica *replica)
 {
     while (!TAILQ_EMPTY(&replica->writes.completed)) {
-        struct replica_proposal *proposal;
+        struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.completed);
 
-        proposal = TAILQ_FIRST(&replica->writes.completed);
         assert(proposal->state == PROPOSAL_COMPLETED);
         assert(proposal->index <= replica->apply_index); /* Only a committed write succeeds. */
         TAILQ_REMOVE(&replica->writes.completed, proposal, entry);
@@ -857,16 +850,14 @@ void replica_write_stop(struct replica *replica)
 {
     assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->writes.queued)) {
-        struct replica_proposal *proposal;
+        struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
 
-        proposal = TAILQ_FIRST(&replica->writes.queued);
         write_unqueue(replica, proposal);
         write_fail(proposal, REPLICA_ESTOPPED);
     }
     while (!TAILQ_EMPTY(&replica->writes.sent)) {
-        struct replica_proposal *proposal;
+        struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.sent);
 
-        proposal = TAILQ_FIRST(&replica->writes.sent);
         write_remove_sent(replica, proposal);
         write_fail(proposal, REPLICA_ESTOPPED);
     }

@@ -3,6 +3,7 @@
 #include "server/gossip/core/gossip_message.h"
 
 #include <assert.h>
+#include <stdlib.h>
 
 #include "kv/util/macros.h"
 
@@ -105,25 +106,14 @@ static const char *const type_fields[MESSAGE_TYPES] = {
     [MESSAGE_EVENTS_ONE] = "Name Payload",
 };
 
+static int field_compare(const void *name, const void *field)
+{
+    return slice_compare(*(const struct slice *)name, ((const struct field *)field)->name);
+}
+
 static const struct field *field_find(struct slice name)
 {
-    size_t low = 0;
-    size_t high = ARRAY_COUNT(fields);
-
-    while (low < high) {
-        const size_t middle = (low + high) / 2;
-        const int order = slice_compare(name, fields[middle].name);
-
-        if (order == 0) {
-            return &fields[middle];
-        }
-        if (order < 0) {
-            high = middle;
-        } else {
-            low = middle + 1;
-        }
-    }
-    return NULL;
+    return bsearch(&name, fields, ARRAY_COUNT(fields), sizeof(fields[0]), field_compare);
 }
 
 static void field_write(msgpack_packer *packer, struct buffer *out, const struct field *field,

@@ -254,7 +254,7 @@ static bool sync_is_hearsay(struct gossip *gossip, const struct message *node,
     return from != NULL && known != NULL && known->state == STATE_ALIVE &&
            gossip_address_from(node->addr, node->port, &address) &&
            gossip_address_equal(&address, &known->shown.address) &&
-           (from->ip_size != address.ip_size || memcmp(from->ip, address.ip, address.ip_size) != 0);
+           !slice_equal(gossip_address_ip(from), gossip_address_ip(&address));
 }
 
 /* Returns NULL if the sender of a push/pull may be of this member's cluster, or the reason for

@@ -3,7 +3,6 @@
 #include "server/replica/membership/removed_servers.h"
 
 #include <assert.h>
-#include <string.h>
 
 /* Returns the record of the server, or NULL if there is none. */
 static struct removed_server *removed_find(struct removed_servers *list, const struct uuid *node_id)

@@ -85,19 +85,18 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
     const struct member *member = replica_member(replica, watched->id);
     const struct replica_peer_status *peer_status = replica_peer_status_of(replica, watched->id);
     struct raft_progress progress;
-    bool healthy;
-    bool alive;
 
     autopilot_progress(replica, watched->id, now_ms, &progress);
-    healthy = autopilot_is_healthy(replica, member, &progress) &&
-              (peer_status == NULL || !peer_status->status.catching_up);
+    const bool healthy = autopilot_is_healthy(replica, member, &progress) &&
+                         (peer_status == NULL || !peer_status->status.catching_up);
     if (first || healthy != watched->healthy) {
         watched->healthy = healthy;
         watched->stable_ms = now_ms;
         watched->stable_s = (int64_t)time(NULL);
     }
-    alive = watched->id == replica->id || (member != NULL && member->status == MEMBER_ALIVE) ||
-            progress.last_contact_ms <= replica_extended_ms(replica, REPLICA_DEAD_MS);
+    const bool alive = watched->id == replica->id ||
+                       (member != NULL && member->status == MEMBER_ALIVE) ||
+                       progress.last_contact_ms <= replica_extended_ms(replica, REPLICA_DEAD_MS);
     if (alive) {
         watched->dead_ms = 0;
     } else if (watched->dead_ms == 0) {
@@ -146,12 +145,6 @@ void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms)
 
 /* --- promotion and removal --- */
 
-static const struct raft_server *autopilot_server(const struct replica *replica, raft_id id)
-{
-    /* The server may have been removed since the last health check. */
-    return raft_configuration_find(raft_configuration(replica->raft), id);
-}
-
 static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, uint64_t now_ms)
 {
     return (int64_t)(now_ms - since_ms) >=
@@ -174,7 +167,7 @@ raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_
     }
     for (size_t i = 0; i < replica->autopilot.count; i++) {
         const struct replica_watched *watched = &replica->autopilot.servers[i];
-        const struct raft_server *server = autopilot_server(replica, watched->id);
+        const struct raft_server *server = replica_server(replica, watched->id);
 
         if (server != NULL && !server->voter && watched->healthy &&
             autopilot_stable(replica, watched->stable_ms, now_ms)) {
@@ -193,7 +186,7 @@ static bool autopilot_may_give_up(const struct replica *replica)
 
     for (size_t i = 0; i < replica->autopilot.count; i++) {
         const struct replica_watched *watched = &replica->autopilot.servers[i];
-        const struct raft_server *server = autopilot_server(replica, watched->id);
+        const struct raft_server *server = replica_server(replica, watched->id);
 
         if (server != NULL && server->voter) {
             voters++;
@@ -212,11 +205,11 @@ raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms
     }
     for (size_t i = 0; i < replica->autopilot.count; i++) {
         const struct replica_watched *watched = &replica->autopilot.servers[i];
-        const struct raft_server *server = autopilot_server(replica, watched->id);
+        const struct raft_server *server = replica_server(replica, watched->id);
 
         assert(watched->id != replica->id || watched->dead_ms == 0);
         if (server == NULL) {
-            continue;
+            continue; /* The server was removed since the last health check. */
         }
         if (watched->dead_ms != 0 && replica->autopilot.config.cleanup_dead_servers &&
             autopilot_stable(replica, watched->dead_ms, now_ms) &&
@@ -238,9 +231,7 @@ static void health_put_server(struct replica *replica, const struct raft_server 
     struct raft_progress progress;
     const bool self = server->id == replica->id;
 
-    if (!replica_server_info(server, &info)) {
-        memset(&info, 0, sizeof(info));
-    }
+    (void)replica_server_info(server, &info); /* A failure leaves `info` empty. */
     autopilot_progress(replica, server->id, now_ms, &progress);
     buffer_append(out, info.node_id.bytes, UUID_BYTES);
     buffer_put_string(out, slice_from_text(member != NULL ? member->name : info.name));
@@ -304,12 +295,11 @@ static_assert((int)REPLICA_HEALTH_MAX >= (int)RAFT_SERVERS_MAX, "every server fi
 bool replica_health_decode(struct slice bytes, struct replica_health *out)
 {
     struct reader reader = reader_from(bytes);
-    uint32_t count;
 
     memset(out, 0, sizeof(*out));
     out->healthy = reader_u8(&reader) != 0;
     out->failure_tolerance = reader_u32(&reader);
-    count = reader_u32(&reader);
+    const uint32_t count = reader_u32(&reader);
     if (count > REPLICA_HEALTH_MAX) {
         return false;
     }

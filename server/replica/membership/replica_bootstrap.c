@@ -25,19 +25,16 @@
  * node ID (16 bytes), the length of the name (1 byte), the name and the address. */
 bool replica_server_info(const struct raft_server *server, struct replica_server_info *out)
 {
-    const char *info = server->info;
-    size_t name_size;
-    size_t address_size;
-
     memset(out, 0, sizeof(*out));
-    if (server->info_size < UUID_BYTES + 1) {
+    if (server == NULL || server->info_size < UUID_BYTES + 1) {
         return false;
     }
-    name_size = (uint8_t)info[UUID_BYTES];
+    const char *info = server->info;
+    const size_t name_size = (uint8_t)info[UUID_BYTES];
     if (server->info_size < UUID_BYTES + 1 + name_size || name_size >= sizeof(out->name)) {
         return false;
     }
-    address_size = (size_t)server->info_size - UUID_BYTES - 1 - name_size;
+    const size_t address_size = (size_t)server->info_size - UUID_BYTES - 1 - name_size;
     if (address_size >= sizeof(out->address)) {
         return false;
     }
@@ -87,14 +84,12 @@ struct raft_server *replica_configuration_add(struct raft_configuration *configu
 
 static void bootstrap_write(struct replica *replica, const struct raft_configuration *configuration)
 {
-    struct raft_update update;
-    int rc;
+    struct raft_update update = {0};
 
     /* A server that has Raft state never bootstraps again. */
     assert(raft_last_index(replica->raft) == 0);
     assert(raft_term_now(replica->raft) == 0);
-    memset(&update, 0, sizeof(update));
-    rc = raft_bootstrap(replica->raft, configuration, replica_now_ms(replica), &update);
+    const int rc = raft_bootstrap(replica->raft, configuration, replica_now_ms(replica), &update);
     if (rc != RAFT_OK) {
         log_write(LOG_ERROR, REPLICA_LOG, "cannot bootstrap: %s", raft_strerror(rc));
         return;
@@ -112,10 +107,9 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
 static void bootstrap_alone(struct replica *replica)
 {
     const struct link_identity *self = &replica->options.self;
-    struct raft_configuration configuration;
+    struct raft_configuration configuration = {0};
     char endpoint[96];
 
-    memset(&configuration, 0, sizeof(configuration));
     link_endpoint(endpoint, sizeof(endpoint), self->address, self->server_port);
     (void)replica_configuration_add(&configuration, &self->id, self->name, endpoint);
     bootstrap_write(replica, &configuration);
@@ -177,7 +171,7 @@ static bool bootstrap_is_chosen_by(const struct replica *replica, const struct m
 static void bootstrap_expected(struct replica *replica, uint32_t expect)
 {
     const struct member *candidates[RAFT_SERVERS_MAX];
-    struct raft_configuration configuration;
+    struct raft_configuration configuration = {0};
     size_t count;
 
     /* Refresh the cached time, which is used to check whether the other servers' announcements are
@@ -195,7 +189,6 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
     if (!candidates[0]->self || expect > RAFT_SERVERS_MAX) {
         return;
     }
-    memset(&configuration, 0, sizeof(configuration));
     for (uint32_t i = 0; i < expect; i++) {
         const struct member *member = candidates[i];
         char endpoint[96];
@@ -231,13 +224,6 @@ void replica_bootstrap_consider(struct replica *replica)
     }
 }
 
-static bool bootstrap_is_configured(const struct replica *replica, raft_id id)
-{
-    const struct raft_configuration *configuration = raft_configuration(replica->raft);
-
-    return raft_configuration_find(configuration, id) != NULL;
-}
-
 /* Closes the links to servers that are neither in the configuration nor live members. */
 void replica_bootstrap_forget(struct replica *replica)
 {
@@ -247,7 +233,7 @@ void replica_bootstrap_forget(struct replica *replica)
     for (size_t i = 0; i < count; i++) {
         const struct member *member = replica_member(replica, dialled[i]);
 
-        if (dialled[i] != replica->leader && !bootstrap_is_configured(replica, dialled[i]) &&
+        if (dialled[i] != replica->leader && replica_server(replica, dialled[i]) == NULL &&
             (member == NULL || member->status != MEMBER_ALIVE)) {
             peers_forget(replica->peers, dialled[i]);
         }
@@ -284,7 +270,7 @@ void replica_bootstrap_dial(struct replica *replica)
         char address[96];
 
         if (member->self || member->server_port == 0 || member->status != MEMBER_ALIVE ||
-            bootstrap_is_configured(replica, peers_id(&member->id))) {
+            replica_server(replica, peers_id(&member->id)) != NULL) {
             continue;
         }
         link_endpoint(address, sizeof(address), member->address, member->server_port);

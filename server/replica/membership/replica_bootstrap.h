@@ -18,6 +18,7 @@ void replica_bootstrap_consider(struct replica *replica);
 void replica_bootstrap_dial(struct replica *replica);
 void replica_bootstrap_forget(struct replica *replica);
 
+/* Decodes the info of `server`. Returns false and zeroes `out` if it is NULL or malformed. */
 bool replica_server_info(const struct raft_server *server, struct replica_server_info *out);
 
 /* Adds a server to the configuration as a voter and returns its element. The configuration must not

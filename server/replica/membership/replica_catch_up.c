@@ -33,10 +33,8 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
+/* This file in data_dir marks a server that may not vote yet. */
 #define CATCH_UP_FILE "catching-up"
-
-/* Longest path of the file data_dir/catching-up, which marks a server that may not vote yet. */
-enum { CATCH_UP_PATH_BYTES_MAX = 4096 };
 
 static const char catch_up_text[] =
     "This server has not caught up with its cluster yet, and does not vote. Do not remove.\n";
@@ -53,15 +51,11 @@ enum {
         sizeof(catch_up_text) + CATCH_UP_CHOSEN_MAX * 17 + sizeof(catch_up_voted_text)
 };
 
-static void catch_up_path(const struct replica *replica, char *out)
-{
-    (void)snprintf(out, CATCH_UP_PATH_BYTES_MAX, "%s/" CATCH_UP_FILE, replica->options.data_dir);
-}
-
 /* Blocks until the file is on disk. Only a server with an empty log writes the file, and such a
  * server has nothing to serve. */
-static int catch_up_write(const struct replica *replica, const char *path, struct errmsg *err)
+static int catch_up_write(const struct replica *replica, struct errmsg *err)
 {
+    char path[PATH_MAX];
     char text[CATCH_UP_FILE_BYTES_MAX];
     int size = snprintf(text, sizeof(text), "%s", catch_up_text);
 
@@ -75,6 +69,7 @@ static int catch_up_write(const struct replica *replica, const char *path, struc
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%s", catch_up_voted_text);
     }
     assert((size_t)size < sizeof(text));
+    replica_path(replica, CATCH_UP_FILE, path);
     if ((errno = file_write_synced(path, slice_from(text, (size_t)size))) != 0 ||
         (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot write %.300s", path);
@@ -108,7 +103,7 @@ static void catch_up_read(struct replica *replica, const char *path)
  * nothing to serve, and is queued only afterwards. */
 static void catch_up_remove(const struct replica *replica)
 {
-    char path[CATCH_UP_PATH_BYTES_MAX];
+    char path[PATH_MAX];
 
     assert(!replica->catch_up.active); /* Without the file, a restart would let this server vote. */
     if (replica->options.data_dir == NULL) {
@@ -118,7 +113,7 @@ static void catch_up_remove(const struct replica *replica)
         file_queue_remove(replica->files, replica->options.data_dir, CATCH_UP_FILE);
         return;
     }
-    catch_up_path(replica, path);
+    replica_path(replica, CATCH_UP_FILE, path);
     if ((unlink(path) != 0 && errno != ENOENT) ||
         (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "cannot remove %s: %s", path, strerror(errno));
@@ -128,7 +123,7 @@ static void catch_up_remove(const struct replica *replica)
 int replica_catch_up_open(struct replica *replica, const struct raft_state *state,
                           struct errmsg *err)
 {
-    char path[CATCH_UP_PATH_BYTES_MAX];
+    char path[PATH_MAX];
 
     if (replica->options.data_dir == NULL) {
         /* A server without a data_dir always forms its own cluster, so it has nothing to catch up
@@ -139,7 +134,7 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
         replica->catch_up.active = true; /* The file is written when the others are replaced. */
         return 0;
     }
-    catch_up_path(replica, path);
+    replica_path(replica, CATCH_UP_FILE, path);
     if (access(path, F_OK) == 0) {
         /* After a power failure, version 0.6.0 can have left the file on a single server. */
         const bool led_alone = state->vote == replica->id && state->configuration != NULL &&
@@ -159,7 +154,7 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
          * log entry. Go back to the state before the vote. The server that bootstraps the cluster
          * will request the vote again. */
         replica->catch_up.voted = false;
-        return catch_up_write(replica, path, err);
+        return catch_up_write(replica, err);
     }
     if (errno != ENOENT) {
         return errmsg_set_errno(err, STORE_EIO, "cannot access %.300s", path);
@@ -168,7 +163,7 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
         return 0;
     }
     replica->catch_up.active = true;
-    return catch_up_write(replica, path, err);
+    return catch_up_write(replica, err);
 }
 
 int replica_catch_up_save(const struct replica *replica)
@@ -187,10 +182,10 @@ void replica_catch_up_end(struct replica *replica)
 
 int replica_catch_up_forget(const struct replica *replica, struct errmsg *err)
 {
-    char path[CATCH_UP_PATH_BYTES_MAX];
+    char path[PATH_MAX];
 
     assert(replica->raft == NULL);
-    catch_up_path(replica, path);
+    replica_path(replica, CATCH_UP_FILE, path);
     if ((unlink(path) != 0 && errno != ENOENT) ||
         (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s", path);
@@ -210,7 +205,6 @@ static bool catch_up_has_chosen(const struct replica *replica, raft_id id)
 
 void replica_catch_up_chose(struct replica *replica, raft_id id)
 {
-    char path[CATCH_UP_PATH_BYTES_MAX];
     struct errmsg err;
 
     if (!replica->catch_up.active || catch_up_has_chosen(replica, id)) {
@@ -223,8 +217,7 @@ void replica_catch_up_chose(struct replica *replica, raft_id id)
         replica->catch_up.chosen_count--;
     }
     replica->catch_up.chosen[replica->catch_up.chosen_count++] = id;
-    catch_up_path(replica, path);
-    if (catch_up_write(replica, path, &err) != 0) {
+    if (catch_up_write(replica, &err) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
     }
 }
@@ -245,15 +238,13 @@ static bool catch_up_is_first_election(const struct replica *replica,
  * elected. */
 static void catch_up_vote(struct replica *replica)
 {
-    char path[CATCH_UP_PATH_BYTES_MAX];
     struct errmsg err;
 
     assert(replica->catch_up.active);
     assert(raft_last_index(replica->raft) == 0);
     replica->catch_up.active = false;
     replica->catch_up.voted = true;
-    catch_up_path(replica, path);
-    if (catch_up_write(replica, path, &err) != 0) {
+    if (catch_up_write(replica, &err) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
     }
 }

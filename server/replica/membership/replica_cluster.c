@@ -22,32 +22,21 @@
 
 #define CLUSTER_FILE "cluster-id"
 
-/* Longest path of the cluster-id file. */
-enum { CLUSTER_PATH_BYTES_MAX = 4096 };
-
 /* --- the cluster-id file --- */
-
-static void cluster_path(const struct replica *replica, char *out)
-{
-    (void)snprintf(out, CLUSTER_PATH_BYTES_MAX, "%s/raft/" CLUSTER_FILE, replica->options.data_dir);
-}
 
 /* Reads the ID from the file. Sets `*out` to zero if the file is missing or was truncated by a
  * crash. The ID is then read from the store later. */
 static int cluster_read(const struct replica *replica, struct uuid *out, struct errmsg *err)
 {
-    char path[CLUSTER_PATH_BYTES_MAX];
+    char path[PATH_MAX];
     char text[UUID_TEXT_BYTES];
-    ssize_t size;
-    int fd;
 
     memset(out, 0, sizeof(*out));
-    cluster_path(replica, path);
-    fd = open(path, O_RDONLY | O_CLOEXEC);
+    const int fd = open(replica_path(replica, "raft/" CLUSTER_FILE, path), O_RDONLY | O_CLOEXEC);
     if (fd < 0) {
         return errno == ENOENT ? 0 : errmsg_set_errno(err, STORE_EIO, "cannot open %.300s", path);
     }
-    size = read(fd, text, sizeof(text));
+    const ssize_t size = read(fd, text, sizeof(text));
     (void)close(fd); /* The file was only read. */
     if (size < 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
@@ -63,7 +52,7 @@ static int cluster_read(const struct replica *replica, struct uuid *out, struct 
 /* If the write fails, the next start repeats it, because the ID is also in the store. */
 static void cluster_write(const struct replica *replica, const char *id)
 {
-    char dir[CLUSTER_PATH_BYTES_MAX];
+    char dir[PATH_MAX];
 
     if (replica->options.data_dir == NULL) {
         return;

@@ -9,6 +9,7 @@
 #include "server/replica/membership/replica_failure_report.h"
 
 #include <assert.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "server/base/duration.h"
@@ -16,26 +17,16 @@
 #include "server/replica/membership/replica_peer_status.h"
 #include "server/replica/replica_internal.h"
 
+static int failure_report_compare(const void *a, const void *b)
+{
+    return memcmp(a, b, UUID_BYTES);
+}
+
 static bool failure_report_has(const struct buffer *ids, const struct uuid *id)
 {
-    size_t begin = 0;
-    size_t end = ids->size / UUID_BYTES;
-
     assert(ids->size % UUID_BYTES == 0);
-    while (begin < end) {
-        const size_t middle = begin + (end - begin) / 2;
-        const int order = memcmp(ids->data + middle * UUID_BYTES, id->bytes, UUID_BYTES);
-
-        if (order == 0) {
-            return true;
-        }
-        if (order < 0) {
-            begin = middle + 1;
-        } else {
-            end = middle;
-        }
-    }
-    return false;
+    return ids->size > 0 && bsearch(id->bytes, ids->data, ids->size / UUID_BYTES, UUID_BYTES,
+                                    failure_report_compare) != NULL;
 }
 
 static bool failure_report_replace(struct buffer *ids, struct slice with)
@@ -74,11 +65,6 @@ void replica_failure_report_announce_to(struct replica *replica, raft_id id)
 
 /* --- reports from other servers --- */
 
-static bool failure_report_is_server(const struct replica *replica, raft_id id)
-{
-    return raft_configuration_find(raft_configuration(replica->raft), id) != NULL;
-}
-
 /* Returns the slot for the report of server `id`. A server that reports for the first time gets a
  * slot that no server in the Raft configuration uses. The reporting server itself need not be in
  * the configuration, because it may be about to be added. Returns NULL if servers in the
@@ -92,7 +78,7 @@ static struct replica_reporter *failure_report_slot(struct replica *replica, raf
             return &replica->failure_reports.reporters[i];
         }
         if (slot == NULL || replica->failure_reports.reporters[i].id == 0) {
-            slot = failure_report_is_server(replica, replica->failure_reports.reporters[i].id)
+            slot = replica_server(replica, replica->failure_reports.reporters[i].id) != NULL
                        ? slot
                        : &replica->failure_reports.reporters[i];
         }

@@ -49,11 +49,6 @@ static enum feature_level level_own(const struct replica *replica)
 
 /* --- removed servers --- */
 
-static void removed_path(const struct replica *replica, char out[PATH_MAX])
-{
-    (void)snprintf(out, PATH_MAX, "%s/" REMOVED_FILE, replica->options.data_dir);
-}
-
 static void removed_load(struct replica *replica)
 {
     struct buffer content = {0};
@@ -63,7 +58,7 @@ static void removed_load(struct replica *replica)
     if (replica->options.data_dir == NULL) {
         return;
     }
-    removed_path(replica, path);
+    replica_path(replica, REMOVED_FILE, path);
     int error = file_read(path, REMOVED_SERVERS_BYTES_MAX, &content);
 
     if (error == 0 && !removed_servers_merge(&replica->feature_level.removed,
@@ -221,22 +216,15 @@ void replica_forget_server(struct replica *replica, struct slice server)
 void replica_feature_level_announce(struct replica *replica, raft_id to)
 {
     struct buffer *message = &replica->scratch;
-    raft_id ids[PEERS_MAX];
 
     if (level_is_final(replica)) {
         return;
     }
-    const size_t count = peers_list(replica->peers, ids);
-
     buffer_clear(message);
     buffer_put_u8(message, (uint8_t)level_own(replica));
     removed_servers_encode(message, &replica->feature_level.removed);
-    for (size_t i = 0; i < count && !message->failed; i++) {
-        if (to == 0 || to == ids[i]) {
-            /* A lost frame is sent again with the next peer status. */
-            (void)peers_send(replica->peers, ids[i], MESSAGE_FEATURE_LEVEL, buffer_slice(message));
-        }
-    }
+    /* A lost frame is sent again with the next peer status. */
+    replica_send_scratch(replica, to, MESSAGE_FEATURE_LEVEL);
 }
 
 uint8_t replica_feature_level_receive(struct replica *replica, struct slice payload)

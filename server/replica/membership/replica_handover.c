@@ -17,10 +17,8 @@ static int handover_step(struct replica *replica, const raft_id *avoid, size_t a
                                      .now_ms = replica_clock_ms(replica),
                                      .avoid = avoid,
                                      .avoid_count = avoid_count};
-    int rc;
 
-    replica_step(replica, &event, &rc);
-    return rc;
+    return replica_step(replica, &event);
 }
 
 int replica_transfer(struct replica *replica)
@@ -28,8 +26,6 @@ int replica_transfer(struct replica *replica)
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     raft_id avoid[2 * RAFT_SERVERS_MAX];
     size_t catching_up_count = 0;
-    size_t count;
-    int rc;
 
     assert(replica->role == RAFT_LEADER);
     for (size_t i = 0; i < configuration->count; i++) {
@@ -40,13 +36,13 @@ int replica_transfer(struct replica *replica)
             avoid[catching_up_count++] = configuration->servers[i].id;
         }
     }
-    count = catching_up_count;
+    size_t count = catching_up_count;
     for (size_t i = 0; i < configuration->count; i++) {
         if (replica_space_is_short(replica, configuration->servers[i].id)) {
             avoid[count++] = configuration->servers[i].id;
         }
     }
-    rc = handover_step(replica, avoid, count);
+    int rc = handover_step(replica, avoid, count);
     if (rc == RAFT_EINVAL && count > catching_up_count) {
         rc = handover_step(replica, avoid, catching_up_count);
     }
@@ -180,7 +176,6 @@ bool replica_hand_over_if_helpful(struct replica *replica, const char *reason)
      * probe, and the entry for which a stalled disk keeps this server waiting. */
     raft_index index = replica->disk.stalled ? raft_durable_index(replica->raft) + 1 : 0;
     struct handover_avoid avoid;
-    int rc;
 
     assert(replica->role == RAFT_LEADER);
     if (probe->term == replica->term && probe->index > index) {
@@ -189,8 +184,7 @@ bool replica_hand_over_if_helpful(struct replica *replica, const char *reason)
     if (!handover_has_successor(replica, index, event.now_ms, &avoid)) {
         return false;
     }
-    replica_step(replica, &event, &rc);
-    if (rc == RAFT_OK) {
+    if (replica_step(replica, &event) == RAFT_OK) {
         *probe = (struct replica_probe){.term = replica->term,
                                         .index = raft_last_index(replica->raft),
                                         .deadline_ms = event.now_ms + handover_probe_ms(replica),

@@ -39,8 +39,7 @@ const struct member *replica_member(const struct replica *replica, raft_id id)
 
 /* --- proposing --- */
 
-static int membership_propose(struct replica *replica, const struct raft_configuration *next,
-                              raft_index *index)
+static int membership_propose(struct replica *replica, const struct raft_configuration *next)
 {
     uint8_t bytes[RAFT_CONFIGURATION_BYTES_MAX];
     const struct raft_entry entry = {.type = RAFT_ENTRY_CONFIGURATION,
@@ -51,14 +50,12 @@ static int membership_propose(struct replica *replica, const struct raft_configu
                                      .entries = &entry,
                                      .entry_count = 1};
     const raft_index expected = raft_last_index(replica->raft) + 1;
-    int rc;
 
     assert(replica->role == RAFT_LEADER);
-    replica_step(replica, &event, &rc);
+    const int rc = replica_step(replica, &event);
     if (rc == RAFT_OK) {
         assert(raft_configuration(replica->raft)->index == expected);
         assert(raft_configuration(replica->raft)->count == next->count);
-        *index = expected;
     }
     return rc;
 }
@@ -84,22 +81,21 @@ static size_t membership_voters(const struct raft_configuration *configuration)
     return voters;
 }
 
-int replica_membership_remove(struct replica *replica, raft_id id, raft_index *index)
+int replica_membership_remove(struct replica *replica, raft_id id)
 {
     struct raft_configuration next = *raft_configuration(replica->raft);
     struct raft_server *server = membership_find_server(&next, id);
-    size_t behind;
 
     if (server == NULL || (server->voter && membership_voters(&next) == 1)) {
         return RAFT_EINVAL;
     }
-    behind = next.count - (size_t)(server - next.servers) - 1;
+    const size_t behind = next.count - (size_t)(server - next.servers) - 1;
     memmove(server, server + 1, behind * sizeof(*server));
     next.count--;
     memset(&next.servers[next.count], 0, sizeof(next.servers[next.count]));
     assert(membership_find_server(&next, id) == NULL);
     assert(membership_voters(&next) > 0);
-    return membership_propose(replica, &next, index);
+    return membership_propose(replica, &next);
 }
 
 /* --- bans --- */
@@ -162,9 +158,7 @@ static void membership_log(const struct raft_server *server, const char *what)
     struct replica_server_info info;
     char id[UUID_TEXT_BYTES + 1];
 
-    if (!replica_server_info(server, &info)) {
-        memset(&info, 0, sizeof(info));
-    }
+    (void)replica_server_info(server, &info); /* A failure leaves `info` empty. */
     uuid_format(&info.node_id, id);
     log_write(LOG_INFO, MEMBERSHIP_LOG, "%s: name=%s id=%s address=%s", what, info.name, id,
               info.address);
@@ -177,8 +171,7 @@ static bool membership_take_out(struct replica *replica, const struct raft_serve
 {
     /* Copy the server for the log line, because the removal invalidates `server`. */
     const struct raft_server copy = *server;
-    raft_index index;
-    const int rc = replica_membership_remove(replica, server->id, &index);
+    const int rc = replica_membership_remove(replica, server->id);
 
     if (rc == RAFT_OK) {
         membership_log(&copy, why);
@@ -257,14 +250,13 @@ static bool membership_update(struct replica *replica, const struct member *memb
     struct raft_configuration next = *raft_configuration(replica->raft);
     struct raft_server *server = membership_find_server(&next, peers_id(&member->id));
     const struct raft_server before = *server;
-    raft_index index;
 
     replica_server_set_info(server, &member->id, member->name, endpoint);
     if (server->info_size == before.info_size &&
         memcmp(server->info, before.info, before.info_size) == 0) {
         return false;
     }
-    if (membership_propose(replica, &next, &index) == RAFT_OK) {
+    if (membership_propose(replica, &next) == RAFT_OK) {
         membership_log(server, "updating the name or address of a server");
     }
     return true;
@@ -355,8 +347,6 @@ static bool membership_add(struct replica *replica, const struct member *member,
                            const char *endpoint)
 {
     struct raft_configuration next = *raft_configuration(replica->raft);
-    struct raft_server *server;
-    raft_index index;
 
     assert(!member->self);
     assert(membership_find_server(&next, peers_id(&member->id)) == NULL);
@@ -368,9 +358,10 @@ static bool membership_add(struct replica *replica, const struct member *member,
         replica->admission.too_many_logged = true;
         return false;
     }
-    server = replica_configuration_add(&next, &member->id, member->name, endpoint);
+    struct raft_server *server =
+        replica_configuration_add(&next, &member->id, member->name, endpoint);
     server->voter = false;
-    if (membership_propose(replica, &next, &index) == RAFT_OK) {
+    if (membership_propose(replica, &next) == RAFT_OK) {
         membership_log(server, "adding a server as a non-voter");
         replica->admission.too_many_logged = false;
     }
@@ -379,7 +370,6 @@ static bool membership_add(struct replica *replica, const struct member *member,
 
 static bool membership_alive(struct replica *replica, const struct member *member, uint64_t now_ms)
 {
-    struct raft_configuration configuration = *raft_configuration(replica->raft);
     const raft_id id = peers_id(&member->id);
     char endpoint[96];
 
@@ -388,7 +378,7 @@ static bool membership_alive(struct replica *replica, const struct member *membe
     if (!member->self && !peers_confirms(replica->peers, id, member->name, endpoint)) {
         return false;
     }
-    if (membership_find_server(&configuration, id) != NULL) {
+    if (replica_server(replica, id) != NULL) {
         return membership_update(replica, member, endpoint);
     }
     if (member->self || membership_is_banned(replica, id, now_ms) ||
@@ -423,7 +413,6 @@ static bool membership_promote(struct replica *replica, uint64_t now_ms)
     const raft_id id = replica_autopilot_promotion(replica, now_ms);
     struct raft_server *server = membership_find_server(&next, id);
     const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
-    raft_index index;
 
     /* The server may have restarted without its log since autopilot's last health check. */
     if (server == NULL || (peer_status != NULL && peer_status->status.catching_up)) {
@@ -431,7 +420,7 @@ static bool membership_promote(struct replica *replica, uint64_t now_ms)
     }
     assert(!server->voter);
     server->voter = true;
-    if (membership_propose(replica, &next, &index) == RAFT_OK) {
+    if (membership_propose(replica, &next) == RAFT_OK) {
         membership_log(server, "promoting a server to voter");
     }
     return true;
@@ -439,9 +428,8 @@ static bool membership_promote(struct replica *replica, uint64_t now_ms)
 
 static bool membership_prune(struct replica *replica, uint64_t now_ms)
 {
-    struct raft_configuration configuration = *raft_configuration(replica->raft);
     const raft_id id = replica_autopilot_removal(replica, now_ms);
-    const struct raft_server *server = membership_find_server(&configuration, id);
+    const struct raft_server *server = replica_server(replica, id);
     const struct member *member = replica_member(replica, id);
 
     if (server == NULL) {
@@ -474,7 +462,6 @@ bool replica_membership_demote(struct replica *replica, raft_id id)
 {
     struct raft_configuration next = *raft_configuration(replica->raft);
     struct raft_server *server = membership_find_server(&next, id);
-    raft_index index;
 
     if (!membership_is_ready(replica) || server == NULL || id == replica->id) {
         return false;
@@ -483,7 +470,7 @@ bool replica_membership_demote(struct replica *replica, raft_id id)
         return true;
     }
     server->voter = false;
-    if (membership_propose(replica, &next, &index) == RAFT_OK) {
+    if (membership_propose(replica, &next) == RAFT_OK) {
         membership_log(server, "demoting a server with unusable files to non-voter");
     }
     return false;

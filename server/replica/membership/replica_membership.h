@@ -31,10 +31,9 @@ struct replica_admission {
 /* Closes links that are no longer needed. On the leader, also proposes at most one configuration
  * change that adds, promotes, updates or removes a server. */
 void replica_membership_sweep(struct replica *replica, uint64_t now_ms);
-/* Proposes a configuration without server `id`. Returns RAFT_OK and sets `*index` to the new
- * entry's index. Returns RAFT_EINVAL if the server is unknown or is the last voter, or another
- * error of RAFT_EVENT_PROPOSE. */
-int replica_membership_remove(struct replica *replica, raft_id id, raft_index *index);
+/* Proposes a configuration without server `id`. Returns RAFT_OK, RAFT_EINVAL if the server is
+ * unknown or is the last voter, or another error of RAFT_EVENT_PROPOSE. */
+int replica_membership_remove(struct replica *replica, raft_id id);
 /* Returns true if this server leads, and `id` is a non-voter in its committed configuration. If
  * `id` is a voter, proposes to make it a non-voter, unless another change is in progress. */
 bool replica_membership_demote(struct replica *replica, raft_id id);

@@ -137,26 +137,22 @@ static void operator_remove(struct replica *replica, struct replica_request *req
                             uint64_t now_ms)
 {
     const struct raft_server *server = operator_find(replica, request);
-    raft_index index;
-    raft_id id;
-    int rc;
 
     if (server == NULL) {
         operator_not_found(replica, request);
         return;
     }
-    id = server->id;
-    rc = replica_membership_remove(replica, id, &index);
+    const raft_id id = server->id;
+    const int rc = replica_membership_remove(replica, id);
     if (rc == RAFT_EINVAL) {
         operator_finish(replica, request, "need at least one voter in configuration", SLICE_EMPTY);
     } else if (rc == RAFT_OK) {
         log_write(LOG_WARN, OPERATOR_LOG, "removed Raft peer: peer=%.*s",
                   (int)request->argument_size, request->argument);
         replica_membership_ban(replica, id, now_ms);
-        assert(index == raft_configuration(replica->raft)->index);
         request->state = REQUEST_CHANGING;
         request->term = replica->term;
-        request->index = index;
+        request->index = raft_configuration(replica->raft)->index;
         /* Any other error means that another configuration change or a transfer is in progress. The
          * request stays queued and is retried in the next event loop iteration. */
     }
@@ -180,7 +176,7 @@ static void operator_transfer(struct replica *replica, struct replica_request *r
         const struct raft_event event = {
             .type = RAFT_EVENT_TRANSFER, .now_ms = replica_clock_ms(replica), .peer = server->id};
 
-        replica_step(replica, &event, &rc);
+        rc = replica_step(replica, &event);
     } else {
         rc = replica_transfer(replica);
     }
@@ -241,8 +237,8 @@ void replica_on_operate(struct replica *replica, raft_id from, struct slice payl
         log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed operator request");
         return;
     }
-    for (request = TAILQ_FIRST(&replica->operators.requests); request != NULL;
-         request = TAILQ_NEXT(request, entry)) {
+    TAILQ_FOREACH(request, &replica->operators.requests, entry)
+    {
         count++;
     }
     if (replica->role != RAFT_LEADER) {
@@ -305,9 +301,7 @@ void replica_on_operated(struct replica *replica, raft_id from, struct slice pay
         request->state = REQUEST_QUEUED;
         break;
     case MESSAGE_FAILED:
-        (void)snprintf(failure, sizeof(failure), "%.*s",
-                       (int)(text.size < sizeof(failure) ? text.size : sizeof(failure) - 1),
-                       text.data);
+        (void)snprintf(failure, sizeof(failure), "%.*s", (int)text.size, text.data);
         operator_finish(replica, request, failure, SLICE_EMPTY);
         break;
     }
@@ -427,9 +421,8 @@ void replica_operator_stop(struct replica *replica)
 {
     assert(replica->stopping);
     while (!TAILQ_EMPTY(&replica->operators.requests)) {
-        struct replica_request *request;
+        struct replica_request *request = TAILQ_FIRST(&replica->operators.requests);
 
-        request = TAILQ_FIRST(&replica->operators.requests);
         TAILQ_REMOVE(&replica->operators.requests, request, entry);
         if (request->from == 0) {
             request->done(request->context, replica_strerror(REPLICA_ESTOPPED), SLICE_EMPTY);
@@ -474,9 +467,4 @@ void replica_leave(struct replica *replica, void (*done)(void *context), void *c
     uuid_format(&replica->options.self.id, id);
     replica_operate(replica, REPLICA_REMOVE_ID, slice_from_text(id), operator_on_taken_out,
                     replica);
-}
-
-void replica_operator_init(struct replica *replica)
-{
-    TAILQ_INIT(&replica->operators.requests);
 }

@@ -47,7 +47,6 @@ struct replica_operators {
     void *left_context;
 };
 
-void replica_operator_init(struct replica *replica);
 void replica_operator_tick(struct replica *replica, uint64_t now_ms);
 void replica_operator_peer_lost(struct replica *replica, raft_id id);
 /* Fails the requests that have not been sent to a leader with REPLICA_ENOLEADER. */

@@ -51,7 +51,7 @@ struct message_state_report replica_state_report(const struct replica *replica)
     return report;
 }
 
-static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_t type)
+void replica_send_scratch(struct replica *replica, raft_id to, uint8_t type)
 {
     if (replica->scratch.failed) {
         return; /* Out of memory. The status is sent again soon. */
@@ -86,7 +86,7 @@ static void peer_status_send_unreached(struct replica *replica, bool repeat)
         replica->peer_statuses.unreached_count = unreached.count;
         buffer_clear(&replica->scratch);
         message_put_unreached(&replica->scratch, &unreached);
-        peer_status_send_scratch(replica, replica->leader, MESSAGE_UNREACHED);
+        replica_send_scratch(replica, replica->leader, MESSAGE_UNREACHED);
     }
 }
 
@@ -100,13 +100,13 @@ static void peer_status_send(struct replica *replica, raft_id to,
 
     buffer_clear(&replica->scratch);
     message_put_peer_status(&replica->scratch, status);
-    peer_status_send_scratch(replica, to, MESSAGE_PEER_STATUS);
+    replica_send_scratch(replica, to, MESSAGE_PEER_STATUS);
     buffer_clear(&replica->scratch);
     message_put_vitals(&replica->scratch, &condition);
-    peer_status_send_scratch(replica, to, MESSAGE_VITALS);
+    replica_send_scratch(replica, to, MESSAGE_VITALS);
     buffer_clear(&replica->scratch);
     message_put_state_report(&replica->scratch, &state);
-    peer_status_send_scratch(replica, to, MESSAGE_STATE_REPORT);
+    replica_send_scratch(replica, to, MESSAGE_STATE_REPORT);
     replica_primary_announce(replica);
     replica_acl_announce(replica, to);
     replica_feature_level_announce(replica, to);
@@ -205,7 +205,6 @@ static struct replica_peer_status *peer_status_slot(struct replica *replica, raf
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload)
 {
     struct message_peer_status message;
-    struct replica_peer_status *peer_status;
 
     if (!message_get_peer_status(payload, &message)) {
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed peer status message");
@@ -216,7 +215,7 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
          * have dropped the status that we sent earlier, so send ours again. */
         replica_peer_status_announce_to(replica, from);
     }
-    peer_status = peer_status_slot(replica, from);
+    struct replica_peer_status *peer_status = peer_status_slot(replica, from);
     peer_status->heard_ms = replica_now_ms(replica);
     if (peer_status->status.led != message.led) {
         peer_status->led_changed_ms = peer_status->heard_ms;

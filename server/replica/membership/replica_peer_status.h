@@ -88,6 +88,8 @@ void replica_on_feature_level(struct replica *replica, raft_id from, struct slic
 void replica_on_acl(struct replica *replica, raft_id from, struct slice payload);
 /* Sends this server's status to server `id`, or to all servers if `id` is 0. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
+/* Sends replica->scratch to server `to`, or to all servers if `to` is 0. */
+void replica_send_scratch(struct replica *replica, raft_id to, uint8_t type);
 void replica_peer_status_announce(struct replica *replica, uint64_t now_ms);
 
 #endif

@@ -143,10 +143,7 @@ static int list_recorded(struct replica *replica, struct store_txn *txn)
     struct slice key, value;
     int rc = store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&kind, 1));
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
         cluster_list(replica, slice_from(key.data + 1, key.size - 1));
     }
     store_scan_end(&scan);
@@ -162,9 +159,6 @@ static int list_wanted(struct replica *replica, struct store_txn *txn)
     struct primary_tie tie;
     int rc = primary_scan_cluster(&scan, txn, SLICE_EMPTY);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
     while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         bool wanted = false;
 
@@ -580,11 +574,6 @@ void replica_probe_sweep(struct replica *replica, uint64_t now_ms)
         probe_note_poll(replica);
         peers_send_all(replica->peers, MESSAGE_PROBE_POLL, buffer_slice(&replica->scratch));
     }
-}
-
-void replica_probe_init(struct replica *replica)
-{
-    TAILQ_INIT(&replica->probes.clusters);
 }
 
 void replica_probe_stop(struct replica *replica)

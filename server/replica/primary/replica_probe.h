@@ -63,8 +63,6 @@ struct replica_probes {
     struct replica_probe_setting settings[RAFT_SERVERS_MAX];
 };
 
-/* Initializes the state. Cannot fail. */
-void replica_probe_init(struct replica *replica);
 /* Ends all probes and forgets the clusters. */
 void replica_probe_stop(struct replica *replica);
 /* Follows the clusters in the store. The leader also asks the other servers for their reports. */

@@ -83,7 +83,6 @@ static void compare_start_round(struct replica *replica, uint64_t now_ms)
     const uint64_t interval_ms = replica->options.limits.check_interval_ms *
                                  (1 + replica->space.state.bytes / COMPARE_BYTES_PER_INTERVAL);
     const struct raft_entry entry = {.type = RAFT_ENTRY_NOOP};
-    int rc;
 
     if (replica->role != RAFT_LEADER || replica->apply.term != replica->term ||
         atomic_load(&replica->log.full) || replica->disk.commits_stalled ||
@@ -96,7 +95,7 @@ static void compare_start_round(struct replica *replica, uint64_t now_ms)
                                      .entry_count = 1};
 
     replica->compare.hashed_ms = now_ms;
-    replica_step(replica, &event, &rc); /* A failure only skips this round. */
+    (void)replica_step(replica, &event); /* A failure only skips this round. */
 }
 
 /* --- evaluating --- */

@@ -36,14 +36,6 @@ enum { OPEN_STORE_QUARTERS = 3 };
 /* The result of a step that has found the files damaged, incomplete or on a failing disk. */
 enum { OPEN_EUNUSABLE = -700 };
 
-static int open_make_dir(const char *path, struct errmsg *err)
-{
-    if (mkdir(path, 0700) != 0 && errno != EEXIST) {
-        return errmsg_set_errno(err, STORE_EIO, "cannot create %s", path);
-    }
-    return 0;
-}
-
 static int open_store(struct replica *replica, struct errmsg *err)
 {
     replica->memory_bytes = usage_memory_bytes();
@@ -184,12 +176,11 @@ static int open_fit_log(struct replica *replica, struct raft_state *state, struc
 static int open_recover(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
     char path[4096];
-    int rc;
 
     if (!replica_recover_path(replica, path, sizeof(path))) {
         return 0;
     }
-    rc = replica_recover_write(replica, state, err);
+    int rc = replica_recover_write(replica, state, err);
     if (rc != 0) {
         return rc;
     }
@@ -252,11 +243,10 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
         .uncommitted_max = REPLICA_UNCOMMITTED_MAX,
         .batch_end = wal_batch_end,
         .context = replica->wal};
-    int rc;
 
     random_bytes(&options.seed, sizeof(options.seed));
     uv_update_time(replica->options.loop);
-    rc = raft_new(&options, state, replica_now_ms(replica), &replica->raft);
+    const int rc = raft_new(&options, state, replica_now_ms(replica), &replica->raft);
     if (rc != RAFT_OK) {
         return errmsg_set(err, STORE_ENOMEM, "cannot start Raft: %s", raft_strerror(rc));
     }
@@ -354,17 +344,15 @@ void replica_open_resume(struct replica *replica, struct wal *wal, const struct 
 
 int replica_open_parts(struct replica *replica, struct errmsg *err)
 {
-    struct raft_state state;
-    int rc = 0;
+    struct raft_state state = {0};
+    const char *data_dir = replica->options.data_dir;
 
-    memset(&state, 0, sizeof(state));
-    if (replica->options.data_dir != NULL) {
-        rc = open_make_dir(replica->options.data_dir, err);
+    if (data_dir != NULL && mkdir(data_dir, 0700) != 0 && errno != EEXIST) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot create %s", data_dir);
     }
-    if (rc == 0) {
-        replica_volume_open(replica);
-        rc = open_store(replica, err);
-    }
+    replica_volume_open(replica);
+    int rc = open_store(replica, err);
+
     if (rc == 0) {
         rc = open_storage(replica, &state, err);
     }

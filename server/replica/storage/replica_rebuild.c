@@ -30,24 +30,18 @@ static const char *const rebuild_old_files[] = {"state/mark", "state/data.mdb", 
 
 /* --- files --- */
 
-static const char *rebuild_path(const struct replica *replica, const char *name, char out[PATH_MAX])
-{
-    (void)snprintf(out, PATH_MAX, "%s/%s", replica->options.data_dir, name);
-    return out;
-}
-
 int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err)
 {
     char path[PATH_MAX];
 
-    if ((unlink(rebuild_path(replica, REBUILD_PATH, path)) != 0 && errno != ENOENT) ||
-        (errno = file_sync_directory(rebuild_path(replica, "raft", path))) != 0) {
+    if ((unlink(replica_path(replica, REBUILD_PATH, path)) != 0 && errno != ENOENT) ||
+        (errno = file_sync_directory(replica_path(replica, "raft", path))) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s/" REBUILD_PATH,
                                 replica->options.data_dir);
     }
     for (size_t i = 0; i < ARRAY_COUNT(rebuild_old_files); i++) {
         /* The files are usually missing, and the directory may be a mount point. */
-        (void)remove(rebuild_path(replica, rebuild_old_files[i], path));
+        (void)remove(replica_path(replica, rebuild_old_files[i], path));
     }
     return 0;
 }

@@ -54,28 +54,13 @@ static int recover_fail(struct errmsg *err, const char *path, const char *what)
     return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s: %s", path, what);
 }
 
-/* Writes the server's name from the previous Raft configuration to `out`, or "" if the server is
- * not listed there. All servers agree on that name, whereas their gossip data may differ. */
-static void recover_name(const struct raft_configuration *before, raft_id id, char *out,
-                         size_t out_bytes)
-{
-    out[0] = 0;
-    for (size_t i = 0; before != NULL && i < before->count; i++) {
-        struct replica_server_info info;
-
-        if (before->servers[i].id == id && replica_server_info(&before->servers[i], &info)) {
-            (void)snprintf(out, out_bytes, "%s", info.name);
-        }
-    }
-}
-
 static int recover_add(const json_t *peer, const struct raft_configuration *before,
                        struct raft_configuration *out, const char *path, struct errmsg *err)
 {
     const char *id = json_string_value(json_object_get(peer, "id"));
     const char *address = json_string_value(json_object_get(peer, "address"));
     const json_t *non_voter = json_object_get(peer, "non_voter");
-    char name[LINK_NAME_BYTES_MAX];
+    struct replica_server_info former;
     struct uuid uuid;
 
     if (id == NULL || !uuid_parse(slice_from_text(id), &uuid) || uuid_is_zero(&uuid)) {
@@ -96,8 +81,10 @@ static int recover_add(const json_t *peer, const struct raft_configuration *befo
             return recover_fail(err, path, "two peers have the same id or address");
         }
     }
-    recover_name(before, peers_id(&uuid), name, sizeof(name));
-    replica_configuration_add(out, &uuid, name, address)->voter = !json_is_true(non_voter);
+    /* Take the name from the previous configuration, or "" if the server is not listed there.
+     * All servers agree on that name, whereas their gossip data may differ. */
+    (void)replica_server_info(raft_configuration_find(before, peers_id(&uuid)), &former);
+    replica_configuration_add(out, &uuid, former.name, address)->voter = !json_is_true(non_voter);
     return 0;
 }
 
@@ -139,8 +126,6 @@ static int recover_read(const struct replica *replica, const struct raft_configu
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
     ssize_t size = -1;
     json_error_t error;
-    json_t *root;
-    int rc;
 
     if (fd >= 0 && text != NULL) {
         size = read(fd, text, RECOVER_FILE_BYTES_MAX);
@@ -152,12 +137,12 @@ static int recover_read(const struct replica *replica, const struct raft_configu
         free(text);
         return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
     }
-    root = json_loadb(text, (size_t)size, 0, &error);
+    json_t *root = json_loadb(text, (size_t)size, 0, &error);
     free(text);
     if (root == NULL) {
         return recover_fail(err, path, error.text);
     }
-    rc = recover_read_peers(root, replica, before, out, path, err);
+    const int rc = recover_read_peers(root, replica, before, out, path, err);
     json_decref(root);
     return rc;
 }
@@ -169,16 +154,14 @@ static int recover_read(const struct replica *replica, const struct raft_configu
 static bool recover_is_written(const struct raft_state *state,
                                const struct raft_configuration *wanted)
 {
-    const struct raft_term_run *last;
     uint8_t found_bytes[RAFT_CONFIGURATION_BYTES_MAX];
     uint8_t wanted_bytes[RAFT_CONFIGURATION_BYTES_MAX];
-    size_t size;
 
     if (state->configuration == NULL || state->configuration->index != state->last_index ||
         state->run_count == 0) {
         return false;
     }
-    last = &state->runs[state->run_count - 1];
+    const struct raft_term_run *last = &state->runs[state->run_count - 1];
     if (last->first != state->last_index ||
         last->term !=
             RECOVER_TERM_STEP + (state->run_count > 1 ? last[-1].term : state->prev_term)) {
@@ -186,7 +169,7 @@ static bool recover_is_written(const struct raft_state *state,
          * a term that is exactly RECOVER_TERM_STEP higher than that of the previous entry. */
         return false;
     }
-    size = raft_configuration_encode(wanted, wanted_bytes);
+    const size_t size = raft_configuration_encode(wanted, wanted_bytes);
     return raft_configuration_encode(state->configuration, found_bytes) == size &&
            memcmp(found_bytes, wanted_bytes, size) == 0;
 }
@@ -200,7 +183,6 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
     struct raft_configuration configuration;
     uint8_t bytes[RAFT_CONFIGURATION_BYTES_MAX];
     char path[RECOVER_PATH_BYTES_MAX];
-    int rc;
 
     assert(replica->raft == NULL); /* The core must not see its log change. */
     if (!replica_recover_path(replica, path, sizeof(path))) {
@@ -213,10 +195,10 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
                           "operator error: remove %.300s",
                           path);
     }
-    rc = recover_read(replica,
-                      state->configuration != NULL ? state->configuration
-                                                   : &replica->snapshots.newest.configuration,
-                      &configuration, path, err);
+    int rc = recover_read(replica,
+                          state->configuration != NULL ? state->configuration
+                                                       : &replica->snapshots.newest.configuration,
+                          &configuration, path, err);
     if (rc != 0) {
         return rc;
     }
@@ -249,19 +231,10 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
     return 0;
 }
 
-static int recover_sync_dir(const struct replica *replica)
-{
-    char path[RECOVER_PATH_BYTES_MAX];
-
-    (void)snprintf(path, sizeof(path), "%s/raft", replica->options.data_dir);
-    errno = file_sync_directory(path);
-    return errno == 0 ? 0 : -1;
-}
-
 int replica_recover_end(struct replica *replica, struct errmsg *err)
 {
     char path[RECOVER_PATH_BYTES_MAX];
-    int rc;
+    char directory[PATH_MAX];
 
     if (!replica->recovery.done || !replica_recover_path(replica, path, sizeof(path))) {
         return 0;
@@ -270,13 +243,14 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
      * the operator has chosen the voters in peers.json, and there may be no leader left to catch up
      * with. If this server has forgotten any votes, they belong to earlier terms and no longer
      * matter. */
-    rc = replica_catch_up_forget(replica, err);
+    const int rc = replica_catch_up_forget(replica, err);
     if (rc != 0) {
         return rc;
     }
     /* Remove peers.json and sync its directory. If the file reappeared after a power failure, the
      * next start would apply it again and undo later configuration changes. */
-    if (unlink(path) != 0 || recover_sync_dir(replica) != 0) {
+    if (unlink(path) != 0 ||
+        (errno = file_sync_directory(replica_path(replica, "raft", directory))) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "failed to delete %.300s, please delete it by hand",
                                 path);
     }

@@ -57,17 +57,11 @@ static const struct rejoin_directory {
     {"snapshots", "snapshots/" REJOIN_ASIDE, "*.snapshot"},
 };
 
-static const char *rejoin_path(const struct replica *replica, const char *name, char out[PATH_MAX])
-{
-    (void)snprintf(out, PATH_MAX, "%s/%s", replica->options.data_dir, name);
-    return out;
-}
-
 bool replica_rejoin_was_interrupted(const struct replica *replica)
 {
     char path[PATH_MAX];
 
-    return access(rejoin_path(replica, REJOIN_FILE, path), F_OK) == 0;
+    return access(replica_path(replica, REJOIN_FILE, path), F_OK) == 0;
 }
 
 /* --- replacing the files, on a worker thread --- */
@@ -88,7 +82,7 @@ struct rejoin_job {
 static void rejoin_discard(const struct replica *replica, const struct rejoin_directory *which)
 {
     char path[PATH_MAX];
-    DIR *directory = opendir(rejoin_path(replica, which->aside, path));
+    DIR *directory = opendir(replica_path(replica, which->aside, path));
 
     if (directory == NULL) {
         return;
@@ -123,8 +117,8 @@ static int rejoin_move_aside(const struct replica *replica, const struct rejoin_
     uint64_t bytes = 0;
     int rc = 0;
 
-    (void)mkdir(rejoin_path(replica, which->aside, path), 0700); /* The moves report a failure. */
-    DIR *directory = opendir(rejoin_path(replica, which->name, path));
+    (void)mkdir(replica_path(replica, which->aside, path), 0700); /* The moves report a failure. */
+    DIR *directory = opendir(replica_path(replica, which->name, path));
 
     if (directory == NULL && errno == ENOENT) {
         return 0;
@@ -184,11 +178,11 @@ static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
         }
     }
     if (replica_open_reset_log(replica, 0, job->term, &job->wal, &job->state, err) != 0 ||
-        snapshot_dir_open(rejoin_path(replica, "snapshots", path), &job->snapshots, err) != 0 ||
+        snapshot_dir_open(replica_path(replica, "snapshots", path), &job->snapshots, err) != 0 ||
         replica_rebuild_remove_files(replica, err) != 0) {
         return -1;
     }
-    if (unlink(rejoin_path(replica, REJOIN_FILE, path)) != 0 ||
+    if (unlink(replica_path(replica, REJOIN_FILE, path)) != 0 ||
         (errno = file_sync_directory(data_dir)) != 0) {
         return errmsg_set_errno(err, -1, "cannot remove %.300s", path);
     }
@@ -261,7 +255,7 @@ bool replica_has_unusable_files(const struct replica *replica)
 static bool rejoin_is_read_only(const struct replica *replica)
 {
     char path[PATH_MAX];
-    const int fd = open(rejoin_path(replica, "raft/lock", path), O_WRONLY | O_CLOEXEC);
+    const int fd = open(replica_path(replica, "raft/lock", path), O_WRONLY | O_CLOEXEC);
 
     if (fd < 0) {
         return errno == EROFS;

@@ -39,7 +39,6 @@ struct replica_snapshot_work {
     struct replica *replica;
     enum snapshot_step step;
     struct snapshot_dir *dir;
-    struct store *store;
     struct snapshot_task task;
     struct snapshot_writer *writer;
     struct snapshot_receive *receive;
@@ -121,10 +120,11 @@ static void snapshot_on_work(uv_work_t *request)
         work->rc = snapshot_receive_finish(work->receive, &work->meta, &work->err);
         break;
     case SNAPSHOT_COMPACT:
-        work->rc = store_compact(work->store);
+        work->rc = store_compact(work->replica->store);
         break;
     case SNAPSHOT_LOAD:
-        work->rc = snapshot_load(work->dir, &work->meta, work->store, &work->task, &work->err);
+        work->rc =
+            snapshot_load(work->dir, &work->meta, work->replica->store, &work->task, &work->err);
         break;
     case SNAPSHOT_VERIFY:
         snapshot_verify_files(work);
@@ -205,7 +205,6 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     work->start_ms = replica_now_ms(replica);
     work->start_ns = uv_hrtime();
     work->dir = replica->snapshots.dir;
-    work->store = replica->store;
     work->writer = writer;
     work->receive = receive;
     if (meta != NULL) {
@@ -459,7 +458,6 @@ static bool snapshot_backs_off(const struct replica *replica, uint64_t now_ms)
 static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 {
     const bool interval_ended = now_ms >= replica->snapshots.next_ms;
-    const struct raft_configuration *configuration;
     struct snapshot_writer *writer;
     struct errmsg err;
 
@@ -473,7 +471,8 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
         !snapshot_repairs(replica)) {
         return;
     }
-    configuration = raft_configuration_at(replica->raft, replica->apply.index);
+    const struct raft_configuration *configuration =
+        raft_configuration_at(replica->raft, replica->apply.index);
     if (configuration == NULL) {
         return; /* The configuration is changing. The next check takes the snapshot. */
     }
@@ -713,7 +712,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     (void)replica_apply_flush(replica);
     replica_apply_hold(replica, true);
     if (!repairs) {
-        replica_step(replica, &event, &rc);
+        rc = replica_step(replica, &event);
     }
     if (rc != RAFT_OK) {
         replica_apply_hold(replica, false);
@@ -823,7 +822,6 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err)
 {
     const char *data_dir = replica->options.data_dir;
     char path[4096];
-    int rc;
 
     if (data_dir == NULL) {
         return 0;
@@ -831,7 +829,7 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err)
     replica->snapshots.verified_ms = replica_now_ms(replica);
     archive_clean(data_dir);
     (void)snprintf(path, sizeof(path), "%s/snapshots", data_dir);
-    rc = snapshot_dir_open(path, &replica->snapshots.dir, err);
+    int rc = snapshot_dir_open(path, &replica->snapshots.dir, err);
     if (rc == SNAPSHOT_OK) {
         rc = snapshot_prune(replica->snapshots.dir, SNAPSHOT_LIST_MAX,
                             err); /* Remove files left behind by a crash. */

@@ -170,8 +170,6 @@ void replica_space_check(struct replica *replica, size_t bytes)
     struct replica_space *space = &replica->space;
     const uint64_t now_ms = replica_now_ms(replica);
     const uint64_t unit_bytes = replica_volume_unit_bytes(replica);
-    struct store_usage usage;
-    bool full;
 
     space->unchecked_bytes += bytes;
     if (space->unchecked_bytes >= unit_bytes / REPLICA_CHECKS_PER_RESERVE) {
@@ -185,10 +183,9 @@ void replica_space_check(struct replica *replica, size_t bytes)
     space->checked_ms = now_ms;
     space->unchecked_bytes = 0;
     space->volume = replica_volume_measure(replica);
-    store_usage(replica->store, &usage);
-    space->usage = usage;
+    store_usage(replica->store, &space->usage);
     /* The size limit normally prevents this, unless it is too high or the volume is shared. */
-    full = space->volume.free_bytes < unit_bytes || !replica_volume_fits_state(replica);
+    const bool full = space->volume.free_bytes < unit_bytes || !replica_volume_fits_state(replica);
     space->low = full || space->volume.free_bytes < 2 * unit_bytes;
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
@@ -196,7 +193,7 @@ void replica_space_check(struct replica *replica, size_t bytes)
                          "leader; free disk space: used=%llu "
                          "limit=%llu disk_free=%llu"
                        : "the store has space again: used=%llu limit=%llu disk_free=%llu",
-                  (unsigned long long)usage.used_bytes,
+                  (unsigned long long)space->usage.used_bytes,
                   (unsigned long long)replica_state_limit(replica),
                   (unsigned long long)space->volume.free_bytes);
     }

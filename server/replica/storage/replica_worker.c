@@ -198,7 +198,6 @@ static void worker_on_done(uv_work_t *request, int status)
 
 void replica_worker_start(struct replica *replica)
 {
-    struct replica_worker_job *job;
     struct raft_entry entry;
 
     assert(!replica->apply.held);
@@ -208,7 +207,7 @@ void replica_worker_start(struct replica *replica)
         replica_apply_postpone(replica);
         return;
     }
-    job = calloc(1, sizeof(*job));
+    struct replica_worker_job *job = calloc(1, sizeof(*job));
     if (job == NULL) {
         replica_fatal("out of memory");
     }

@@ -262,7 +262,7 @@ static void a_leader_renews_during_a_transfer_that_fails(void **state)
     int rc;
 
     (void)state;
-    replica_step(replica, &event, &rc);
+    rc = replica_step(replica, &event);
     assert_int_equal(rc, RAFT_OK);
     cluster_stop(cluster, absent);
     assert_true(renew(cluster));

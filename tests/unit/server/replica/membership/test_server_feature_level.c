@@ -130,11 +130,10 @@ static struct cluster *cluster_new_held(void)
 static bool leader_removes_the_target(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
-    raft_index index;
 
     if (leader >= 0) {
         (void)replica_membership_remove(cluster->servers[leader].replica,
-                                        raft_id_of(cluster, cluster->target), &index);
+                                        raft_id_of(cluster, cluster->target));
     }
     return configured_server(cluster, 0, cluster->target) == NULL &&
            configured_server(cluster, 1, cluster->target) == NULL;

@@ -361,7 +361,7 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     noop.index = message.prev_index + 1;
     noop.term = message.term;
     event.now_ms = replica_clock_ms(replica);
-    replica_step(replica, &event, &rc);
+    rc = replica_step(replica, &event);
     assert_int_equal(rc, RAFT_OK);
     assert_int_equal(raft_last_index(replica->raft), message.prev_index + 1);
     assert_int_equal(raft_configuration(replica->raft)->count, 2);

@@ -89,7 +89,6 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
 {
     struct agent_check_definition spec;
     enum agent_sync_state state = AGENT_SYNC_DIRTY;
-    bool found;
 
     if (input->id.size == 0 || !agent_id_is_storable(input->id)) {
         return errmsg_set(err, AGENT_EINTERNAL,
@@ -100,7 +99,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     if (slice_equal_nocase(input->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: " AGENT_SERF_CHECK_RESERVED);
     }
-    found = agent_check_find_any(agent, input->id) != NULL;
+    const bool found = agent_check_find_any(agent, input->id) != NULL;
     if (!found && agent->check_count >= AGENT_CHECKS_MAX) {
         return errmsg_set(err, AGENT_EINTERNAL, "too many checks on this agent (limit: %d)",
                           AGENT_CHECKS_MAX);

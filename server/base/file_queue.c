@@ -332,12 +332,10 @@ static void file_on_closed(uv_fs_t *request)
 
 void file_close_later(uv_loop_t *loop, int fd)
 {
-    uv_fs_t *request;
-
     if (fd < 0) {
         return;
     }
-    request = malloc(sizeof(*request));
+    uv_fs_t *request = malloc(sizeof(*request));
     if (request == NULL || uv_fs_close(loop, request, fd, file_on_closed) != 0) {
         free(request);
         (void)close(fd); /* The data is not needed, so errors do not matter. */

@@ -57,10 +57,8 @@ static bool json_decode_mismatch(const json_t *value, const char *type_name, con
     /* Go's message uses the type name without its package. An anonymous struct has no name. */
     const char *dot = strrchr(type_name, '.');
 
-    (void)errmsg_set(err, JSON_DECODE_ERROR,
-                     "json: cannot unmarshal %s into Go struct field %s.%s of type %s",
-                     json_go_type(value), dot == NULL ? type_name : dot + 1, name, wanted);
-    return false;
+    return errmsg_set(err, false, "json: cannot unmarshal %s into Go struct field %s.%s of type %s",
+                      json_go_type(value), dot == NULL ? type_name : dot + 1, name, wanted);
 }
 
 static bool json_decode_duration(const json_t *value, int64_t *out, struct errmsg *err)
@@ -205,10 +203,8 @@ static bool json_decode_by(bool (*equal)(const char *, const char *), const json
         return true; /* Like Go, leave the struct unchanged. */
     }
     if (!json_is_object(value)) {
-        (void)errmsg_set(err, JSON_DECODE_ERROR,
-                         "json: cannot unmarshal %s into Go value of type %s", json_go_type(value),
-                         type_name);
-        return false;
+        return errmsg_set(err, false, "json: cannot unmarshal %s into Go value of type %s",
+                          json_go_type(value), type_name);
     }
     json_t *object = json_unconst(value);
     for (void *it = json_object_iter(object); it != NULL; it = json_object_iter_next(object, it)) {
@@ -220,8 +216,7 @@ static bool json_decode_by(bool (*equal)(const char *, const char *), const json
             i++;
         }
         if (i == field_count) {
-            (void)errmsg_set(err, JSON_DECODE_ERROR, "json: unknown field \"%s\"", name);
-            return false;
+            return errmsg_set(err, false, "json: unknown field \"%s\"", name);
         }
         if (json_is_null(item)) {
             continue;

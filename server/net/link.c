@@ -181,13 +181,11 @@ size_t link_queue_bytes(const struct link *link)
 
 static bool link_queue(struct link *link, uint8_t type, struct slice payload)
 {
-    char *header;
-
     assert(payload.size <= LINK_FRAME_BYTES_MAX);
     if (link_queue_bytes(link) > LINK_QUEUE_BYTES_MAX) {
         return false;
     }
-    header = buffer_reserve(&link->out, LINK_FRAME_HEADER_BYTES + payload.size);
+    char *header = buffer_reserve(&link->out, LINK_FRAME_HEADER_BYTES + payload.size);
     if (header == NULL) {
         /* Out of memory. Clear the buffer's error flag, because only this frame is lost and the
          * frames queued earlier can still be sent. */
@@ -369,12 +367,11 @@ static bool link_parse_frame(struct link *link)
 {
     const char *at = link->in.data + link->in_at;
     const size_t left = link->in.size - link->in_at;
-    uint32_t size;
 
     if (left < LINK_FRAME_HEADER_BYTES) {
         return false;
     }
-    size = link_get_u32(at);
+    const uint32_t size = link_get_u32(at);
     if (link_get_u32(at + 12) != link_checksum(at, 12) || (uint8_t)at[4] != LINK_VERSION ||
         size > (link->state == LINK_UP ? LINK_FRAME_BYTES_MAX : LINK_HELLO_BYTES_MAX)) {
         link_fail(link, "received a malformed frame");
@@ -527,8 +524,6 @@ static void link_fail(struct link *link, const char *reason)
 /* Starts the handshake on an established connection. The dialing side sends its hello first. */
 static void link_greet(struct link *link)
 {
-    int rc;
-
     link->state = LINK_GREETING;
     link->in_at = 0;
     buffer_clear(&link->in);
@@ -537,7 +532,7 @@ static void link_greet(struct link *link)
     repair_start(&link->repair, &link->stream, link->listener != NULL ? 1 : 0,
                  &link_repair_handlers, link);
     stream_watch_peer(&link->stream, LINK_UNACKNOWLEDGED_MS, LINK_KEEPALIVE_S);
-    rc = stream_read_start(&link->stream);
+    const int rc = stream_read_start(&link->stream);
     if (rc < 0) {
         link_fail(link, uv_strerror(rc));
         return;
@@ -574,8 +569,6 @@ static const struct stream_handlers link_stream_handlers = {
 
 static void link_connect(struct link *link, const struct sockaddr *address)
 {
-    int rc;
-
     link->state = LINK_CONNECTING;
     /* The stream cannot be reused while the previous socket is closing, so try again later. */
     if (link->stream.closing) {
@@ -584,8 +577,8 @@ static void link_connect(struct link *link, const struct sockaddr *address)
     }
     link->handles_open++;
     (void)uv_timer_start(&link->timer, link_on_timer, LINK_HANDSHAKE_MS, 0);
-    rc = port_connect(link->handlers->trust, &link->stream, link->loop, address,
-                      &link_stream_handlers, link);
+    const int rc = port_connect(link->handlers->trust, &link->stream, link->loop, address,
+                                &link_stream_handlers, link);
     if (rc < 0) {
         link_fail(link, uv_strerror(rc));
     }

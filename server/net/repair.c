@@ -599,13 +599,12 @@ bool repairs_receive(struct repairs *repairs, struct slice datagram)
 {
     char plain[REPAIR_PACKET_BYTES];
     struct repair_packet packet;
-    struct repair *repair;
     uint64_t id;
 
     if (!repair_packet_id(datagram, &id)) {
         return false;
     }
-    repair = LIST_FIRST(&repairs->buckets[id % REPAIR_BUCKETS]);
+    struct repair *repair = LIST_FIRST(&repairs->buckets[id % REPAIR_BUCKETS]);
     while (repair != NULL && repair->own.id != id) {
         repair = LIST_NEXT(repair, bucket);
     }

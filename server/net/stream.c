@@ -57,11 +57,9 @@ int stream_address(const char *ip, uint16_t port, struct sockaddr_storage *out)
 static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
                         const struct stream_handlers *handlers, void *context)
 {
-    int rc;
-
     memset(stream, 0, sizeof(*stream));
-    rc = family == AF_UNIX ? uv_pipe_init(loop, &stream->uv.pipe, 0)
-                           : uv_tcp_init(loop, &stream->uv.tcp);
+    const int rc = family == AF_UNIX ? uv_pipe_init(loop, &stream->uv.pipe, 0)
+                                     : uv_tcp_init(loop, &stream->uv.tcp);
     assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     if (family != AF_UNIX) {
         /* TCP_NODELAY is only an optimization, so a failure to set it is ignored. */
@@ -441,14 +439,12 @@ int stream_shutdown(struct stream *stream)
 
 int stream_shutdown_socket(struct stream *stream)
 {
-    uv_shutdown_t *request;
-    int rc;
-
     if (stream_queue_bytes(stream) == 0) {
         return shutdown(stream_descriptor(stream), SHUT_WR) == 0 ? 0 : -errno;
     }
-    request = malloc(sizeof(*request));
-    rc = request == NULL ? UV_ENOMEM : uv_shutdown(request, &stream->uv.stream, stream_on_shutdown);
+    uv_shutdown_t *request = malloc(sizeof(*request));
+    const int rc =
+        request == NULL ? UV_ENOMEM : uv_shutdown(request, &stream->uv.stream, stream_on_shutdown);
     if (rc != 0) {
         free(request);
     }

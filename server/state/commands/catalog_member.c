@@ -190,10 +190,10 @@ static int member_retire(struct store_txn *txn, uint64_t index, struct session_s
 {
     struct catalog_change change;
     bool moved;
-    int rc;
 
     catalog_change_init(&change, txn, index, stamp, ended);
-    rc = remove ? catalog_node_departs(&change, name, &moved) : catalog_retire_node(&change, name);
+    int rc =
+        remove ? catalog_node_departs(&change, name, &moved) : catalog_retire_node(&change, name);
     if (rc == 0 && remove) {
         rc = catalog_remove_node(&change, name);
     }

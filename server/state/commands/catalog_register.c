@@ -421,16 +421,14 @@ static int write_service_name(struct catalog_change *change, const struct catalo
                               struct slice old_name)
 {
     struct catalog_key key;
-    bool valid;
-    int rc;
 
     if (old_name.size > 0 && slice_equal_nocase(old_name, service->name)) {
         return catalog_change_touch_service(change, service->name);
     }
-    valid = catalog_key_begin(&key, service->name) && catalog_key_add(&key, service->node) &&
-            catalog_key_add(&key, service->id);
+    bool valid = catalog_key_begin(&key, service->name) && catalog_key_add(&key, service->node) &&
+                 catalog_key_add(&key, service->id);
     assert(valid); /* The names have been validated. */
-    rc = store_put(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key), SLICE_EMPTY);
+    int rc = store_put(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key), SLICE_EMPTY);
     if (rc == 0) {
         rc = catalog_change_touch_service(change, service->name);
     }

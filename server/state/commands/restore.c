@@ -3,7 +3,6 @@
 #include "server/state/commands/restore.h"
 
 #include <assert.h>
-#include <string.h>
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/kv.h"

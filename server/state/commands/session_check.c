@@ -6,7 +6,6 @@
 #include <assert.h>
 #include <jansson.h>
 #include <stdio.h>
-#include <string.h>
 
 #include "server/state/commands/catalog_internal.h"
 

@@ -197,9 +197,8 @@ bool registration_json_read_service(const json_t *json, const char *type_name,
     /* Unlike Consul, reject an out-of-range port. Consul would store it and later return a port
      * that no client can use. */
     if (!service_json_ports_in_range(service)) {
-        (void)errmsg_set(err, -1, "Invalid service port: must be between 0 and %d",
-                         SERVICE_PORT_MAX);
-        return false;
+        return errmsg_set(err, false, "Invalid service port: must be between 0 and %d",
+                          SERVICE_PORT_MAX);
     }
     const struct service_json_weights weights = service_json_weights(service);
 
@@ -323,11 +322,10 @@ static bool catalog_read_definition(const json_t *json, bool in_txn, char **text
         return false;
     }
     if (definition.output_bytes_max < 0) {
-        (void)errmsg_set(err, -1,
-                         "json: cannot unmarshal number %" PRId64 " into Go struct field "
-                         "HealthCheckDefinition.OutputMaxSize of type uint",
-                         definition.output_bytes_max);
-        return false;
+        return errmsg_set(err, false,
+                          "json: cannot unmarshal number %" PRId64 " into Go struct field "
+                          "HealthCheckDefinition.OutputMaxSize of type uint",
+                          definition.output_bytes_max);
     }
     catalog_definition_prefer(&definition.interval_ns, definition.other_interval_ns);
     catalog_definition_prefer(&definition.timeout_ns, definition.other_timeout_ns);
@@ -399,8 +397,7 @@ static bool catalog_read_checks(const struct register_request *input, struct buf
 
     *count = 0;
     if (json_array_size(input->checks) >= VALIDATE_CHECKS_MAX) {
-        (void)errmsg_set(err, -1, "too many checks (limit: %d)", VALIDATE_CHECKS_MAX - 1);
-        return false;
+        return errmsg_set(err, false, "too many checks (limit: %d)", VALIDATE_CHECKS_MAX - 1);
     }
     json_array_foreach(input->checks, i, item)
     {

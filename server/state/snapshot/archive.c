@@ -320,7 +320,6 @@ static int archive_check_sum(struct archive *archive, const char *name, const ch
 static int archive_check_sums(struct archive *archive)
 {
     char sum[SHA256_TEXT_BYTES + 1];
-    int rc;
 
     for (enum archive_member m = MEMBER_META; m <= MEMBER_STATE; m++) {
         if (!archive->seen[m]) {
@@ -330,7 +329,7 @@ static int archive_check_sums(struct archive *archive)
                               m == MEMBER_META ? "meta.json" : "state.bin");
         }
     }
-    rc = archive_sum_meta(&archive->meta, sum, archive->err);
+    int rc = archive_sum_meta(&archive->meta, sum, archive->err);
     if (rc == SNAPSHOT_OK) {
         rc = archive_check_sum(archive, "meta.json", sum);
     }
@@ -463,7 +462,6 @@ int archive_open(int from, const char *directory, uint64_t state_bytes_max,
                  struct archive_import *import, struct archive **out, struct errmsg *err)
 {
     struct archive *archive = calloc(1, sizeof(*archive));
-    int rc;
 
     if (archive == NULL) {
         return errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
@@ -473,7 +471,7 @@ int archive_open(int from, const char *directory, uint64_t state_bytes_max,
     archive->import = import;
     archive->state_bytes_max = state_bytes_max;
     sha256_begin(&archive->state_sha256);
-    rc = archive_scratch_open(&archive->scratch, directory, err);
+    int rc = archive_scratch_open(&archive->scratch, directory, err);
     if (rc == SNAPSHOT_OK) {
         assert(archive->scratch.dir != NULL);
         archive->fd = openat(archive->scratch.dir->fd, "state.bin",

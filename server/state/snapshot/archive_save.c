@@ -116,11 +116,10 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     struct sha256 sha256;
     uint64_t offset = 0;
     size_t got = 0;
-    int rc;
 
     sha256_begin(&sha256);
     tar_header(header, "state.bin", file.bytes, now_ms);
-    rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
+    int rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
     while (rc == SNAPSHOT_OK && offset < file.bytes) {
         rc = snapshot_file_read(&file, offset, chunk, sizeof(chunk), &got, writer->err);
         if (rc == SNAPSHOT_OK && got == 0) {
@@ -182,13 +181,12 @@ static int writer_content(struct archive_writer *writer, const struct snapshot_m
     char sum[SHA256_TEXT_BYTES + 1];
     struct buffer text = {0};
     struct buffer sums = {0};
-    int rc;
 
     put_meta(&text, writer->version, meta, cluster, now_ms);
     if (text.failed) {
         return errmsg_set(writer->err, SNAPSHOT_ENOMEM, "out of memory");
     }
-    rc = archive_sum_meta(&text, sum, writer->err);
+    int rc = archive_sum_meta(&text, sum, writer->err);
     buffer_printf(&sums, "%s  meta.json\n", sum);
     if (rc == SNAPSHOT_OK) {
         rc = writer_file(writer, "meta.json", buffer_slice(&text), now_ms);

@@ -97,14 +97,13 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
 {
     const struct snapshot_dir *dir = receive->dir;
     const struct wal_files *ops = dir->ops;
-    int error;
 
     snapshot_dir_reopen(dir);
     receive->fd = ops->open(ops->context, dir->fd, receive->name, WAL_FILE_RESUME);
     if (receive->fd < 0) {
         return snapshot_error_errno(err, receive->fd, dir, receive->name, "create");
     }
-    error = ops->size(ops->context, receive->fd, &receive->offset);
+    int error = ops->size(ops->context, receive->fd, &receive->offset);
     if (error != 0) {
         return snapshot_error_errno(err, error, dir, receive->name, "stat");
     }

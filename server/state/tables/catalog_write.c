@@ -4,7 +4,6 @@
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/catalog/primary.h"
 #include "server/state/tables/catalog_change.h"
@@ -48,11 +47,10 @@ static int change_move_service(struct catalog_change *change, struct slice servi
 {
     struct catalog_key key;
     const bool valid = catalog_index_key(&key, service);
-    int rc;
 
     assert(valid);
     change_note(change, STORE_TOPIC_SERVICE, service);
-    rc = catalog_service_exists(change->txn, service);
+    int rc = catalog_service_exists(change->txn, service);
     if (rc == 0) {
         return store_index_set(change->txn, catalog_key_slice(&key), change->index);
     }
@@ -381,7 +379,6 @@ static int catalog_remove_service(struct catalog_change *change, struct slice no
     struct catalog_key key;
     struct catalog_service service;
     struct catalog_name name;
-    bool valid;
     int rc = catalog_service_get(change->txn, node, service_id, &service);
 
     if (rc != 0) {
@@ -395,7 +392,7 @@ static int catalog_remove_service(struct catalog_change *change, struct slice no
         return rc;
     }
 
-    valid = catalog_key_begin(&key, node) && catalog_key_add(&key, service_id);
+    bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, service_id);
     assert(valid);
     rc = store_delete(change->txn, STORE_SERVICE, catalog_key_slice(&key));
     if (rc != 0) {

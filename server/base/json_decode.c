@@ -8,8 +8,6 @@
 #include "server/base/duration.h"
 #include "server/base/json.h"
 
-enum { JSON_DECODE_ERROR = -1 };
-
 const char *json_go_type(const json_t *value)
 {
     switch (json_typeof(value)) {

@@ -21,7 +21,7 @@ prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-re
 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium chromium-driver
 fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
-etcd-client python3-etcd jq"
+etcd-client python3-etcd jq ansible-core ansible-lint"
 
 fail() {
     echo "run.sh: $*" >&2

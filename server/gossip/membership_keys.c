@@ -149,7 +149,7 @@ void membership_follow_key(struct membership *membership)
     /* One new host with a key that has not been rolled out must not draw the others away. */
     if (keys->user_count > servers || gossip_alive(pool_gossip(membership->pool)) == 1) {
         log_write(LOG_WARN, MEMBERSHIP_LOG,
-                  "replacing the saved gossip keys with `encrypt`, which the cluster now uses");
+                  "replacing the saved gossip keys with `encrypt`, which the site now uses");
         membership_set_key(membership,
                            &(struct keyring_setting){setting.key, KEYRING_STAGE_FINISH});
         membership_set_key(membership, &setting);

@@ -1,6 +1,6 @@
 # Rules for `cmake --install` and for the Debian packages that `cpack` builds. The components are:
 #   program  the program, its manual page, shell completions and systemd units
-#   debian   the configuration file and documentation, which only the package installs
+#   debian   the configuration file, the documentation and the Ansible role, which only the package installs
 #   consul   symlinks named `consul`; optional, because they would hide Consul's own program
 include(GNUInstallDirs)
 set(PROCONSUL_NOTICES "" CACHE FILEPATH "The licenses of the libraries in a statically linked program")
@@ -37,6 +37,7 @@ if(TARGET llhttp_sources) # The program contains llhttp, so the package must car
 endif()
 install_output(${CMAKE_INSTALL_DOCDIR}/copyright "cat \"${here}/copyright\" ${llhttp_terms} ${PROCONSUL_NOTICES}" ${debian})
 install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DOCDIR} ${debian})
+install(DIRECTORY ${here}/ansible DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian} PATTERN __pycache__ EXCLUDE)
 install_output(${CMAKE_INSTALL_DOCDIR}/changelog.gz "cat \"${here}/changelog\"" ${debian})
 
 function(install_alias directory name target)

@@ -77,6 +77,7 @@ fi
 /usr/share/doc/proconsul/docs
 /usr/share/fish/vendor_completions.d/proconsul.fish
 /usr/share/man/man1/proconsul.1.gz
+/usr/share/proconsul
 /usr/share/zsh/site-functions/_proconsul
 %dir %attr(0700, consul, consul) /var/lib/proconsul
 %dir %attr(0750, consul, consul) /var/log/proconsul

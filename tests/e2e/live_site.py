@@ -68,12 +68,7 @@ class Host(NetworkServer):
         (self.directory / "bin/apt-get").chmod(0o755)
         shutil.copy(pathlib.Path(ROOT, "server", "package", "proconsul.hcl"), self.config_dir)
 
-    def boot(self):
-        """Starts the host. No service is enabled after a boot."""
-        shutil.rmtree(self.directory / "run/systemd", ignore_errors=True)
-        # A real boot empties /run. PostgreSQL does not start if an old lock file names a live PID.
-        for path in (self.directory / "run/postgresql").glob(".s.PGSQL.*"):
-            path.unlink()
+    def mounts(self):
         mounts = {
             self.cluster.dir: self.cluster.dir,
             self.config_dir: "/etc/proconsul.d",
@@ -84,8 +79,16 @@ class Host(NetworkServer):
         modules = os.environ.get("PYTHONPATH", "")  # See recent_patroni.py.
         if os.path.isabs(modules) and os.path.isdir(modules):
             mounts[modules] = modules
+        return mounts
+
+    def boot(self):
+        """Starts the host. No service is enabled after a boot."""
+        shutil.rmtree(self.directory / "run/systemd", ignore_errors=True)
+        # A real boot empties /run. PostgreSQL does not start if an old lock file names a live PID.
+        for path in (self.directory / "run/postgresql").glob(".s.PGSQL.*"):
+            path.unlink()
         self.machine = booted.Machine(
-            self.cluster.image, self.directory / "boot", self.namespace, mounts
+            self.cluster.image, self.directory / "boot", self.namespace, self.mounts()
         )
         self.run("hostname %s; systemctl import-environment PYTHONPATH LC_ALL" % self.name)
 
@@ -175,11 +178,11 @@ class Site(NetworkCluster):
     """Three hosts each run a server and Patroni, and there is one application host. With
     `dedicated`, five servers and two database hosts replace the three. The spare hosts are off."""
 
-    def __init__(self, dedicated=False):
-        super().__init__(5, Host)
+    def __init__(self, dedicated=False, host_class=Host):
+        super().__init__(5, host_class)
         self.dedicated = dedicated
         self.image = pathlib.Path(self.dir, "image")
-        self.agents = [Host(self, number) for number in (11, 12, 13, 14, 21, 22)]
+        self.agents = [host_class(self, number) for number in (11, 12, 13, 14, 21, 22)]
         self.named = {host.name: host for host in self.hosts()}
         if dedicated:
             self.running = self.servers + self.agents[:2]

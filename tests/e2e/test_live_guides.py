@@ -92,6 +92,21 @@ def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
         primary.run("proconsul kv put service/billing/key", added["consul"]["token"])
 
 
+def test_change_the_gossip_key_through_the_configuration(site):
+    with site.undisturbed():
+        site.app.run("proconsul site rotate gossip-key")
+        for host in site.running:
+            host.configure("site.hcl", (site.files(host) / "site.hcl").read_text())
+        stages = [
+            guide("security", "rotation-stage", STAGE=name) for name in ("install", "use", "finish")
+        ]
+        for script in (*stages, guide("security", "rotation-end")):
+            for host in site.running:
+                host.run(script)
+        (key,) = re.findall(r"(\S+) \[4/4\]", site.app.run("proconsul keyring -list"))
+        assert key in (site.files(site.app) / "site.hcl").read_text()
+
+
 def test_add_and_remove_a_server(site):
     new = site.named["server-4"]
     with site.undisturbed():

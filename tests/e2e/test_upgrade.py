@@ -33,16 +33,15 @@ SHORT_LOG = {
 }
 
 
-@pytest.fixture(name="former", scope="module")
-def build_last_release():
-    directory = pathlib.Path(ROOT, "build", LAST_RELEASE[:12])
+def build_release(commit):
+    directory = pathlib.Path(ROOT, "build", commit[:12])
     binary = directory / "b" / "proconsul"
     if not binary.exists():
-        lookup = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", LAST_RELEASE], check=False)
+        lookup = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", commit], check=False)
         if lookup.returncode != 0:
             pytest.skip("because this copy's git history lacks the last release")
         sources = subprocess.run(
-            ["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True
+            ["git", "-C", ROOT, "archive", commit], capture_output=True, check=True
         )
         directory.mkdir(exist_ok=True)
         subprocess.run(
@@ -57,6 +56,11 @@ def build_last_release():
             check=True,
         )
     return str(binary)
+
+
+@pytest.fixture(name="former", scope="module")
+def build_last_release():
+    return build_release(LAST_RELEASE)
 
 
 def restart(server, binary, **settings):

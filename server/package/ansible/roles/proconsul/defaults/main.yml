@@ -1,0 +1,10 @@
+---
+# docs/how-to/ansible.md describes these variables.
+proconsul_site_dir: "{{ inventory_dir }}"
+proconsul_package: ""
+proconsul_patroni_dir: ""
+proconsul_patroni_unit: patroni
+proconsul_dnsmasq: false
+proconsul_pgbouncer: false
+proconsul_hosts_down: []
+proconsul_timeout: 120

@@ -527,7 +527,6 @@ static int acl_list(const struct cli_call *call)
 static int acl_delete(const struct cli_call *call)
 {
     const char *query = "";
-    struct cli_response response = {0};
     struct acl_target target;
     struct errmsg err;
 
@@ -537,10 +536,7 @@ static int acl_delete(const struct cli_call *call)
     if (!target_find(call, "Error deleting", query, &target)) {
         return 1;
     }
-    const int rc = cli_send_buffered(call, "DELETE", target.path, SLICE_EMPTY, &response, &err);
-
-    buffer_deinit(&response.body);
-    if (rc != 0) {
+    if (cli_send_buffered(call, "DELETE", target.path, SLICE_EMPTY, NULL, &err) != 0) {
         return cli_fail("%s: %s", target.failure, err.text);
     }
     (void)printf("%s \"%s\" deleted successfully\n", noun_of(call)->title, target.id);
@@ -550,7 +546,6 @@ static int acl_delete(const struct cli_call *call)
 static int acl_set_agent_token(const struct cli_call *call)
 {
     struct buffer secret = {0}, body = {0};
-    struct cli_response response = {0};
     struct errmsg err;
     char path[64];
 
@@ -577,13 +572,11 @@ static int acl_set_agent_token(const struct cli_call *call)
     json_member_string(&body, "Token", buffer_slice(&secret));
     buffer_append_char(&body, '}');
     (void)snprintf(path, sizeof(path), "/v1/agent/token/%s", recovery ? "agent_master" : type);
-    if (status == 0 &&
-        cli_send_buffered(call, "PUT", path, buffer_slice(&body), &response, &err) != 0) {
+    if (status == 0 && cli_send_buffered(call, "PUT", path, buffer_slice(&body), NULL, &err) != 0) {
         status = cli_fail("Failed to set ACL token \"%s\": %s", type, err.text);
     } else if (status == 0) {
         (void)printf("ACL token \"%s\" set successfully\n", type);
     }
-    buffer_deinit(&response.body);
     buffer_deinit(&secret);
     buffer_deinit(&body);
     return status;

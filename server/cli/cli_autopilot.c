@@ -28,7 +28,6 @@ static const struct autopilot_field {
     {"DisableUpgradeMigration", "disable-upgrade-migration", AUTOPILOT_BOOL},
     {"UpgradeVersionTag", "upgrade-version-tag", AUTOPILOT_TEXT},
 };
-static const size_t autopilot_field_count = ARRAY_COUNT(autopilot_fields);
 
 static const char autopilot_path[] = "/v1/operator/autopilot/configuration";
 
@@ -40,7 +39,7 @@ int cli_autopilot_get(const struct cli_call *call)
     if (root == NULL) {
         return cli_fail("Error querying Autopilot configuration: %s", err.text);
     }
-    for (size_t i = 0; i < autopilot_field_count; i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(autopilot_fields); i++) {
         const json_t *value = json_object_get(root, autopilot_fields[i].name);
 
         switch (autopilot_fields[i].kind) {
@@ -93,7 +92,7 @@ static json_t *autopilot_value(const struct autopilot_field *field, const char *
 
 static int autopilot_change(json_t *root, const struct cli_call *call, struct errmsg *err)
 {
-    for (size_t i = 0; i < autopilot_field_count; i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(autopilot_fields); i++) {
         const char *text = cli_option(call, autopilot_fields[i].flag);
         json_t *value;
 

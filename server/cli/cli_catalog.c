@@ -1,5 +1,6 @@
 /* The `catalog` and `session` commands. */
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -40,18 +41,11 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
 static json_t *catalog_fetch(const struct cli_call *call, struct buffer *path, const char *what)
 {
     struct errmsg err = {""};
-    json_t *response = NULL;
+    json_t *response = cli_read(call, path, 0, &(struct cli_response){0}, &err);
 
-    buffer_append_char(path, 0);
-    if (path->failed) {
-        (void)errmsg_set(&err, -1, "out of memory");
-    } else {
-        response = cli_fetch(call, path->data, &err);
-    }
     if (response == NULL) {
         (void)cli_fail("%s: %s", what, err.text);
     }
-    buffer_deinit(path);
     return response;
 }
 
@@ -274,11 +268,6 @@ int cli_session_destroy(const struct cli_call *call)
 
 /* --- operator usage --- */
 
-static json_int_t usage_number(const json_t *usage, const char *member)
-{
-    return json_integer_value(json_object_get(usage, member));
-}
-
 int cli_usage_instances(const struct cli_call *call)
 {
     struct errmsg err = {""};
@@ -296,15 +285,15 @@ int cli_usage_instances(const struct cli_call *call)
     /* Without ?global, the response describes one datacenter. */
     void *first = json_object_iter(json_object_get(root, "Usage"));
     const json_t *usage = json_object_iter_value(first);
-    const json_int_t billable = usage_number(usage, "BillableServiceInstances");
+    const uint64_t billable = json_get_u64(usage, "BillableServiceInstances");
 
     if (first != NULL && !cli_option_on(call, "connect")) {
-        (void)printf("Billable Service Instances Total: %" JSON_INTEGER_FORMAT "\n"
-                     "%s Billable Service Instances: %" JSON_INTEGER_FORMAT "\n\n"
+        (void)printf("Billable Service Instances Total: %" PRIu64 "\n"
+                     "%s Billable Service Instances: %" PRIu64 "\n\n"
                      "Billable Services\nServices      Service instances\n"
-                     "%-14" JSON_INTEGER_FORMAT "%" JSON_INTEGER_FORMAT "\n\n",
+                     "%-14" PRIu64 "%" PRIu64 "\n\n",
                      billable, json_object_iter_key(first), billable,
-                     usage_number(usage, "Services"), usage_number(usage, "ServiceInstances"));
+                     json_get_u64(usage, "Services"), json_get_u64(usage, "ServiceInstances"));
     }
     if (!cli_option_on(call, "billable")) {
         (void)printf("Connect Services\n%-25sService instances\n", "Type");

@@ -49,7 +49,6 @@ static void debug_capture(const struct debug *debug, unsigned which)
                                   .path = target->path,
                                   .body_fd = -1,
                                   .silence_s = which == DEBUG_LOGS ? INT_MAX / 1000 : 0};
-    struct cli_response response = {0};
     struct errmsg err;
     char path[PATH_MAX];
 
@@ -58,14 +57,13 @@ static void debug_capture(const struct debug *debug, unsigned which)
     }
     (void)snprintf(path, sizeof(path), "%s/%s", debug->directory, target->file);
     request.response_fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    if (request.response_fd < 0 || cli_send(debug->call, &request, &response, &err) != 0) {
+    if (request.response_fd < 0 || cli_send(debug->call, &request, NULL, &err) != 0) {
         (void)cli_fail("Capture of %s failed: %s", target->name,
                        request.response_fd < 0 ? strerror(errno) : err.text);
     }
     if (request.response_fd >= 0) {
         (void)close(request.response_fd);
     }
-    buffer_deinit(&response.body);
 }
 
 static void debug_follow_log(void *debug)

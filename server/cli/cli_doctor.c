@@ -17,19 +17,6 @@ enum {
 /* The values of Status, by exit status. The last two are also severities. */
 static const char *const statuses[] = {"ok", "warning", "critical"};
 
-static bool is_ignored(const struct cli_call *call, const json_t *finding)
-{
-    size_t position = 0;
-    const char *code;
-
-    while ((code = cli_option_next(call, "ignore", &position)) != NULL) {
-        if (strcmp(code, json_get_text(finding, "Code")) == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* Removes the ignored findings, and returns the exit status for the rest. */
 static int doctor_filter(const struct cli_call *call, json_t *findings)
 {
@@ -38,7 +25,7 @@ static int doctor_filter(const struct cli_call *call, json_t *findings)
     for (size_t i = json_array_size(findings); i-- > 0;) {
         const json_t *finding = json_array_get(findings, i);
 
-        if (is_ignored(call, finding)) {
+        if (cli_option_has(call, "ignore", json_get_text(finding, "Code"))) {
             (void)json_array_remove(findings, i);
             continue;
         }

@@ -163,8 +163,7 @@ static int rtt_print(const json_t *response, const char *const nodes[2], bool wa
         found[i] =
             wan ? rtt_find_wan(response, nodes[i]) : rtt_find(response, nodes[i], strlen(nodes[i]));
         if (found[i] == NULL) {
-            (void)fprintf(stderr, "Could not find a coordinate for node \"%s\"\n", nodes[i]);
-            return 1;
+            return cli_fail("Could not find a coordinate for node \"%s\"", nodes[i]);
         }
     }
     (void)printf("Estimated %s <-> %s rtt: %.3f ms (using %s coordinates)\n", nodes[0], nodes[1],

@@ -9,6 +9,7 @@
 #include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
+#include "server/net/http/http_writer.h"
 
 enum { EXPLAIN_INDENT = 12, INCIDENT_INDENT = 10 };
 
@@ -146,28 +147,19 @@ static void print_response(const json_t *response, const char *target, const cha
     }
 }
 
-/* Requests the history of a key, node or service, and stores the HTTP status, or 0, in `*status`.
- * Returns an owned response, or NULL with `err` set. */
+/* Requests the history of a key, node or service. Returns as cli_read(). */
 static json_t *explain_fetch(const struct cli_call *call, const char *target, const char *name,
-                             int *status, struct errmsg *err)
+                             struct cli_response *response, struct errmsg *err)
 {
     const char *since = cli_option_text(call, "since");
-    struct buffer path = {0}, escaped = {0};
-    struct cli_response response = {0};
+    struct buffer path = {0};
 
-    cli_put_key(&escaped, name);
-    buffer_append_char(&escaped, 0);
+    buffer_printf(&path, "/v1/operator/explain/%s/", target);
+    http_path_escape(&path, slice_from_text(name));
     /* Use a stale read, because this command is often run while the cluster has no leader. */
-    buffer_printf(&path, "/v1/operator/explain/%s/%s?stale&since=", target,
-                  escaped.failed ? "" : escaped.data + strlen("/v1/kv/"));
+    buffer_append_text(&path, "?stale&since=");
     cli_put_escaped(&path, since != NULL ? since : "");
-    buffer_append_char(&path, 0);
-    json_t *history = path.failed ? NULL : cli_fetch_next(call, path.data, 0, &response, err);
-
-    buffer_deinit(&path);
-    buffer_deinit(&escaped);
-    *status = response.status;
-    return history;
+    return cli_read(call, &path, 0, response, err);
 }
 
 static bool has_spans(const json_t *history)
@@ -181,8 +173,8 @@ static json_t *explain_fetch_scope(const struct cli_call *call, const char *scop
 {
     struct buffer key = {0};
     struct errmsg ignored;
-    int status;
-    json_t *site = cli_fetch_status(call, scope, &(struct cli_response){0}, &ignored);
+    struct cli_response response = {0};
+    json_t *site = cli_fetch_status(call, scope, &response, &ignored);
     const json_t *clusters = json_object_get(site, "Clusters");
 
     if (json_array_size(clusters) == 1) {
@@ -192,7 +184,7 @@ static json_t *explain_fetch_scope(const struct cli_call *call, const char *scop
                       0);
     }
     json_decref(site);
-    json_t *history = key.failed ? NULL : explain_fetch(call, "key", key.data, &status, &ignored);
+    json_t *history = key.failed ? NULL : explain_fetch(call, "key", key.data, &response, &ignored);
 
     buffer_deinit(&key);
     if (!has_spans(history)) {
@@ -206,16 +198,16 @@ int cli_explain(const struct cli_call *call)
 {
     const char *target = call->argc == 2 ? call->argv[0] : "key";
     struct errmsg err = {"out of memory"};
-    int status;
+    struct cli_response head = {0};
 
     if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
                             strcmp(target, "service") != 0)) {
         return cli_misuse(call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\".");
     }
     const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
-    json_t *response = explain_fetch(call, target, name, &status, &err);
+    json_t *response = explain_fetch(call, target, name, &head, &err);
 
-    if (call->argc == 1 && !has_spans(response) && (status == 200 || status == 403)) {
+    if (call->argc == 1 && !has_spans(response) && (head.status == 200 || head.status == 403)) {
         json_t *cluster = explain_fetch_scope(call, name);
 
         if (cluster != NULL) {
@@ -245,7 +237,6 @@ int cli_explain(const struct cli_call *call)
 int cli_patroni_dismiss(const struct cli_call *call)
 {
     const bool no_replica = cli_option_on(call, "no-replica");
-    struct cli_response response = {0};
     struct buffer path = {0};
     struct errmsg err = {"out of memory"};
 
@@ -256,13 +247,7 @@ int cli_patroni_dismiss(const struct cli_call *call)
     cli_put_escaped(&path, call->argv[0] + (call->argv[0][0] == '/'));
     buffer_append_text(&path, no_replica ? "&no-replica" : "&member=");
     cli_put_escaped(&path, no_replica ? "" : call->argv[1]);
-    buffer_append_char(&path, 0);
-    const bool done = !path.failed &&
-                      cli_send_buffered(call, "PUT", path.data, SLICE_EMPTY, &response, &err) == 0;
-
-    buffer_deinit(&path);
-    buffer_deinit(&response.body);
-    if (!done) {
+    if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error dismissing the warning: %s", err.text);
     }
     (void)printf("The warning was dismissed.\n");

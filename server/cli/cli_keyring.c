@@ -66,9 +66,7 @@ static void keyring_print(const json_t *pools, const char *member)
         if (json_is_true(json_object_get(pool, "WAN"))) {
             (void)printf("\nWAN:\n");
         } else {
-            const char *datacenter = json_string_value(json_object_get(pool, "Datacenter"));
-
-            (void)printf("\n%s (LAN):\n", datacenter == NULL ? "" : datacenter);
+            (void)printf("\n%s (LAN):\n", json_get_text(pool, "Datacenter"));
         }
         json_object_foreach(keys, key, count)
         {
@@ -103,7 +101,6 @@ static void keyring_warn_of_absent(const struct cli_call *call)
 static int keyring_run(const struct cli_call *call, enum keyring_action action, const char *path)
 {
     const char *key = cli_option(call, keyring_actions[action].flag);
-    struct cli_response response = {0};
     struct buffer body = {0};
     struct errmsg err = {""};
     json_t *pools = NULL;
@@ -122,7 +119,7 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
         json_member_text(&body, "Key", key);
         buffer_append_char(&body, '}');
         rc = cli_send_buffered(call, keyring_actions[action].method, path, buffer_slice(&body),
-                               &response, &err);
+                               NULL, &err);
     }
     if (rc != 0) {
         (void)fprintf(stderr, "error: %s\n", err.text);
@@ -131,7 +128,6 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
     }
     json_decref(pools);
     buffer_deinit(&body);
-    buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
 }
 
@@ -141,13 +137,12 @@ int cli_keyring(const struct cli_call *call)
     char path[64];
 
     for (enum keyring_action i = KEYRING_ACTIONS; i-- > 0;) {
-        const char *value = cli_option(call, keyring_actions[i].flag);
-        const bool wanted = i <= KEYRING_LIST_PRIMARY ? cli_option_on(call, keyring_actions[i].flag)
-                                                      : value != NULL && value[0] != 0;
+        const bool wanted = i <= KEYRING_LIST_PRIMARY
+                                ? cli_option_on(call, keyring_actions[i].flag)
+                                : cli_option_text(call, keyring_actions[i].flag) != NULL;
 
         if (wanted && action != KEYRING_ACTIONS && action > KEYRING_LIST_PRIMARY) {
-            (void)fprintf(stderr, "Only a single action is allowed\n");
-            return 1;
+            return cli_fail("Only a single action is allowed");
         }
         action = wanted ? i : action;
     }
@@ -158,15 +153,12 @@ int cli_keyring(const struct cli_call *call)
     const char *relay = cli_option(call, "relay-factor");
     const long factor = relay == NULL ? 0 : strtol(relay, NULL, 0);
     if (factor < 0 || factor > KEYRING_RELAY_FACTOR_MAX) {
-        (void)fprintf(stderr,
-                      "Error parsing relay factor: Relay factor must be in range: [0, 5]\n");
-        return 1;
+        return cli_fail("Error parsing relay factor: Relay factor must be in range: [0, 5]");
     }
     const bool local = cli_option_on(call, "local-only");
     if (local && action != KEYRING_LIST) {
-        (void)fprintf(stderr, "Error validating local-only: local-only can only be set for list "
-                              "requests\n");
-        return 1;
+        return cli_fail("Error validating local-only: local-only can only be set for list "
+                        "requests");
     }
     (void)snprintf(path, sizeof(path), "/v1/operator/keyring%s", local ? "?local-only=true" : "");
     if (factor > 0) {

@@ -50,21 +50,14 @@ static json_t *kv_list(const struct cli_call *call, struct buffer *path)
 {
     struct cli_response response = {0};
     struct errmsg err = {""};
-    json_t *list = NULL;
+    json_t *list = cli_read(call, path, 0, &response, &err);
 
-    buffer_append_char(path, 0);
-    if (path->failed) {
-        (void)errmsg_set(&err, -1, "out of memory");
-    } else {
-        list = cli_fetch_next(call, path->data, 0, &response, &err);
-    }
     if (list == NULL) {
         (void)(response.status != 0 && response.status != 200
                    ? cli_fail("Error querying Consul agent: Unexpected response code: %d",
                               response.status)
                    : cli_fail("Error querying Consul agent: %s", err.text));
     }
-    buffer_deinit(path);
     return list;
 }
 
@@ -236,9 +229,8 @@ static int kv_put_report(const struct kv_write *write, int rc, const char *key,
         (void)printf("%s%s\n", write->done, key);
         return 0;
     }
-    (void)fprintf(stderr, "%s%s%s\n", write->refused, write->refused_end == NULL ? "" : key,
-                  write->refused_end == NULL ? "" : write->refused_end);
-    return 1;
+    return cli_fail("%s%s%s", write->refused, write->refused_end == NULL ? "" : key,
+                    write->refused_end == NULL ? "" : write->refused_end);
 }
 
 int cli_kv_put(const struct cli_call *call)

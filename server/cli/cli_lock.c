@@ -117,18 +117,15 @@ static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg
 
     err->text[0] = 0;
     cli_put_key(&target, lock->prefix);
-    buffer_printf(&target, "/.lock?consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms%c", *index,
-                  lock_wait_ms(lock), 0);
-    json_t *list = target.failed
-                       ? NULL
-                       : cli_fetch_next(lock->call, target.data, LOCK_SILENCE_S, &response, err);
+    buffer_printf(&target, "/.lock?consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms", *index,
+                  lock_wait_ms(lock));
+    json_t *list = cli_read(lock->call, &target, LOCK_SILENCE_S, &response, err);
 
     if (list != NULL) {
         *index = response.index;
         entry = json_incref(json_array_get(list, 0));
     }
     json_decref(list);
-    buffer_deinit(&target);
     return entry;
 }
 
@@ -186,24 +183,17 @@ static bool lock_is_ours(const struct lock *lock, const json_t *entry)
     return strcmp(json_get_text(entry, "Session"), lock->session) == 0;
 }
 
-/* Makes one attempt to acquire the lock. Returns 1 on success, 0 if the caller should retry, or -1
- * with a message in `err`. */
-static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err)
+/* Makes one attempt to acquire the lock, whose `entry` may be NULL. Returns 1 on success, 0 if
+ * the caller should retry, or -1 with a message in `err`. */
+static int lock_try(const struct lock *lock, const json_t *entry, uint64_t *index,
+                    struct errmsg *err)
 {
     char query[128];
-    json_t *entry = lock_read(lock, index, err);
 
-    if (entry == NULL && err->text[0] != 0) {
-        return -1;
-    }
-    const bool strange = entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_FLAGS) != 0;
-    const bool taken = json_get_text(entry, "Session")[0] != 0;
-
-    json_decref(entry);
-    if (strange) {
+    if (entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_FLAGS) != 0) {
         return errmsg_set(err, -1, "Existing key does not match lock use");
     }
-    if (taken) {
+    if (json_get_text(entry, "Session")[0] != 0) {
         /* Another session holds the lock. The next attempt's read blocks until the entry
          * changes. */
         return 0;
@@ -247,7 +237,6 @@ static void lock_free(const struct lock *lock)
  * sets `err` if those keys cannot be listed. */
 static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
 {
-    const char *value = json_get_text(entry, "Value");
     struct buffer text = {0};
     struct buffer path = {0};
     struct errmsg ignored;
@@ -256,10 +245,9 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
 
     cli_put_key(&path, lock->prefix);
     buffer_append_text(&path, "/?recurse=&consistent=");
-    buffer_append_char(&path, 0);
-    (void)json_base64_decode(&text, slice_from_text(value), &ignored);
+    (void)json_base64_decode(&text, json_get_slice(entry, "Value"), &ignored);
     json_t *listed = json_loadb(text.data == NULL ? "" : text.data, text.size, 0, NULL);
-    json_t *contenders = path.failed ? NULL : cli_fetch(lock->call, path.data, err);
+    json_t *contenders = cli_read(lock->call, &path, 0, &(struct cli_response){0}, err);
     json_t *holders = contenders != NULL ? json_object() : NULL;
 
     json_object_foreach(json_object_get(listed, "Holders"), session, held)
@@ -273,7 +261,6 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
     json_decref(listed);
     json_decref(contenders);
     buffer_deinit(&text);
-    buffer_deinit(&path);
     return holders;
 }
 
@@ -301,16 +288,12 @@ static int semaphore_write(const struct lock *lock, const json_t *entry, json_t 
     return rc;
 }
 
-static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg *err)
+static int semaphore_try(const struct lock *lock, const json_t *entry, uint64_t *index,
+                         struct errmsg *err)
 {
-    json_t *entry = lock_read(lock, index, err);
     int rc = 0;
 
-    if (entry == NULL && err->text[0] != 0) {
-        return -1;
-    }
     if (entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_SEMAPHORE_FLAGS) != 0) {
-        json_decref(entry);
         return errmsg_set(err, -1, "Existing key does not match semaphore use");
     }
     json_t *holders = semaphore_holders(lock, entry, err);
@@ -326,7 +309,6 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     } else {
         json_decref(holders);
     }
-    json_decref(entry);
     return rc;
 }
 
@@ -431,7 +413,14 @@ static int lock_acquire(const struct lock *lock)
         if (lock_signalled != 0 || monotonic_now_ms() >= lock->deadline_ms) {
             return cli_fail("Shutdown triggered or timeout during lock acquisition");
         }
-        rc = lock->limit > 1 ? semaphore_try(lock, &index, &err) : lock_try(lock, &index, &err);
+        json_t *entry = lock_read(lock, &index, &err);
+
+        if (entry == NULL && err.text[0] != 0) {
+            break;
+        }
+        rc = lock->limit > 1 ? semaphore_try(lock, entry, &index, &err)
+                             : lock_try(lock, entry, &index, &err);
+        json_decref(entry);
     }
     return rc > 0 ? 0 : cli_fail("Lock acquisition failed: %s", err.text);
 }
@@ -452,7 +441,6 @@ static int lock_run(struct lock *lock)
     char variable[] = "true";
     char ended[64];
     int status = 0;
-    int child_status = 0;
     const struct cli_child child = {.argc = call->argc - 1,
                                     .argv = call->argv + 1,
                                     .shell = cli_option(call, "shell") == NULL ||
@@ -472,7 +460,6 @@ static int lock_run(struct lock *lock)
         const pid_t pid = waitpid(-1, &status, 0);
 
         if (pid == lock->child) {
-            child_status = status;
             break;
         }
         if (pid == lock->watcher) {
@@ -486,7 +473,7 @@ static int lock_run(struct lock *lock)
     (void)alarm(0);
     lock_child = 0;
     lock_say(lock, "Child terminated, releasing lock");
-    cli_child_describe(child_status, ended, sizeof(ended));
+    cli_child_describe(status, ended, sizeof(ended));
     if (ended[0] != 0) {
         (void)cli_fail("Error running handler: %s", ended);
         return cli_option_on(call, "child-exit-code") ? 2 : 0;

@@ -171,12 +171,9 @@ int cli_members(const struct cli_call *call)
                   cli_option_on(call, "wan") ? "wan=1" : "segment=_all",
                   filter != NULL ? "&filter=" : "");
     cli_put_escaped(&path, filter != NULL ? filter : "");
-    buffer_append_char(&path, 0);
-    (void)errmsg_set(&err, 0, "out of memory");
-    json_t *list = path.failed ? NULL : cli_fetch(call, path.data, &err);
-
-    buffer_deinit(&path);
+    json_t *list = cli_read(call, &path, 0, &(struct cli_response){0}, &err);
     int rc = 1;
+
     if (list == NULL) {
         (void)fprintf(stderr, "Error retrieving members: %s\n", err.text);
     } else {

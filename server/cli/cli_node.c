@@ -135,7 +135,6 @@ int cli_monitor(const struct cli_call *call)
 {
     const char *level = cli_option_text(call, "log-level");
     struct buffer path = {0};
-    struct cli_response response = {0};
     struct errmsg err = {""};
 
     buffer_append_text(&path, "/v1/agent/monitor?loglevel=");
@@ -149,10 +148,9 @@ int cli_monitor(const struct cli_call *call)
                                         .silence_s = NODE_MONITOR_SILENCE_S};
     (void)signal(SIGINT, monitor_on_signal);
     (void)signal(SIGTERM, monitor_on_signal);
-    const int rc = cli_send(call, &request, &response, &err);
+    const int rc = cli_send(call, &request, NULL, &err);
 
     buffer_deinit(&path);
-    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error starting monitor: %s", err.text);
     }
@@ -162,14 +160,12 @@ int cli_monitor(const struct cli_call *call)
 
 int cli_reload(const struct cli_call *call)
 {
-    struct cli_response response = {0};
     struct errmsg err = {""};
     const char *path = cli_option(call, "socket");
-    const int rc = path != NULL ? reload_socket_request(path, &err)
-                                : cli_send_buffered(call, "PUT", "/v1/agent/reload", SLICE_EMPTY,
-                                                    &response, &err);
+    const int rc =
+        path != NULL ? reload_socket_request(path, &err)
+                     : cli_send_buffered(call, "PUT", "/v1/agent/reload", SLICE_EMPTY, NULL, &err);
 
-    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error reloading: %s", err.text);
     }

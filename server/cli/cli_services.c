@@ -40,7 +40,6 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
 {
     const char *name = json_slice(json_find(definition, "name")).data;
     char *body = json_dumps(definition, JSON_COMPACT);
-    struct cli_response response = {0};
     struct errmsg err = {""};
     int rc = -1;
 
@@ -48,10 +47,9 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
         (void)errmsg_set(&err, -1, "out of memory");
     } else {
         rc = cli_send_buffered(call, "PUT", "/v1/agent/service/register", slice_from_text(body),
-                               &response, &err);
+                               NULL, &err);
     }
     free(body);
-    buffer_deinit(&response.body);
     if (rc != 0) {
         return cli_fail("Error registering service \"%s\": %s", name, err.text);
     }

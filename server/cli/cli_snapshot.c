@@ -153,15 +153,12 @@ static int save_fetch(const struct cli_call *call, int fd)
                                         .body_fd = -1,
                                         .response_fd = fd,
                                         .progress = "KiB received"};
-    struct cli_response response = {0};
     struct errmsg err = {""};
-    const int rc = cli_send(call, &request, &response, &err);
 
-    if (rc != 0) {
-        (void)fprintf(stderr, "Error saving snapshot: %s\n", err.text);
+    if (cli_send(call, &request, NULL, &err) != 0) {
+        return cli_fail("Error saving snapshot: %s", err.text);
     }
-    buffer_deinit(&response.body);
-    return rc == 0 ? 0 : 1;
+    return 0;
 }
 
 /* Verifies the downloaded file and only then renames it to `path`, so that a corrupt file is never
@@ -258,16 +255,14 @@ static bool contents_of_cluster(const struct cli_call *call, struct cli_contents
 {
     struct cli_request request = {
         .method = "GET", .path = "/v1/snapshot", .body_fd = -1, .progress = "KiB received"};
-    struct cli_response response = {0};
 
     if (archive_file_open(temporary_directory(), &request.response_fd, err) != SNAPSHOT_OK) {
         return false;
     }
-    const bool done = cli_send(call, &request, &response, err) == 0 &&
-                      contents_of_file(request.response_fd, out, err);
+    const bool done =
+        cli_send(call, &request, NULL, err) == 0 && contents_of_file(request.response_fd, out, err);
 
     (void)close(request.response_fd); /* The file is temporary, so an error loses nothing. */
-    buffer_deinit(&response.body);
     return done;
 }
 
@@ -530,8 +525,7 @@ int cli_snapshot_inspect(const struct cli_call *call)
 
         inspect_print(archive);
         consul_import_report(&import, &report);
-        (void)printf("%.*s", (int)report.size, buffer_slice(&report).data);
-        buffer_deinit(&report);
+        cli_flush(&report);
         status = 0;
     }
     archive_free(archive);

@@ -310,12 +310,7 @@ json_t *cli_fetch_status(const struct cli_call *call, const char *cluster,
 
     buffer_append_text(&path, "/v1/operator/status?stale&cluster=");
     cli_put_escaped(&path, cluster);
-    buffer_append_char(&path, '\0');
-    json_t *site =
-        path.failed ? NULL : cli_fetch_next(call, path.data, STATUS_TIMEOUT_S, response, err);
-
-    buffer_deinit(&path);
-    return site;
+    return cli_read(call, &path, STATUS_TIMEOUT_S, response, err);
 }
 
 int cli_status(const struct cli_call *call)

@@ -222,6 +222,17 @@ bool cli_option_on(const struct cli_call *call, const char *name)
     return value != NULL && strchr("1tT", value[0]) != NULL;
 }
 
+bool cli_option_has(const struct cli_call *call, const char *name, const char *value)
+{
+    size_t position = 0;
+    const char *given;
+
+    do {
+        given = cli_option_next(call, name, &position);
+    } while (given != NULL && strcmp(given, value) != 0);
+    return given != NULL;
+}
+
 bool cli_wants_json(const struct cli_call *call)
 {
     return cli_option(call, "format") != NULL && strcmp(cli_option(call, "format"), "json") == 0;

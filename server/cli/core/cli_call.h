@@ -118,6 +118,8 @@ int64_t cli_option_duration(const struct cli_call *call, const char *name, int64
 /* Iterates over the values of a repeatable option. Set `*position` to 0 before the first call.
  * Returns the next value, borrowed from the arguments, or NULL after the last one. */
 const char *cli_option_next(const struct cli_call *call, const char *name, size_t *position);
+/* Returns true if `value` is among the values of a repeatable option. */
+bool cli_option_has(const struct cli_call *call, const char *name, const char *value);
 
 /* Parses and validates the options at the start of `argv`, following Go's flag package. Stores the
  * options and the remaining arguments in `call`, which borrows from `argv`. On invalid input,

@@ -274,19 +274,17 @@ void cli_put_key(struct buffer *out, const char *key)
 static void client_put_target(struct buffer *out, const struct cli_call *call, const char *method,
                               const char *path)
 {
-    const char *datacenter = cli_option(call, "datacenter");
+    const char *datacenter = cli_option_text(call, "datacenter");
     char mark = strchr(path, '?') != NULL ? '&' : '?';
 
     buffer_append_text(out, path);
-    if (datacenter != NULL && datacenter[0] != 0) {
-        buffer_append_char(out, mark);
-        buffer_append_text(out, "dc=");
+    if (datacenter != NULL) {
+        buffer_printf(out, "%cdc=", mark);
         cli_put_escaped(out, datacenter);
         mark = '&';
     }
     if (strcmp(method, "GET") == 0 && cli_option_on(call, "stale")) {
-        buffer_append_char(out, mark);
-        buffer_append_text(out, "stale=");
+        buffer_printf(out, "%cstale=", mark);
     }
 }
 
@@ -388,9 +386,11 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
 {
     struct cli_endpoint endpoint = {.tls = NULL};
     char token[CLI_TOKEN_BYTES_MAX] = "";
+    struct cli_response unused = {0};
     int rc = -1;
 
     assert(request->path[0] == '/');
+    out = out != NULL ? out : &unused;
     memset(out, 0, sizeof(*out));
     if (client_find(call, &endpoint, err) == 0 &&
         (request->tokenless || client_token(call, token, err) == 0)) {
@@ -401,6 +401,7 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
     }
     client_needed_token = out->status == 403 ? client_token_for(request) : NULL;
     tls_context_free(endpoint.tls);
+    buffer_deinit(&unused.body);
     return rc;
 }
 
@@ -479,6 +480,21 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
     return root;
 }
 
+json_t *cli_read(const struct cli_call *call, struct buffer *path, unsigned silence_s,
+                 struct cli_response *response, struct errmsg *err)
+{
+    json_t *root = NULL;
+
+    buffer_append_char(path, 0);
+    if (path->failed) {
+        (void)errmsg_set(err, -1, "out of memory");
+    } else {
+        root = cli_fetch_next(call, path->data, silence_s, response, err);
+    }
+    buffer_deinit(path);
+    return root;
+}
+
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err)
 {
     struct cli_response response;
@@ -514,9 +530,8 @@ static void table_print_json(const struct buffer *table, size_t columns)
     }
     buffer_append_char(&json, ']');
     json_indent(&pretty, buffer_slice(&json));
-    (void)printf("%.*s", (int)pretty.size, buffer_slice(&pretty).data);
+    cli_flush(&pretty);
     buffer_deinit(&json);
-    buffer_deinit(&pretty);
 }
 
 void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns)

@@ -66,9 +66,9 @@ bool cli_has_token(const struct cli_call *call);
 void cli_suggest_token(void);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from
- * the options or the environment. The caller must free `out->body`, even after a failure. Returns 0
- * if the status is 200. Otherwise returns -1 and fills `err` with the message that Consul's client
- * would give, such as "Unexpected response code: 500 (...)". */
+ * the options or the environment. The caller must free `out->body`, even after a failure. `out` may
+ * be NULL. Returns 0 if the status is 200. Otherwise returns -1 and fills `err` with the message
+ * that Consul's client would give, such as "Unexpected response code: 500 (...)". */
 int cli_send(const struct cli_call *call, const struct cli_request *request,
              struct cli_response *out, struct errmsg *err);
 /* Like cli_send(), for a request and a response whose bodies are both held in memory. */
@@ -80,6 +80,9 @@ int cli_send_buffered(const struct cli_call *call, const char *method, const cha
 int cli_write(const struct cli_call *call, const char *method, struct buffer *path,
               struct slice body, struct errmsg *err);
 
+/* Like cli_fetch_next(), but takes ownership of `path`, which needs no NUL. */
+json_t *cli_read(const struct cli_call *call, struct buffer *path, unsigned silence_s,
+                 struct cli_response *response, struct errmsg *err);
 /* Like cli_fetch_next() with the default timeout. Returns a value to release with json_decref(), or
  * NULL with a message in `err`. */
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);

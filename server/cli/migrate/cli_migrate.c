@@ -15,6 +15,7 @@
 #include <signal.h>
 #include <unistd.h>
 
+#include "server/base/json.h"
 #include "server/base/version.h"
 #include "server/base/wall.h"
 #include "server/cli/migrate/cli_migrate.h"
@@ -432,8 +433,7 @@ static bool await_servers(struct migration *migration)
 
     while (look_at_proconsul(migration) && phase_is(migration, "switching") &&
            !consul_is_member(migration)) {
-        const bool claimed = (uint64_t)json_integer_value(
-                                 migration_at(migration->record, "Serial")) != migration->serial;
+        const bool claimed = json_get_u64(migration->record, "Serial") != migration->serial;
 
         if (wall_now_ms() - began_ms >= (claimed ? MIGRATE_FINISH_MS : MIGRATE_CLAIM_MS)) {
             break;
@@ -450,23 +450,21 @@ static bool await_servers(struct migration *migration)
 /* Removes the Consul servers from the member lists. Returns the exit status. */
 static int finish(struct migration *migration)
 {
-    struct buffer path = {0};
     const char *name;
     json_t *status;
 
     json_object_foreach(migration->consul_servers, name, status)
     {
-        buffer_clear(&path);
+        struct buffer path = {0};
+
         buffer_append_text(&path, "/v1/agent/force-leave/");
         cli_put_escaped(&path, name);
-        buffer_append(&path, "?prune", sizeof("?prune"));
+        buffer_append_text(&path, "?prune");
         /* A member that has left does no harm if it stays in the lists. */
-        if (path.failed ||
-            send_request(migration, migration->proconsul, "PUT", path.data, 0) != 200) {
+        if (cli_write(migration->proconsul, "PUT", &path, SLICE_EMPTY, &migration->err) < 0) {
             migration_say(migration, "Next: run `proconsul force-leave -prune %s`", name);
         }
     }
-    buffer_deinit(&path);
     migration_say(migration, "Switched: the agents use Proconsul. Disable the Consul servers, and "
                              "remove them from every retry_join");
     return 0;
@@ -786,7 +784,7 @@ int cli_migrate(const struct cli_call *call)
     migration.lost_locks = json_object();
     const bool seen = await_look(&migration, look_at_proconsul, is_starting, MIGRATE_START_MS);
 
-    migration.serial = (uint64_t)json_integer_value(migration_at(migration.record, "Serial"));
+    migration.serial = json_get_u64(migration.record, "Serial");
     const int status = !seen  ? fail(&migration)
                        : back ? go_back(&migration)
                               : migrate(&migration, switches);

@@ -161,13 +161,7 @@ void migration_say(const struct migration *migration, const char *format, ...)
 
 bool migration_accepts(const struct migration *migration, const char *kind)
 {
-    size_t position = 0;
-    const char *given;
-
-    do {
-        given = cli_option_next(migration->proconsul, "accept-loss", &position);
-    } while (given != NULL && strcmp(given, kind) != 0);
-    return given != NULL;
+    return cli_option_has(migration->proconsul, "accept-loss", kind);
 }
 
 bool migration_kind_exists(const char *kind)

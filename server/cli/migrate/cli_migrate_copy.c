@@ -215,11 +215,9 @@ static bool record_is_left_out(const struct migration *migration, const json_t *
 static bool compare_list(struct migration *migration, const char *path, const char *name,
                          unsigned *same)
 {
-    struct cli_response response;
-    json_t *consul = cli_fetch_next(&migration->consul, path, 0, &response, &migration->err);
+    json_t *consul = cli_fetch(&migration->consul, path, &migration->err);
     json_t *proconsul =
-        consul == NULL ? NULL
-                       : cli_fetch_next(migration->proconsul, path, 0, &response, &migration->err);
+        consul == NULL ? NULL : cli_fetch(migration->proconsul, path, &migration->err);
     json_t *known = json_object(), *record;
     const bool ok = proconsul != NULL;
     size_t i;
@@ -242,8 +240,7 @@ static bool compare_list(struct migration *migration, const char *path, const ch
         if (json_object_get(known, text) != NULL) {
             ++*same;
         } else if (!record_is_left_out(migration, record) &&
-                   (uint64_t)json_integer_value(migration_at(record, "ModifyIndex")) <=
-                       migration->index &&
+                   json_get_u64(record, "ModifyIndex") <= migration->index &&
                    migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
             migration_say(migration, "Mismatch: %s in %s", migration_text(record, name), path);
         }

@@ -94,9 +94,9 @@ static unsigned advise_pause(struct migration *migration)
         }
         cli_put_key(&path, key);
         path.size -= path.failed ? 0 : strlen("leader");
-        buffer_append(&path, "config?raw", sizeof("config?raw"));
+        buffer_append_text(&path, "config?raw");
         json_t *config =
-            path.failed ? NULL : cli_fetch(&migration->consul, path.data, &migration->err);
+            cli_read(&migration->consul, &path, 0, &(struct cli_response){0}, &migration->err);
 
         /* A missing key gives an array. The lock is then not Patroni's. */
         if (!json_is_array(config) && !json_is_true(json_object_get(config, "pause"))) {
@@ -107,7 +107,6 @@ static unsigned advise_pause(struct migration *migration)
             steps++;
         }
         json_decref(config);
-        buffer_deinit(&path);
     }
     return steps;
 }

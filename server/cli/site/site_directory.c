@@ -224,10 +224,9 @@ static bool write_all(struct site *site, const char *saved)
 
     json_object_foreach(copies, name, content)
     {
-        if (json_is_string(content)) {
-            if (!file_update(site, site_format(site, "%s/%s", saved, name), content)) {
-                return false;
-            }
+        if (json_is_string(content) &&
+            !file_update(site, site_format(site, "%s/%s", saved, name), content)) {
+            return false;
         }
     }
     json_object_foreach(site->extras, name, content)

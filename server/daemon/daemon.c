@@ -358,8 +358,10 @@ int daemon_reload(void *context, struct errmsg *err)
 
 /* --- signals --- */
 
-void daemon_drain(struct daemon *daemon)
+void daemon_drain(void *context)
 {
+    struct daemon *daemon = context;
+
     /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
     daemon_stop_audit(daemon);

@@ -163,8 +163,8 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
 void daemon_tick(struct daemon *daemon);
 
 /* Arranges for the event loop to stop when the HTTP requests in progress have finished, or after
- * five seconds at the latest. Does not block. */
-void daemon_drain(struct daemon *daemon);
+ * five seconds at the latest. Does not block. `context` is the daemon. */
+void daemon_drain(void *context);
 
 /* Rereads the configuration, as on SIGHUP, and applies the services, checks, log level, limits,
  * credentials, watches and the role's own settings. Returns 0 on success. On failure, logs the

@@ -85,16 +85,16 @@ static void inspect_loss(const struct daemon *daemon, struct audit_findings *fin
     }
 }
 
-/* Adds a finding about the registration `id`, which belongs to `service` unless that is empty. */
-static void add_registration(struct audit_findings *findings, enum audit_kind kind, struct slice id,
-                             struct slice service)
+/* Adds a finding whose detail reveals a node or a service. An empty service name means none. */
+static void add_about(struct audit_findings *findings, enum audit_kind kind,
+                      enum caller_resource resource, struct slice name, struct slice detail)
 {
     const struct audit_subject subject = {.needs = json_array()};
 
-    if (service.size > 0) {
-        audit_need(subject.needs, RESOURCE_SERVICE, service);
+    if (name.size > 0 || resource == RESOURCE_NODE) {
+        audit_need(subject.needs, resource, name);
     }
-    audit_add(findings, kind, subject, "%.*s", (int)id.size, id.data);
+    audit_add(findings, kind, subject, "%.*s", (int)detail.size, detail.data);
     json_decref(subject.needs);
 }
 
@@ -105,10 +105,12 @@ static void inspect_registrations(const struct agent *agent, struct audit_findin
     const struct catalog_service *inherited = agent_first_inherited(agent);
 
     if (id != NULL) {
-        add_registration(findings, AUDIT_REGISTRATION_REJECTED, slice_from_text(id), service);
+        add_about(findings, AUDIT_REGISTRATION_REJECTED, RESOURCE_SERVICE, service,
+                  slice_from_text(id));
     }
     if (inherited != NULL) {
-        add_registration(findings, AUDIT_REGISTRATION_LOST, inherited->id, inherited->name);
+        add_about(findings, AUDIT_REGISTRATION_LOST, RESOURCE_SERVICE, inherited->name,
+                  inherited->id);
     }
 }
 
@@ -135,17 +137,6 @@ static void inspect_machine(const struct daemon *daemon, struct audit_findings *
     }
 }
 
-/* Adds a finding whose detail names another node. */
-static void add_about(struct audit_findings *findings, enum audit_kind kind, const char *node,
-                      const char *more)
-{
-    const struct audit_subject subject = {.needs = json_array()};
-
-    audit_need(subject.needs, RESOURCE_NODE, slice_from_text(node));
-    audit_add(findings, kind, subject, "%s%s", node, more);
-    json_decref(subject.needs);
-}
-
 /* A host whose address has changed receives no call for a report, but it still connects to a
  * server. A live member is exempt, because its host may have several addresses. */
 static void inspect_clients(const struct daemon *daemon, struct audit_findings *findings)
@@ -155,7 +146,8 @@ static void inspect_clients(const struct daemon *daemon, struct audit_findings *
     struct sockaddr_storage from;
 
     if (denied != NULL) {
-        add_about(findings, AUDIT_PATRONI_DENIED, denied, "");
+        add_about(findings, AUDIT_PATRONI_DENIED, RESOURCE_NODE, slice_from_text(denied),
+                  slice_from_text(denied));
     }
     for (size_t i = 0; i < membership_count(daemon->membership); i++) {
         const struct member *member = membership_at(daemon->membership, i);
@@ -164,8 +156,10 @@ static void inspect_clients(const struct daemon *daemon, struct audit_findings *
             http_server_agent_address(daemon->http, member->name, &from) &&
             uv_ip_name((struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
             strcmp(ip, member->address) != 0) {
-            (void)snprintf(text, sizeof(text), " has changed from %s to %s", member->address, ip);
-            add_about(findings, AUDIT_ADDRESS_CHANGED, member->name, text);
+            (void)snprintf(text, sizeof(text), "%s has changed from %s to %s", member->name,
+                           member->address, ip);
+            add_about(findings, AUDIT_ADDRESS_CHANGED, RESOURCE_NODE, slice_from_text(member->name),
+                      slice_from_text(text));
         }
     }
 }
@@ -285,13 +279,11 @@ void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice 
 {
     struct reader reader = reader_from(message);
     const uint8_t type = reader_u8(&reader);
-    const struct slice bytes = reader_bytes(&reader, UUID_BYTES);
-    struct uuid ticket;
+    const struct uuid ticket = reader_uuid(&reader);
 
     if (reader.failed || daemon->responder.loop == NULL) {
         return;
     }
-    memcpy(&ticket, bytes.data, UUID_BYTES);
     if (type == AUDIT_MESSAGE_CALL) {
         audit_responder_call(&daemon->responder, sender, &ticket);
     } else if (type == AUDIT_MESSAGE_REPORT && daemon->v1.audit != NULL) {

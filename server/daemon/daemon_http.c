@@ -22,11 +22,6 @@ static bool http_on_leave(void *context)
     return daemon->leaving;
 }
 
-static void http_on_read_metrics(void *context)
-{
-    daemon_metrics_read(context);
-}
-
 int daemon_start_events(struct daemon *daemon, struct errmsg *err)
 {
     const struct config *config = daemon->config;
@@ -43,7 +38,7 @@ int daemon_start_events(struct daemon *daemon, struct errmsg *err)
         .reload = daemon_reload,
         .set_token = daemon_set_token,
         .leave = http_on_leave,
-        .read_metrics = http_on_read_metrics,
+        .read_metrics = daemon_metrics_read,
     };
     daemon->events = daemon_events_new(daemon);
     daemon->v1.events = daemon->events;

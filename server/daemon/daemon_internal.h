@@ -44,8 +44,8 @@ void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice 
 
 int daemon_metrics_start(struct daemon *daemon, struct errmsg *err);
 /* Updates the gauges that describe the components. Called when a client requests metrics and before
- * an interval ends. All components must be running. */
-void daemon_metrics_read(struct daemon *daemon);
+ * an interval ends. All components must be running. `context` is the daemon. */
+void daemon_metrics_read(void *context);
 /* Ends the current metrics interval if it is due, and sends the interval's metrics to statsd. */
 void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms);
 /* Drops the metrics that have not been sent to statsd yet, and cancels their lookups. */

@@ -80,8 +80,10 @@ static void metrics_read_members(const struct daemon *daemon)
     metrics_gauge(daemon->metrics, METRIC_MEMBERS_CLIENTS, (double)(alive - servers));
 }
 
-void daemon_metrics_read(struct daemon *daemon)
+void daemon_metrics_read(void *context)
 {
+    struct daemon *daemon = context;
+
     metrics_read_runtime(daemon->metrics);
     metrics_read_members(daemon);
     daemon_certificates_watch(daemon);

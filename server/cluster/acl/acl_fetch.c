@@ -223,9 +223,8 @@ static void plan_own(struct acl_fetch *fetch, enum acl_table table)
         plan_links(fetch, table == ACL_ROLES ? roles : json_object_get(token, "Policies"), seen,
                    ids);
         for (size_t i = 0; table == ACL_POLICIES && i < json_array_size(roles); i++) {
-            const json_t *role =
-                json_object_get(fetch->fetched.records[ACL_ROLES],
-                                json_slice(json_object_get(json_array_get(roles, i), "ID")).data);
+            const json_t *role = json_object_get(fetch->fetched.records[ACL_ROLES],
+                                                 json_get_text(json_array_get(roles, i), "ID"));
 
             plan_links(fetch, json_object_get(role, "Policies"), seen, ids);
         }
@@ -341,8 +340,7 @@ static void source_take(struct acl_fetch *fetch, const json_t *anonymous, uint64
     fetch->result.consul = uuid_is_zero(&fetch->source.cluster);
     index_take(fetch, ACL_TOKENS, index);
     /* Proconsul's indexes keep growing, so it reports its restores. */
-    fetch->rewound |= copied > 0 && (uint64_t)json_integer_value(
-                                        json_object_get(anonymous, "RestoreIndex")) > copied;
+    fetch->rewound |= copied > 0 && json_get_u64(anonymous, "RestoreIndex") > copied;
     if (fetch->stage != STAGE_SOURCE && fetch->all &&
         memcmp(&before, &fetch->source, sizeof(before)) != 0) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "another cluster has responded", SLICE_EMPTY);

@@ -97,17 +97,15 @@ static void backup_finish(struct backup *backup)
  * line. Returns false if there is none. */
 static bool helper_read_newest(struct backup *backup, struct slice *output)
 {
-    const size_t skip = strlen(BACKUP_HELPER_NEWEST);
     const char *newline = memrchr(output->data, '\n', output->size);
     const size_t start = newline == NULL ? 0 : (size_t)(newline + 1 - output->data);
-    const struct slice line = slice_from(output->data + start, output->size - start);
+    struct slice line = slice_from(output->data + start, output->size - start);
 
-    if (line.size <= skip || memcmp(line.data, BACKUP_HELPER_NEWEST, skip) != 0) {
+    if (!slice_take_prefix(&line, SLICE_LITERAL(BACKUP_HELPER_NEWEST)) || line.size == 0) {
         return false;
     }
     output->size = start > 0 ? start - 1 : 0;
-    return decimal_parse(slice_from(line.data + skip, line.size - skip), UINT64_MAX,
-                         &backup->status.last_ms);
+    return decimal_parse(line, UINT64_MAX, &backup->status.last_ms);
 }
 
 static void helper_on_report(void *context, enum probe_status result, struct slice output)
@@ -129,9 +127,7 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
         backup_fail(backup, output);
     } else if (result != PROBE_PASSING) {
         /* The text for a timeout is about health checks, and is left out. */
-        const struct slice timeout = SLICE_LITERAL("Timed out");
-
-        if (output.size >= timeout.size && memcmp(output.data, timeout.data, timeout.size) == 0) {
+        if (slice_starts_with(output, SLICE_LITERAL("Timed out"))) {
             output = SLICE_LITERAL("the disk is too slow or frozen");
         }
         (void)errmsg_set(&err, -1, "the process that writes to %.200s did not finish: %.*s",

@@ -63,9 +63,7 @@ static void topic_untrack(struct feed_topic *topic)
 static bool name_may_be_id_prefix(struct slice name)
 {
     for (size_t i = 0; i < name.size; i++) {
-        const char c = name.data[i];
-
-        if (c != '-' && (c < '0' || c > '9') && (c < 'a' || c > 'f')) {
+        if (name.data[i] != '-' && slice_hex(name.data[i]) < 0) {
             return false;
         }
     }
@@ -201,9 +199,7 @@ static struct feed_topic *topic_get(struct feed *feed, const struct feed_format 
     }
     topic->feed = feed;
     topic->format = format;
-    for (; topic->size < name.size; topic->size++) {
-        topic->name[topic->size] = slice_lower(name.data[topic->size]);
-    }
+    topic->size = slice_copy_lower(name, topic->name).size;
     for (size_t i = 0; i < ARRAY_COUNT(topic->watches); i++) {
         topic->watches[i] = (struct topic_watch){.watch.on_wake = topic_on_wake, .topic = topic};
     }

@@ -219,13 +219,6 @@ static void client_stop(void *context)
     client->upstream = NULL;
 }
 
-static void client_on_left(void *context)
-{
-    struct client *client = context;
-
-    daemon_drain(&client->daemon);
-}
-
 static void client_end(void *context)
 {
     struct client *client = context;
@@ -233,7 +226,7 @@ static void client_end(void *context)
     if (client->daemon.leaving) {
         client_send_heartbeat(client);
         agent_retire(client->daemon.agent);
-        membership_leave(client->daemon.membership, client_on_left, client);
+        membership_leave(client->daemon.membership, daemon_drain, &client->daemon);
     } else {
         client_report_stopping(&client->report);
         daemon_drain(&client->daemon);

@@ -429,7 +429,8 @@ static void server_stop(void *context)
     backup_free(server->backup);
     server->backup = NULL;
     server_delegate_stop(&server->delegate);
-    server_subscribe_stop(server);
+    subscribe_free(server->subscribe);
+    server->subscribe = NULL;
     server_takeover_stop(&server->takeover);
     server_acl_stop(&server->acl);
     acl_lookups_stop(&server->acl_lookups);
@@ -468,14 +469,6 @@ static void server_stop(void *context)
     server->watches = NULL;
 }
 
-/* Called when the leadership transfer has finished, failed or was unnecessary. */
-static void server_on_handed_over(void *context)
-{
-    struct server *server = context;
-
-    daemon_drain(&server->daemon);
-}
-
 /* Called when this server has left the cluster or the WAN pool. If its removal from the Raft
  * configuration failed, it may still be the leader, so transfer leadership before stopping. */
 static void server_on_left(void *context)
@@ -483,7 +476,7 @@ static void server_on_left(void *context)
     struct server *server = context;
 
     if (--server->leaves_pending == 0) {
-        replica_hand_over(server->replica, server_on_handed_over, server);
+        replica_hand_over(server->replica, daemon_drain, &server->daemon);
     }
 }
 
@@ -516,7 +509,7 @@ static void server_end(void *context)
         wan_leave(server->wan, server_on_left, server);
         replica_leave(server->replica, server_on_left, server);
     } else {
-        replica_hand_over(server->replica, server_on_handed_over, server);
+        replica_hand_over(server->replica, daemon_drain, &server->daemon);
     }
 }
 

@@ -67,8 +67,5 @@ void server_wan_stop(struct server *server);
 /* Starts to accept the health subscriptions of Consul agents. Call it after rpc_port_start.
  * Returns 0, or -1 with `err` if memory runs out. */
 int server_subscribe_start(struct server *server, struct errmsg *err);
-/* Ends all subscriptions. Call it before the replica stops. It does nothing if none were started.
- */
-void server_subscribe_stop(struct server *server);
 
 #endif

@@ -44,9 +44,3 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
     port_serve(replica_port(server->replica), PORT_BYTE_GRPC, subscribe_on_connection, server);
     return 0;
 }
-
-void server_subscribe_stop(struct server *server)
-{
-    subscribe_free(server->subscribe);
-    server->subscribe = NULL;
-}

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "server/base/duration.h"
+#include "server/base/handle.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
@@ -377,11 +378,6 @@ struct audit *audit_new(const struct audit_options *options)
     return audit;
 }
 
-static void audit_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 void audit_free(struct audit *audit)
 {
     struct audit_waiter *waiter;
@@ -397,5 +393,5 @@ void audit_free(struct audit *audit)
         audit_cancel(audit, waiter);
         waiter->done(waiter, false);
     }
-    uv_close((uv_handle_t *)&audit->timer, audit_on_closed);
+    uv_close((uv_handle_t *)&audit->timer, handle_free_data);
 }

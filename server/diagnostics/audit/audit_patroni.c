@@ -34,10 +34,14 @@ struct cluster {
     struct audit_subject subject;
 };
 
-/* Returns the value of an entry, or an empty slice if it is too large. */
-static struct slice entry_json(const struct kv_entry *entry)
+/* Returns the value of one of the cluster's keys, which is empty if it is missing or too large. */
+static struct slice cluster_json(const struct cluster *cluster, struct slice suffix)
 {
-    return entry->value.size <= PATRONI_VALUE_BYTES_MAX ? entry->value : SLICE_EMPTY;
+    struct kv_entry entry;
+    const int rc = patroni_get(cluster->txn, cluster->prefix, suffix, SLICE_EMPTY, &entry);
+
+    return rc == STORE_OK && entry.value.size <= PATRONI_VALUE_BYTES_MAX ? entry.value
+                                                                         : SLICE_EMPTY;
 }
 
 static void cluster_need_key(const struct cluster *cluster, struct slice suffix, struct slice name)
@@ -120,12 +124,10 @@ static void round_find_switchovers(struct audit_round *round, struct store_txn *
 static bool cluster_is_switching(const struct cluster *cluster)
 {
     json_t *switching = cluster->round->switching;
-    struct kv_entry entry;
+    const struct slice request = cluster_json(cluster, PATRONI_FAILOVER);
 
-    if (patroni_get(cluster->txn, cluster->prefix, PATRONI_FAILOVER, SLICE_EMPTY, &entry) ==
-            STORE_OK &&
-        patroni_json_get(entry_json(&entry), "leader").size > 0 &&
-        patroni_json_get(entry_json(&entry), "scheduled_at").size == 0) {
+    if (patroni_json_get(request, "leader").size > 0 &&
+        patroni_json_get(request, "scheduled_at").size == 0) {
         (void)json_object_set_nocheck(switching, cluster->subject.leader_key, json_null());
     }
     return json_object_get(switching, cluster->subject.leader_key) != NULL;
@@ -233,7 +235,6 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
                               .txn = txn,
                               .status = status,
                               .subject = {.leader_key = leader_key.data, .needs = json_array()}};
-    struct kv_entry entry;
 
     round->cluster_count++;
     audit_need(cluster.subject.needs, RESOURCE_KEY, leader_key);
@@ -249,16 +250,11 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
         }
     }
     if (patroni_leader_key(leader_key, &cluster.prefix)) {
-        const struct slice config =
-            patroni_get(txn, cluster.prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) == STORE_OK
-                ? entry_json(&entry)
-                : SLICE_EMPTY;
-
         cluster_need_key(&cluster, PATRONI_CONFIG, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_SYNC, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_FAILOVER, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_STATUS, SLICE_EMPTY);
-        cluster_check_settings(&cluster, config);
+        cluster_check_settings(&cluster, cluster_json(&cluster, PATRONI_CONFIG));
         cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster);
     }

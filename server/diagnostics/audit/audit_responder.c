@@ -10,6 +10,7 @@
 
 #include "dns/dns.h"
 #include "kv/util/macros.h"
+#include "server/base/handle.h"
 #include "server/base/json.h"
 #include "server/base/version.h"
 #include "server/base/wall.h"
@@ -63,18 +64,13 @@ static void session_continue(struct audit_session *session, enum session_state s
     (void)uv_timer_start(&session->timer, session_on_timer, 1, 0); /* The handle is open. */
 }
 
-static void session_on_closed(uv_handle_t *handle)
-{
-    free(handle->data);
-}
-
 static void session_free(struct audit_session *session)
 {
     LIST_REMOVE(session, entry);
     upstream_free(session->upstream);
     buffer_deinit(&session->names);
     audit_findings_deinit(&session->findings);
-    uv_close((uv_handle_t *)&session->timer, session_on_closed);
+    uv_close((uv_handle_t *)&session->timer, handle_free_data);
 }
 
 static void session_connect(struct audit_session *session)

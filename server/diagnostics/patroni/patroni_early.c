@@ -69,7 +69,7 @@ static bool early_is_visible(const struct patroni_cluster *cluster)
 
 int patroni_put_early(const struct patroni_cluster *cluster)
 {
-    struct buffer *out = cluster->out, text = {0};
+    struct buffer *out = cluster->out;
     struct early_status status;
     const int rc = early_status(cluster->txn, cluster->leader_key, &status);
 
@@ -77,25 +77,16 @@ int patroni_put_early(const struct patroni_cluster *cluster)
         return rc;
     }
     const char *description = reasons[status.reason].description;
-    const char *mark = strstr(description, "%s");
+    const bool named = strstr(description, "%s") != NULL && status.detail.size > 0 &&
+                       patroni_may(cluster->view, RESOURCE_NODE, status.detail);
 
-    if (mark != NULL) {
-        const bool named =
-            status.detail.size > 0 && patroni_may(cluster->view, RESOURCE_NODE, status.detail);
-
-        buffer_append(&text, description, (size_t)(mark - description));
-        buffer_append_slice(&text, named ? status.detail : SLICE_LITERAL("one of the nodes"));
-        description = mark + strlen("%s");
-    }
-    buffer_append_text(&text, description);
     json_member_open(out, "EarlyFailover", '{');
     json_member_text(out, "State", reasons[status.reason].name);
     if (status.delay_ms > 0) {
         json_member_u64(out, "DelayMillis", status.delay_ms);
     }
-    json_member_string(out, "Description", buffer_slice(&text));
+    patroni_put_text(cluster, "Description", description,
+                     named ? status.detail : SLICE_LITERAL("one of the nodes"));
     buffer_append_char(out, '}');
-    out->failed |= text.failed;
-    buffer_deinit(&text);
     return STORE_OK;
 }

@@ -90,6 +90,9 @@ int patroni_check_name(struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
  * caller must be allowed to see the key "config". Returns 0 or a store error. */
 int patroni_put_early(const struct patroni_cluster *cluster);
+/* Appends the JSON member `name` with the expansion of a template (patroni_text.c). */
+void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
+                      struct slice subject);
 /* Appends the JSON members Prediction, Problems and Status to the cluster's open object. */
 void patroni_put_problems(const struct patroni_cluster *cluster);
 

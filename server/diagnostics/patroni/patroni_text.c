@@ -137,8 +137,8 @@ struct slice patroni_name_of(struct slice leader_key)
     return leader_key;
 }
 
-static void put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
-                     struct slice subject)
+void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
+                      struct slice subject)
 {
     struct buffer text = {0};
 
@@ -181,8 +181,8 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     } else if (problem == PATRONI_SHARED_NAME) {
         subject = subject.size > 0 ? patroni_name_of(subject) : SLICE_LITERAL("that cluster");
     }
-    put_text(cluster, "Summary", words.summary, subject);
-    put_text(cluster, "Advice", words.advice, subject);
+    patroni_put_text(cluster, "Summary", words.summary, subject);
+    patroni_put_text(cluster, "Advice", words.advice, subject);
     buffer_append_char(out, '}');
 }
 
@@ -242,8 +242,8 @@ static void put_prediction(const struct patroni_cluster *cluster)
         json_member_text(cluster->out, "Answer",
                          patroni_outcome_names[cluster->health->outcomes[question]]);
         json_member_text(cluster->out, "Reason", predictions[reason].name);
-        put_text(cluster, "Summary", predictions[reason].summary, member);
-        put_text(cluster, "Advice", predictions[reason].advice, member);
+        patroni_put_text(cluster, "Summary", predictions[reason].summary, member);
+        patroni_put_text(cluster, "Advice", predictions[reason].advice, member);
         buffer_append_char(cluster->out, '}');
     }
     buffer_append_char(cluster->out, '}');

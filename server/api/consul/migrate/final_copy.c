@@ -83,10 +83,9 @@ static void final_copy_fail(struct final_copy *copy, struct slice reason)
 static void final_copy_on_stats(struct final_copy *copy, struct slice body)
 {
     json_t *stats = json_loadb(body.data, body.size, 0, NULL);
-    const uint64_t term = (uint64_t)json_integer_value(json_object_get(stats, "LastTerm"));
-    const uint64_t index = (uint64_t)json_integer_value(json_object_get(stats, "LastIndex"));
-    const bool leads =
-        slice_equal(json_slice(json_object_get(stats, "LastContact")), SLICE_LITERAL("0"));
+    const uint64_t term = json_get_u64(stats, "LastTerm");
+    const uint64_t index = json_get_u64(stats, "LastIndex");
+    const bool leads = slice_equal(json_get_slice(stats, "LastContact"), SLICE_LITERAL("0"));
 
     json_decref(stats);
     if (!leads || (copy->step == STEP_VERIFY && term != copy->term)) {

@@ -3,7 +3,6 @@
 
 #include "server/api/consul/migrate/server_takeover.h"
 
-#include <openssl/crypto.h>
 #include <stddef.h>
 #include <stdlib.h>
 
@@ -11,6 +10,7 @@
 #include "server/api/consul/migrate/final_copy.h"
 #include "server/api/consul/migrate/takeover_settings.h"
 #include "server/base/duration.h"
+#include "server/cluster/acl/acl_lookup.h"
 #include "server/config/config.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
@@ -117,9 +117,7 @@ static bool takeover_distrusts(const struct server_takeover *takeover,
         guarded = guarded || slice_starts_with(request->path, slice_from_text(prefixes[i]));
     }
     return guarded && takeover->record.phase == TAKEOVER_STANDBY && acl->enabled &&
-           management.size > 0 && sent.size > 0 &&
-           (sent.size != management.size ||
-            CRYPTO_memcmp(sent.data, management.data, sent.size) != 0);
+           management.size > 0 && sent.size > 0 && !acl_secret_equal(sent, management);
 }
 
 /* During the handover, a request waits instead of being refused. Consul 1.15 and later double the

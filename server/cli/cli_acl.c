@@ -50,11 +50,10 @@ static void print_value(const char *member, const json_t *value)
 {
     const struct slice text = json_slice(value);
     struct buffer hash = {0};
-    struct errmsg ignored;
 
     if (strstr(member, "Time") != NULL && text.size > 12 && text.data[text.size - 1] == 'Z') {
         (void)printf("%.10s %.*s +0000 UTC", text.data, (int)text.size - 12, text.data + 11);
-    } else if (strcmp(member, "Hash") == 0 && json_base64_decode(&hash, text, &ignored)) {
+    } else if (strcmp(member, "Hash") == 0 && json_base64_decode(&hash, text, NULL)) {
         for (size_t i = 0; i < hash.size; i++) {
             (void)printf("%02x", (unsigned char)hash.data[i]);
         }

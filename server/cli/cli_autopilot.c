@@ -67,7 +67,6 @@ int cli_autopilot_get(const struct cli_call *call)
  * invalid. */
 static json_t *autopilot_value(const struct autopilot_field *field, const char *text)
 {
-    struct errmsg ignored;
     char *end = NULL;
     int64_t ns;
 
@@ -82,8 +81,8 @@ static json_t *autopilot_value(const struct autopilot_field *field, const char *
                                                                            : NULL;
     }
     case AUTOPILOT_DURATION:
-        return duration_parse(slice_from_text(text), &ns, &ignored) && ns >= 0 ? json_string(text)
-                                                                               : NULL;
+        return duration_parse(slice_from_text(text), &ns, NULL) && ns >= 0 ? json_string(text)
+                                                                           : NULL;
     case AUTOPILOT_TEXT:
         return json_string(text);
     }

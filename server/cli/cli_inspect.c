@@ -11,6 +11,7 @@
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/cli_inspect.h"
+#include "server/cli/core/cli_client.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/snapshot/archive.h"
 #include "server/state/tables/feature_level.h"
@@ -222,9 +223,9 @@ static void print_table(struct slice cells)
 
 static void put_cells(struct buffer *out, const char *a, const char *b, const char *c)
 {
-    buffer_append(out, a, strlen(a) + 1);
-    buffer_append(out, b, strlen(b) + 1);
-    buffer_append(out, c, strlen(c) + 1);
+    cli_put_cell(out, a);
+    cli_put_cell(out, b);
+    cli_put_cell(out, c);
 }
 
 static bool print_sums(const char *title, const struct inspect_sums *sums)
@@ -244,12 +245,10 @@ static bool print_sums(const char *title, const struct inspect_sums *sums)
         buffer_append_char(&cells, '\0');
     }
     put_cells(&cells, "----", "----", "----");
-    put_cells(&cells, "Total", "", "");
-    if (!cells.failed) {
-        cells.size--;
-        put_size(&cells, sums->bytes);
-        buffer_append_char(&cells, '\0');
-    }
+    cli_put_cell(&cells, "Total");
+    cli_put_cell(&cells, "");
+    put_size(&cells, sums->bytes);
+    buffer_append_char(&cells, '\0');
     const bool whole = !cells.failed;
 
     if (whole) {

@@ -65,9 +65,8 @@ static json_t *kv_list(const struct cli_call *call, struct buffer *path)
 static void kv_put_value(struct buffer *out, const json_t *entry, bool base64)
 {
     const struct slice value = slice_from_text(json_get_text(entry, "Value"));
-    struct errmsg ignored;
 
-    if (base64 || !json_base64_decode(out, value, &ignored)) {
+    if (base64 || !json_base64_decode(out, value, NULL)) {
         buffer_append_slice(out, value);
     }
 }

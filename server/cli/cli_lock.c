@@ -239,13 +239,12 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
 {
     struct buffer text = {0};
     struct buffer path = {0};
-    struct errmsg ignored;
     const char *session;
     json_t *held;
 
     cli_put_key(&path, lock->prefix);
     buffer_append_text(&path, "/?recurse=&consistent=");
-    (void)json_base64_decode(&text, json_get_slice(entry, "Value"), &ignored);
+    (void)json_base64_decode(&text, json_get_slice(entry, "Value"), NULL);
     json_t *listed = json_loadb(text.data == NULL ? "" : text.data, text.size, 0, NULL);
     json_t *contenders = cli_read(lock->call, &path, 0, &(struct cli_response){0}, err);
     json_t *holders = contenders != NULL ? json_object() : NULL;
@@ -359,9 +358,8 @@ static void semaphore_free(const struct lock *lock)
 static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
 {
     struct buffer text = {0};
-    struct errmsg ignored;
 
-    (void)json_base64_decode(&text, slice_from_text(json_get_text(entry, "Value")), &ignored);
+    (void)json_base64_decode(&text, slice_from_text(json_get_text(entry, "Value")), NULL);
     const bool listed =
         text.size > 0 && memmem(text.data, text.size, lock->session, strlen(lock->session)) != NULL;
 

@@ -110,7 +110,6 @@ static bool number_parse(const char *text, bool negative, uint64_t *out)
 
 static bool option_check(const struct cli_option *option, const char *value, struct errmsg *err)
 {
-    struct errmsg ignored;
     uint64_t number;
     int64_t ns;
     bool good = true;
@@ -129,7 +128,7 @@ static bool option_check(const struct cli_option *option, const char *value, str
         good = number_parse(value, option->kind == CLI_INT, &number);
         break;
     case CLI_DURATION:
-        good = duration_parse(slice_from_text(value), &ns, &ignored);
+        good = duration_parse(slice_from_text(value), &ns, NULL);
         break;
     case CLI_OUTPUT:
         good = strcmp(value, "pretty") == 0 || strcmp(value, "json") == 0;
@@ -143,11 +142,8 @@ static bool option_check(const struct cli_option *option, const char *value, str
         }
         break;
     }
-    if (!good) {
-        (void)errmsg_set(err, -1, "invalid value \"%.100s\" for flag -%s: parse error", value,
-                         option->name);
-    }
-    return good;
+    return good || errmsg_set(err, false, "invalid value \"%.100s\" for flag -%s: parse error",
+                              value, option->name);
 }
 
 bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
@@ -252,12 +248,11 @@ uint64_t cli_option_uint(const struct cli_call *call, const char *name, uint64_t
 int64_t cli_option_duration(const struct cli_call *call, const char *name, int64_t otherwise)
 {
     const char *value = cli_option(call, name);
-    struct errmsg ignored;
     int64_t ns = otherwise;
 
     if (value != NULL) {
         /* cli_parse() has validated the value. */
-        (void)duration_parse(slice_from_text(value), &ns, &ignored);
+        (void)duration_parse(slice_from_text(value), &ns, NULL);
     }
     return ns;
 }
@@ -338,11 +333,12 @@ static void help_examples(FILE *out, const char *examples)
 }
 
 /* Prints the -h output for a command. The first line matches Consul's. */
-static void help_print(FILE *out, const char *name, const struct cli_command *command)
+void cli_help(const struct cli_call *call, FILE *out)
 {
+    const struct cli_command *command = call->command;
     const char *arguments = cli_arguments(command);
 
-    (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, name, arguments[0] == 0 ? "" : " ",
+    (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, call->name, arguments[0] == 0 ? "" : " ",
                   arguments);
     help_wrap(out, command->synopsis, 2);
     if (command->about != NULL) {
@@ -372,11 +368,6 @@ static void help_print_all(FILE *out, const struct cli_command *commands)
     help_commands(out, commands, true);
     (void)fprintf(out, "\nOther commands:\n");
     help_commands(out, commands, false);
-}
-
-void cli_help(const struct cli_call *call, FILE *out)
-{
-    help_print(out, call->name, call->command);
 }
 
 int cli_misuse(const struct cli_call *call, const char *format, ...)
@@ -463,7 +454,6 @@ static int command_run(struct cli_call *call, const struct cli_command *command,
     struct errmsg err = {""};
 
     if (command->raw) {
-        call->command = command;
         call->argc = argc;
         call->argv = argv;
         return command->run(call);
@@ -531,13 +521,14 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         call.native |= next->native;
         at++;
     }
+    call.command = command;
     if ((helps && (at == argc || command->run != NULL)) ||
         wants_help(command, argc - at, argv + at)) {
-        help_print(stdout, call.name, command);
+        cli_help(&call, stdout);
         return 0;
     }
     if (command->run == NULL) {
-        help_print(stderr, call.name, command);
+        cli_help(&call, stderr);
         if (at < argc && command->commands != NULL) {
             command_suggest(command->commands, argv[at]);
         }

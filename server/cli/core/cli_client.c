@@ -204,12 +204,11 @@ static void client_host_token(char *out)
     const char *directory = getenv("PROCONSUL_CONFIG_DIR");
     char path[PATH_MAX];
     struct buffer text = {0};
-    struct errmsg ignored;
 
     (void)snprintf(path, sizeof(path), "%s/host.hcl",
                    directory != NULL ? directory : "/etc/proconsul.d");
     if (file_read(path, HOST_FILE_BYTES_MAX, &text) == 0) {
-        json_t *root = hcl_parse(buffer_slice(&text), &ignored);
+        json_t *root = hcl_parse(buffer_slice(&text), NULL);
         const json_t *tokens = json_object_get(json_object_get(root, "acl"), "tokens");
 
         if (slice_starts_with(json_get_slice(tokens, "agent"), SITE_HOST_PREFIX)) {
@@ -253,9 +252,8 @@ void cli_suggest_token(void)
 bool cli_has_token(const struct cli_call *call)
 {
     char token[CLI_TOKEN_BYTES_MAX] = "";
-    struct errmsg ignored;
 
-    return client_token(call, token, &ignored) == 0 && token[0] != 0;
+    return client_token(call, token, NULL) == 0 && token[0] != 0;
 }
 
 /* --- requests --- */

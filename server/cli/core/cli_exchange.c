@@ -181,8 +181,7 @@ static int exchange_connect_local(struct exchange *exchange, const struct cli_en
     struct sockaddr_un name = {.sun_family = AF_UNIX};
     int rc = UV_ENAMETOOLONG;
 
-    if (strlen(endpoint->text) < sizeof(name.sun_path)) {
-        memcpy(name.sun_path, endpoint->text, strlen(endpoint->text));
+    if (slice_copy_text(slice_from_text(endpoint->text), name.sun_path, sizeof(name.sun_path))) {
         rc = exchange_try(exchange, (const struct sockaddr *)&name);
     }
     return rc == 0 ? 0

@@ -58,8 +58,7 @@ static bool time_of(const json_t *object, const char *name, uint64_t *ms)
 static uint64_t hash_of(const json_t *policy)
 {
     struct buffer bytes = {0};
-    struct errmsg err;
-    const bool ok = json_base64_decode(&bytes, json_get_slice(policy, "Hash"), &err);
+    const bool ok = json_base64_decode(&bytes, json_get_slice(policy, "Hash"), NULL);
     struct reader it = reader_from(buffer_slice(&bytes));
     const uint64_t hash = reader_u64(&it);
 

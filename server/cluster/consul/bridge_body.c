@@ -172,8 +172,7 @@ static json_t *txn_kv(json_t *operation)
     json_t *index = json_object_get(operation, "Index");
     const struct slice value = json_slice(json_object_get(operation, "Value"));
     struct buffer bytes = {0};
-    struct errmsg err;
-    const bool valid = json_base64_decode(&bytes, value, &err) &&
+    const bool valid = json_base64_decode(&bytes, value, NULL) &&
                        (index == NULL || json_object_set(operation, "ModifyIndex", index) == 0);
 
     json_t *converted = valid ? json_pack("{s{sOsO}}", "KV", "Verb",

@@ -199,11 +199,10 @@ static void put_selection(const struct bridge_call *call, struct group *map, boo
 static bool put_wait(struct bridge_call *call, struct group *map)
 {
     const struct slice wait = bridge_param(call, "wait");
-    struct errmsg err;
     uint64_t index;
     int64_t ns = 0;
 
-    if (wait.size > 0 && !duration_parse(wait, &ns, &err)) {
+    if (wait.size > 0 && !duration_parse(wait, &ns, NULL)) {
         return bridge_fail(call, 400, "Invalid wait time");
     }
     if (!param_number(call, "index", &index)) {

@@ -180,9 +180,8 @@ void bridge_mirror_query(struct bridge_call *call, struct slice result, struct b
 {
     const struct slice ttl = pack_text(result, "DNS.TTL");
     struct reader it = reader_from(pack_find(result, "Nodes"));
-    struct errmsg err;
     int64_t ns = 0;
-    const bool has_ttl = ttl.size > 0 && duration_parse(ttl, &ns, &err) && ns >= 0;
+    const bool has_ttl = ttl.size > 0 && duration_parse(ttl, &ns, NULL) && ns >= 0;
     const int64_t ttl_s = ns / NS_PER_S;
 
     call->binary = true;

@@ -26,7 +26,6 @@ struct router {
 static struct route *route_new(const struct router *router, struct slice name)
 {
     struct route *route = calloc(1, sizeof(*route) + name.size + 1);
-    struct errmsg err;
 
     if (route == NULL) {
         return NULL;
@@ -41,7 +40,7 @@ static struct route *route_new(const struct router *router, struct slice name)
 
     route->distance_s = (double)INFINITY;
     if (!slice_copy_text(name, route->name, name.size + 1) ||
-        upstream_new(&options, &route->upstream, &err) != 0) {
+        upstream_new(&options, &route->upstream, NULL) != 0) {
         free(route);
         return NULL;
     }

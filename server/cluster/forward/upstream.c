@@ -605,9 +605,9 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
     return 0;
 }
 
-static void upstream_maybe_free(struct upstream *upstream)
+static void upstream_release(struct upstream *upstream)
 {
-    if (upstream->mux_conns_closed && upstream->timer_closed) {
+    if (--upstream->closing_count == 0) {
         buffer_deinit(&upstream->hello);
         free(upstream);
     }
@@ -615,18 +615,12 @@ static void upstream_maybe_free(struct upstream *upstream)
 
 static void upstream_on_mux_conns_closed(struct mux_conns *mux_conns)
 {
-    struct upstream *upstream = CONTAINER_OF(mux_conns, struct upstream, mux_conns);
-
-    upstream->mux_conns_closed = true;
-    upstream_maybe_free(upstream);
+    upstream_release(CONTAINER_OF(mux_conns, struct upstream, mux_conns));
 }
 
 static void upstream_on_timer_closed(uv_handle_t *handle)
 {
-    struct upstream *upstream = handle->data;
-
-    upstream->timer_closed = true;
-    upstream_maybe_free(upstream);
+    upstream_release(handle->data);
 }
 
 void upstream_free(struct upstream *upstream)
@@ -642,6 +636,7 @@ void upstream_free(struct upstream *upstream)
     while (!LIST_EMPTY(&upstream->lines)) {
         line_end(upstream, LIST_FIRST(&upstream->lines));
     }
+    upstream->closing_count = 2;
     mux_conns_close(&upstream->mux_conns, upstream_on_mux_conns_closed);
     uv_close((uv_handle_t *)&upstream->timer, upstream_on_timer_closed);
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "server/base/duration.h"
+#include "server/base/handle.h"
 #include "server/cluster/forward/upstream_internal.h"
 #include "server/net/http/http_response.h"
 #include "server/net/http/http_writer.h"
@@ -19,14 +20,6 @@ struct upstream_call {
     void *context;
 };
 
-static void call_on_closed(uv_handle_t *handle)
-{
-    struct upstream_call *call = handle->data;
-
-    buffer_deinit(&call->response);
-    free(call);
-}
-
 void upstream_cancel(struct upstream_call *call)
 {
     if (call == NULL) {
@@ -36,7 +29,8 @@ void upstream_cancel(struct upstream_call *call)
         upstream_close(call->exchange);
     }
     LIST_REMOVE(call, entry);
-    uv_close((uv_handle_t *)&call->timer, call_on_closed);
+    buffer_deinit(&call->response);
+    uv_close((uv_handle_t *)&call->timer, handle_free_data);
 }
 
 static void call_end(struct upstream_call *call, const struct upstream_response *response)

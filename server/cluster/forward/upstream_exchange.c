@@ -117,7 +117,6 @@ static void exchange_shorten_wait(struct upstream_exchange *exchange)
     const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
     const uint64_t passed_ms = duration_since_ms(exchange->begin_ms, now_ms);
     struct http_query_pair pair;
-    struct errmsg err;
     int64_t ns;
 
     if (exchange->hurried && query.data != NULL) {
@@ -130,7 +129,7 @@ static void exchange_shorten_wait(struct upstream_exchange *exchange)
             return;
         }
     } while (!slice_equal(pair.name, SLICE_LITERAL("wait")));
-    if (!duration_parse(pair.value, &ns, &err) || ns <= 0) {
+    if (!duration_parse(pair.value, &ns, NULL) || ns <= 0) {
         return;
     }
     const uint64_t wait_ms = (uint64_t)ns / NS_PER_MS;

@@ -126,7 +126,7 @@ struct upstream {
     void *on_connected_context;
     char problem[160]; /* Description of the last connection failure. */
     bool freed;
-    bool mux_conns_closed, timer_closed;
+    unsigned closing_count; /* How many of `mux_conns` and `timer` have not finished closing. */
 };
 
 static inline bool upstream_is_remote(const struct upstream *upstream)

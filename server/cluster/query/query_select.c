@@ -229,10 +229,8 @@ static struct slice run_near(const struct query_run *run, struct slice agent)
 static struct query_result run_head(const struct query_run *run, struct slice agent)
 {
     const struct query *query = &run->query;
-    struct errmsg ignored;
     int64_t ns = 0;
-    const bool has_ttl =
-        query->ttl.size > 0 && duration_parse(query->ttl, &ns, &ignored) && ns >= 0;
+    const bool has_ttl = query->ttl.size > 0 && duration_parse(query->ttl, &ns, NULL) && ns >= 0;
     const int64_t ttl_s = ns / NS_PER_S;
 
     return (struct query_result){.templated = query_is_template(query),

@@ -27,7 +27,6 @@ struct coordinate_batch {
     size_t count;
     struct {
         char *node;
-        size_t node_bytes;
         /* coordinate.node points to `node`, this entry's own copy of the name. */
         struct coordinate coordinate;
     } pending[COORDINATE_PENDING_MAX];
@@ -46,8 +45,9 @@ static void coordinates_on_proposed(void *context, enum replica_error error,
     }
 }
 
-static void coordinates_flush(struct coordinate_batch *coordinates)
+static void coordinates_on_timer(uv_timer_t *timer)
 {
+    struct coordinate_batch *coordinates = timer->data;
     struct buffer batch = {0};
     struct buffer record = {0};
     struct buffer command = {0};
@@ -72,11 +72,6 @@ static void coordinates_flush(struct coordinate_batch *coordinates)
     buffer_deinit(&batch);
     buffer_deinit(&record);
     buffer_deinit(&command);
-}
-
-static void coordinates_on_timer(uv_timer_t *timer)
-{
-    coordinates_flush(timer->data);
 }
 
 void coordinate_batch_free(struct coordinate_batch *coordinates)
@@ -130,12 +125,10 @@ bool coordinate_batch_add(struct coordinate_batch *coordinates, const struct coo
             memcpy(node, update->node.data, update->node.size);
         }
         coordinates->pending[at].node = node;
-        coordinates->pending[at].node_bytes = update->node.size;
         coordinates->count++;
     }
     coordinates->pending[at].coordinate = *update;
-    coordinates->pending[at].coordinate.node =
-        slice_from(coordinates->pending[at].node, coordinates->pending[at].node_bytes);
+    coordinates->pending[at].coordinate.node.data = coordinates->pending[at].node;
     if (!uv_is_active((uv_handle_t *)&coordinates->timer)) {
         (void)uv_timer_start(&coordinates->timer, coordinates_on_timer, COORDINATE_PERIOD_MS, 0);
     }

@@ -21,8 +21,7 @@
  * NULL, so that a result that arrives later is ignored. */
 struct reconcile_proposal {
     struct reconcile *reconcile;
-    struct reconcile_proposal *next;
-    struct reconcile_proposal **link; /* the list pointer that points to this proposal */
+    LIST_ENTRY(reconcile_proposal) entry;
 };
 
 static void reconcile_on_done(void *context, enum replica_error error,
@@ -40,10 +39,7 @@ static void reconcile_on_done(void *context, enum replica_error error,
                   "failed to reconcile a member, will retry: error=\"%s\"",
                   error != REPLICA_OK ? replica_strerror(error) : result->error.text);
     }
-    *proposal->link = proposal->next;
-    if (proposal->next != NULL) {
-        proposal->next->link = proposal->link;
-    }
+    LIST_REMOVE(proposal, entry);
     free(proposal);
     assert(reconcile->in_flight > 0);
     reconcile->in_flight--;
@@ -63,12 +59,7 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
         return;
     }
     proposal->reconcile = reconcile;
-    proposal->next = reconcile->proposals;
-    proposal->link = &reconcile->proposals;
-    if (proposal->next != NULL) {
-        proposal->next->link = &proposal->next;
-    }
-    reconcile->proposals = proposal;
+    LIST_INSERT_HEAD(&reconcile->proposals, proposal, entry);
     reconcile->in_flight++;
     replica_attest(reconcile->options.replica, buffer_slice(command), evidence, reconcile_on_done,
                    proposal);
@@ -601,12 +592,13 @@ void reconcile_stop(struct reconcile *reconcile)
     if (!reconcile->running) {
         return;
     }
-    for (struct reconcile_proposal *it = reconcile->proposals; it != NULL; it = it->next) {
+    for (struct reconcile_proposal *it = LIST_FIRST(&reconcile->proposals); it != NULL;
+         it = LIST_NEXT(it, entry)) {
         /* Detach the proposal instead of freeing it. Its result may still arrive, and
          * reconcile_on_done frees it then. */
         it->reconcile = NULL;
     }
-    reconcile->proposals = NULL;
+    LIST_INIT(&reconcile->proposals);
     reconcile->running = false;
     reconcile_orphans_deinit(&reconcile->orphans);
     reconcile_orphans_deinit(&reconcile->scanned);

@@ -7,6 +7,7 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/queue.h>
 #include <uv.h>
 
 #include "kv/store.h"
@@ -57,7 +58,7 @@ struct reconcile {
     uv_timer_t timer;
     bool running;
     uint64_t started_ms;
-    struct reconcile_proposal *proposals;
+    LIST_HEAD(, reconcile_proposal) proposals;
     unsigned in_flight; /* Number of proposed Raft commands that await their result. */
     bool again; /* True if another comparison with the catalog must run once in_flight reaches 0. */
     /* When reconciliation noticed that this server is the leader, or 0 if it is not. */

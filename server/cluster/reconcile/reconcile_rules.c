@@ -3,7 +3,6 @@
 #include "server/cluster/reconcile/reconcile_rules.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/catalog/primary.h"
 #include "kv/util/hash.h"

@@ -84,10 +84,9 @@ static void session_connect(struct audit_session *session)
                                              .trust = responder->trust,
                                              .hold_ms = CONNECT_MS,
                                              .for_server = true};
-    struct errmsg ignored;
 
     if (server == NULL || server->server_port == 0 || server->status != MEMBER_ALIVE ||
-        upstream_new(&options, &session->upstream, &ignored) != 0) {
+        upstream_new(&options, &session->upstream, NULL) != 0) {
         session_continue(session, SESSION_OVER);
         return;
     }

@@ -57,11 +57,10 @@ static uint64_t earlier(uint64_t ms, uint64_t by_ms)
 static struct window window_of(const struct journal_entry *entry)
 {
     const uint64_t end_ms = entry->time_ms;
-    struct errmsg err;
     int64_t ttl_ns;
 
     if (entry->cause != JOURNAL_TTL_EXPIRED ||
-        !duration_parse(entry->text[JOURNAL_TTL], &ttl_ns, &err) || ttl_ns <= 0) {
+        !duration_parse(entry->text[JOURNAL_TTL], &ttl_ns, NULL) || ttl_ns <= 0) {
         return (struct window){earlier(end_ms, DETECTION_SLOW_MS), end_ms, end_ms};
     }
     const uint64_t ttl_ms = (uint64_t)ttl_ns / NS_PER_MS;

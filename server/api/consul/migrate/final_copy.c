@@ -204,9 +204,8 @@ static struct upstream *final_copy_connect(const struct final_copy_options *opti
         .port = (uint16_t)member_tag_number(member, "port", UINT16_MAX),
         .consul = member_is_consul_server(member)};
     struct upstream *upstream;
-    struct errmsg err;
 
-    if (upstream_new(&settings, &upstream, &err) != 0) {
+    if (upstream_new(&settings, &upstream, NULL) != 0) {
         return NULL;
     }
     upstream_set_servers(upstream, &server, 1);

@@ -213,6 +213,6 @@ def test_a_silent_name_server_delays_neither_other_lookups_nor_a_shutdown():
         wait_for("a query for each name", lambda: queries >= set(names), 60)
         server.stop()
         assert (
-            "shutdown complete" in server.log()
+            server.log().count("shutdown complete") == 2
             and "the event loop was not empty" not in server.log()
         )

@@ -370,8 +370,12 @@ def test_a_new_gossip_key_shuts_out_a_removed_host(site):
             assert host.keyring() == [site.gossip_key()]
         site.app.run("proconsul keyring -list")
 
+        def is_shut_out():
+            return not re.search("app-22.*alive", site.app.run("proconsul members"))
+
+        wait_for("gossip to miss the removed host", is_shut_out, 120)
         refusals = removed.log().count("No installed keys")
         removed.run("systemctl restart proconsul.service")
         wait_for("a refusal", lambda: removed.log().count("No installed keys") > refusals, 60)
         assert removed.keyring() == [old]
-        assert not re.search("app-22.*alive", site.app.run("proconsul members"))
+        assert is_shut_out()

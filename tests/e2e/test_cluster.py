@@ -124,7 +124,7 @@ def test_the_state_is_rebuilt_from_the_log():
         assert len(victim.get_json("/v1/kv/k/?recurse&stale")) == 200
 
 
-def test_a_lost_log_is_reported():
+def test_a_lost_log_is_reported_and_replaced():
     snapshots = {"raft_snapshot_threshold": 1, "raft_snapshot_interval": "100ms"}
     with Cluster(size=3, extra=snapshots) as cluster:
         victim = cluster.servers[1]
@@ -132,9 +132,9 @@ def test_a_lost_log_is_reported():
         victim.kill()
         shutil.rmtree(os.path.join(victim.data_dir, "raft"))
         victim.start()
-        assert victim.process.wait(60) == 1
-        assert "/raft is missing" in victim.log()
-        victim.process = None
+        wait_for("the error", lambda: "/raft is missing" in victim.log(), 60)
+        cluster.wait_leader()
+        cluster.wait_equal()
 
 
 class Locker(threading.Thread):

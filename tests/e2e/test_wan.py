@@ -98,9 +98,8 @@ def test_a_refused_or_failing_join_does_not_stop_the_server():
 )
 def test_a_name_server_behind_a_failed_link_does_not_delay_health_checks(tmp_path, keys, host):
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.53\noptions timeout:30 attempts:5\n")
-    sites = Federation(
-        {"dc1": 1}, dict.fromkeys(keys, ["server-%d.far.example" % number for number in range(3)])
-    )
+    names = ["server-%d.far.example" % number for number in range(3)]
+    sites = Federation({"dc1": 1})
     server = sites["dc1"].servers[0]
     plain = server.command
     server.command = lambda path: [
@@ -117,6 +116,10 @@ def test_a_name_server_behind_a_failed_link_does_not_delay_health_checks(tmp_pat
         silent.bind(("127.0.0.53", 53))
         silent.settimeout(30)
         with sites:
+            # An empty server would not bootstrap while its join addresses are silent.
+            server.stop()
+            sites["dc1"].extra.update(dict.fromkeys(keys, names))
+            sites.start()
             assert b"example" in silent.recv(512)
             check = {"Name": "near", "TCP": "%s:%d" % (host, HTTP_PORT), "Interval": "1s"}
             assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200

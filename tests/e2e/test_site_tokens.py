@@ -437,6 +437,8 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
         wait_for("the feature level", lambda: data_format(site.server) == NEW_LEVEL, 60)
         primary.wait_cycles(1)
 
+        site.run("site generate -overwrite")  # The files of 0.5.0 count as edited.
+
         # The client agents still run the former version, and must understand the new permissions.
         site.replace_tokens(name)
         assert "still uses the token" in site.run("site revoke " + name, 1)

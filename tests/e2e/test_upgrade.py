@@ -1,5 +1,6 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
 release in one cluster."""
+import fcntl
 import json
 import os
 import pathlib
@@ -36,14 +37,18 @@ SHORT_LOG = {
 def build_release(commit):
     directory = pathlib.Path(ROOT, "build", commit[:12])
     binary = directory / "b" / "proconsul"
-    if not binary.exists():
+    directory.mkdir(parents=True, exist_ok=True)
+    # Several test files need the program, and may run at the same time.
+    with open(directory / "lock", "wb") as guard:
+        fcntl.flock(guard, fcntl.LOCK_EX)
+        if binary.exists():
+            return str(binary)
         lookup = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", commit], check=False)
         if lookup.returncode != 0:
             pytest.skip("because this copy's git history lacks the last release")
         sources = subprocess.run(
             ["git", "-C", ROOT, "archive", commit], capture_output=True, check=True
         )
-        directory.mkdir(exist_ok=True)
         subprocess.run(
             "tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None"
             " && nice ninja -j1 -C b",

@@ -61,7 +61,8 @@ static bool duration_invalid(struct slice text, struct errmsg *err)
 {
     char quoted[DURATION_QUOTE_BYTES_MAX];
 
-    return errmsg_set(err, false, "time: invalid duration %s", duration_quote(text, quoted));
+    (void)errmsg_set(err, 0, "time: invalid duration %s", duration_quote(text, quoted));
+    return false;
 }
 
 /* Consumes the digits after a decimal point. The fraction is `*value / *scale`. Digits that would
@@ -97,8 +98,8 @@ static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, st
         name.size++;
     }
     if (name.size == 0) {
-        return errmsg_set(err, false, "time: missing unit in duration %s",
-                          duration_quote(text, quoted));
+        (void)errmsg_set(err, 0, "time: missing unit in duration %s", duration_quote(text, quoted));
+        return false;
     }
     rest->data += name.size;
     rest->size -= name.size;
@@ -108,8 +109,9 @@ static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, st
             return true;
         }
     }
-    return errmsg_set(err, false, "time: unknown unit %s in duration %s",
-                      duration_quote(name, quoted_unit), duration_quote(text, quoted));
+    (void)errmsg_set(err, 0, "time: unknown unit %s in duration %s",
+                     duration_quote(name, quoted_unit), duration_quote(text, quoted));
+    return false;
 }
 
 /* Consumes one number with its unit. */
@@ -169,7 +171,7 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err)
         return true;
     }
     while (rest.size > 0) {
-        int64_t part_ns = 0;
+        int64_t part_ns;
 
         if (!duration_part(text, &rest, &part_ns, err)) {
             return false;

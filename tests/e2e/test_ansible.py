@@ -368,12 +368,13 @@ def test_a_new_gossip_key_shuts_out_a_removed_host(site):
         site.play(FILES_ONLY)
         for host in (*site.running, absent):
             assert host.keyring() == [site.gossip_key()]
-        site.app.run("proconsul keyring -list")
 
         def is_shut_out():
             return not re.search("app-22.*alive", site.app.run("proconsul members"))
 
+        # The returning host may have heard from the removed one, and reported it as alive.
         wait_for("gossip to miss the removed host", is_shut_out, 120)
+        site.app.run("proconsul keyring -list")
         refusals = removed.log().count("No installed keys")
         removed.run("systemctl restart proconsul.service")
         wait_for("a refusal", lambda: removed.log().count("No installed keys") > refusals, 60)

@@ -51,7 +51,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     link = link_new(&loop, &self, &handlers);
     link->listener = &listener;
-    listener.links = link;
+    LIST_INSERT_HEAD(&listener.links, link, entry);
     listener.link_count = 1;
     link->state = LINK_GREETING;
     repair_start(&link->repair, &link->stream, 1, &link_repair_handlers, link);

@@ -515,7 +515,7 @@ void http_reply_redirect(struct http_request *request, struct slice location)
         for (size_t i = 0; i < location.size; i++) {
             /* Escape as Go's htmlEscape does. The path is percent-encoded, but the query is raw
              * client input. */
-            const char *found = memchr(special, location.data[i], strlen(special));
+            const char *found = memchr(special, location.data[i], sizeof(special) - 1);
 
             if (found != NULL) {
                 buffer_append_text(&body, entities[found - special]);

@@ -537,6 +537,13 @@ def test_dns_keeps_working_without_a_leader():
         register(one, "pg", "10.8.4.1", "pg", ["master"])
         cluster.wait_equal()
         last = cluster.servers[0]
+        # A new server may relay for a moment, and would not return to its store without a leader.
+        wait_for("the state", lambda: "the state is rebuilt" in last.log(), 60)
+        wait_for(
+            "the end of relaying",
+            lambda: last.log().count("so it relays") == last.log().count("own data again"),
+            60,
+        )
         for other in cluster.servers[1:]:
             other.kill()
         wait_for("no leader", lambda: last.request("GET", "/v1/kv/x", timeout=15)[0] == 500, 60)

@@ -166,7 +166,7 @@ static void bootstrap_log_wait(struct membership *membership, const char *reason
     server->log_ms = uv_now(membership->loop) + POOL_REPEAT_MS;
     server->logged_reason = reason;
     log_write(LOG_WARN, MEMBERSHIP_LOG,
-              "not bootstrapping yet: waiting for %s. To found a new cluster on purpose, start "
+              "not bootstrapping yet: waiting for %s. To create a new site on purpose, start "
               "this server once without retry_join and with an empty data_dir: agreed=%zu of=%zu",
               reason, server->tally.empty_count,
               server->tally.empty_count + server->tally.other_count);

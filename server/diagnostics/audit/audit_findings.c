@@ -163,12 +163,12 @@ static const struct kind {
                                     "A certificate on %n is about to expire.", "%s"},
     [AUDIT_KEYRING_DIFFERS] = {"keyring-differs", WARNING, 0,
                                "The gossip keys on %n differ from those of most members.",
-                               "Run proconsul keyring -list. Repeat -install and -use for the "
-                               "current key before you remove another one."},
+                               "Repeat the last step of the rotation before you remove a key. See "
+                               "docs/how-to/security.md#the-gossip-key."},
     [AUDIT_KEYRING_ROTATION] = {"keyring-rotation", WARNING, REPORTED,
                                 "The gossip keyring on %n has %s keys.",
-                                "Each of them admits a host to the site. Finish the rotation with "
-                                "proconsul keyring -use and -remove."},
+                                "Each of them admits a host to the site. Finish the rotation as in "
+                                "docs/how-to/security.md#the-gossip-key."},
     [AUDIT_GOSSIP_UNVERIFIED] = {"gossip-unverified", WARNING, REPORTED,
                                  "Gossip on %n has a key, but does not require encryption.",
                                  "Finish turning on encryption: set %s to true, and restart the "

@@ -290,7 +290,7 @@ static int open_without_files(struct replica *replica, struct raft_state *state,
 
     if (replica_recover_path(replica, path, sizeof(path))) {
         return errmsg_set(err, OPEN_EUNUSABLE,
-                          "%s. This server cannot recover the cluster: remove its peers.json, and "
+                          "%s. This server cannot recover the site: remove its peers.json, and "
                           "list only servers with intact files",
                           cause.text);
     }

@@ -162,8 +162,11 @@ def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
             60,
         )
         assert NEW not in refusal[0]
-        for stage in ("use", "finish", ""):
+        for stage in ("use", "finish"):
             apply_stage(members, stage)
+        # Gossip may still carry the removed host's requests, so the guide waits here too.
+        wait_for("the removed host to fail", lambda: not is_alive(removed, servers[0]), 90)
+        apply_stage(members, "")
         wait_for("one key", lambda: keys(servers[0]) == {NEW: "3/3"}, 90)
         assert NEW not in saved_keys(removed)
         wait_for("a refused join", lambda: removed.cli("join", agent.address).returncode, 90)

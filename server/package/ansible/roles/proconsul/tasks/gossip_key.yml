@@ -17,3 +17,8 @@
 - name: Remove the old gossip keys
   proconsul_rotation:
     stage: finish
+
+# The agents accept key requests again when the rotation ends.
+- name: Wait until gossip carries no request from a removed host
+  ansible.builtin.wait_for:
+    timeout: 30

@@ -65,6 +65,19 @@ def test_the_only_recipe_for_pgbouncer_is_the_generated_one(tmp_path):
     assert databases in generated and generated.endswith("an hour.\n" + settings)
 
 
+@pytest.mark.default
+def test_the_guide_adds_a_second_cluster(tmp_path):
+    page = blocks("how-to/deploy.md")
+    succeed(tmp_path, page["create"].removeprefix("proconsul site").replace("\\", ""))
+    description, hosts = tmp_path / "site/description.hcl", tmp_path / "site/hosts"
+    text = description.read_text().replace("uses = [", 'uses = ["billing", ')
+    description.write_text(text + page["second-cluster.hcl"])
+    succeed(tmp_path, "generate")
+    assert {file.parent.name for file in hosts.glob("*/patroni-billing.yml")} == {"db-13", "db-14"}
+    pool = (hosts / "app-21/pgbouncer.ini").read_text()
+    assert "invoices = host=master.billing.service.consul port=5433" in pool
+
+
 @pytest.fixture(name="image", scope="module")
 def build_image(tmp_path_factory):
     """The hosts cannot reach a mirror, so apt's cache gets the packages that this system lacks."""

@@ -1,5 +1,6 @@
 # Prometheus alert rules. They require the job name "proconsul" and the setting
-# telemetry.disable_hostname; see monitoring.md.
+# telemetry.disable_hostname; see monitoring.md. The annotation "page" leads to the remedy. The
+# packages install those pages below /usr/share/doc/proconsul.
 groups:
   - name: proconsul
     rules:
@@ -16,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot reach any server. If they are down, Patroni has demoted its primaries."
-          page: docs/how-to/recovery.md#recover-from-the-loss-of-servers
+          page: docs/how-to/troubleshooting.md#the-cluster-has-no-leader
       - alert: ProconsulNoLeaderMetrics
         expr: absent(consul_patroni_clusters{job="proconsul"}) and on (job) consul_raft_term
         for: 2m
@@ -36,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} had an unplanned failover. Run proconsul explain {{ $labels.scope }}."
-          page: docs/how-to/explain-failover.md#understand-the-cause
+          page: docs/how-to/troubleshooting.md#patroni-failed-over-unexpectedly
       - alert: ProconsulPatroniFormerPrimary
         expr: max by (job, scope) (consul_patroni_status{status="former-primary"})
         for: 30s
@@ -64,56 +65,56 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} has a DNS name that can lead to a former primary. Run proconsul status {{ $labels.scope }}."
-          page: docs/reference/patroni-status.md#unprotected-clusters
+          page: docs/how-to/troubleshooting.md#the-name-and-the-lock-disagree
       - alert: ProconsulPatroniDuplicateMember
         expr: max by (job, scope) (consul_patroni_status{status="duplicate-member"})
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} has two members with the same name. Run proconsul status {{ $labels.scope }}."
-          page: docs/reference/patroni-status.md#statuses
+          page: docs/how-to/troubleshooting.md#the-name-and-the-lock-disagree
       - alert: ProconsulPatroniNoCommits
         expr: max by (job, scope) (consul_patroni_status{status="no-commits"})
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} does not commit. Run proconsul status {{ $labels.scope }}."
-          page: docs/reference/patroni-status.md#statuses
+          page: docs/how-to/troubleshooting.md#the-primary-does-not-commit
       - alert: ProconsulPatroniNoReplica
         expr: max by (job, scope) (consul_patroni_status{status="no-replica"})
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} would not fail over. Run proconsul status {{ $labels.scope }}."
-          page: docs/reference/patroni-status.md#statuses
+          page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
       - alert: ProconsulPatroniLossyFailover
         expr: max by (job, scope) (consul_patroni_status{status="lossy-failover"})
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} would lose commits in a failover. Run proconsul status {{ $labels.scope }}."
-          page: docs/reference/patroni-status.md#statuses
+          page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
       - alert: ProconsulPatroniDegraded
         expr: max by (job, scope) (consul_patroni_status{status="degraded"})
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} is degraded. Run proconsul status {{ $labels.scope }}."
-          page: docs/reference/patroni-status.md#statuses
+          page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "One more server failure would lose quorum."
-          page: docs/how-to/servers.md#replace-a-server
+          page: docs/how-to/troubleshooting.md#a-server-is-down-or-behind
       - alert: ProconsulServerUnhealthy
         expr: consul_autopilot_healthy == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "A server is unreachable or has fallen behind. /v1/operator/autopilot/health shows which one."
-          page: docs/how-to/servers.md#check-the-cluster
+          summary: "A server is unreachable or has fallen behind. Run proconsul doctor."
+          page: docs/how-to/troubleshooting.md#a-server-is-down-or-behind
       - alert: ProconsulElections
         expr: sum by (job) (increase(consul_raft_unplanned_elections[15m])) > 3.5
         labels: {severity: warning}
@@ -140,26 +141,26 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is running out of space in its data_dir."
-          page: docs/how-to/servers.md#full-disks
+          page: docs/how-to/troubleshooting.md#a-disk-is-full-or-data-is-damaged
       - alert: ProconsulStateLarge
         expr: consul_state_logical_bytes / consul_state_bytes_max > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The data on {{ $labels.instance }} has reached half of limits.state_max_size."
-          page: docs/how-to/servers.md#full-disks
+          page: docs/how-to/troubleshooting.md#a-disk-is-full-or-data-is-damaged
       - alert: ProconsulStateMismatch
         expr: consul_state_mismatch == 1
         labels: {severity: critical}
         annotations:
           summary: "The data on {{ $labels.instance }} has differed from that of other servers."
-          page: docs/how-to/recovery.md#damaged-data
+          page: docs/how-to/troubleshooting.md#a-disk-is-full-or-data-is-damaged
       - alert: ProconsulDamage
         expr: consul_state_damage == 1 or time() - consul_dns_mirror_failure_time < 3600
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found a damaged file, or could not store an update for DNS."
-          page: docs/how-to/recovery.md#damaged-data
+          page: docs/how-to/troubleshooting.md#a-disk-is-full-or-data-is-damaged
       - alert: ProconsulStaleDNS
         expr: consul_dns_staleness > 10000
         for: 1m
@@ -173,31 +174,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a certificate that is invalid, cannot be renewed, or expires within 30 days."
-          page: docs/how-to/certificates.md#monitor-the-certificates
+          page: docs/how-to/troubleshooting.md#a-certificate-or-gossip-key-needs-attention
       - alert: ProconsulBackupOverdue
         expr: consul_backup_age > 2 * consul_backup_interval
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has saved no backup for {{ $value | humanizeDuration }}."
-          page: docs/how-to/backup.md#when-a-backup-fails
+          page: docs/how-to/troubleshooting.md#a-disk-is-full-or-data-is-damaged
       - alert: ProconsulDatacenterUnreachable
         expr: consul_wan_datacenter_reachable == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach datacenter {{ $labels.datacenter }}."
-          page: docs/how-to/standby-datacenter.md#when-the-link-fails
+          page: docs/how-to/troubleshooting.md#another-datacenter-is-unreachable
       - alert: ProconsulAclReplicationStopped
         expr: consul_acl_replication_stopped > 0
         labels: {severity: critical}
         annotations:
           summary: "ACL replication has stopped on {{ $labels.instance }}, because the primary datacenter was rebuilt, restored or migrated. Revoked tokens keep working."
-          page: docs/how-to/acl-replication.md#resume-replication
+          page: docs/how-to/troubleshooting.md#another-datacenter-is-unreachable
       - alert: ProconsulAclReplicationFailing
         expr: consul_acl_replication_healthy == 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot copy the ACLs of the primary datacenter."
-          page: docs/how-to/acl-replication.md#replication-fails
+          page: docs/how-to/troubleshooting.md#another-datacenter-is-unreachable

@@ -80,11 +80,12 @@ class Browser(webdriver.Chrome):
         webdriver.ActionChains(self).send_keys(*keys).perform()
 
     def picture(self, name):
-        """Checks that the page needs no horizontal scrolling. With RECORD=1, also saves a
-        screenshot for docs/how-to/web-ui.md."""
+        """Checks that the page needs no horizontal scrolling. With RECORD=1, also replaces
+        the screenshot of this name, if docs/how-to/web-ui.md has one."""
         assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
-        if os.environ.get("RECORD"):
-            self.save_screenshot(os.path.join(ROOT, "docs", "images", "ui-%s.png" % name))
+        path = os.path.join(ROOT, "docs", "images", "ui-%s.png" % name)
+        if os.environ.get("RECORD") and os.path.exists(path):
+            self.save_screenshot(path)
 
     def faults(self):
         """Returns the browser's JavaScript exceptions and Content Security Policy violations."""

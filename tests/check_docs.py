@@ -1,7 +1,9 @@
-#!/usr/bin/env python3
+#!/usr/bin/python3
 """Checks that the documentation agrees with the code.
 
-- The tables of configuration keys and metrics equal what the sources generate.
+- The reference lists exactly the settings, metrics and findings of the sources, and the rules of
+  alerts.yml. test_reference.py checks the commands, because that needs the program.
+- Each finding and each alert links to a remedy in a how-to guide.
 - Each value in docs/reference/limits.md equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
@@ -19,9 +21,15 @@ import pathlib
 import re
 import sys
 
+import yaml
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
 LIMITS_PAGE = "docs/reference/limits.md"
+SETTINGS_PAGE = "docs/reference/configuration.md"
+METRICS_PAGE = "docs/reference/metrics.md"
+FINDINGS_PAGE = "docs/reference/doctor.md"
+ALERT_RULES = "docs/how-to/alerts.yml"
 STRING_LITERALS = r'(?:"[^"]*"\s*)+'
 
 
@@ -48,7 +56,65 @@ def concatenate(literals):
     return "".join(re.findall(r'"([^"]*)"', literals))
 
 
-# --- Configuration keys and metrics ---
+def c_files():
+    return [
+        path
+        for path in project_files()
+        if path.split("/")[0] in SOURCE_DIRECTORIES and path.endswith((".c", ".h"))
+    ]
+
+
+def parse_rows(path, text, start, rest):
+    """Returns the groups of each row of a C table. A row that matches `start` must also match
+    `rest`, because a row of an unexpected form would otherwise escape all checks."""
+    rows = re.findall(start + rest, text, re.M)
+    if not rows or len(rows) != len(re.findall(start, text, re.M)):
+        raise ValueError("%s has a table row that tests/check_docs.py cannot parse" % path)
+    return rows
+
+
+def section_of(path, heading):
+    """Returns the text under a heading such as "## Findings", including its subsections."""
+    text = read(path).partition("\n%s\n" % heading)[2]
+    return re.split(r"(?m)^#{1,%d} " % heading.count("#"), text)[0]
+
+
+def check_names(page, listed, actual):
+    """Checks that the list `listed` has each of the names in `actual` once, and no others."""
+    for name in sorted({*listed, *actual}):
+        if name not in actual:
+            yield "%s lists %s, which the program does not have" % (page, name)
+        elif name not in listed:
+            yield "%s does not list %s" % (page, name)
+        elif listed.count(name) > 1:
+            yield "%s lists %s more than once" % (page, name)
+
+
+def check_table(path, name, header, rows, write, command="tests/check_docs.py --write"):
+    """Compares a generated table with `rows`, or replaces it if `write` is true."""
+    if not rows:
+        yield "%s: found nothing in the sources to generate the table from" % path
+        return
+    before, begin, rest = read(path).partition("<!-- table: %s -->\n" % name)
+    shown, end, after = rest.partition("<!-- end of table -->")
+    if not end:
+        yield "%s: the markers of the table '%s' are missing" % (path, name)
+        return
+    lines = [
+        "| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows
+    ]
+    lines.insert(1, "|" + "---|" * len(header))
+    if write:
+        (ROOT / path).write_text(
+            before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8"
+        )
+        return
+    for line in list(difflib.unified_diff(shown.splitlines(), lines, n=0))[2:]:
+        if not line.startswith("@@"):
+            yield "%s is out of date (run %s): %s" % (path, command, line)
+
+
+# --- Settings ---
 
 KEY_TABLES = {"config_keys": "", "config_service_keys": "service.", "config_check_keys": "check."}
 KEY_STATUS = {
@@ -58,44 +124,135 @@ KEY_STATUS = {
     "REFUSED": "refused",
 }
 
+Setting = collections.namedtuple("Setting", "key type status note")
 
-def config_rows():
-    text = read("server/config/config_keys.c")
+
+def settings():
+    path = "server/config/config_keys.c"
+    text = read(path)
     notes = dict(re.findall(r"static const char (\w+)\[\] =\s*(%s);" % STRING_LITERALS, text))
-    rows = []
+    row = r'\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?' % STRING_LITERALS
     for table, prefix in KEY_TABLES.items():
         body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S)[1]
-        for path, kind, use, note in re.findall(
-            r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?'
-            % STRING_LITERALS,
-            body,
-        ):
-            rows.append(
-                (
-                    "`%s%s`" % (prefix, path),
-                    kind.lower(),
-                    KEY_STATUS[use],
-                    concatenate(notes.get(note, note)),
-                )
-            )
-    return rows
+        for key, kind, use, note in parse_rows(path, body, r"^    \{", row):
+            reason = concatenate(notes.get(note, note))
+            yield Setting(prefix + key, kind.lower(), KEY_STATUS[use], reason)
 
 
-def metric_rows():
+def check_settings(write=False):
+    """The page groups the supported keys by section and type, and the others by their reason."""
+    supported, unsupported = collections.defaultdict(list), collections.defaultdict(list)
+    for key, kind, status, note in sorted(settings()):
+        if status == "supported":
+            section = "`%s`" % key.split(".")[0] if "." in key else "Top level"
+            supported[section, kind].append("`%s`" % key)
+        else:
+            unsupported[status, note].append("`%s`" % key)
+    for name, header, groups in (
+        ("supported keys", ("Section", "Type", "Keys"), supported),
+        ("unsupported keys", ("Status", "Reason", "Keys"), unsupported),
+    ):
+        rows = [(*group, ", ".join(keys)) for group, keys in sorted(groups.items())]
+        yield from check_table(SETTINGS_PAGE, name, header, rows, write)
+
+    known = {key for keys in supported.values() for key in keys}
+    for heading in ("## Common keys", "## Keys that only Proconsul has"):
+        for cell in re.findall(r"^\| (`.*?) \|", section_of(SETTINGS_PAGE, heading), re.M):
+            for key in sorted(set(cell.split(", ")) - known):
+                yield "%s describes %s, which is not supported" % (SETTINGS_PAGE, key)
+
+
+# --- Metrics ---
+
+# The files that compute the name for metrics_add: a pattern that finds the constant part of each
+# name, and the form in which the page shows it.
+COMPUTED_METRICS = {
+    "server/api/http/http_timing.c": (r'sizeof\(name\), "(\w+)\.%s', "%s.<METHOD>.<path>"),
+    "server/daemon/server/wan_routes.c": (r'\[WAN_\w+\] =\s*\{"([^"]+)"', "%s"),
+    "server/replica/replica_metrics.c": (
+        r'follower_metric\(\s*metrics,\s*\w+,\s*"([^"]+)"',
+        "raft.replication.%s.<id>",
+    ),
+}
+
+
+def fixed_metrics():
+    """Yields the type, name and description of each series that exists from the start."""
+    path = "server/base/metrics_table.h"
+    row = r'\w+,\s*(GAUGE|COUNTER|SAMPLE),\s*"([^"]+)",\s*"(\w*)[^"]*",\s*(%s)\)' % STRING_LITERALS
+    for kind, name, label, text in parse_rows(path, read(path), r"^METRIC\(", row):
+        yield kind.lower(), "%s{%s}" % (name, label) if label else name, concatenate(text)
+    path = "server/base/metrics.c"
+    row = r'(\w+)",\s*"(gauge|counter)",\s*(%s),' % STRING_LITERALS
+    for name, kind, text in parse_rows(path, read(path), '"process_', row):
+        yield kind, "process_" + name, concatenate(text)
+
+
+def check_metrics(write=False):
+    metrics = sorted(set(fixed_metrics()))
+    for table in ("gauge", "counter", "sample"):
+        rows = [("`%s`" % name, text) for kind, name, text in metrics if kind == table]
+        yield from check_table(METRICS_PAGE, table + "s", ("Metric", "Description"), rows, write)
+
+    added = []
+    for path in c_files():
+        if path.startswith("server/base/metrics."):
+            continue
+        for name in re.findall(r"metrics_add\([^,]+,[^,]+,\s*([^,]+),", read(path)):
+            if name.startswith('"'):
+                added.append(concatenate(name))
+            elif path in COMPUTED_METRICS:
+                pattern, form = COMPUTED_METRICS[path]
+                added += [form % part for part in re.findall(pattern, read(path))]
+            else:
+                yield "%s computes the name of a metric; add it to COMPUTED_METRICS" % path
+    section = section_of(METRICS_PAGE, "### Metrics that appear on demand")
+    yield from check_names(METRICS_PAGE, re.findall(r"^\| `([^`{]+)", section, re.M), added)
+
+
+# --- Findings and alerts ---
+
+
+def check_remedy(source, name, targets):
+    """Checks that `targets`, which are paths from the root, include a section of a guide."""
+    remedies = [target for target in targets if re.fullmatch(r"docs/how-to/.+\.md#.+", target)]
+    if not remedies:
+        yield "%s: %s does not link to a remedy in a section of a how-to guide" % (source, name)
+    for remedy in remedies:
+        yield from check_target("%s: %s" % (source, name), *remedy.split("#"))
+
+
+def finding_codes():
+    """Returns the codes that `proconsul doctor` can report."""
+
+    def codes(path, prefix):
+        return set(parse_rows(path, read(path), r"^ +\[%s_\w+\] =\s*\{" % prefix, r'\s*"([^"]+)"'))
+
+    # The audit appends a cluster's status to the code "patroni-".
+    own = codes("server/diagnostics/audit/audit_findings.c", "AUDIT") - {"patroni-"}
+    statuses = codes("server/diagnostics/patroni/patroni_text.c", "PATRONI")
+    return own | {"patroni-" + status for status in statuses}
+
+
+def check_findings():
+    rows = re.findall(r"^\| \[?`([^`]+)`(.*)", section_of(FINDINGS_PAGE, "## Findings"), re.M)
+    yield from check_names(FINDINGS_PAGE, [code for code, _ in rows], finding_codes())
+    for code, cells in rows:
+        links = re.findall(r"\]\(([^)]+)\)", cells)
+        targets = [os.path.normpath("docs/reference/" + link) for link in links]
+        yield from check_remedy(FINDINGS_PAGE, code, targets)
+
+
+def check_alerts(write=False):
     rows = []
-    for kind, name, label, text in re.findall(
-        r'^METRIC\(\w+,\s*(\w+),\s*"([^"]+)",\s*"([^"]*)",\s*(%s)\)' % STRING_LITERALS,
-        read("server/base/metrics_table.h"),
-        re.M,
-    ):
-        rows.append(
-            ("`%s%s`" % (name, "{%s}" % label if label else ""), kind.lower(), concatenate(text))
-        )
-    for name, kind, text in re.findall(
-        r'\{"(process_[^"]+)",\s*"(\w+)",\s*(%s),' % STRING_LITERALS, read("server/base/metrics.c")
-    ):
-        rows.append(("`%s`" % name, kind, concatenate(text)))
-    return sorted(rows)
+    for group in yaml.safe_load(read(ALERT_RULES))["groups"]:
+        for rule in group["rules"]:
+            page = rule["annotations"].get("page", "")
+            yield from check_remedy(ALERT_RULES, rule["alert"], [page])
+            link = "[`%s`](../%s)" % (rule["alert"], page.removeprefix("docs/"))
+            rows.append((link, rule["labels"]["severity"], rule.get("for", "0s")))
+    header = ("Alert", "Severity", "Fires after")
+    yield from check_table(METRICS_PAGE, "alerts", header, sorted(rows), write)
 
 
 # --- Constants ---
@@ -114,12 +271,7 @@ def constants_in(path):
 
 @functools.cache
 def constants():
-    return sorted(
-        constant
-        for path in project_files()
-        if path.split("/")[0] in SOURCE_DIRECTORIES and path.endswith((".c", ".h"))
-        for constant in constants_in(path)
-    )
+    return sorted(constant for path in c_files() for constant in constants_in(path))
 
 
 def find_constant(name, path=None):
@@ -152,37 +304,6 @@ def value_of(constant):
     return eval(compile(tree, constant.path, "eval"), {"__builtins__": {}}, values)
 
 
-# --- Generated tables ---
-
-GENERATED = (
-    ("docs/reference/configuration.md", "keys", ("Key", "Type", "Status", "Note"), config_rows),
-    ("docs/reference/metrics.md", "metrics", ("Metric", "Type", "Description"), metric_rows),
-)
-
-
-def check_table(path, name, header, rows, write):
-    if not rows:
-        yield "%s: found nothing in the sources to generate the table from" % path
-        return
-    before, begin, rest = read(path).partition("<!-- table: %s -->\n" % name)
-    shown, end, after = rest.partition("<!-- end of table -->")
-    if not end:
-        yield "%s: the markers of the table '%s' are missing" % (path, name)
-        return
-    lines = [
-        "| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows
-    ]
-    lines.insert(1, "|" + "---|" * len(header))
-    if write:
-        (ROOT / path).write_text(
-            before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8"
-        )
-        return
-    for line in list(difflib.unified_diff(shown.splitlines(), lines, n=0))[2:]:
-        if not line.startswith("@@"):
-            yield "%s is out of date (run tests/check_docs.py --write): %s" % (path, line)
-
-
 # --- Limits ---
 
 BYTES = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
@@ -197,8 +318,8 @@ UNITS = {
 
 
 def check_limits():
-    """Checks each row of the form | what | 64 KiB | what happens | `CONSTANT` |."""
-    rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.*\| `([A-Z][A-Z0-9_]*)` \|$", read(LIMITS_PAGE), re.M)
+    """Checks each row of the form | what | 64 KiB | optional effect | `CONSTANT` |."""
+    rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.* `([A-Z][A-Z0-9_]*)` \|$", read(LIMITS_PAGE), re.M)
     if not rows:
         yield "%s: no row names a constant" % LIMITS_PAGE
     for shown, name in rows:
@@ -304,9 +425,7 @@ def main():
         "--write", action="store_true", help="regenerate the tables before checking"
     )
     write = parser.parse_args().write
-    checks = [
-        check_table(path, name, header, rows(), write) for path, name, header, rows in GENERATED
-    ]
+    checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     failed = 0
     for check in checks:

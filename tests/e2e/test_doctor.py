@@ -13,6 +13,7 @@ import dns.query
 import pytest
 
 from browser import Browser
+from check_docs import finding_codes
 from cluster import DNS_PORT, ROOT, Cluster, blocks, wait_for
 from doctor import audit, findings, finds, pair, remove
 from patroni_records import Member
@@ -77,26 +78,8 @@ def resolve(host, name):
     return [record.address for rrset in response.answer for record in rrset]
 
 
-def test_every_finding_is_documented_and_caused_by_a_test():
-    def read(path):
-        return pathlib.Path(ROOT, path).read_text()
-
-    codes = set(
-        re.findall(
-            r'\[AUDIT_\w+\] =\s*\{"([a-z-]+)"', read("server/diagnostics/audit/audit_findings.c")
-        )
-    ) - {"patroni-"}
-    statuses = re.findall(
-        r'\[PATRONI_\w+\] =\s*\{"([a-z-]+)"', read("server/diagnostics/patroni/patroni_text.c")
-    )
-    codes |= {"patroni-" + status for status in statuses}
-    assert len(codes) > 40 and codes == set(
-        re.findall(
-            r"^\| `([a-z-]+)` \| (?:critical|warning|info|as) ",
-            read("docs/reference/doctor.md"),
-            re.M,
-        )
-    )
+def test_every_finding_is_caused_by_a_test():
+    codes = finding_codes()
     tests = "".join(path.read_text() for path in pathlib.Path(ROOT, "tests").glob("*/test_*.py"))
     assert (
         codes - set(" ".join(re.findall(r'finds\(\s*[^"\n]*\s*"([a-z -]+)"', tests)).split())

@@ -33,6 +33,8 @@ REPLICA_NAME = "db-replica.service.consul"
 # An installed PostgreSQL or Patroni may have the usual ports. run.sh checks that these are free.
 POSTGRES_PORT, PATRONI_PORT = 15432, 18008
 TTL_S = 20  # Patroni's minimum
+# `proconsul site create` writes the same settings to recommended-dcs.yml.
+RECOMMENDED = {"loop_wait": 3, "postgresql": {"parameters": {"wal_sender_timeout": "5s"}}}
 TIMEOUT_S = 120
 PR_SET_CHILD_SUBREAPER = 36  # from <linux/prctl.h>
 NOT_READY = (OSError, psycopg2.Error, dns.exception.DNSException)
@@ -122,7 +124,7 @@ class DatabaseHost(Host):
             # Killing a Patroni that has opened the watchdog would reboot this machine.
             "watchdog": {"mode": "off"},
             "bootstrap": {
-                "dcs": {"ttl": TTL_S, "loop_wait": 2, "retry_timeout": 9, "synchronous_mode": True},
+                "dcs": {"ttl": TTL_S, "retry_timeout": 8, "synchronous_mode": True, **RECOMMENDED},
                 "initdb": ["data-checksums", "no-sync", {"wal-segsize": "1"}],
             },
             "postgresql": {
@@ -309,6 +311,15 @@ class Demo:
         self.wait_for(f"{member.name} to rejoin", self.synchronous_standby)
         show(f"{self.dig} {REPLICA_NAME} SRV")
 
+    def show_status(self):
+        def recovered():
+            return get_json(self.server, 8500, "/v1/operator/patroni")[0]["Status"] == "ok"
+
+        print("\n6. Checking that the cluster is ready for the next failover.")
+        self.wait_for("the cluster to recover", recovered)
+        # A warning about this machine, such as a slow disk, must not end the demo.
+        show(self.proconsul("status"), accepted=(0, 1))
+
     def keep_running(self):
         leader = self.wait_for(
             "a leading server", lambda: get_json(self.app.address, 8500, "/v1/status/leader")
@@ -333,16 +344,16 @@ The writer reports each new primary here. Ctrl-C stops everything."""
             time.sleep(0.25)
 
 
-def run(command):
-    """Runs a shell command and returns its output."""
+def run(command, accepted=(0,)):
+    """Runs a shell command and returns its output. Fails unless its exit status is `accepted`."""
     status, output = subprocess.getstatusoutput(command)
-    if status != 0:
+    if status not in accepted:
         raise DemoError(f"`{command}` failed:\n{output}")
     return output
 
 
-def show(command):
-    print(textwrap.indent(f"$ {command}\n{run(command)}", "   "))
+def show(command, accepted=(0,)):
+    print(textwrap.indent(f"$ {command}\n{run(command, accepted)}", "   "))
 
 
 def send_signal(processes, number):
@@ -409,6 +420,7 @@ def main():
         victim = demo.fail_over()
         demo.explain()
         demo.rejoin(victim)
+        demo.show_status()
         demo.keep_running()
 
 

@@ -107,8 +107,8 @@ def demo_fixture():
 
 
 def without_numbers(text):
-    """Also removes the line breaks, whose positions depend on the numbers."""
-    return " ".join(re.sub(r"\d+", "0", text).split())
+    """Also removes the units and the line breaks, which depend on the numbers."""
+    return " ".join(re.sub(r"[\d.]+ ([kM]?B|s|min)\b|\d+", "0", text).split())
 
 
 @pytest.mark.parametrize("user", ["root", pytest.param("ordinary", marks=pytest.mark.deep)])
@@ -127,6 +127,12 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     printed = re.sub(r"CONSUL_HTTP_ADDR=\S+ '.*'", "build/release/proconsul", output)
     for excerpt in blocks("../README.md")["demo"].split("[...]"):
         assert without_numbers(excerpt) in without_numbers(printed)
+
+    applied = demo.shell(
+        '"$PROCONSUL_BINARY" site create -server s=10.0.0.1 && patronictl'
+        " -c build/run/patronictl.yml edit-config --force --apply site/recommended-dcs.yml"
+    )
+    assert "Not changed" in applied.stdout, applied
 
     second = demo.shell("PROCONSUL_NETWORK=127.255.255 sh server/run.sh")
     assert second.returncode == 1 and "another run.sh" in second.stderr

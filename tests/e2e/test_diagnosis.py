@@ -4,13 +4,16 @@ import json
 import pathlib
 
 import pytest
+import yaml
 
 from cluster import HTTP_PORT, Cluster, wait_for
 from doctor import findings, finds, pair
 from network import SUBNET, NetworkCluster, run
+from patroni_records import Member
 from test_doctor import acl
 from test_links import NetworkAgent
 from test_patroni_status import wait_ties
+from test_site import succeed
 
 MIB = 1 << 20
 
@@ -61,6 +64,35 @@ def test_the_status_says_whether_patroni_could_promote_a_replica(server):
     wait_for(
         "the metric", lambda: any("no_replica" in g["Name"] and g["Value"] for g in gauges()), 60
     )
+
+
+def test_doctor_names_the_recommended_settings_that_a_synchronous_cluster_lacks(server, tmp_path):
+    code, both = "patroni-slow-standby-detection", "loop_wait and wal_sender_timeout."
+    primary, _ = pair(server, "pg")
+    primary.write("kv/service/pg/sync", leader="pg1", sync_standby="pg2")
+
+    def lacking(mode=True, **config):
+        primary.write("kv/service/pg/config", synchronous_mode=mode, **config)
+        return findings(server).get(code, {}).get("Summary", "").partition("recommended ")[2]
+
+    def timeout(value):
+        return {"parameters": {"WAL_sender_timeout": value}}
+
+    assert lacking() == both and findings(server)[code]["Severity"] == "info"
+    assert "recommended" not in server.cli("status").stdout
+    assert lacking(False) == ""
+    succeed(tmp_path, "create -server s=10.0.0.1")
+    assert lacking(**yaml.safe_load((tmp_path / "site/recommended-dcs.yml").read_text())) == ""
+    assert lacking(loop_wait=4, postgresql=timeout("5s")) == "loop_wait."
+    for value in (5000, "4000", "5000ms", "2.5 s", "0.05min", "5000000us"):
+        assert lacking(loop_wait="2", postgresql=timeout(value)) == "", value
+    for value in (0, "0s", "1us", -1, 5001, "5.5s", "1min", "1h", "1d", "5S", "nan", [], None):
+        assert lacking(loop_wait=3, postgresql=timeout(value)) == "wal_sender_timeout.", value
+
+    assert lacking("quorum") == both
+    Member(server, "pg", 3)
+    assert lacking("quorum") == ""
+    assert lacking("quorum", synchronous_node_count=2) == both
 
 
 def test_doctor_quotes_the_failing_check_without_waiting_for_a_switchover(server):

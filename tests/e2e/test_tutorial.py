@@ -154,6 +154,15 @@ def build_network():
 def test_the_application_survives_a_switchover_and_a_pulled_plug(site, image):
     *databases, app = site.agents
 
+    def run_with_ssh(name):
+        subprocess.run(
+            ["sh", "-ec", REMOTE + localize(TUTORIAL[name])],
+            env={**booted.ENV, **{f"pid_{db.number}": str(db.machine.pid) for db in databases}},
+            cwd=pathlib.Path(app.data_dir, "home"),
+            check=True,
+            timeout=600,
+        )
+
     def wait_primary(old=None):
         others = {host.address: host for host in databases if host is not old}
         primary = others[app.wait_output(TUTORIAL["primary"], r"^(%s)\|" % "|".join(others))[1]]
@@ -170,13 +179,7 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site, image):
         if name in FILES:
             app.write(name, TUTORIAL[name])
         elif name == "databases":
-            subprocess.run(
-                ["sh", "-ec", REMOTE + localize(TUTORIAL[name])],
-                env={**booted.ENV, **{f"pid_{db.number}": str(db.machine.pid) for db in databases}},
-                cwd=pathlib.Path(app.data_dir, "home"),
-                check=True,
-                timeout=600,
-            )
+            run_with_ssh(name)
         else:
             app.run(TUTORIAL[name])
 
@@ -188,6 +191,9 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site, image):
     app.run("for name in direct pooled; do python3 $name.py >$name.log 2>&1 & done")
     first = wait_primary()
     assert "4 hosts" in app.wait_healthy()
+    run_with_ssh("recommended")
+    app.wait_output(re.sub("SELECT[^']*", "SHOW wal_sender_timeout", TUTORIAL["primary"]), "^5s$")
+    assert "use_pg_rewind" in first.run("patronictl -c /etc/patroni/config.yml show-config")
     first.wait_output(TUTORIAL["switchover"], "Successfully switched over")
     second = wait_primary(first)
     site.cut(second)

@@ -4,6 +4,7 @@
 
 #include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
+#include "server/state/patroni/patroni.h"
 
 #define HTTPS_PORT "8501"
 #define GENERATED                                                                                  \
@@ -211,6 +212,15 @@ static void put_patroni(struct buffer *out, struct site *site, const char *host,
                             "  service_check_interval: 2s\n");
 }
 
+static const char recommended_dcs_format[] =
+    "# For `patronictl edit-config --apply`, once per cluster. Keep any lower value.\n"
+    "# Patroni then drops a silent synchronous standby sooner. Unless the mode is strict, that\n"
+    "# releases unconfirmed commits sooner. No failover is possible until another standby is\n"
+    "# confirmed. The timeout also applies to remote standbys, logical subscribers and backups.\n"
+    "# See docs/how-to/patroni-settings.md.\n"
+    "loop_wait: %d\n"
+    "postgresql:\n  parameters:\n    wal_sender_timeout: %ds\n";
+
 const char site_pgbouncer_settings[] =
     "[pgbouncer]\n"
     "listen_addr = 127.0.0.1\n"
@@ -400,6 +410,9 @@ bool site_generate(struct site *site)
     add_shared(site, "prometheus.yml", put_prometheus);
     add_shared(site, "inventory.ini", put_inventory);
     site_set(site->files, "dnsmasq.conf", dnsmasq_settings);
+    site_set(site->files, "recommended-dcs.yml",
+             site_format(site, recommended_dcs_format, PATRONI_RECOMMENDED_LOOP_WAIT_S,
+                         PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S));
     add_line(site, "namespace", site_setting(site, "namespace"));
     add_line(site, "management.token", json_get_text(site->secrets, "management_token"));
     add_line(site, "operator.token", json_get_text(site->tokens, "/operator"));

@@ -233,6 +233,11 @@ static const struct kind {
          "Patroni, or the token's policy. The log of %n names the missing permission."},
     [AUDIT_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
                               "Patroni does not fail over until you run patronictl resume."},
+    [AUDIT_PATRONI_SLOW_DETECTION] =
+        {"patroni-slow-standby-detection", INFO, 0,
+         "The dynamic configuration of Patroni cluster %c lacks the recommended %s.",
+         "Commits may wait longer for a silent synchronous standby. The members' local settings "
+         "were not checked. See docs/how-to/patroni-settings.md for the values and their price."},
     [AUDIT_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
                                "Early failover is not armed for Patroni cluster %c: %s.",
                                "A failover waits for the TTL. The web UI and "

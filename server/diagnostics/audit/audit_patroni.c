@@ -54,12 +54,40 @@ static void cluster_need_key(const struct cluster *cluster, struct slice suffix,
 
 /* --- settings --- */
 
-/* Returns a setting in seconds. Patroni also accepts a number in quotes. */
-static int64_t config_seconds(struct slice config, const char *name, int64_t otherwise)
+/* Returns a positive setting. Patroni also accepts a number in quotes. */
+static int64_t config_number(struct slice config, const char *name, int64_t otherwise)
 {
     const uint64_t number = patroni_json_number(patroni_json_get(config, name));
 
     return number >= 1 && number <= INT32_MAX ? (int64_t)number : otherwise;
+}
+
+/* Returns true if one silent standby makes commits wait. A quorum may have a standby to spare. */
+static bool cluster_waits_for_standby(const struct cluster *cluster, struct slice config)
+{
+    const enum patroni_sync_mode mode = patroni_sync_mode(config);
+    const int64_t members = (int64_t)json_array_size(json_object_get(cluster->status, "Members"));
+    const bool spare = members - 1 > config_number(config, "synchronous_node_count", 1);
+
+    return mode == PATRONI_SYNC_ON || (mode == PATRONI_SYNC_QUORUM && !spare);
+}
+
+static void cluster_check_standby_detection(const struct cluster *cluster, struct slice config)
+{
+    const struct slice parameters =
+        patroni_json_get(patroni_json_get(config, "postgresql"), "parameters");
+    const double timeout_s =
+        patroni_json_milliseconds(patroni_json_get_nocase(parameters, "wal_sender_timeout")) / 1000;
+    /* PostgreSQL's default is 60 s, and 0 turns the timeout off. */
+    const bool slow_sender = timeout_s <= 0 || timeout_s > PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S;
+    const bool slow_loop =
+        config_number(config, "loop_wait", DEFAULT_LOOP_WAIT) > PATRONI_RECOMMENDED_LOOP_WAIT_S;
+
+    if ((slow_loop || slow_sender) && cluster_waits_for_standby(cluster, config)) {
+        audit_add(&cluster->round->findings, AUDIT_PATRONI_SLOW_DETECTION, cluster->subject,
+                  "%s%s%s", slow_loop ? "loop_wait" : "", slow_loop && slow_sender ? " and " : "",
+                  slow_sender ? "wal_sender_timeout" : "");
+    }
 }
 
 /* Checks the cluster's dynamic configuration. `config` may be empty. */
@@ -67,15 +95,16 @@ static void cluster_check_settings(const struct cluster *cluster, struct slice c
 {
     struct audit_findings *findings = &cluster->round->findings;
     /* This rule is in Patroni's documentation of the three settings. */
-    const int64_t needed_s = config_seconds(config, "loop_wait", DEFAULT_LOOP_WAIT) +
-                             2 * config_seconds(config, "retry_timeout", DEFAULT_RETRY_TIMEOUT);
+    const int64_t needed_s = config_number(config, "loop_wait", DEFAULT_LOOP_WAIT) +
+                             2 * config_number(config, "retry_timeout", DEFAULT_RETRY_TIMEOUT);
 
-    if (config_seconds(config, "ttl", DEFAULT_TTL) < needed_s) {
+    if (config_number(config, "ttl", DEFAULT_TTL) < needed_s) {
         audit_add(findings, AUDIT_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
     }
     if (json_is_true(json_object_get(cluster->status, "Paused"))) {
         audit_add(findings, AUDIT_PATRONI_PAUSED, cluster->subject, "%s", "");
     }
+    cluster_check_standby_detection(cluster, config);
 }
 
 static void cluster_check_early_failover(const struct cluster *cluster)

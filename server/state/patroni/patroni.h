@@ -21,6 +21,9 @@
 #define PATRONI_MEMBERS SLICE_LITERAL("/members/")
 #define PATRONI_NO_PORT UINT32_MAX
 
+/* The settings that docs/how-to/patroni-settings.md recommends. */
+enum { PATRONI_RECOMMENDED_LOOP_WAIT_S = 3, PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S = 5 };
+
 /* Returns true if `key` ends with "/leader", like a Patroni leader key. It then sets `*prefix` to
  * the part before that. */
 bool patroni_leader_key(struct slice key, struct slice *prefix);

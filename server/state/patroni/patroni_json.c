@@ -2,6 +2,11 @@
 
 #include "server/state/patroni/patroni_json.h"
 
+#include <math.h>
+#include <stdlib.h>
+
+#include "kv/util/macros.h"
+
 static bool take(struct slice *rest, char c)
 {
     return slice_take_prefix(rest, slice_from(&c, 1));
@@ -252,6 +257,29 @@ int64_t patroni_json_integer(struct slice value, int64_t otherwise)
     }
     /* The limit leaves room for the caller's arithmetic. */
     return sign * (number < INT64_MAX / 2 ? (int64_t)number : INT64_MAX / 2);
+}
+
+double patroni_json_milliseconds(struct slice value)
+{
+    static const struct {
+        const char *name;
+        double ms;
+    } units[] = {{"", 1},      {"us", 1e-3}, {"ms", 1},   {"s", 1e3},
+                 {"min", 6e4}, {"h", 36e5},  {"d", 864e5}};
+    const struct slice quoted = patroni_json_text(value);
+    char text[32], *unit;
+
+    if (!slice_copy_text(quoted.size > 0 ? quoted : value, text, sizeof(text))) {
+        return 0;
+    }
+    const double number = strtod(text, &unit);
+
+    for (size_t i = 0; i < ARRAY_COUNT(units) && number > 0; i++) {
+        if (strcmp(unit + strspn(unit, " "), units[i].name) == 0) {
+            return rint(number * units[i].ms);
+        }
+    }
+    return 0;
 }
 
 bool patroni_json_truthy(struct slice value)

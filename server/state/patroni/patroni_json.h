@@ -44,6 +44,9 @@ bool patroni_json_next(struct slice *rest, struct slice *element);
 uint64_t patroni_json_number(struct slice value);
 /* Like patroni_json_number, but accepts a minus sign, and returns `otherwise` on an error. */
 int64_t patroni_json_integer(struct slice value, int64_t otherwise);
+/* Returns the milliseconds in a PostgreSQL parameter such as 5000, "5s" or "0.5 min". Returns 0 for
+ * a missing or invalid value. Use it only for diagnostics. */
+double patroni_json_milliseconds(struct slice value);
 /* Returns what Python's bool() makes of `value`. The string "false" is true. */
 bool patroni_json_truthy(struct slice value);
 /* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has

@@ -411,14 +411,14 @@ class Member(patroni_site.Node):
 
 
 @pytest.mark.deep
-def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former):
+def test_a_primary_survives_an_upgrade_new_tokens_and_a_downgrade(former):
     def holder():
         return site.server.get_json("/v1/kv/service/patroni/leader")[0]["Session"]
 
-    def upgrade(host):
+    def restart(host):
         host.stop()
         host.start()
-        host.store("upgraded", host.name)
+        host.store("restarted", host.name)
 
     with Site(3, patroni_site.SCOPE, binary=former) as site, contextlib.ExitStack() as stack:
         for agent in site.agents:
@@ -433,11 +433,10 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
 
         site.binary = BINARY
         for server in site.servers:
-            upgrade(server)
-        wait_for("the feature level", lambda: data_format(site.server) == NEW_LEVEL, 60)
+            restart(server)
         primary.wait_cycles(1)
 
-        site.run("site generate -overwrite")  # The files of 0.5.0 count as edited.
+        site.run("site generate")
 
         # The client agents still run the former version, and must understand the new permissions.
         site.replace_tokens(name)
@@ -450,9 +449,16 @@ def test_a_primary_survives_an_upgrade_and_the_replacement_of_its_tokens(former)
         )
         primary.wait_cycles(1)
         for agent in site.agents:
-            upgrade(agent)
+            restart(agent)
         primary.wait_cycles(2)
-        group.wait_dns(primary, 60)
+
+        # The last release must accept the files that this version has generated.
+        for binary in (former, BINARY):
+            site.binary = binary
+            for host in site.servers + site.agents:
+                restart(host)
+            primary.wait_cycles(2)
+            group.wait_dns(primary, 60)
         assert holder() == session
         assert not re.search("demot|Permission denied|ACL not found", primary.log("patroni"))
 

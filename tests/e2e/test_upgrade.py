@@ -1,5 +1,6 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
-release in one cluster."""
+release in one cluster. Both have the same feature level, so the tests of a rising level use the
+last release of the level before."""
 import fcntl
 import json
 import os
@@ -24,6 +25,7 @@ pytestmark = pytest.mark.deep
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
 OLD_LEVEL, NEW_LEVEL = 5, 6
+OLD_LEVEL_RELEASE = "74df645ad672edcf7b140d8810b35d85a9f67549"  # 0.5.0
 CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
 # Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
 AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
@@ -66,6 +68,11 @@ def build_release(commit):
 @pytest.fixture(name="former", scope="module")
 def build_last_release():
     return build_release(LAST_RELEASE)
+
+
+@pytest.fixture(name="older", scope="module")
+def build_old_level_release():
+    return build_release(OLD_LEVEL_RELEASE)
 
 
 def restart(server, binary, **settings):
@@ -172,8 +179,34 @@ def lock(server, key="leader"):
     return session
 
 
-def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(former):
+def test_every_server_can_return_to_the_last_release_with_its_data(former):
     with Cluster(3, CALM, binary=former) as cluster:
+        wait_raised(cluster.servers)
+        one, two, three = cluster.servers
+        session = lock(one)
+
+        def install(binary):
+            for server in cluster.servers:
+                if server is two:
+                    server.kill()
+                restart(server, binary, **(SHORT_LOG if server is one else {}))
+                for each in cluster.servers:
+                    wait_for("all kinds of write", lambda: accepts_unusual_writes(each), 60)
+                    assert each.request("PUT", "/v1/session/renew/" + session)[0] == 200
+                cluster.wait_equal()
+
+        install(BINARY)
+        take_snapshot(one)
+        backup = one.request("GET", "/v1/snapshot")[2]
+        install(former)
+        assert "loading the state" in recent_log(one)
+        assert not any("differ" in server.log() for server in cluster.servers)
+        assert three.request("PUT", "/v1/snapshot", backup)[0] == 200
+        assert three.get_json("/v1/kv/leader")[0]["Session"] == session
+
+
+def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(older):
+    with Cluster(3, CALM, binary=older) as cluster:
         cluster.wait_members()
         one, two, three = cluster.servers
         session = lock(one)
@@ -196,7 +229,7 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(forme
         switch(three, BINARY)
         wait_held(cluster, "server server-1 has feature_level_max set")
         for server in reversed(cluster.servers):
-            switch(server, former)
+            switch(server, older)
         cluster.wait_equal()
 
         for server in cluster.servers:
@@ -205,14 +238,14 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(forme
         cluster.wait_equal()
         backup = one.request("GET", "/v1/snapshot")[2]
 
-        # The level never falls, and the last release now refuses the directory.
+        # The level never falls, and the older release now refuses the directory.
         switch(one, BINARY, feature_level_max=OLD_LEVEL)
         assert level(one) == NEW_LEVEL and "which never falls" in recent_log(one)
         one.stop()
-        cluster.binary = former
+        cluster.binary = older
         one.start()
         assert one.process.wait(60) == 1 and "written by a later version" in recent_log(one)
-    with Cluster(1, binary=former) as cluster:
+    with Cluster(1, binary=older) as cluster:
         wait_for(
             "a restore",
             lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200,
@@ -229,8 +262,8 @@ def test_all_writes_are_accepted_while_a_server_is_down():
             wait_for("all kinds of write", lambda: accepts_unusual_writes(server), 30)
 
 
-def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former):
-    with Cluster(3, AUTOPILOT, binary=former) as cluster:
+def test_the_last_old_server_can_return_after_autopilot_has_removed_it(older):
+    with Cluster(3, AUTOPILOT, binary=older) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
 
@@ -243,15 +276,15 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it(former):
         wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
         upgrade_the_others()
         wait_held(cluster, "server server-3 was removed recently")
-        restart(last, former)
+        restart(last, older)
         wait_for("its vote", lambda: last.name in voters(others[0]), 90)
         restart(last, BINARY)
         wait_raised(cluster.servers)
 
 
-def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(former):
+def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(older):
     """Its log starts at level 4. The last server returns empty, and receives that log."""
-    with Cluster(3, CALM, binary=former) as cluster:
+    with Cluster(3, CALM, binary=older) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
         session = lock(last)
@@ -268,7 +301,7 @@ def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(former):
         assert not any("snapshot taken" in server.log() for server in cluster.servers)
 
 
-def test_the_last_release_can_join_a_cluster_that_this_version_has_started(former):
+def test_an_older_release_can_join_a_cluster_that_this_version_has_started(older):
     with Cluster(3, {**CALM, "feature_level_max": OLD_LEVEL}) as cluster:
         cluster.wait_members()
         one, _, last = cluster.servers
@@ -283,11 +316,11 @@ def test_the_last_release_can_join_a_cluster_that_this_version_has_started(forme
             assert one.request("PUT", "/v1/catalog/register", json.dumps(node))[0] == 200
         last.stop()
         erase(last)
-        restart(last, former)
+        restart(last, older)
         cluster.wait_equal()
 
 
-def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(former):
+def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(older):
     def refused(server, message):
         cluster.binary = BINARY
         server.start()
@@ -295,7 +328,7 @@ def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(former)
         server.process = None
         return status != 0 and message in recent_log(server)
 
-    with Cluster(1, {"feature_level_max": 4}, binary=former) as cluster:
+    with Cluster(1, {"feature_level_max": 4}, binary=older) as cluster:
         cluster.wait_members()
         cluster.extra = {}
         server = cluster.servers[0]
@@ -306,19 +339,19 @@ def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(former)
         server.stop()
         assert refused(server, "has not reached feature level 5")
 
-        restart(server, former)
+        restart(server, older)
         wait_for("level 5", lambda: data_format(server) == OLD_LEVEL, 60)
         server.stop()
         assert refused(server, "was written at feature level 4")
 
-        restart(server, former)
+        restart(server, older)
         joiner = Server(cluster, 2)
         cluster.servers.append(joiner)
         cluster.extra = {"bootstrap_expect": 0}
         assert refused(joiner, "was written at feature level 4")
 
         cluster.extra = {}
-        restart(server, former, **SHORT_LOG)
+        restart(server, older, **SHORT_LOG)
         wait_for("a snapshot", lambda: "snapshot taken" in recent_log(server), 60)
         erase(joiner)
         restart(joiner, BINARY, bootstrap_expect=0)
@@ -331,8 +364,8 @@ def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(former)
 @pytest.mark.parametrize(
     "command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"]
 )
-def test_an_old_server_that_an_operator_has_removed_does_not_count(former, command):
-    with Cluster(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former) as cluster:
+def test_an_old_server_that_an_operator_has_removed_does_not_count(older, command):
+    with Cluster(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=older) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
         for server in others:
@@ -355,7 +388,7 @@ def test_an_old_server_that_an_operator_has_removed_does_not_count(former, comma
         wait_raised(others)
 
         # The server cannot return without an upgrade, and its own log says so.
-        cluster.binary = former
+        cluster.binary = older
         last.start()
         wait_for(
             "the refusal",
@@ -500,7 +533,7 @@ def test_servers_that_rebuild_in_different_ways_have_the_same_hash(former):
         assert not re.search("differ|malformed", first.log() + second.log())
 
 
-def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
+def test_a_backup_with_ties_can_be_restored_beside_an_older_server(older):
     with Cluster(1) as cluster:
         server = cluster.servers[0]
         for name in "ab":
@@ -529,7 +562,7 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
         )
         assert accepts_unusual_writes(server)
         backup = server.request("GET", "/v1/snapshot")[2]
-    with Cluster(3, {**CALM, "primary_follows_lock": False}, binary=former) as cluster:
+    with Cluster(3, {**CALM, "primary_follows_lock": False}, binary=older) as cluster:
         cluster.wait_members()
         *upgraded, last = cluster.servers
         for server in upgraded:

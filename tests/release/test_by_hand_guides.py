@@ -9,7 +9,7 @@ import yaml
 
 from cluster import BINARY, wait_for
 from live_site import Site, guide, secret_in
-from test_upgrade import build_last_release  # noqa: F401 (the fixture `former`)
+from test_upgrade import NEW_LEVEL, build_last_release  # noqa: F401 (the fixture `former`)
 
 
 def start_by_hand(host):
@@ -18,8 +18,6 @@ def start_by_hand(host):
     config = json.loads(guide("deploy", "server.json" if server else "agent.json"))
     del config["encrypt"]
     host.configure("agent.json", {**config, **({"bind_addr": host.address} if server else {})})
-    if server:
-        host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
     host.run(guide("deploy", "start"))
 
 
@@ -147,13 +145,10 @@ def test_enable_acls_and_rotate_a_token(manual):
 
 
 def test_downgrade_and_upgrade(manual, former):
-    def install(binary, trial):
+    def install(binary):
         def prepare(host):
             (host.directory / "proconsul_0.deb").unlink(missing_ok=True)
             (host.directory / "proconsul_0.deb").symlink_to(manual.program(binary))
-            (host.config_dir / "trial.hcl").unlink(missing_ok=True)
-            if trial and "server" in host.roles:
-                host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
 
         manual.restart_all(guide("upgrade", "install"), prepare)
 
@@ -164,12 +159,11 @@ def test_downgrade_and_upgrade(manual, former):
         )[1]
 
     with manual.undisturbed():
-        install(former, False)
-        assert "0.5.0" in manual.app.run("proconsul version")
-        install(BINARY, True)
-        wait_for("level 5", lambda: level() == "5", 60)
-        install(BINARY, False)
-        wait_for("level 6", lambda: level() == "6", 60)
+        current = manual.app.run("proconsul version")
+        for binary in (former, BINARY):
+            install(binary)
+            assert (manual.app.run("proconsul version") == current) == (binary == BINARY)
+            wait_for("the feature level", lambda: level() == str(NEW_LEVEL), 60)
 
 
 def test_enable_renewal_and_backups(manual):

@@ -159,12 +159,11 @@ def test_other_versions(former, tmp_path):
         assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [
             agent.name
         ]
-    cluster = Cluster(3, {**STEADY, "feature_level_max": 5})
+    cluster = Cluster(3, STEADY)
     new, old = cluster.servers[0], cluster.servers[2]
     try:
         for server in cluster.servers[:2]:
             server.start()
-        del cluster.extra["feature_level_max"]
         start_as(cluster, former, old.start)
         agent = start_as(cluster, former, cluster.start_agent)
         wait_for("the old agent", agent.leader, 60)

@@ -375,7 +375,7 @@ void replica_forget_server(struct replica *replica, struct slice server);
 /* Leaves the cluster permanently. First asks the leader to remove this server from the Raft
  * configuration, so that the server no longer counts towards the quorum. Then announces the leave
  * through gossip. `done` is called exactly once, even if the removal fails, and never before this
- * function has returned. */
+ * function has returned. The server is unfit from now on, and finishes its writes first. */
 void replica_leave(struct replica *replica, void (*done)(void *context), void *context);
 
 enum { REPLICA_ADDRESS_BYTES = 96 }; /* buffer size for a server's address and port */

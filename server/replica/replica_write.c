@@ -153,6 +153,10 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (replica->compare.differs) {
         return REPLICA_ENOLEADER;
     }
+    if (replica->role != RAFT_LEADER && replica->operators.leave_ms != 0 &&
+        replica_now_ms(replica) >= replica->operators.leave_ms) {
+        return REPLICA_ENOLEADER; /* A removed server would not learn the result. */
+    }
     replica_space_check(replica, command.size);
     if (atomic_load(&replica->log.full) && replica->role == RAFT_LEADER) {
         return REPLICA_ELOGFULL;

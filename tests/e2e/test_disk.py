@@ -2,6 +2,7 @@
 
 The preloaded library disk_shim.c simulates failing or hanging syncs and a suspended clock. A full
 disk is a small tmpfs that the test mounts and unmounts."""
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -66,6 +67,28 @@ def shimmed(shim, size, **extra):
 
 def others_of(cluster, server):
     return [other for other in cluster.servers if other is not server]
+
+
+def test_a_leaving_server_completes_the_writes_that_it_has_forwarded(shim):
+    """The leader tells a removed server nothing more, so such a write failed after it had been
+    committed."""
+    with shimmed(shim, 3, **PATIENT) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        follower = others_of(cluster, leader)[0]
+        wait_for("the follower's node", lambda: "Synced node info" in follower.log(), 60)
+        for server in cluster.servers:
+            server.disk("crawl")
+        entry = {"Key": "a", "Value": "1"}
+        write = pool.submit(Caller(follower), "KVS.Apply", Op="set", DirEnt=entry)
+        assert not concurrent.futures.wait([write], 0.5).done
+        leave = pool.submit(follower.cli, "leave")
+        write.result()
+        for server in cluster.servers:
+            server.disk(None)
+        assert leave.result().returncode == 0
+        assert "failed to remove this server" not in follower.log()
+        assert len(leader.get_json("/v1/status/peers")) == 2
 
 
 def test_a_server_whose_sync_fails_stops_and_recovers(shim):

@@ -508,6 +508,7 @@ static void server_end(void *context)
         server->leaves_pending = 2;
         wan_leave(server->wan, server_on_left, server);
         replica_leave(server->replica, server_on_left, server);
+        http_server_check_fitness(server->daemon.http);
     } else {
         replica_hand_over(server->replica, daemon_drain, &server->daemon);
     }

@@ -133,7 +133,7 @@ enum replica_fitness replica_fitness(struct replica *replica)
     struct replica_fitness_state *state = &replica->fitness;
     const uint64_t now_ms = replica_now_ms(replica);
 
-    if (replica->stopping) {
+    if (replica->stopping || replica->operators.leave_ms != 0) {
         return REPLICA_UNFIT;
     }
     const char *problem = fitness_problem(replica, now_ms);

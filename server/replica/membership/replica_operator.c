@@ -385,6 +385,16 @@ static void operator_tick(struct replica *replica, struct replica_request *reque
     }
 }
 
+/* Returns whether a leaving server must delay its removal, after which it would not learn the
+ * results of its clients' writes. The removal keeps half of its timeout. */
+static bool operator_awaits_writes(const struct replica *replica, uint64_t waited_ms)
+{
+    return replica->operators.leave_ms != 0 &&
+           waited_ms < replica->options.rpc_hold_timeout_ms / 2 &&
+           (replica_now_ms(replica) < replica->operators.leave_ms ||
+            !TAILQ_EMPTY(&replica->writes.sent) || replica->writes.logged_count > 0);
+}
+
 void replica_operator_tick(struct replica *replica, uint64_t now_ms)
 {
     const uint64_t hold_ms = replica->options.rpc_hold_timeout_ms;
@@ -398,7 +408,7 @@ void replica_operator_tick(struct replica *replica, uint64_t now_ms)
                             request->state == REQUEST_QUEUED ? replica_strerror(REPLICA_ENOLEADER)
                                                              : replica_strerror(REPLICA_ELOST),
                             SLICE_EMPTY);
-        } else {
+        } else if (!operator_awaits_writes(replica, duration_since_ms(request->start_ms, now_ms))) {
             operator_tick(replica, request, now_ms);
         }
     }
@@ -464,6 +474,7 @@ void replica_leave(struct replica *replica, void (*done)(void *context), void *c
     assert(replica->operators.left_done == NULL);
     replica->operators.left_done = done;
     replica->operators.left_context = context;
+    replica->operators.leave_ms = replica_now_ms(replica) + REPLICA_LEAVE_NOTICE_MS;
     uuid_format(&replica->options.self.id, id);
     replica_operate(replica, REPLICA_REMOVE_ID, slice_from_text(id), operator_on_taken_out,
                     replica);

@@ -12,6 +12,7 @@ enum {
     REPLICA_OPERATE_BYTES_MAX = 1024, /* longest argument of an operator request */
     /* The leader refuses forwarded operator requests while this many are in progress. */
     REPLICA_REQUESTS_MAX = 256,
+    REPLICA_LEAVE_NOTICE_MS = 250, /* time for the agents of a leaving server to find another */
 };
 
 enum replica_request_state {
@@ -45,6 +46,7 @@ struct replica_operators {
     TAILQ_HEAD(, replica_request) requests;
     void (*left_done)(void *context); /* called when this server has left the cluster */
     void *left_context;
+    uint64_t leave_ms; /* when REPLICA_LEAVE_NOTICE_MS ends, or 0 if this server is not leaving */
 };
 
 void replica_operator_tick(struct replica *replica, uint64_t now_ms);

@@ -395,3 +395,17 @@ def test_the_loss_of_servers(site):
     assert site.agents[0].cli("doctor", "-settle=0s").returncode == 2
     leader.kill()
     assert leader.cli("doctor").returncode == 3
+
+
+def test_a_stalled_server_is_not_reported_as_a_failure_to_connect():
+    with Cluster(1) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        server, agent = cluster.servers[0], cluster.start_agent()
+        wait_for("a server", agent.leader, 60)
+        agent.pause()
+        found = pool.submit(findings, server)
+        concurrent.futures.wait([found], 0.3)  # The server calls the agent.
+        server.pause()
+        agent.resume()
+        concurrent.futures.wait([found], 2)  # The agent's attempt to connect times out.
+        server.resume()
+        assert "host-cannot-connect" not in found.result()

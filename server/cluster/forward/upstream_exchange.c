@@ -39,11 +39,11 @@ static const char *exchange_problem(const struct upstream_exchange *exchange, ch
     if (upstream_is_remote(upstream)) {
         return upstream->options.datacenter[0] == '\0' ? UPSTREAM_NO_PATH : UPSTREAM_UNREACHABLE;
     }
-    if (upstream->server_count == 0 || upstream->problem[0] == '\0') {
+    if (upstream->server_count == 0) {
         return "No known Consul servers";
     }
     (void)snprintf(out, out_bytes, "rpc error getting client: failed to get conn: %s",
-                   upstream->problem);
+                   upstream->problem[0] == '\0' ? "i/o timeout" : upstream->problem);
     return out;
 }
 

@@ -25,6 +25,9 @@ enum {
     SESSIONS_MAX = 16,
     /* The report of a failure must arrive before the server gives up on this host. */
     CONNECT_MS = 1700,
+    /* The server repeats its call twice a second until this host connects. A longer gap means
+     * that one of the two was stalled, so a timeout says nothing about the connection. */
+    CALL_GAP_MS = 1200,
     CALL_MS = 8000,
     NAMES_BYTES_MAX = 2 * 1024 * 1024, /* maximum size of the list of the primaries' names */
     STEP_NAMES = 128,
@@ -48,6 +51,7 @@ struct audit_session {
     struct uuid ticket;
     enum session_state state;
     struct upstream *upstream;
+    uint64_t called_ms; /* the time of the server's last call before any gap */
     size_t next_use;
     struct buffer names; /* the JSON array from audit_check_token */
     size_t names_at;     /* the offset of the bracket or comma before the next name */
@@ -62,6 +66,11 @@ static void session_continue(struct audit_session *session, enum session_state s
 {
     session->state = state;
     (void)uv_timer_start(&session->timer, session_on_timer, 1, 0); /* The handle is open. */
+}
+
+static bool session_was_stalled(const struct audit_session *session)
+{
+    return uv_now(session->responder->loop) >= session->called_ms + CALL_GAP_MS;
 }
 
 static void session_free(struct audit_session *session)
@@ -129,8 +138,9 @@ static void session_on_checked(void *context, const struct upstream_response *re
     } else if (response->status == 403) {
         /* A server in standby for a migration refuses the tokens, which it cannot check yet. */
         session_continue(session, SESSION_TOKENS);
-    } else if (response->status == 404) {
-        session_continue(session, SESSION_OVER); /* The server no longer waits. */
+    } else if (response->status == 404 ||
+               (upstream_server_name(session->upstream) == NULL && session_was_stalled(session))) {
+        session_continue(session, SESSION_OVER); /* The server calls again if it still waits. */
     } else {
         audit_add(&session->findings, AUDIT_HOST_CANNOT_CONNECT, (struct audit_subject){0}, "%.*s",
                   (int)(response->body.size < 200 ? response->body.size : 200),
@@ -382,7 +392,12 @@ void audit_responder_call(struct audit_responder *responder, struct slice server
 
     LIST_FOREACH(session, &responder->sessions, entry)
     {
-        if (slice_equal(slice_from_text(session->server), server) || ++count == SESSIONS_MAX) {
+        const bool repeated = slice_equal(slice_from_text(session->server), server);
+
+        if (repeated && !session_was_stalled(session)) {
+            session->called_ms = uv_now(responder->loop);
+        }
+        if (repeated || ++count == SESSIONS_MAX) {
             return;
         }
     }
@@ -393,6 +408,7 @@ void audit_responder_call(struct audit_responder *responder, struct slice server
     }
     session->responder = responder;
     session->ticket = *ticket;
+    session->called_ms = uv_now(responder->loop);
     (void)uv_timer_init(responder->loop, &session->timer); /* Cannot fail. */
     session->timer.data = session;
     LIST_INSERT_HEAD(&responder->sessions, session, entry);

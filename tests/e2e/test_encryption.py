@@ -162,11 +162,8 @@ def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
             60,
         )
         assert NEW not in refusal[0]
-        for stage in ("use", "finish"):
+        for stage in ("use", "finish", ""):
             apply_stage(members, stage)
-        # Gossip may still carry the removed host's requests, so the guide waits here too.
-        wait_for("the removed host to fail", lambda: not is_alive(removed, servers[0]), 90)
-        apply_stage(members, "")
         wait_for("one key", lambda: keys(servers[0]) == {NEW: "3/3"}, 90)
         assert NEW not in saved_keys(removed)
         wait_for("a refused join", lambda: removed.cli("join", agent.address).returncode, 90)
@@ -175,6 +172,19 @@ def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
             assert "after a restart" not in member.log()
             for other in servers:
                 assert "EventMemberFailed: " + other.name not in member.log()
+
+
+def test_a_key_request_does_not_outlast_a_rotation():
+    """A lone server keeps its broadcasts until a member joins. That member has not seen the request
+    before, like one that has restarted."""
+    with Cluster(1, {"encrypt": OLD}) as cluster:
+        assert cluster.servers[0].cli("keyring", "-install", OLD).returncode == 0
+        for stage in ("install", "use", "finish", ""):
+            apply_stage(cluster.servers, stage)
+        cluster.start_agent()
+        wait_all_alive(cluster)
+        for _ in range(2):  # The first list may overtake the request.
+            assert wait_for("the keys", lambda: keys(cluster.servers[0]), 60) == {NEW: "2/2"}
 
 
 def test_a_rotation_through_the_configuration_includes_the_wan_pool():

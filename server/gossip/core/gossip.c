@@ -310,6 +310,7 @@ void gossip_rotate(struct gossip *gossip, const struct keyring_setting *setting)
     gossip->rotating = setting->stage != KEYRING_STAGE_NONE && gossip->keyring.count > 0;
     if (gossip->rotating) {
         keyring_rotate(&gossip->keyring, setting);
+        gossip_queue_drop_queries(gossip); /* A restarted member would execute them again. */
     }
     if (gossip->rotating || was_rotating) {
         gossip_notify(gossip, GOSSIP_EVENT_KEYRING, NULL);

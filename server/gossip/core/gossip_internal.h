@@ -340,6 +340,7 @@ void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message
 /* Adds as many queued broadcasts to the outgoing datagram as fit. */
 void gossip_queue_fill(struct gossip *gossip);
 void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast); /* Accepts NULL. */
+void gossip_queue_drop_queries(struct gossip *gossip);
 void gossip_queue_tick(struct gossip *gossip);
 void gossip_queue_clear(struct gossip *gossip);
 

@@ -56,6 +56,15 @@ void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast)
     }
 }
 
+void gossip_queue_drop_queries(struct gossip *gossip)
+{
+    for (size_t sent = 0; sent < TRANSMITS_MAX; sent++) {
+        while (!TAILQ_EMPTY(&gossip->queue[TOPIC_QUERY][sent])) {
+            gossip_queue_drop(gossip, TAILQ_FIRST(&gossip->queue[TOPIC_QUERY][sent]));
+        }
+    }
+}
+
 /* Drops one broadcast. It is taken from the topic with the lowest priority, and is the one that has
  * been sent most often. */
 static void queue_drop_last(struct gossip *gossip)

@@ -91,23 +91,22 @@ def assert_names_member_2(pg, server):
     assert records(server, name, "SRV") == records(pg.server, name, "SRV")
 
 
+def relays(server):
+    log = server.log()
+    return log.rfind(DELEGATES) > log.rfind(RETURNS)
+
+
 @contextlib.contextmanager
 def behind(follower, leader):
     """Stalls the disk of the follower, and enters the block when it relays requests."""
-    wait_for(
-        "the follower to catch up",
-        lambda: follower.log().rfind(RETURNS) >= follower.log().rfind(DELEGATES),
-        60,
-    )
-    begun = follower.log().count(DELEGATES)
+    wait_for("the follower to catch up", lambda: not relays(follower), 60)
     follower.disk("stall")
     try:
-        wait_for(
-            "the follower to fall behind",
-            lambda: leader.put("bulk", os.urandom(100 * 1024))
-            and follower.log().count(DELEGATES) > begun,
-            60,
-        )
+        # The follower applies many writes without its disk. If a short delay made it relay
+        # before that, it would catch up again.
+        for _ in range(160):
+            leader.store("bulk", os.urandom(100 * 1024))
+        wait_for("the follower to fall behind", lambda: relays(follower), 60)
         yield
     finally:
         follower.disk(None)
@@ -116,24 +115,17 @@ def behind(follower, leader):
 def test_a_follower_whose_disk_hangs_uses_another_server(cluster):
     pg, follower = start_patroni(cluster, "hang")
     path = STALE_PATHS[0] % pg.scope
-    begun, ended = follower.log().count(DELEGATES), follower.log().count(RETURNS)
+    wait_for("the follower to catch up", lambda: not relays(follower), 60)
 
-    def wait_for_change():
-        return follower.get_json(
-            "%s&wait=5m&index=%s" % (path, pg.server.request("GET", path)[1]["X-Consul-Index"]), 60
-        )
+    def start_blocking_query():
+        index = pg.server.request("GET", path)[1]["X-Consul-Index"]
+        query = pool.submit(follower.get_json, "%s&wait=5m&index=%s" % (path, index), 60)
+        assert not concurrent.futures.wait([query], 0.3).done
+        return query
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        parked = pool.submit(wait_for_change)
-        assert not concurrent.futures.wait([parked], 0.3).done
-        follower.disk("stall")
-        try:
-            wait_for(
-                "the follower to fall behind",
-                lambda: pg.server.put("bulk", os.urandom(100 * 1024))
-                and follower.log().count(DELEGATES) > begun,
-                60,
-            )
+        parked = start_blocking_query()
+        with behind(follower, pg.server):
             parked.result()  # It would never see the next change.
             pg.expire(1)
             pg.lead(2)
@@ -143,11 +135,8 @@ def test_a_follower_whose_disk_hangs_uses_another_server(cluster):
             assert_names_member_2(pg, follower)
             # The client's token applies.
             assert json.loads(follower.request("GET", path, token="")[2]) == []
-            relayed = pool.submit(wait_for_change)
-            assert not concurrent.futures.wait([relayed], 0.3).done
-        finally:
-            follower.disk(None)
-        wait_for("the follower to catch up", lambda: follower.log().count(RETURNS) > ended, 60)
+            relayed = start_blocking_query()
+        wait_for("the follower to catch up", lambda: not relays(follower), 60)
         assert [entry["Service"]["ID"] for entry in relayed.result()] == ["hang/m2"]
     assert_names_member_2(pg, follower)
 

@@ -410,6 +410,7 @@ static void relay_recall(struct http_request *request)
     struct http_conn *conn = request->conn;
     const enum http_phase phase = request->private->phase;
 
+    request->private->timed_out = true; /* A woken or deferred query must not wait here again. */
     if (!relay_is_repeatable(request) || !relay_has_input(conn)) {
         http_read_abandon(request);
         return;

@@ -144,6 +144,13 @@ static const char PATRONI[] =
     "\"checks\":[{\"http\":\"http://127.0.0.1:1/replica\",\"interval\":\"5s\","
     "\"DeregisterCriticalServiceAfter\":\"150.0s\"}]}";
 
+/* The check first runs at a random point in its interval, so it may already have an output. */
+static void assert_patroni_is_critical(struct fixture *fixture)
+{
+    assert_memory_equal(catalog_check_has(fixture, "node1", "service:batman/postgres-0"),
+                        "critical: ", strlen("critical: "));
+}
+
 static void a_patroni_service_is_registered_and_deregistered(void **state)
 {
     struct fixture *fixture = *state;
@@ -153,8 +160,7 @@ static void a_patroni_service_is_registered_and_deregistered(void **state)
     wait_idle(fixture);
     assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman replica 5361");
-    assert_string_equal(catalog_check_has(fixture, "node1", "service:batman/postgres-0"),
-                        "critical: ");
+    assert_patroni_is_critical(fixture);
 
     assert_int_equal(
         agent_service_deregister(fixture->agent, NULL, SLICE_LITERAL("batman/postgres-0"), &err),
@@ -431,8 +437,7 @@ static void missing_catalog_records_are_registered_again(void **state)
     compare_now(fixture);
     assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman replica 5361");
-    assert_string_equal(catalog_check_has(fixture, "node1", "service:batman/postgres-0"),
-                        "critical: ");
+    assert_patroni_is_critical(fixture);
 }
 
 /* Regression test: the leader removed a leaving node from the catalog, and the node's agent kept

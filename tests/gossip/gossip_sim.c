@@ -8,8 +8,8 @@
  * gossip_sim story SEED
  *     Runs one such seed with a trace.
  * gossip_sim pool MEMBERS LOSS BAD
- *     Kills and restarts members one at a time and prints a row of the table in
- *     docs/internals/gossip.md. The network loses LOSS percent of all datagrams, and one member
+ *     Kills and restarts members one at a time and prints the detection time, false alarms and
+ *     traffic as a table row. The network loses LOSS percent of all datagrams, and one member
  *     loses BAD percent of those that it sends.
  * gossip_sim table
  *     Prints the whole table.
@@ -826,7 +826,7 @@ static void measure_death(struct sim *sim, double *failed_s, double *detection_s
 }
 
 /* Measures failure detection time, false alarms and traffic in a pool of `members`, and prints them
- * as a row of the table in docs/internals/gossip.md. The network loses `loss_percent` of all
+ * as a table row. The network loses `loss_percent` of all
  * datagrams, and one member loses `bad_percent` of those that it sends. */
 static bool measure(uint32_t members, double loss_percent, double bad_percent)
 {

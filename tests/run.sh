@@ -19,7 +19,8 @@ python3-yaml"
 packages_system="black python3-flake8 curl ldnsutils iproute2 nftables musl-tools pgbouncer unbound
 prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor pgpool2
 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium chromium-driver
-fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf"
+fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf mkdocs-material
+python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
 etcd-client python3-etcd jq ansible-core ansible-lint"
 

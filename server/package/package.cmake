@@ -37,6 +37,11 @@ if(TARGET llhttp_sources) # The program contains llhttp, so the package must car
 endif()
 install_output(${CMAKE_INSTALL_DOCDIR}/copyright "cat \"${here}/copyright\" ${llhttp_terms} ${PROCONSUL_NOTICES}" ${debian})
 install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DOCDIR} ${debian})
+install(CODE "execute_process(RESULT_VARIABLE failed COMMAND /usr/bin/python3 -B -m mkdocs build
+    -f \"${here}/manual/mkdocs.yml\" -d \"\$ENV{DESTDIR}\${CMAKE_INSTALL_PREFIX}/${CMAKE_INSTALL_DOCDIR}/html\")
+  if(failed)
+    message(FATAL_ERROR \"Failed to build the manual, which needs the packages mkdocs-material and python3-markdown-it.\")
+  endif()" ${debian})
 install(DIRECTORY ${here}/ansible DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian} PATTERN __pycache__ EXCLUDE)
 install_output(${CMAKE_INSTALL_DOCDIR}/changelog.gz "cat \"${here}/changelog\"" ${debian})
 

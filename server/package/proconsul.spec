@@ -75,6 +75,7 @@ fi
 /usr/share/doc/proconsul/README.md
 /usr/share/doc/proconsul/changelog.gz
 /usr/share/doc/proconsul/docs
+/usr/share/doc/proconsul/html
 /usr/share/fish/vendor_completions.d/proconsul.fish
 /usr/share/man/man1/proconsul.1.gz
 /usr/share/proconsul

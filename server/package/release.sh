@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the release files: statically linked programs for amd64 and arm64, each as .tar.gz, .deb
-# and .rpm, their sources, and checksums. Needs root, debootstrap and a Debian mirror.
+# and .rpm, the manual, the sources, and checksums. Needs root, debootstrap and a Debian mirror.
 #   sh server/package/release.sh DIRECTORY
 # The build runs in a minimal Debian system in build/static, and leaves this machine's packages and
 # apt configuration alone. The result depends only on the sources and on the versions of Debian's
@@ -12,6 +12,7 @@ umask 022
 codename=trixie
 libraries="libc6-dev libuv1-dev liblmdb-dev libjansson-dev libmsgpack-c-dev zlib1g-dev libc-ares-dev
 libssl-dev libzstd-dev libnghttp2-dev libllhttp-dev"
+manual_tools="mkdocs mkdocs-material python3-markdown-it python3-pygments"
 
 fail() {
     echo "release.sh: $*" >&2
@@ -129,6 +130,14 @@ package() {
         gzip -9n >"$out/$name-linux-$1.tar.gz"
 }
 
+# The packages of both architectures have the same manual, so take it from the last one.
+pack_manual() {
+    pack --transform "s|^html|$name-manual|" -C "$build/files/usr/share/doc/proconsul" html |
+        gzip -9n >"$out/$name-manual.tar.gz"
+    echo "# manual" >>"$out/BUILDINFO"
+    dpkg-query -W -f '${Package} ${Version}\n' $manual_tools >>"$out/BUILDINFO"
+}
+
 # The LGPL requires that the users of a statically linked program can change the library and link
 # the program again.
 pack_sources() {
@@ -145,7 +154,8 @@ build_files() {
     apt_get update --error-on=any
     # The programs keep the libraries with which they were linked, so get all security updates first.
     apt_get dist-upgrade
-    apt_get install cmake ninja-build make pkgconf dpkg-dev file rpm qemu-user $CMAKE_C_COMPILER_LAUNCHER
+    apt_get install cmake ninja-build make pkgconf dpkg-dev file rpm qemu-user $manual_tools \
+        $CMAKE_C_COMPILER_LAUNCHER
 
     version=$(dpkg-parsechangelog -l server/package/changelog -S Version)
     SOURCE_DATE_EPOCH=$(dpkg-parsechangelog -l server/package/changelog -S Timestamp)
@@ -159,6 +169,7 @@ build_files() {
         compile $target
         package $target
     done
+    pack_manual
     pack_sources
     (cd "$out" && sha256sum -- * >../SHA256SUMS && mv ../SHA256SUMS .)
     apt_get clean

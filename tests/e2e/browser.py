@@ -1,4 +1,4 @@
-"""Drives the web UI of a server or client agent with Debian's headless Chromium."""
+"""Drives the web UI or the manual with Debian's headless Chromium."""
 import contextlib
 import os
 
@@ -10,7 +10,7 @@ from cluster import HTTP_PORT, ROOT, wait_for
 
 
 class Browser(webdriver.Chrome):
-    def __init__(self, member):
+    def __init__(self, member, port=HTTP_PORT):
         options = webdriver.ChromeOptions()
         for argument in (
             "headless=new",
@@ -25,7 +25,7 @@ class Browser(webdriver.Chrome):
         options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
         options.ignore_local_proxy_environment_variables()
         super().__init__(service=Service("/usr/bin/chromedriver"), options=options)
-        self.home = "http://%s:%d/" % (member.address, HTTP_PORT)
+        self.home = "http://%s:%d/" % (member.address, port)
         self.screen(1200, 800)
         self.get(self.home)
 

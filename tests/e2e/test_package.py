@@ -99,6 +99,13 @@ def test_lintian_has_no_errors(packages):
     )
 
 
+def test_the_package_has_the_manual(packages):
+    (package,) = (path for path in packages if path.name.startswith("proconsul_"))
+    files = output("dpkg-deb", "--contents", package)
+    for name in ("index.html", "search/search_index.json", "notices.txt"):
+        assert re.search(r"(?m)^-rw-r--r-- .*/usr/share/doc/proconsul/html/%s$" % name, files)
+
+
 def check_life_cycle(
     packages,
     tmp_path,

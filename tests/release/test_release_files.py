@@ -8,6 +8,7 @@ import tarfile
 import pytest
 
 from release_files import BUILD_ROOT, CPUS, DIST, NATIVE, archived, one_file
+from test_manual import check_in_browser
 from test_package import check_life_cycle, output
 
 # The root has no RPM database, so a package stands in for the system's own, and another for PGDG's.
@@ -54,7 +55,7 @@ def test_every_file_has_a_correct_checksum():
 
 
 @pytest.mark.parametrize("architecture, machine", [("amd64", "X86-64"), ("arm64", "AArch64")])
-def test_all_formats_have_the_same_hardened_static_program_and_its_licenses(
+def test_all_formats_have_the_same_hardened_static_program_licenses_and_manual(
     architecture, machine, tmp_path
 ):
     deb = one_file("proconsul_*_%s.deb" % architecture)
@@ -79,6 +80,10 @@ def test_all_formats_have_the_same_hardened_static_program_and_its_licenses(
             assert (tmp_path / kind / "usr" / path).read_bytes() == archived(
                 architecture, os.path.basename(path)
             )
+    output("tar", "-xf", one_file("*-manual.tar.gz"), "-C", tmp_path)
+    (manual,) = tmp_path.glob("*-manual")
+    for kind in ("deb", "rpm"):
+        output("diff", "-r", manual, tmp_path / kind / "usr/share/doc/proconsul/html")
 
     text = output(
         "readelf",
@@ -110,6 +115,12 @@ def test_all_formats_have_the_same_hardened_static_program_and_its_licenses(
         "GNU LESSER GENERAL PUBLIC LICENSE" in notices
         and "TERMS AND CONDITIONS FOR USE, REPRODUCTION" in notices
     )
+
+
+def test_the_manual_works_in_a_browser(tmp_path):
+    """The release has Debian 13's version of the theme, whichever version this machine has."""
+    output("tar", "-xf", one_file("*-manual.tar.gz"), "--strip-components=1", "-C", tmp_path)
+    check_in_browser(tmp_path)
 
 
 def test_the_debian_package_is_installed_used_upgraded_removed_and_purged(tmp_path):

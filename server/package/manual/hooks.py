@@ -1,0 +1,139 @@
+"""MkDocs hooks that render the pages as GitHub does, and check the built manual.
+
+Python-Markdown, which MkDocs uses, does not follow CommonMark. It misreads named code blocks and
+the blocks inside numbered lists, so markdown-it renders the pages instead. The checks are here
+because Debian 12's MkDocs checks neither anchors nor the navigation. A warning fails the build.
+"""
+import collections
+import html.parser
+import json
+import logging
+import pathlib
+import re
+import shutil
+import urllib.parse
+
+import markdown_it
+import pygments
+import pygments.formatters
+import pygments.lexers
+import pygments.util
+
+LOG = logging.getLogger("mkdocs.hooks")
+FINDINGS_PAGE = "reference/doctor.html"
+# The theme's copyright file names the Apache license of its icons, but does not include it.
+NOTICES = ("/usr/share/doc/mkdocs-material/copyright", "/usr/share/common-licenses/Apache-2.0")
+
+
+def render_code(_renderer, tokens, index, _options, _env):
+    """Highlights a block. A name after the language is only for the tests, and is not shown."""
+    token = tokens[index]
+    try:
+        lexer = pygments.lexers.get_lexer_by_name(token.info.partition(" ")[0])
+    except pygments.util.ClassNotFound:
+        lexer = pygments.lexers.TextLexer()
+    formatter = pygments.formatters.HtmlFormatter(wrapcode=True)
+    return pygments.highlight(token.content, lexer, formatter)
+
+
+def render_link(renderer, tokens, index, options, env):
+    url = urllib.parse.urlsplit(tokens[index].attrs["href"])
+    if not url.netloc and url.path.endswith(".md"):
+        path = url.path.replace("README.md", "index.md").removesuffix(".md") + ".html"
+        tokens[index].attrs["href"] = url._replace(path=path).geturl()
+    return renderer.renderToken(tokens, index, options, env)
+
+
+PARSER = markdown_it.MarkdownIt("commonmark").enable("table")
+PARSER.add_render_rule("fence", render_code)
+PARSER.add_render_rule("code_block", render_code)
+PARSER.add_render_rule("link_open", render_link)
+
+
+def on_nav(nav, files, **_):
+    listed = {page.file.src_uri for page in nav.pages}
+    for file in files.documentation_pages():
+        if file.src_uri not in listed:
+            LOG.warning("%s is missing from the navigation; add it to mkdocs.yml", file.src_uri)
+
+
+def on_page_markdown(markdown, page, **_):
+    """Parses a page. Returns only its headings, from which MkDocs builds the table of contents."""
+    page.tokens = PARSER.parse(markdown)
+    headings, seen = [], collections.Counter()
+    for token, title in zip(page.tokens, page.tokens[1:]):
+        if token.type == "heading_open":
+            text = "".join(child.content for child in title.children)
+            anchor = re.sub(r"[^\w -]", "", text.lower()).replace(" ", "-")
+            token.attrs["id"] = f"{anchor}-{seen[anchor]}" if seen[anchor] else anchor
+            seen[anchor] += 1
+            headings.append("%s %s {#%s}" % (token.markup, title.content, token.attrs["id"]))
+    if page.file.src_uri.startswith("internals/"):
+        page.meta["search"] = {"boost": 0.5}  # Most readers are operators.
+    return "\n".join(headings)
+
+
+def on_page_content(_headings, page, **_):
+    content = PARSER.renderer.render(page.tokens, PARSER.options, {})
+    return re.sub(r"<code>(?=-[\w-]+</code>)", '<code class="option">', content)
+
+
+class BuiltPage(html.parser.HTMLParser):
+    """The anchors of an HTML file, and its references as pairs of a tag and an address."""
+
+    def __init__(self, path):
+        super().__init__()
+        self.anchors, self.references = {""}, set()
+        self.feed(path.read_text(encoding="utf-8"))
+
+    def handle_starttag(self, tag, attrs):
+        for name, value in attrs:
+            if name == "id":
+                self.anchors.add(value)
+            elif name in ("href", "src"):
+                self.references.add((tag, value))
+
+
+def check_links(root):
+    pages = {path: BuiltPage(path) for path in sorted(root.rglob("*.html"))}
+    for path, page in pages.items():
+        name = path.relative_to(root)
+        for tag, address in sorted(page.references):
+            url = urllib.parse.urlsplit(urllib.parse.unquote(address))
+            target = (path.parent / (url.path or path.name)).resolve()
+            if url.scheme or url.netloc:
+                if tag != "a":
+                    LOG.warning("%s loads %s from the network", name, address)
+            elif not target.is_relative_to(root) or not target.is_file():
+                LOG.warning("%s links to %s, which is not in the manual", name, address)
+            elif target in pages and url.fragment not in pages[target].anchors:
+                LOG.warning("%s links to %s, but there is no such heading", name, address)
+
+
+def index_findings(root):
+    """Gives each finding's table row an anchor and a search entry. The search splits a code such
+    as no-leader into common words, and ranks it high only if it is the title of an entry."""
+    page, index_file = root / FINDINGS_PAGE, root / "search/search_index.json"
+    if not page.exists():
+        return
+    row = re.compile(r"<tr>(\s*<td><code>([a-z][a-z-]+)</code></td>(.*?)</tr>)", re.S)
+    content = page.read_text(encoding="utf-8")
+    index = json.loads(index_file.read_bytes())
+    for _, code, cells in row.findall(content):
+        text = " ".join(re.sub("<[^>]*>", "", cells).split())
+        location = f"{FINDINGS_PAGE}#{code}"
+        index["docs"].append({"location": location, "title": code, "text": text, "boost": 1.5})
+    page.write_text(row.sub(r'<tr id="\2">\1', content), encoding="utf-8")
+    index_file.write_text(json.dumps(index), encoding="utf-8")
+
+
+def on_post_build(config):
+    root = pathlib.Path(config["site_dir"]).resolve()
+    # These files serve other languages, public web sites and the theme's developers.
+    shutil.rmtree(root / "assets/javascripts/lunr")
+    for path in [root / "404.html", *root.glob("sitemap.*"), *root.rglob("*.map")]:
+        path.unlink()
+    notices = [pathlib.Path(path).read_bytes() for path in NOTICES]
+    (root / "notices.txt").write_bytes(b"\n".join(notices))
+    index_findings(root)
+    check_links(root)

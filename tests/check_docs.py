@@ -7,6 +7,7 @@
 - Each value in docs/reference/limits.md equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
+- README.md and the text files in docs/ together have at most 80,000 words.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
     check_docs.py --write   regenerates the tables first
@@ -30,6 +31,7 @@ SETTINGS_PAGE = "docs/reference/configuration.md"
 METRICS_PAGE = "docs/reference/metrics.md"
 FINDINGS_PAGE = "docs/reference/doctor.md"
 ALERT_RULES = "docs/how-to/alerts.yml"
+WORDS_MAX = 80_000
 STRING_LITERALS = r'(?:"[^"]*"\s*)+'
 
 
@@ -417,6 +419,23 @@ def check_threat_model():
             yield "%s: no test is named for: %s" % (page, statement)
 
 
+# --- Length ---
+
+
+def word_count():
+    """Counts the words of the manual like `wc -w`. A file that contains NUL is not text."""
+    texts = [
+        read(path) for path in project_files() if path == "README.md" or path.startswith("docs/")
+    ]
+    return sum(len(text.split()) for text in texts if "\0" not in text)
+
+
+def check_length():
+    count = word_count()
+    if count > WORDS_MAX:
+        yield "README.md and docs/ have %d words; shorten them to %d" % (count, WORDS_MAX)
+
+
 def main():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -427,6 +446,7 @@ def main():
     write = parser.parse_args().write
     checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
+    checks.append(check_length())
     failed = 0
     for check in checks:
         problems = list(check)

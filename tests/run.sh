@@ -22,7 +22,7 @@ libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
 fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf mkdocs-material
 python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
-etcd-client python3-etcd jq ansible-core ansible-lint"
+etcd-client python3-etcd jq ansible-core ansible-lint libfaketime"
 
 fail() {
     echo "run.sh: $*" >&2

@@ -1,91 +1,198 @@
-"""Decides which runs each seed needs, and sums up their results.
+"""Decides which runs each seed needs, and compares the products.
 
 All state is in the directories DIR/SEED/PRODUCT-NUMBER, so a campaign can be continued."""
 import collections
-import statistics
+import itertools
+import math
 
 import checks
+import downtime
+import failovers
 import history
 import picture
+import schedules
+from contact import stops
 
-REPEATS = 3  # Proconsul must do worse than Consul this often.
+REPEATS = 5
+REPEATED_EXCESS = 4  # Chance gives such a difference in at most 1% of the repeated seeds.
+RATIO_TARGET, RATIO_SEEDS = 0.7, 60
+TITLES = {
+    "proconsul": "Proconsul",
+    "early": "With early failover",
+    "consul": "Consul",
+    "etcd": "etcd and HAProxy",
+}
+# Each figure has a margin, which the timing of one or two failovers can explain.
+JUDGED = {
+    "other failovers": 2,
+    "seconds without writes": 30,
+    "lost rows": 50,
+    "refused writes": 100,
+}
 
-Run = collections.namedtuple("Run", "directory history result complaints")
+Run = collections.namedtuple("Run", "directory history figures result complaints")
+
+
+def all_figures(record):
+    figures = history.figures(record)
+    overlaps = [times for _, _, times in failovers.overlaps(record)]
+    figures["seconds with two primaries"] = history.STEP * sum(map(len, overlaps))
+    figures["skipped events"] = len(record["skipped"])
+    causes = downtime.seconds_by_cause(record)
+    return figures | {"seconds in which " + cause: causes[cause] for cause in downtime.CAUSES}
+
+
+def loses_local_agent(record):
+    """Returns whether only the agent of a primary's host has failed, for longer than a restart."""
+    return any(
+        stops(event, "agent") and event["end"] - event["start"] > 3
+        for event in record["events"]
+        for lock in history.lock_spans(record)
+        if event.get("program") == "agent" and lock.value in event["hosts"]
+        if lock.start < event["end"] and event["start"] < lock.end
+    )
 
 
 class Seed:
-    def __init__(self, directory, number, with_consul):
-        self.directory, self.number = directory / str(number), number
-        self.products = ["proconsul", "consul"] if with_consul else ["proconsul"]
+    def __init__(self, directory, number, products, repeat="worse"):
+        """`repeat` is "none", "worse" or "all"."""
+        self.directory, self.number, self.repeat = directory / str(number), number, repeat
+        self.schedule = schedules.generate(number)
+        self.products = list(dict.fromkeys(map(self.effective, products)))
         self.runs = []
-        for path in sorted(self.directory.glob("*/history.json.gz")):
-            self.add(path.parent)
+        paths = [path.parent for path in self.directory.glob("*/history.json.gz")]
+        for path in sorted(paths, key=lambda path: int(path.name.split("-")[-1])):
+            self.add(path)
+
+    def effective(self, product):
+        """If early failover does not apply, one run counts for both variants of Proconsul."""
+        if product == "early" and not schedules.allows_early_failover(self.schedule):
+            return "proconsul"
+        return product
 
     def add(self, directory):
         record = history.load(directory / "history.json.gz")
-        run = Run(directory, record, *checks.evaluate(record))
+        run = Run(directory, record, all_figures(record), *checks.evaluate(record))
         (directory / "picture.svg").write_text(picture.draw(record, run.complaints))
         self.runs.append(run)
+        return run
 
     def runs_of(self, product):
-        return [run for run in self.runs if run.history["product"] == product]
+        return [run for run in self.runs if run.history["product"] == self.effective(product)]
 
     def conclusive(self, product):
-        return [run.history for run in self.runs_of(product) if run.result != "inconclusive"]
+        return [run for run in self.runs_of(product) if run.result != "inconclusive"]
 
-    def worse_than_consul(self):
-        both = [self.conclusive("proconsul"), self.conclusive("consul")]
-        return list(checks.compare(*both)) if "consul" in self.products and all(both) else []
+    def failovers(self, product):
+        return [run.figures["other failovers"] for run in self.conclusive(product)]
 
-    def next_product(self):
-        """Returns the product that needs another run, or None."""
-        product = min(self.products, key=lambda name: len(self.conclusive(name)))
-        wanted = REPEATS if self.worse_than_consul() else 1
-        return product if len(self.conclusive(product)) < wanted else None
+    def is_measured(self):
+        return all(map(self.conclusive, self.products))
+
+    def loses_local_agent(self):
+        return any(loses_local_agent(run.history) for run in self.conclusive("proconsul")[:1])
+
+    def peers_to_repeat(self):
+        if self.repeat == "none" or "proconsul" not in self.products or not self.is_measured():
+            return []
+        peers = [peer for peer in history.PEERS if peer in self.products]
+        if self.repeat == "all":
+            return peers
+        return [peer for peer in peers if self.failovers("proconsul")[0] > self.failovers(peer)[0]]
+
+    def missing_runs(self):
+        """Returns the product of each run that is still needed."""
+        wanted = dict.fromkeys(self.products, 1)
+        for peer in self.peers_to_repeat():
+            wanted["proconsul"] = wanted[peer] = 1 + REPEATS
+        return [
+            product
+            for count in range(1 + REPEATS)
+            for product in wanted
+            if len(self.conclusive(product)) <= count < wanted[product]
+        ]
+
+    def repeated_failovers(self, product):
+        """The first run does not count, because the seed was selected for its result."""
+        return sum(self.failovers(product)[1:])
 
     def result(self):
-        if any(run.result == "failed" for run in self.runs_of("proconsul")):
+        if any(run.result == "failed" for run in self.runs):
             return "failed"
-        if self.next_product():
+        if self.missing_runs():
             return "inconclusive"
-        return "failed" if self.worse_than_consul() else "passed"
+        if "consul" in self.peers_to_repeat():
+            excess = self.repeated_failovers("proconsul") - self.repeated_failovers("consul")
+            if excess >= REPEATED_EXCESS:
+                return "failed"
+        return "passed"
 
     def report(self):
         lines = ["seed %d: %s" % (self.number, self.result())]
         for run in self.runs:
-            if run.result == "inconclusive" or (
-                run.complaints and run in self.runs_of("proconsul")
-            ):
+            if run.complaints:
                 lines += ["%s/picture.svg: %s" % (run.directory, run.result)]
                 lines += ["  " + complaint for complaint in run.complaints]
-        return "\n  ".join(lines + self.worse_than_consul())
+        for peer in self.peers_to_repeat():
+            counts = (self.failovers("proconsul"), self.failovers(peer), TITLES[peer])
+            lines.append("failovers in each run: %s, against %s with %s" % counts)
+        return "\n  ".join(lines)
 
 
-def totals(seeds):
-    """Returns a table in Markdown. Only the first conclusive run of each seed counts, because
-    the repeated ones are not a random sample."""
-    measured = [seed for seed in seeds if seed.conclusive("proconsul")]
-    compared = [seed for seed in measured if seed.conclusive("consul")]
-    groups = {
-        "Proconsul, all": [seed.conclusive("proconsul")[0] for seed in measured],
-        "Proconsul, compared": [seed.conclusive("proconsul")[0] for seed in compared],
-        "Consul": [seed.conclusive("consul")[0] for seed in compared],
-    }
-    table = collections.defaultdict(list)
-    groups = {title: records for title, records in groups.items() if records}
-    for records in groups.values():
-        figures = [history.figures(record) for record in records]
-        table["schedules"].append(len(records))
-        table["different builds"].append(len({record["digest"] for record in records}))
-        for name in ("events", "skipped", "commits"):
-            table[name].append(sum(len(record[name]) for record in records))
-        for name in figures[0]:
-            combine = max if name == "longest pause" else sum
-            table[name].append(combine(one[name] for one in figures))
-        table["seconds for a run"].append(statistics.mean(one["wall"] for one in records))
-        cpu = statistics.mean(sum(one["cpu"].values()) for one in records)
-        table["CPU seconds for a run"].append(cpu)
-    lines = ["| | %s |" % " | ".join(groups), "|---|" + "--:|" * len(groups)]
-    for name, values in table.items():
-        lines.append("| %s | %s |" % (name, " | ".join("%.0f" % value for value in values)))
-    return "\n".join(lines)
+def firsts(seeds, product, name):
+    """Only the first conclusive run of a seed counts, because repeats are not a random sample."""
+    return [seed.conclusive(product)[0].figures[name] for seed in seeds]
+
+
+def table(title, seeds, products):
+    lines = ["| %s (%d) | %s |" % (title, len(seeds), " | ".join(map(TITLES.get, products)))]
+    lines.append("|---|" + "--:|" * len(products))
+    for name in seeds[0].runs[0].figures:
+        combine = max if name == "longest pause" else sum
+        values = ["%.0f" % combine(firsts(seeds, product, name)) for product in products]
+        lines.append("| %s | %s |" % (name, " | ".join(values)))
+    return "\n".join(lines) + "\n"
+
+
+def ratio(seeds, peer):
+    totals = [sum(firsts(seeds, product, "seconds without writes")) for product in ("early", peer)]
+    return totals[0] / max(totals[1], history.SHORTEST_PAUSE)
+
+
+def totals(seeds, products):
+    """Yields tables in Markdown, for seeds that have a conclusive run of each product."""
+    groups = {"All seeds": seeds}
+    if "early" in products:
+        groups["Early failover applies"] = [seed for seed in seeds if "early" in seed.products]
+    if "etcd" in products:
+        groups["The primary's agent fails"] = list(filter(Seed.loses_local_agent, seeds))
+        groups["It does not"] = [seed for seed in seeds if not seed.loses_local_agent()]
+    for title, group in groups.items():
+        if not group:
+            continue
+        yield table(title, group, products)
+        for peer in history.PEERS:
+            if {"early", peer} <= set(products):
+                text = "With early failover, the time without writes is %.2f of that with %s.\n"
+                yield text % (ratio(group, peer), TITLES[peer])
+
+
+def exceeds(ours, theirs, margin):
+    """Returns whether the first total is higher by more than chance explains in 95% of all
+    campaigns, or by more than a sixth and a margin. The second rule covers a few very bad seeds."""
+    differences = [a - b for a, b in zip(ours, theirs)]
+    return sum(differences) > min(1.645 * math.hypot(*differences), max(sum(theirs) / 6, margin))
+
+
+def check_totals(seeds, products):
+    """Yields complaints. etcd is only reported, because Proconsul has to behave like Consul."""
+    for product, name in itertools.product(("proconsul", "early"), JUDGED):
+        if {product, "consul"} <= set(products):
+            ours, theirs = firsts(seeds, product, name), firsts(seeds, "consul", name)
+            if exceeds(ours, theirs, JUDGED[name]):
+                details = (TITLES[product], sum(ours), name, sum(theirs))
+                yield "%s: %.0f %s, but %.0f with Consul" % details
+    if {"early", "consul"} <= set(products) and len(seeds) >= RATIO_SEEDS:
+        if (found := ratio(seeds, "consul")) > RATIO_TARGET:
+            text = "the time without writes is %.2f of Consul's, but the target is %.2f"
+            yield text % (found, RATIO_TARGET)

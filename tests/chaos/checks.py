@@ -1,20 +1,17 @@
 """Evaluates histories, as docs/internals/chaos.md describes. Each check yields its complaints."""
 import itertools
-import signal
 
 import contact
-from history import DNS_PERIOD, commits, figures, lock_spans, lost_commits, pauses, primaries
+import downtime
+import failovers
+import names
+from history import DNS_PERIOD, PEERS, WRITERS, commits, lost_commits, pauses, spans, timers
 
 # All times are in seconds.
 STALL = 1
-REASON_LASTS = 45  # Patroni's ttl and loop_wait, and an election
-SHORTEST_REASON = 5  # half of retry_timeout, and the delay of early failover
 LONG_OUTAGE = 40
-CYCLE = 10
 LAST_COMMIT_AGE_MAX = 5
-# Proconsul may exceed Consul's figures by this much. Four writes are one for each writer.
-MARGINS = {"failovers": 0, "lost rows": 4, "refused writes": 4, "longest pause": CYCLE}
-CRASHES = (-signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL, -signal.SIGFPE)
+REPLICATION_FINDINGS = {"patroni-no-replica", "patroni-degraded", "patroni-lossy-failover"}
 
 
 def check_durability(history):
@@ -31,41 +28,16 @@ def check_durability(history):
         yield "%d synchronous commits are lost, the first from %.1f s" % (len(lost), lost[0].time)
 
 
-def check_name(history):
-    for lock, host in itertools.product(lock_spans(history), history["hosts"]):
-        # The lock's last second does not count, because its end may have been observed late.
-        wrong = [
-            (time, "+".join(responses[host]))
-            for time, responses in history["names"]
-            if lock.value and lock.start + 1 <= time < lock.end - 1
-            if set(responses.get(host, [])) - {lock.value}
-            if contact.guarantee_applies(history, host, time)
-        ]
-        if wrong:
-            details = (host, wrong[0][1], wrong[0][0], wrong[-1][0], lock.value)
-            yield "%s named %s from %.1f to %.1f s, while %s held the lock" % details
-
-
-def has_reason(history, host, time):
-    """Follows "When the primary moves" in docs/reference/failure-detection.md."""
-    since = time - REASON_LASTS
-    seconds = contact.seconds_without_majority(history, host, since, time)
-    for event in history["events"]:
-        if host not in event["hosts"] or event["start"] > time or event["end"] < since:
+def check_second_cluster(history):
+    """The second cluster may notice only that its own host cannot use the servers."""
+    reach = contact.Contact(history)
+    for start, _, state in spans(history["second"], history["end"]):
+        if state == "cannot write" and failovers.may_lose_lock(history, "second", start):
             continue
-        kind = event["kind"]
-        stopped = contact.stops(event, "postgres") or contact.stops(event, "patroni")
-        if kind == "switchover" or (stopped and kind not in ("pause", "starve")):
-            return True
-        if event.get("program") in ("patroni", "postgres") and kind != "reload":
-            seconds += min(event["end"], time) - event["start"]
-    return seconds >= SHORTEST_REASON
-
-
-def check_failovers(history):
-    for _, end, host in primaries(history):
-        if end < history["end"] and not has_reason(history, host, end):
-            yield "%s ceased to be the primary at %.1f s without a reason" % (host, end)
+        if state == "has no name" and reach.outage("second", start - timers(history).ttl, start):
+            continue
+        if state != "ok":
+            yield "the second cluster %s at %.1f s" % (state, start)
 
 
 def possible_findings(history):
@@ -76,7 +48,9 @@ def possible_findings(history):
     degraded = final["streaming"] < 2
     conditions = {
         "packet-loss": recent & {*contact.LINK_KINDS, *contact.MACHINE_KINDS, "pause"},
-        "disk-slow": recent & {"freeze", "snapshot"},
+        "disk-slow": recent & {"freeze", "snapshot", "slow"},
+        "patroni-slow-standby-detection": timers(history).wal_sender_timeout > 5,
+        "clock-differs": "clock" in kinds,
         "backup-failed": "fill" in kinds,
         "server-versions": not final["upgraded"],
         "agent-versions": not final["upgraded"],
@@ -84,8 +58,8 @@ def possible_findings(history):
         "patroni-no-replica": final["streaming"] == 0,
         "patroni-degraded": degraded,
         "patroni-lossy-failover": degraded,
-        "early-failover-armed": settings["early_failover"] and final["streaming"] > 0,
-        "early-failover-not-armed": settings["early_failover"]
+        "early-failover-armed": history["product"] == "early" and final["streaming"] > 0,
+        "early-failover-not-armed": history["product"] == "early"
         and (settings["installed_patroni"] or degraded),
     }
     return {code for code, condition in conditions.items() if condition}
@@ -94,8 +68,7 @@ def possible_findings(history):
 def check_recovery(history):
     final = history["final"]
     since = history["end"] - LAST_COMMIT_AGE_MAX
-    # Only these two writers have the timeouts that the guides recommend.
-    stuck = {"direct", "pgbouncer"} - {one.writer for one in commits(history) if one.time > since}
+    stuck = set(WRITERS) - {one.writer for one in commits(history) if one.time > since}
     if final["failing"]:
         yield "new connections cannot write: " + ", ".join(final["failing"])
     elif stuck:
@@ -108,6 +81,9 @@ def check_recovery(history):
         for finding in final["audit"].get("Findings", []):
             if finding["Code"] not in possible_findings(history):
                 yield "doctor still reports %(Code)s: %(Summary)s" % finding
+        codes = {finding["Code"] for finding in final["audit"].get("Findings", [])}
+        if final["streaming"] < 2 and not codes & REPLICATION_FINDINGS:
+            yield "%d replicas stream, and the status does not say why" % final["streaming"]
 
 
 def has_recovered(history):
@@ -134,10 +110,11 @@ def check_doctor(history):
 
 
 def check_crashes(history):
-    """An agent may exit with an error only if its disk has been full."""
+    """An agent may exit with an error only if its disk has been full. No signal is excused, and
+    SIGKILL means that the kernel has run out of memory."""
     filled = {host for one in history["events"] if one["kind"] == "fill" for host in one["hosts"]}
     for time, host, program, status in history["exits"]:
-        if program == "agent" and (status in CRASHES or (status >= 0 and host not in filled)):
+        if program == "agent" and (status <= 0 or host not in filled):
             yield "the agent of %s exited with status %d at %.1f s" % (host, status, time)
             return
 
@@ -152,42 +129,26 @@ def stalls(history):
             yield "an agent waited %.1f s for a CPU at %.1f s" % (seconds, time)
 
 
+TIMED_CHECKS = (
+    names.check_wrong_name,
+    names.check_missing_name,
+    failovers.check_failovers,
+    failovers.check_single_primary,
+    downtime.check_pauses,
+    check_second_cluster,
+    check_recovery,
+    check_doctor,
+)
+
+
 def evaluate(history):
     """Returns "passed", "failed" or "inconclusive", and the complaints. No stall excuses a lost
-    commit or a crash."""
-    certain = [*check_durability(history), *check_crashes(history)]
-    timed = (check_name, check_failovers, check_recovery, check_doctor)
-    complaints = certain + [text for check in timed for text in check(history)]
+    commit or a crash. A peer is only "measured", because it has not made Proconsul's promises."""
     stall = next(stalls(history), None)
+    if history["product"] in PEERS:
+        return ("inconclusive", [stall]) if stall else ("measured", [])
+    certain = [*check_durability(history), *check_crashes(history)]
+    complaints = certain + [text for check in TIMED_CHECKS for text in check(history)]
     if stall and not certain:
         return "inconclusive", [stall] + complaints
     return "failed" if complaints else "passed", complaints
-
-
-def pays_for_early_failover(history):
-    """Returns whether a lock has ended while its holder was silent, with early failover on."""
-
-    def silences(event, host):
-        if event["kind"] == "cut":
-            return event["port"] is None and host in event["hosts"] + event["peers"]
-        whole = contact.stops(event, "patroni") and contact.stops(event, "postgres")
-        return whole and host in event["hosts"]
-
-    return history["schedule"]["settings"]["early_failover"] and any(
-        silences(event, lock.value) and event["start"] < lock.end < event["end"] + SHORTEST_REASON
-        for lock in lock_spans(history)
-        for event in history["events"]
-    )
-
-
-def compare(proconsul, consul):
-    """Takes the runs of one schedule, and yields the figures in which Proconsul's best run is
-    worse than Consul's worst."""
-    margins = MARGINS
-    if all(map(pays_for_early_failover, proconsul)):  # docs/how-to/early-failover.md lists these.
-        margins = MARGINS | {"failovers": 1, "longest pause": 3 * CYCLE}
-    for name, margin in margins.items():
-        best = min(figures(history)[name] for history in proconsul)
-        worst = max(figures(history)[name] for history in consul)
-        if best > worst + margin:
-            yield "%s: %.0f, but %.0f with Consul" % (name, best, worst)

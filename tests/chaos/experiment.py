@@ -2,6 +2,7 @@
 import collections
 import concurrent.futures
 import contextlib
+import hashlib
 import os
 import pathlib
 import random
@@ -9,26 +10,31 @@ import signal
 import time
 
 import checks
+import clocks
 import history
 import schedules
 import site_config
-from injector import NEED_VOLUMES, Injector
-from observer import Observer
-from patroni_host import EXPECTED, PGBOUNCER
+from etcd_site import EtcdSite
+from injector import NEED_VOLUMES, EtcdInjector, Injector
+from observer import SECOND_NAME, EtcdObserver, Observer
+from patroni_host import EXPECTED, PGBOUNCER, RECOMMENDED
 from patroni_site import DECLARED, REGISTERED, Site, require, spawn_thread
 
 RECOVERY_MIN, RECOVERY_MAX = 12, 100  # seconds after the last event
 RUN_MAX = 900  # seconds
 
 
-def patroni_settings(settings):
+def patroni_settings(job):
+    settings = job["schedule"]["settings"]
     modes = {"async": False, "sync": True, "strict": True, "quorum": "quorum"}
     result = {
         "synchronous_mode": modes[settings["replication"]],
         "synchronous_mode_strict": settings["replication"] == "strict",
         "failsafe_mode": settings["failsafe_mode"],
     }
-    if settings["early_failover"]:
+    if job["patroni"] == "recommended":
+        result.update(RECOMMENDED)
+    if job["product"] == "early":
         result["proconsul"] = {"early_failover": 5}
     return result
 
@@ -39,8 +45,13 @@ def start_site(job):
     declared = settings["services"] == "declared"
     if settings["installed_patroni"]:
         del os.environ["PYTHONPATH"]
-    site = Site(job, patroni_settings(settings), 5 if settings["layout"] == "dedicated" else 0)
+    site_class = EtcdSite if job["product"] == "etcd" else Site
+    site = site_class(job, patroni_settings(job), 5 if settings["layout"] == "dedicated" else 0)
+    if settings["second_cluster"] and job["product"] not in history.PEERS:
+        site.add_second_cluster()
     for host in site.hosts:
+        if schedules.has(schedule, "clock"):
+            clocks.prepare(host)
         if schedules.has(schedule, *NEED_VOLUMES):
             host.format_volume()
             host.mount_volume()
@@ -48,7 +59,7 @@ def start_site(job):
             host.declare_service()
     if job["product"] == "consul":
         site_config.secured_consul(site)
-    else:
+    elif job["product"] != "etcd":
         site_config.secured_proconsul(site)
     for host in site.databases:
         host.consul_settings["register_service"] = not declared
@@ -57,9 +68,17 @@ def start_site(job):
     site.start_databases(
         max(site.databases, key=lambda host: (host is leader) == settings["primary_on_leader"])
     )
-    name = DECLARED if declared else REGISTERED
-    require("the name", lambda: all(host.resolve(name) for host in site.hosts))
-    site.app.start_dnsmasq()
+    if site.second:
+        site.second.start_patroni()
+        require("the second cluster", lambda: site.second.resolve(SECOND_NAME))
+    if job["product"] == "etcd":
+        name = "127.0.0.1"
+        site.start_proxy()
+        require("HAProxy's checks", lambda: len(site.routed()) == 1)
+    else:
+        name = DECLARED if declared else REGISTERED
+        require("the name", lambda: all(host.resolve(name) for host in site.hosts))
+        site.app.start_dnsmasq()
     site.app.start_pgbouncer(name, PGBOUNCER)
     # Consul never syncs its node ID, but a real site has been running for more than a few seconds.
     site.app.run("sync", "--file-system", *(host.volume for host in site.hosts))
@@ -81,6 +100,12 @@ def inspect(site, observer, has_doctor):
         )
 
 
+def read_journal(site):
+    """Returns the journal's entries about the leader lock."""
+    path = "/v1/operator/journal?stale&key=service/db/leader"
+    return require("the journal", lambda: [site.app.request(path)])[0]
+
+
 def cpu_seconds():
     """Returns the CPU time of each program in this PID namespace, including its dead children."""
     totals = collections.Counter()
@@ -96,21 +121,27 @@ def cpu_seconds():
 def run(job):
     """Saves the history among the logs."""
     signal.alarm(RUN_MAX)
-    launched, schedule, has_doctor = time.monotonic(), job["schedule"], job["product"] != "consul"
+    launched, schedule = time.monotonic(), job["schedule"]
+    has_doctor = job["product"] not in history.PEERS
+    observer_class, injector_class = Observer, Injector
+    if job["product"] == "etcd":
+        observer_class, injector_class = EtcdObserver, EtcdInjector
     site, name = start_site(job)
-    observer = Observer(site, name)
+    observer = observer_class(site, name)
     record = observer.history
-    record.update(schedule=schedule, product=job["product"], digest=job["digest"])
+    record.update(schedule=schedule, product=job["product"], patroni=site.settings)
+    record["digest"] = hashlib.sha256(pathlib.Path(job["new_binary"]).read_bytes()).hexdigest()
     for group in ("hosts", "servers", "databases"):
         record[group] = [host.name for host in getattr(site, group)]
     require("the first writes", lambda: not observer.failing_paths())
-    # Patroni takes over its default timing, and the seed selects the phase of its loop.
+    # Patroni takes over its final timing, and the seed selects the phase of its loop.
     time.sleep(random.Random(schedule["seed"]).uniform(2, 12))
-    injector = Injector(site, observer, site.install(job["new_binary"]))
+    injector = injector_class(site, observer, site.install(job["new_binary"]))
     observer.start()
     spawn_thread(injector.supervise)
     if has_doctor:
         spawn_thread(observer.watch_outages)
+        spawn_thread(observer.watch_sync)
     with concurrent.futures.ThreadPoolExecutor(len(schedule["events"])) as pool:
         list(pool.map(injector.perform, schedule["events"]))
     deadline = observer.now() + RECOVERY_MAX
@@ -119,5 +150,7 @@ def run(job):
     while observer.now() < deadline and not checks.has_recovered(record):
         time.sleep(5)
         inspect(site, observer, has_doctor)
+    if has_doctor:
+        record["journal"] = read_journal(site)
     record.update(cpu=cpu_seconds(), wall=time.monotonic() - launched)
     history.save(record, job["logs"] + "/history.json.gz")

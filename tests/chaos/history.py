@@ -2,14 +2,17 @@
 
 A history is a JSON object. Times are seconds since `began`, which is a Unix time. `events` has the
 events of the `schedule` as they happened, with their `hosts`, `start` and `end`. `final` describes
-the site at the time `end`. Each entry of the other lists begins with its time:
+the site at the time `end`. `patroni` is Patroni's dynamic configuration, and `journal` has
+Proconsul's entries about the lock. Each entry of the other lists begins with its time:
 
 commits    writer, row, database host, and whether PostgreSQL was set to wait for a standby
 refusals   the writer whose insert has reached a read-only server
-names      for each host that responded to a query of that time, the hosts in its response
+names      for each agent and for "dnsmasq", if it has responded, the hosts in its response
 lock       the holder of the leader lock, or null
+sync       the standbys in Patroni's sync key
 leaders    the Raft leader
 roles      a database host, and "primary", "standby" or "down"
+second     the state of the second cluster, which should be "ok"
 audits     the time at which `proconsul doctor` was started, and its result
 exits      the host, name and status of a program that has exited by itself
 skipped    an event whose process or volume was in use by another event
@@ -18,12 +21,21 @@ import collections
 import gzip
 import itertools
 import json
+import math
 import os
 
-LISTS = "events commits refusals names lock leaders roles audits exits skipped cpu_waits".split()
+LISTS = "events commits refusals names lock leaders roles second audits exits".split()
+LISTS += ["sync", "skipped", "cpu_waits", "journal"]
+PEERS = ("consul", "etcd")
+PRODUCTS = ("proconsul", "early", *PEERS)  # "early" is Proconsul with early failover.
 DNS_PERIOD, WRITE_PERIOD = 0.25, 0.5  # seconds
 SHORTEST_PAUSE = 1.5  # seconds between two commits
+STEP = 0.25  # seconds between the moments at which a rule is evaluated
+WRITERS = ("direct", "pgbouncer")  # Only these have the timeouts that the guides recommend.
 
+Timers = collections.namedtuple(
+    "Timers", "ttl loop_wait retry_timeout wal_sender_timeout early_failover"
+)
 Commit = collections.namedtuple("Commit", "time writer row host waited")
 Span = collections.namedtuple("Span", "start end value")
 
@@ -37,6 +49,23 @@ def save(history, path):
 def load(path):
     with gzip.open(path, "rt") as file:
         return json.load(file)
+
+
+def timers(history):
+    """Returns the cluster's settings in seconds. The delay of early failover is 0 if it is off."""
+    config = history["patroni"]
+    parameters = config.get("postgresql", {}).get("parameters", {})
+    return Timers(
+        config["ttl"],
+        config["loop_wait"],
+        config["retry_timeout"],
+        int(parameters.get("wal_sender_timeout", "60s").removesuffix("s")),
+        config.get("proconsul", {}).get("early_failover", 0),
+    )
+
+
+def steps(start, end):
+    return [number * STEP for number in range(math.ceil(start / STEP), math.ceil(end / STEP))]
 
 
 def spans(samples, end):
@@ -81,46 +110,98 @@ def lost_commits(history):
     return [commit for commit in commits(history) if commit.row not in rows]
 
 
+def gaps(history, selected):
+    times = itertools.pairwise([0, *(commit.time for commit in selected), history["end"]])
+    return [(start, end) for start, end in times if end - start > SHORTEST_PAUSE]
+
+
+def length(periods):
+    return sum(end - start for start, end in periods)
+
+
 def pauses(history, *writers):
     """Returns (start, end) for each period in which none of these writers has committed."""
-    times = [commit.time for commit in commits(history) if commit.writer in writers]
-    gaps = itertools.pairwise([0, *times, history["end"]])
-    return [(start, end) for start, end in gaps if end - start > SHORTEST_PAUSE]
+    return gaps(history, [commit for commit in commits(history) if commit.writer in writers])
 
 
-def wrong_name_seconds(history):
-    """Returns for how long the application's agent has named a read-only server, or another
-    member than the lock's holder."""
-    lock = lock_spans(history)
+def worst_pauses(history):
+    return max((pauses(history, writer) for writer in WRITERS), key=length)
+
+
+def floor(history):
+    """Returns the periods in which no PostgreSQL has committed, not even for a local client."""
+    return gaps(history, commits(history))
+
+
+def name_seconds(history):
+    """Returns for how long the application's name was wrong, and for how long it was missing
+    although there was a primary. A wrong name has a read-only server, or a member that does not
+    hold the lock while another does."""
+    lock, terms = lock_spans(history), primaries(history)
     roles = {host: role_spans(history, host) for host in history["databases"]}
+    resolver = "app" if history["product"] == "etcd" else "dnsmasq"
 
     def is_wrong(host, time):
-        return value_at(lock, time) not in (host, None) or (
-            # A promotion is observed up to one period late.
-            value_at(roles[host], time)
-            == value_at(roles[host], time + WRITE_PERIOD)
-            == "standby"
-        )
+        # A promotion is observed up to one period late.
+        seen = {value_at(roles.get(host, []), time + delay) for delay in (0, WRITE_PERIOD)}
+        return value_at(lock, time) not in (host, None) or seen == {"standby"}
 
-    return DNS_PERIOD * sum(
-        any(is_wrong(host, time) for host in responses.get("app", []))
-        for time, responses in history["names"]
+    wrong = missing = 0
+    for time, responses in history["names"]:
+        named = responses.get(resolver, [])
+        if time < history["end"] - 1:  # The last queries have no response yet.
+            wrong += any(is_wrong(host, time) for host in named)
+            missing += not named and value_at(terms, time) is not None
+    return wrong * DNS_PERIOD, missing * DNS_PERIOD
+
+
+def was_refused(event):
+    """Patroni has not begun an operation if it was down, or has responded with a 4xx status."""
+    return any(text in event.get("result", "") for text in ("status 4", "Connection refused"))
+
+
+def in_switchover(history, host, time):
+    return any(
+        event["start"] <= time <= event["end"] + timers(history).loop_wait
+        for event in history["events"]
+        if event["kind"] == "switchover" and host in event["hosts"] and not was_refused(event)
     )
 
 
-def figures(history):
-    lengths = [
-        [end - start for start, end in pauses(history, writer)]
-        for writer in ("direct", "pgbouncer")
+def moves(history):
+    """Counts the changes of the primary by their kind."""
+    entries = [one for one in history["journal"] if one["Kind"] in ("lock-lost", "lock-acquired")]
+    early = [
+        (lost["Node"], acquired["Node"])
+        for lost, acquired in itertools.pairwise(entries)
+        if lost.get("Cause") == "early-failover"
     ]
+    counts = {"switchovers": 0, "early failovers": 0, "other failovers": 0}
+    for old, new in itertools.pairwise(primaries(history)):
+        if old.value == new.value:
+            continue
+        if (old.value, new.value) in early:
+            early.remove((old.value, new.value))
+            counts["early failovers"] += 1
+        elif in_switchover(history, old.value, old.end):
+            counts["switchovers"] += 1
+        else:
+            counts["other failovers"] += 1
+    return counts
+
+
+def figures(history):
+    lengths = [end - start for writer in WRITERS for start, end in pauses(history, writer)]
+    wrong, missing = name_seconds(history)
     # A client that stays on a read-only server must not count for more in a run that lasts longer.
     horizon = max(event["at"] + event["seconds"] for event in history["schedule"]["events"]) + 10
-    return {
-        "failovers": sum(a.value != b.value for a, b in itertools.pairwise(primaries(history))),
+    return moves(history) | {
         "interruptions": sum(span.end < history["end"] for span in primaries(history)),
-        "seconds without writes": max(map(sum, lengths)),
-        "longest pause": max(itertools.chain([0], *lengths)),
-        "seconds with a wrong name": wrong_name_seconds(history),
+        "seconds without writes": length(worst_pauses(history)),
+        "floor": length(floor(history)),
+        "longest pause": max(lengths, default=0),
+        "seconds with a wrong name": wrong,
+        "seconds without a name": missing,
         "lost rows": len(lost_commits(history)),
         "refused writes": sum(time < horizon for time, _ in history["refusals"]),
     }

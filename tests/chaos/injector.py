@@ -9,11 +9,12 @@ import subprocess
 import threading
 import time
 
+import clocks
 import link_faults
 import storage
 from network import run
 from patroni_host import EXPECTED, PROGRAMS, send_signal
-from patroni_site import poll, require
+from patroni_site import poll, require, spawn_thread
 
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 NEED_VOLUMES = ("freeze", "snapshot", "fill", "power", "revert", "replace")
@@ -29,7 +30,7 @@ def parts_of(event):
     """Returns the parts of each host that no other event may use at the same time."""
     if event["kind"] in ("power", "revert", "replace"):
         return (*PROGRAMS, "volume")
-    if event["kind"] == "snapshot":
+    if event["kind"] in ("snapshot", "slow"):
         return ("agent", "volume")
     if event["kind"] in ("freeze", "fill"):
         return ("volume",)
@@ -52,7 +53,8 @@ def powered_off(hosts):
         fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
         os.close(descriptor)
     for host in hosts:
-        host.started["agent"].wait()
+        if "agent" in host.started:
+            host.started["agent"].wait()
         require("an unused volume", lambda: run("umount", host.volume) is None)
     yield
     for host in hosts:
@@ -78,15 +80,28 @@ class Injector:
     def resolve(self, role, pick, other_than=()):
         """Returns the hosts that have a role now."""
         site, seen = self.site, self.observer
-        groups = {"everyone": site.hosts, "backend": site.hosts[:-1], "servers": site.servers}
+        backend = [host for host in site.hosts if host not in (site.app, site.second)]
+        groups = {"everyone": site.hosts, "backend": backend, "servers": site.servers}
         if role in groups:
             return [host for host in groups[role] if host not in other_than]
         primary, leader = self.named[seen.last_holder], seen.raft_leader()
         replicas = [host for host in site.databases if host is not primary]
         replicas.sort(key=lambda host: (host.name not in seen.standby_names, host is leader))
-        followers = [host for host in site.servers if host not in (leader, *other_than)]
-        followers.sort(key=lambda host: host is primary)
+        followers = [host for host in site.servers if host not in (leader, primary, *other_than)]
+        followers = followers or [
+            host for host in site.servers if host not in (primary, *other_than)
+        ]
         follower = followers[pick % len(followers)]
+        if primary in site.servers and not other_than:
+            # Each product elects other leaders. The seed therefore decides whether an event for a
+            # server hits the primary's host, or only one product might have a reason to fail over.
+            if seen.history["schedule"]["settings"]["primary_on_leader"]:
+                leader = primary
+            else:
+                if leader is primary:
+                    leader = follower
+                if pick % 2:
+                    follower = primary
         host = {
             "primary": primary,
             "standby": replicas[0],
@@ -119,6 +134,7 @@ class Injector:
         if not hosts:
             return False
         event = planned | {"hosts": [host.name for host in hosts], "start": self.observer.now()}
+        event["standbys"] = self.observer.standby_names
         getattr(self, event["kind"])(event, hosts)
         self.observer.history["events"].append(event | {"end": self.observer.now()})
         with self.mutex:
@@ -131,7 +147,7 @@ class Injector:
             time.sleep(1)
             with self.mutex:
                 for host in self.site.hosts:
-                    for program, process in host.started.items():
+                    for program, process in list(host.started.items()):
                         if (host, program) not in self.busy and process.poll() is not None:
                             self.observer.record("exits", host.name, program, process.returncode)
                             host.start_again(program)
@@ -162,24 +178,48 @@ class Injector:
             stop_for(hosts, programs_of(event), 0.9)
             time.sleep(0.1)
 
+    def saturate(self, event, _):
+        """All hosts and sites share the machine's cores, so no random schedule has this event."""
+        command = ["timeout", str(event["seconds"]), "sha256sum", "/dev/zero"]
+        loads = [subprocess.Popen(command, start_new_session=True) for _ in range(os.cpu_count())]
+        for process in loads:
+            process.wait()
+
     # --- links ---
 
     def directions(self, event, hosts):
         """Returns (sources, targets) for each direction that the event affects."""
-        peers = self.resolve(event["peer_role"], event["pick"], hosts)
-        event["peers"] = [host.name for host in peers]
+        if "peers" not in event:  # A flapping link keeps its ends when the roles change.
+            peers = self.resolve(event["peer_role"], event["pick"], hosts)
+            event["peers"] = [host.name for host in peers]
+        peers = [self.named[name] for name in event["peers"]]
         both = {"out": (hosts, peers), "in": (peers, hosts)}
         return [pair for name, pair in both.items() if event["direction"] in (name, "both")]
 
-    def cut(self, event, hosts):
-        drops = event.get("drops", "all")
+    def filter(self, event, hosts, action, seconds):
         with contextlib.ExitStack() as stack:
             for sources, targets in self.directions(event, hosts):
                 for target in targets:
-                    stack.enter_context(link_faults.dropped(sources, target, event["port"], drops))
-            time.sleep(event["seconds"])
+                    stack.enter_context(
+                        link_faults.filtered(sources, target, event["port"], action)
+                    )
+            time.sleep(seconds)
+
+    def cut(self, event, hosts):
+        drops = link_faults.DROPS[event.get("drops", "all")]
+        self.filter(event, hosts, drops + " drop", event["seconds"])
 
     degrade = cut
+
+    def refuse(self, event, hosts):
+        self.filter(event, hosts, link_faults.REFUSE, event["seconds"])
+
+    def flap(self, event, hosts):
+        end, event["cuts"] = event["start"] + event["seconds"], []
+        while (start := self.observer.now()) < end:
+            self.filter(event, hosts, "drop", min(event["down"], end - start))
+            event["cuts"].append([start, self.observer.now()])
+            time.sleep(max(0, min(event["up"], end - self.observer.now())))
 
     def delay(self, event, hosts):
         directions = self.directions(event, hosts)
@@ -202,6 +242,22 @@ class Injector:
 
     snapshot = freeze
 
+    def slow(self, event, hosts):
+        programs = event.get("syncs_of", ["agent"])
+        with contextlib.ExitStack() as stack:
+            if pids := [pid for host in hosts for pid in host.processes(programs)]:
+                tracer = storage.start_delaying_syncs(pids, event["sync_seconds"])
+                stack.callback(stack.enter_context(tracer).terminate)
+            time.sleep(event["seconds"])
+
+    def clock(self, event, hosts):
+        """The step is permanent. The event lasts until the clock shows its former time again."""
+        clocks.set_offset(hosts[0], event["step"])
+        time.sleep(event["seconds"])
+
+    def lose_data(self, host):
+        """Is called while a host that has lost data is off. Its agent recovers by itself."""
+
     def fill(self, event, hosts):
         for host in hosts:
             fill_volume(host)
@@ -222,6 +278,7 @@ class Injector:
         event["start"] = self.observer.now()
         with powered_off(hosts):
             os.replace(host.image + ".old", host.image)
+            self.lose_data(host)
             time.sleep(event["seconds"])
 
     # --- operations ---
@@ -232,6 +289,7 @@ class Injector:
             os.unlink(host.image)
             host.format_volume()
             shutil.rmtree(host.directory + "/pg", ignore_errors=True)
+            self.lose_data(host)
             time.sleep(event["seconds"])
 
     @staticmethod
@@ -281,9 +339,36 @@ class Injector:
         leader, servers = self.observer.raft_leader(), self.site.servers
         step = {"kind": "restart", "program": "agent", "role": "upgrade"}
         for host in sorted(hosts, key=lambda host: (host not in servers, host is leader)):
-            if not poll(lambda: host.request("/v1/operator/autopilot/health"), 100, 1):
+            if not poll(lambda: self.site.servers_are_healthy(host), 100, 1):
                 return
             host.binary = self.new_binary
             require("the end of another event", lambda: self.attempt(step, [host]))
             if host in servers:
                 time.sleep(3)  # Consul updates the servers' health every two seconds.
+
+
+class EtcdInjector(Injector):
+    def attempt(self, planned, hosts):
+        """HAProxy gets the faults of dnsmasq. The fault of a client agent has no counterpart."""
+        if planned.get("program") == "dnsmasq":
+            planned = planned | {"program": "haproxy"}
+        if planned.get("program") == "agent" and "agent" not in hosts[0].started:
+            return True
+        return super().attempt(planned, hosts)
+
+    def lose_data(self, host):
+        if host.started.pop("agent", None):
+            spawn_thread(self.rejoin, host)
+
+    def rejoin(self, host):
+        def started():
+            with self.mutex:
+                if self.busy & {(host, "agent"), (host, "volume")}:
+                    return False
+                shutil.rmtree(host.volume + "/data", ignore_errors=True)
+                host.start_agent()
+            return True
+
+        require("the host's return", lambda: (host, "agent") not in self.busy)
+        self.site.add_again(host)
+        require("the end of another event", started)

@@ -1,4 +1,4 @@
-"""Drops or delays the packets from some hosts to others. Any number of faults can overlap."""
+"""Drops, refuses or delays the packets from some hosts to others. Any number of faults can overlap."""
 import collections
 import contextlib
 import fcntl
@@ -9,25 +9,37 @@ import struct
 import threading
 import time
 
+from etcd_site import CLIENT_PORT, PEER_PORT
 from network import ip
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 DROPS = {
     "all": "",
     "5%": "numgen random mod 100 < 5",
+    "20%": "numgen random mod 100 < 20",
     "30%": "numgen random mod 100 < 30",
     "large": "ip length > 1450",  # as a tunnel with a wrong MTU does
     "syn": "tcp flags == syn",  # as a full table of tracked connections does
 }
+REFUSE = "tcp flags & rst == 0 reject with tcp reset"  # This also breaks open connections.
 NUMBERS = itertools.count(1000)
 
 
+def port_matches(port):
+    """Port 8300 stands for all traffic of the servers, for which etcd uses two ports."""
+    if not port:
+        return [""]
+    ports = [PEER_PORT, CLIENT_PORT] if port == 8300 else [port]
+    return ["%s %d" % (side, one) for side in ("sport", "dport") for one in ports]
+
+
 @contextlib.contextmanager
-def dropped(sources, target, port, drops):
+def filtered(sources, target, port, action):
+    """`action` is the end of an nftables rule."""
     table = "fault%d" % next(NUMBERS)
     addresses = ", ".join(host.address for host in sources)
-    ports = ["th sport %d" % port, "th dport %d" % port] if port else [""]
-    rules = ["ip saddr { %s } %s %s drop" % (addresses, one, DROPS[drops]) for one in ports]
+    matches = [match and "th " + match for match in port_matches(port)]
+    rules = ["ip saddr { %s } %s %s" % (addresses, match, action) for match in matches]
     target.filter(*rules, table=table)
     yield
     target.filter(table=table)
@@ -55,7 +67,7 @@ def delayed(source, targets, port, seconds):
     If several delays apply to one packet, only the latest has an effect."""
     number, ending = next(NUMBERS), threading.Event()
     name = "delay%d" % number
-    ports = ["sport %d" % port, "dport %d" % port] if port else [""]
+    ports = port_matches(port)
     rules = ["to %s %s table %d" % (host.address, one, number) for host in targets for one in ports]
     for interface in ("all", "eth0"):
         source.sysctl("conf/%s/rp_filter" % interface, 0)

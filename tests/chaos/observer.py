@@ -16,7 +16,10 @@ import psycopg2
 
 from history import DNS_PERIOD, LISTS, WRITE_PERIOD
 from patroni_host import EXPECTED, INSERT, TIMEOUTS, Inserter
-from patroni_site import PREFIX, dns_query, spawn_thread
+from patroni_site import PREFIX, dns_query, poll, spawn_thread
+
+SECOND_NAME = "primary.second.service.consul"
+BULK_WRITE = "SELECT pg_logical_emit_message(true, 'load', repeat('x', 256 * 1024))"
 
 
 def until_next(period):
@@ -63,7 +66,7 @@ class Observer:
         # The latest observations, from which the injector finds the hosts for its roles.
         self.lock_index, self.last_holder, self.standby_names = 0, site.holder().name, ""
         self.leaders, self.last_leader = {}, site.raft_leader()
-        self.last_commit = 0
+        self.last_commit, self.roles = 0, {}
 
     def now(self):
         return round(time.monotonic() - self.origin, 3)
@@ -82,6 +85,10 @@ class Observer:
             RecordingInserter(self, "local", lambda host=host: self.connect_locally(host)).start()
         for path in self.paths:
             RecordingInserter(self, path, lambda path=path: self.connect(path)).start()
+        if self.history["schedule"]["settings"]["busy"]:
+            spawn_thread(self.keep_primary_busy)
+        if self.site.second:
+            spawn_thread(self.watch_second_cluster)
 
     # --- writers ---
 
@@ -89,11 +96,33 @@ class Observer:
         return self.site.app.connect(**self.paths[path])
 
     def connect_locally(self, host):
-        """A client on the primary's own host is on the primary's side of every cut."""
-        latest = self.history["names"][-3:]
-        if not any(host.name in responses.get(host.name, []) for _, responses in latest):
-            raise LookupError("the name leads elsewhere")
-        return host.connect(host.address, target_session_attrs="read-write")
+        """This client needs neither a name nor the network, so it commits whenever anyone can."""
+        if self.roles.get(host) != "primary":
+            raise LookupError("the host is not a primary")
+        return host.connect(target_session_attrs="read-write")
+
+    def keep_primary_busy(self):
+        """A replica that stops for two seconds then exceeds maximum_lag_on_failover."""
+        while True:
+            with contextlib.suppress(*EXPECTED), contextlib.closing(self.connect("direct")) as one:
+                while True:
+                    one.cursor().execute(BULK_WRITE)
+                    sleep_to_next(WRITE_PERIOD)
+            sleep_to_next(WRITE_PERIOD)
+
+    def watch_second_cluster(self):
+        host, cursor = self.site.second, None
+        while True:
+            try:
+                cursor = cursor or host.connect().cursor()
+                cursor.execute(INSERT, ("second", 0))
+                state = "ok"
+            except psycopg2.Error:
+                cursor, state = None, "cannot write"
+            if state == "ok" and not poll(lambda: host.resolve(SECOND_NAME) == [host], 2):
+                state = "has no name"
+            self.record("second", state)
+            sleep_to_next(1)
 
     def failing_paths(self):
         """Returns the paths on which a new connection cannot write within three seconds."""
@@ -116,19 +145,19 @@ class Observer:
     def watch_names(self):
         """The ID of a query is the number of its round, so a late response is recorded too."""
         sockets, rounds = {}, self.history["names"]
-        for host in self.site.hosts:
+        resolvers = [(host.name, host, 8600) for host in self.site.hosts]
+        for label, host, port in [*resolvers, ("dnsmasq", self.site.app, 53)]:
             with host.inside():
-                sockets[host] = socket.socket(type=socket.SOCK_DGRAM)
-            sockets[host].setblocking(False)
+                sockets[label, port] = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         while True:
             query = dns_query(self.name, len(rounds))
             self.record("names", {})
-            for host, sock in sockets.items():
+            for (label, port), sock in sockets.items():
                 with contextlib.suppress(BlockingIOError):
                     while response := sock.recv(4096):
                         _, responses = rounds[int.from_bytes(response[:2], "big")]
-                        responses[host.name] = [one.name for one in self.site.hosts_in(response)]
-                sock.sendto(query, ("127.0.0.1", 8600))
+                        responses[label] = [one.name for one in self.site.hosts_in(response)]
+                sock.sendto(query, ("127.0.0.1", port))
             sleep_to_next(DNS_PERIOD)
 
     def watch_lock(self, server):
@@ -145,7 +174,8 @@ class Observer:
             while True:
                 try:
                     entries, index = get(PREFIX + "leader?stale&wait=3s&index=%d" % index)
-                    self.note_lock(index, entries)
+                    value = entries[0]["Value"] if entries and entries[0].get("Session") else ""
+                    self.note_lock(index, base64.b64decode(value).decode())
                     self.leaders[server] = get("/v1/status/leader?stale")[0].split(":")[0]
                     self.record("leaders", self.raft_leader().name)
                 except EXPECTED:
@@ -153,12 +183,19 @@ class Observer:
                     self.leaders[server], index = "", 0
                     time.sleep(0.5)
 
-    def note_lock(self, index, entries):
+    def watch_sync(self):
+        index = 0
+        while True:
+            with contextlib.suppress(*EXPECTED):
+                (entry,) = self.site.app.request(PREFIX + "sync?stale&wait=4s&index=%d" % index)
+                index, value = entry["ModifyIndex"], base64.b64decode(entry["Value"])
+                self.record("sync", json.loads(value).get("sync_standby"))
+            sleep_to_next(WRITE_PERIOD)
+
+    def note_lock(self, index, holder):
         if index > self.lock_index:  # A server that is behind reports a lower index.
-            self.lock_index, holder = index, None
-            if entries and entries[0].get("Session"):
-                self.last_holder = holder = base64.b64decode(entries[0]["Value"]).decode()
-            self.record("lock", holder)
+            self.lock_index, self.last_holder = index, holder or self.last_holder
+            self.record("lock", holder or None)
 
     def raft_leader(self):
         """Returns the last server that a majority has named as the leader."""
@@ -168,7 +205,7 @@ class Observer:
         return self.last_leader
 
     def watch_role(self, host):
-        cursor = last = None
+        cursor = None
         while True:
             try:
                 cursor = cursor or host.connect().cursor()
@@ -176,9 +213,9 @@ class Observer:
                 role = "standby" if cursor.fetchone()[0] else "primary"
             except psycopg2.Error:
                 cursor, role = None, "down"
-            if role != last:
+            if role != self.roles.get(host):
                 self.record("roles", host.name, role)
-                last = role
+                self.roles[host] = role
             sleep_to_next(WRITE_PERIOD)
 
     def watch_scheduler(self):
@@ -187,8 +224,8 @@ class Observer:
         before = {}
         while True:
             sleep_to_next(2)
-            waited = {}
-            for pid in (host.started["agent"].pid for host in self.site.hosts):
+            waited, agents = {}, [host.started.get("agent") for host in self.site.hosts]
+            for pid in (agent.pid for agent in agents if agent):
                 with contextlib.suppress(OSError), open("/proc/%d/schedstat" % pid, "rb") as file:
                     waited[pid] = int(file.read().split()[1]) / 1e9
             longest = max((waited[pid] - before.get(pid, waited[pid]) for pid in waited), default=0)
@@ -216,3 +253,28 @@ class Observer:
             sleep_to_next(8)
             if self.now() - self.last_commit > 8:
                 self.run_doctor()
+
+
+class EtcdObserver(Observer):
+    term = 0
+
+    def watch_names(self):
+        """HAProxy's choice takes the place of the application's DNS."""
+        while True:
+            responses = {}
+            with contextlib.suppress(OSError):
+                responses["app"] = self.site.routed()
+            self.record("names", responses)
+            sleep_to_next(DNS_PERIOD)
+
+    def watch_lock(self, server):
+        """Only the Raft leader is read often, to save CPU time."""
+        while True:
+            with contextlib.suppress(*EXPECTED):
+                if (term := server.leading_term()) > self.term:
+                    self.term, self.last_leader = term, server
+                    self.record("leaders", server.name)
+                while server is self.last_leader:
+                    self.note_lock(*server.read("leader", serializable=True))
+                    sleep_to_next(WRITE_PERIOD)
+            sleep_to_next(2)

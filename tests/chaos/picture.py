@@ -38,7 +38,7 @@ def rows(history):
         values = {"primary": host, "standby": "standby", "down": None}
         roles = [span._replace(value=values[span.value]) for span in role_spans(history, host)]
         yield "PostgreSQL on " + host, roles
-    for host in history["hosts"]:
+    for host in [*history["hosts"], "dnsmasq"]:
         samples = [(time, summarize(responses.get(host))) for time, responses in history["names"]]
         yield "name on " + host, spans(samples, end)
     for writer in ("pgbouncer", "direct", "defaults", "local"):
@@ -47,6 +47,7 @@ def rows(history):
             if commit.writer == writer:
                 marks.append((commit.time, "lost" if commit in lost else commit.host))
         yield "commits: " + writer, [Span(at, at + WRITE_PERIOD / 2, what) for at, what in marks]
+    yield "second cluster", spans(history["second"], end)
     yield "doctor", [Span(start, at, result["Status"]) for at, start, result in history["audits"]]
 
 

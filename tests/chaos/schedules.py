@@ -25,14 +25,37 @@ WEIGHTS = {
     "upgrade": 1,
     "replace": 1,
 }
+# A fault is well within Patroni's retry_timeout, near it, or about as long as the TTL.
+DURATIONS = [(1, 3), (6, 14), (20, 50), (20, 50)]
+
+# A seed must keep its schedule, because results are published under its number. Only the seeds
+# from FULL_SET on therefore have the following events and durations.
+FULL_SET = 1000
+MORE_WEIGHTS = {"flap": 3, "refuse": 3, "slow": 2, "clock": 2}
+MORE_DURATIONS = [(3, 6), (14, 20)]
+LONG_DURATION = (61, 80)
+
+# A schedule that is written by hand changes some of these settings.
+PLAIN_SETTINGS = {
+    "layout": "combined",
+    "replication": "sync",
+    "failsafe_mode": False,
+    "services": "registered",
+    "installed_patroni": False,
+    "primary_on_leader": False,
+    "busy": False,
+    "second_cluster": False,
+}
 
 
 def draw_settings(rng):
     replication = rng.choice(["async", "async", "sync", "sync", "sync", "strict", "quorum"])
-    return {
-        "layout": rng.choice(["combined", "combined", "dedicated"]),
+    layout = rng.choice(["combined", "combined", "dedicated"])
+    if replication in ("sync", "strict"):
+        rng.random()  # Without this draw, the published seeds would get other schedules.
+    return PLAIN_SETTINGS | {
+        "layout": layout,
         "replication": replication,
-        "early_failover": replication in ("sync", "strict") and rng.random() < 0.6,
         "failsafe_mode": rng.random() < 0.3,
         "services": rng.choice(["registered", "registered", "declared"]),
         # Debian 12's Patroni has no quorum mode.
@@ -76,8 +99,17 @@ def draw_details(rng, kind):
         return draw_program(rng, ["host"] * 5)
     if kind in ("restart", "reload"):
         return draw_program(rng) | {"seconds": 0}
-    if kind == "cut":
+    if kind in ("cut", "refuse"):
         return draw_link(rng)
+    if kind == "flap":
+        down, up = rng.choice([(0.5, 2), (2, 2), (4, 1), (3, 7)])
+        return draw_link(rng) | {"down": down, "up": up}
+    if kind == "slow":
+        role = rng.choice(ANY_HOST + ["servers", "servers"])
+        return {"role": role, "sync_seconds": rng.choice([0.1, 0.5, 1.5])}
+    if kind == "clock":
+        step = rng.choice([-40, -5, 5, 40, 3600])
+        return {"role": rng.choice(ANY_HOST), "step": step, "seconds": max(0, -step)}
     if kind == "delay":
         return draw_link(rng) | {"round_trip": rng.choice([0.1, 0.7, 0.7, 2])}
     if kind == "degrade":
@@ -99,18 +131,28 @@ def draw_details(rng, kind):
 def generate(seed):
     rng = random.Random(seed)
     settings, weights, events = draw_settings(rng), dict(WEIGHTS), []
+    durations, long_fault = DURATIONS, False
+    if seed >= FULL_SET:
+        settings.update(busy=rng.random() < 0.25, second_cluster=rng.random() < 0.25)
+        weights.update(MORE_WEIGHTS)
+        durations, long_fault = DURATIONS + MORE_DURATIONS, rng.random() < 0.25
     for at in sorted([2] + [rng.uniform(2, LAST_START) for _ in range(rng.randint(3, 5))]):
         (kind,) = rng.choices(list(weights), list(weights.values()))
-        # A fault is well within Patroni's retry_timeout, near it, or about as long as the TTL.
-        seconds = rng.uniform(*rng.choice([(1, 3), (6, 14), (20, 50), (20, 50)]))
-        seconds = round(min(seconds, LAST_END - at), 1)
+        seconds = round(min(rng.uniform(*rng.choice(durations)), LAST_END - at), 1)
+        if long_fault and not events:
+            seconds = round(rng.uniform(*LONG_DURATION), 1)
         event = {"kind": kind, "at": round(at, 1), "seconds": seconds, "pick": rng.randrange(60)}
         events.append(event | draw_details(rng, kind))
         if kind in ("revert", "replace"):  # Raft cannot survive the loss of two disks out of three.
             weights["revert"] = weights["replace"] = 0
-        if kind in ("upgrade", "maintenance"):
+        if kind in ("upgrade", "maintenance", "clock"):
             weights[kind] = 0
     return {"seed": seed, "settings": settings, "events": events}
+
+
+def allows_early_failover(schedule):
+    settings = schedule["settings"]
+    return settings["replication"] in ("sync", "strict") and not settings["installed_patroni"]
 
 
 def has(schedule, *kinds):
@@ -125,7 +167,7 @@ def describe(event):
         words.append({"both": "<->", "in": "<-", "out": "->"}[event["direction"]])
         peers = event.get("peers", [])
         words.append(peers[0] if len(peers) == 1 else event["peer_role"])
-    for key in ("port", "round_trip", "drops"):
+    for key in ("port", "round_trip", "drops", "down", "up", "sync_seconds", "step"):
         if event.get(key):
             words.append("%s=%s" % (key, event[key]))
     return " ".join(filter(None, words))

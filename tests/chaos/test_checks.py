@@ -3,20 +3,24 @@ import subprocess
 import xml.etree.ElementTree
 
 import pytest
+import yaml
 
 import campaign
 import checks
+import downtime
 import history
 import schedules
 from cluster import BINARY
 from injector import Injector
-from patroni_host import DNSMASQ, PGBOUNCER
+from patroni_host import DNSMASQ, PGBOUNCER, RECOMMENDED
+from patroni_site import TIMING
 
 pytestmark = pytest.mark.default
 
 DATABASES = ["pg1", "pg2", "pg3"]
 HOSTS = DATABASES + ["app"]
-MOVE, END = 40, 120
+MOVE, END = 40, 130
+EARLY = {"proconsul": {"early_failover": 5}}
 
 
 def event(kind, hosts, start=10, end=MOVE, **details):
@@ -29,11 +33,11 @@ def event(kind, hosts, start=10, end=MOVE, **details):
     } | details
 
 
-def link(kind, host, peers, port=None, **details):
-    return event(kind, host, peers=peers.split(), port=port, **details)
+def link(kind, host, peers, port=None, direction="both", **details):
+    return event(kind, host, peers=peers.split(), port=port, direction=direction, **details)
 
 
-def failover(*events, pause=2, product="proconsul"):
+def failover(*events, pause=0, product="proconsul", **patroni):
     """Returns a history of three combined hosts, in which pg2 takes over from pg1. By default, the
     reason is a switchover."""
 
@@ -47,14 +51,19 @@ def failover(*events, pause=2, product="proconsul"):
         if not MOVE <= time < MOVE + pause
     ]
     return {key: [] for key in history.LISTS} | {
-        "schedule": schedules.generate(1),
+        "schedule": schedules.generate(1) | {"settings": schedules.PLAIN_SETTINGS},
+        "patroni": TIMING | patroni,
+        "leaders": [[0, "pg3"]],
         "product": product,
         "hosts": HOSTS,
         "servers": DATABASES,
         "databases": DATABASES,
-        "events": list(events) or [event("switchover", "pg1")],
+        "events": list(events) or [event("switchover", "pg1", start=39)],
         "commits": commits,
-        "names": [[n / 4, {host: [primary(n / 4)] for host in HOSTS}] for n in range(4 * END)],
+        "names": [
+            [n / 4, {host: [primary(n / 4)] for host in [*HOSTS, "dnsmasq"]}]
+            for n in range(4 * END)
+        ],
         "lock": [[0, "pg1"], [MOVE, "pg2"]],
         "roles": [[0, "pg1", "primary"], [MOVE, "pg1", "standby"], [MOVE, "pg2", "primary"]],
         "end": END,
@@ -66,6 +75,14 @@ def failover(*events, pause=2, product="proconsul"):
             "audit": {"Status": "ok", "Findings": []},
         },
     }
+
+
+def steady(*events, **options):
+    """Returns a history in which pg1 stays the primary."""
+    record = failover(*events, **options) | {"lock": [[0, "pg1"]], "roles": [[0, "pg1", "primary"]]}
+    for resolver in [*HOSTS, "dnsmasq"]:
+        name_former_primary(record, resolver, END)
+    return record
 
 
 def name_former_primary(record, host, until):
@@ -105,7 +122,99 @@ def test_only_a_host_without_contact_may_keep_the_former_name():
     assert_fails(name_former_primary(failover(cut), "app", 45), "app named pg1")
 
 
+@pytest.mark.parametrize("resolver", ["app", "dnsmasq"])
+def test_a_cut_of_gossip_excuses_no_wrong_name(resolver):
+    record = failover()
+    record["events"].append(link("cut", "app", "pg1 pg2 pg3", port=8301, end=END))
+    assert_fails(name_former_primary(record, resolver, MOVE + 79), resolver + " named pg1")
+
+
+@pytest.mark.parametrize("resolver", ["app", "pg2", "dnsmasq"])
+@pytest.mark.parametrize("responds", [True, False])
+def test_a_missing_name_fails(resolver, responds):
+    record = steady(link("cut", "pg1", "pg2 pg3 app", port=8301, start=0, end=END))
+    for _, responses in record["names"]:
+        responses[resolver] = []
+        if not responds:
+            del responses[resolver]
+    assert_fails(record, resolver + " named nobody from 2.0")
+    record["events"].append(event("kill", "pg1", 0, END, program="patroni"))
+    assert_passes(record)
+
+
+def stay_writable(record, seconds):
+    record["roles"][1][0] = MOVE + seconds
+    return record
+
+
+def test_two_primaries_need_a_patroni_that_cannot_act():
+    assert_fails(stay_writable(failover(), 80), "pg1 and pg2 were both writable from 40.0")
+    record = stay_writable(failover(event("pause", "pg1", end=115, program="patroni")), 80)
+    assert_passes(record)
+    assert campaign.all_figures(record)["seconds with two primaries"] == 80
+    record["events"][0]["end"] = 50
+    assert_fails(record, "both writable from 73.0")
+
+
+def test_early_failover_allows_a_short_overlap():
+    cut = link("cut", "pg1", "pg2 pg3 app", start=33, end=120)
+    assert_passes(stay_writable(failover(cut, **EARLY), 13))
+    assert_fails(stay_writable(failover(cut, **EARLY), 20), "both writable from 58.0")
+    assert_fails(stay_writable(failover(cut), 13), "both writable from 40.0")
+
+
+SWITCHOVER = event("switchover", "pg1", 39)
+BYSTANDERS = [
+    link("degrade", "app", "pg1 pg2 pg3", start=0, end=END, drops="5%"),
+    link("flap", "pg1", "pg3", port=8300, cuts=[[n, n + 0.5] for n in range(0, END, 2)]),
+    event("slow", "pg1 pg2 pg3", 0, END, sync_seconds=0.1),
+    event("freeze", "pg3", 0, END),
+    event("power", "pg3", 110, 120),
+    event("starve", "pg1", 45, 115, program="postgres"),
+]
+
+
+@pytest.mark.parametrize("other", BYSTANDERS)
+@pytest.mark.parametrize("patroni", [{}, RECOMMENDED])
+def test_an_unrelated_fault_excuses_nothing(other, patroni):
+    def record(**options):
+        return failover(SWITCHOVER, other, **patroni, **options)
+
+    assert_passes(record())
+    assert_fails(record(pause=74), "no writes from 39.0")
+    assert_fails(name_former_primary(record(), "app", MOVE + 79), "app named pg1")
+    assert_fails(stay_writable(record(), 80), "both writable")
+
+
+def test_frozen_disks_must_not_remove_a_name():
+    record = steady(event("freeze", "pg1 pg2 pg3", 0, END))
+    record["names"][100][1]["app"] = []
+    assert_fails(record, "app named nobody from 25.0")
+
+
 NEEDLESS = {
+    "old election on slow disks": [
+        event("slow", "pg1 pg2 pg3", 0, 60, sync_seconds=0.5),
+        event("restart", "pg3", 2, 2.5, program="agent"),
+    ],
+    "refused restart": [event("restart", "pg1", 39, program="postgres", result="status 409")],
+    "30 s after a cut of 6 s": [link("cut", "pg1", "pg2 pg3", start=4, end=10)],
+    "two harmless faults": [
+        link("cut", "pg1", "pg2 pg3", port=8301),
+        link("degrade", "pg1", "pg2 pg3", drops="5%"),
+    ],
+    "two latent faults": [
+        event("freeze", "pg1 pg2 pg3"),
+        link("degrade", "pg1", "pg2 pg3", drops="syn"),
+    ],
+    "no election on frozen disks": [event("freeze", "pg1 pg3"), event("power", "pg2")],
+    "refused switchover": [event("switchover", "pg1", start=39, result="status 412: no")],
+    "old switchover": [event("switchover", "pg1", end=12)],
+    "loss in one direction": [link("degrade", "pg1", "pg2 pg3", direction="in", drops="30%")],
+    "database port": [link("refuse", "pg1", "pg2 pg3", port=5432)],
+    "brief flaps": [link("flap", "pg1", "pg2 pg3", cuts=[[n, n + 1] for n in range(10, 40, 5)])],
+    "short pause": [event("pause", "pg1", start=33, program="patroni")],
+    "clock ahead": [event("clock", "pg1", start=39, end=39, step=3600)],
     "one link": [link("cut", "pg1", "pg2")],
     "gossip": [link("cut", "pg1", "pg2 pg3", port=8301)],
     "short cut": [link("cut", "pg1", "pg2 pg3", start=37)],
@@ -118,6 +227,8 @@ NEEDLESS = {
     "replica": [event("kill", "pg3", program="postgres")],
 }
 JUSTIFIED = {
+    "one direction": [link("cut", "pg1", "pg2 pg3", direction="out")],
+    "heavy loss": [link("degrade", "pg1", "pg2 pg3", drops="30%")],
     "two links": [link("cut", "pg1", "pg2"), link("cut", "pg3", "pg1", port=8300)],
     "majority": [event("power", "pg2"), event("pause", "pg3", program="agent")],
     "election on frozen disks": [event("freeze", "pg1 pg2"), event("power", "pg3", end=12)],
@@ -138,6 +249,60 @@ def test_a_justified_failover_passes(case):
     assert_passes(failover(*JUSTIFIED[case]))
 
 
+def test_the_reasons_follow_patronis_timers():
+    short, long = [link("cut", "pg1", "pg2 pg3", start=start) for start in (34.5, 30)]
+    assert_fails(failover(short), "without a reason")
+    assert_passes(failover(short, **EARLY))
+    assert_fails(failover(short | {"port": 8300}, **EARLY), "without a reason")
+    assert_fails(failover(event("power", "pg2 pg3", 35), **EARLY), "without a reason")
+    assert_passes(failover(long))
+    assert_fails(failover(long, ttl=60, retry_timeout=20), "without a reason")
+    frozen = event("pause", "pg1", start=20, program="postgres")
+    assert_passes(failover(frozen))
+    assert_fails(failover(frozen, loop_wait=3), "without a reason")
+
+
+def test_a_restart_of_postgresql_must_keep_the_lock():
+    record = failover(event("restart", "pg1", start=35, end=37, program="postgres"))
+    record["roles"][1] = [35, "pg1", "down"]
+    assert_fails(record, "pg1 lost the lock at 40.0 s")
+
+
+@pytest.mark.parametrize(
+    "make, fault, patroni, allowed, too_long",
+    [
+        (failover, event("switchover", "pg1", 39), {}, 5, 74),
+        (failover, event("power", "pg1", 39, 120), {}, 35, 55),
+        (failover, event("power", "pg1", 39, 120), EARLY, 10, 30),
+        (failover, link("cut", "pg1", "pg2 pg3 app", start=32, end=120), {}, 35, 55),
+        (failover, event("kill", "pg1", 30, 120, program="agent"), {}, 35, 55),
+        (steady, event("power", "pg2", 39, 120), {}, 37, 50),
+        (steady, event("power", "pg2", 39, 120), RECOMMENDED, 8, 15),
+        (steady, link("cut", "pg1", "pg2", start=39, end=120), {}, 63, 80),
+        (steady, event("kill", "app", 39, 50, program="pgbouncer"), {}, 12, 20),
+        (steady, event("freeze", "pg1 pg2 pg3", 39, 120), {}, 0, 2),
+        (steady, event("restart", "pg1", 39, 39.5, program="agent"), {}, 0, 2),
+        (steady, link("cut", "pg1", "pg2 pg3", port=8301, start=39, end=120), {}, 0, 2),
+    ],
+)
+def test_each_fault_has_a_bound_on_its_pause(make, fault, patroni, allowed, too_long):
+    assert_passes(make(fault, pause=allowed, **patroni))
+    assert_fails(make(fault, pause=too_long, **patroni), "no writes from 39.0")
+
+
+def test_the_second_cluster_may_notice_only_the_servers():
+    for state in ("cannot write", "has no name"):
+        second = {"hosts": [*HOSTS, "second"], "second": [[0, "ok"], [30, state], [50, "ok"]]}
+        assert list(checks.check_second_cluster(failover(event("power", "pg1")) | second))
+        assert not list(checks.check_second_cluster(failover(event("power", "pg1 pg2")) | second))
+
+
+def test_the_status_must_explain_a_missing_replica():
+    record = failover()
+    record["final"]["streaming"] = 0
+    assert_fails(record, "0 replicas stream, and the status does not say why")
+
+
 def test_a_needless_demotion_fails_even_if_the_lock_stays():
     record = failover()
     record["roles"] += [[100, "pg2", "standby"], [110, "pg2", "primary"]]
@@ -152,7 +317,8 @@ def test_new_connections_must_write_in_the_end():
 
 def test_a_writer_with_timeouts_must_resume():
     record = failover()
-    record["commits"] = [one for one in record["commits"] if one[0] < MOVE or one[1] == "direct"]
+    record["commits"] = [one for one in record["commits"] if one[0] < 122 or one[1] == "direct"]
+    record["events"].append(event("kill", "app", 121, 125, program="pgbouncer"))
     assert_fails(record, "writers have not resumed: pgbouncer")
 
 
@@ -165,15 +331,17 @@ def test_the_doctor_may_report_only_what_is_true():
 
 
 def test_the_doctor_must_notice_a_long_outage():
-    record = failover(pause=50)
+    record = failover(event("power", "pg1 pg2 pg3", 39, 85), pause=50)
     record["audits"] = [[21, 20, {"Status": "critical"}], [61, 60, {"Status": "ok"}]]
     assert_fails(record, "doctor found no problem")
     record["audits"].append([71, 70, {"Status": "critical"}])
     assert_passes(record)
 
 
-def test_a_crash_fails():
-    assert_fails(failover() | {"exits": [[5, "app", "agent", -6]]}, "exited with status -6")
+@pytest.mark.parametrize("status", [-6, -9, 0, 1])
+def test_an_agent_must_not_crash_or_run_out_of_memory(status):
+    record = failover() | {"exits": [[5, "app", "agent", status]]}
+    assert_fails(record, "exited with status %d" % status)
 
 
 def test_a_stalled_run_never_passes_and_excuses_no_lost_commit():
@@ -186,54 +354,95 @@ def test_a_stalled_run_never_passes_and_excuses_no_lost_commit():
 
 
 def test_the_figures():
-    record = name_former_primary(failover(pause=7), "app", MOVE + 3)
+    record = name_former_primary(failover(pause=7), "dnsmasq", MOVE + 3)
+    record["names"][8][1]["dnsmasq"] = []
+    record["commits"] += [[time, "local", 0, "pg2", True] for time in range(44, 47)]
+    record["commits"].sort()
     assert history.figures(record | {"refusals": [[41, "defaults"]]}) == {
-        "failovers": 1,
+        "switchovers": 1,
+        "early failovers": 0,
+        "other failovers": 0,
         "interruptions": 1,
         "seconds without writes": 8,
+        "floor": 5,
         "longest pause": 8,
         "seconds with a wrong name": 3,
+        "seconds without a name": 0.25,
         "lost rows": 0,
         "refused writes": 1,
     }
+    assert downtime.seconds_by_cause(record) == {downtime.STANDBY: 5, downtime.RECONNECTING: 3}
+
+
+def test_the_journal_identifies_an_early_failover():
+    record = failover(event("power", "pg1"), **EARLY)
+    assert history.moves(record)["other failovers"] == 1
+    record["journal"] = [
+        {"Kind": "lock-lost", "Cause": "early-failover", "Node": "pg1"},
+        {"Kind": "lock-acquired", "Node": "pg2"},
+    ]
+    assert history.moves(record) == {"switchovers": 0, "early failovers": 1, "other failovers": 0}
+
+
+def add_run(seed, record):
+    directory = seed.directory / ("%s-%d" % (record["product"], len(seed.runs)))
+    directory.mkdir(parents=True)
+    history.save(record, str(directory / "history.json.gz"))
+    return seed.add(directory)
 
 
 @pytest.mark.parametrize(
-    "pauses, result",
-    [([12, 2], "passed"), ([13, 2, 5], "passed"), ([13, 2, 13, 2, 13, 2], "failed")],
+    "ours, theirs, result",
+    [("1", "1", "passed"), ("110100", "001010", "passed"), ("111110", "000000", "failed")],
 )
-def test_a_seed_is_repeated_while_proconsul_does_worse(tmp_path, pauses, result):
-    for number, pause in enumerate(pauses):
-        seed = campaign.Seed(tmp_path, 1, with_consul=True)
+def test_a_seed_with_more_failovers_is_repeated(tmp_path, ours, theirs, result):
+    counts = {"proconsul": list(ours), "consul": list(theirs)}
+    seed = campaign.Seed(tmp_path, 1, counts)
+    while missing := seed.missing_runs():
         assert seed.result() == "inconclusive"
-        directory = seed.directory / str(number)
-        directory.mkdir(parents=True)
-        record = failover(pause=pause, product=seed.next_product())
-        history.save(record, str(directory / "history.json.gz"))
-    assert campaign.Seed(tmp_path, 1, with_consul=True).result() == result
-    picture = xml.etree.ElementTree.parse(directory / "picture.svg").getroot()
-    assert "40.0 to 120.0 s: pg2" in picture.itertext()
+        make = {"0": steady, "1": failover}[counts[missing[0]].pop(0)]
+        add_run(seed, make(event("power", "pg1"), product=missing[0]))
+    assert not any(counts.values())
+    assert campaign.Seed(tmp_path, 1, counts).result() == result
+    picture = xml.etree.ElementTree.parse(seed.runs[0].directory / "picture.svg").getroot()
+    assert "40.0 to 130.0 s: pg2" in picture.itertext()
 
 
-def test_early_failover_excuses_a_failover_only_if_the_primary_was_silent():
-    consul = failover(product="consul") | {"lock": [[0, "pg1"]]}
-    silent, slow = [failover(link(kind, "pg1", "pg2 pg3")) for kind in ("cut", "delay")]
-    assert list(checks.compare([silent], [consul])) == ["failovers: 1, but 0 with Consul"]
-    for record in (silent, slow):
-        record["schedule"]["settings"]["early_failover"] = True
-    assert not list(checks.compare([silent], [consul]))
-    assert list(checks.compare([slow], [consul]))
+def test_the_totals_of_the_first_runs_are_judged(tmp_path):
+    products = ["proconsul", "early", "consul"]
+
+    def seed(name, ours, theirs, pause=5):
+        result = campaign.Seed(tmp_path / name, 1, products, repeat="none")
+        for product in result.products[:-1]:
+            add_run(result, ours(event("power", "pg1"), product=product, pause=pause))
+        add_run(result, theirs(event("power", "pg1"), product="consul", pause=9))
+        return result
+
+    def complaints(seeds):
+        return list(campaign.check_totals(seeds, products))
+
+    equal, slow = seed("equal", failover, failover), seed("slow", steady, steady, pause=7)
+    worse, better = seed("worse", failover, steady), seed("better", steady, failover)
+    assert complaints(10 * [equal] + 4 * [worse])[0].endswith(
+        "14 other failovers, but 10 with Consul"
+    )
+    assert complaints(20 * [equal] + 28 * [worse] + 20 * [better])
+    assert complaints(60 * [equal] + 4 * [worse] + 3 * [better]) == []
+    assert "is 0.80 of Consul's" in complaints(60 * [slow])[0]
 
 
 def test_the_schedules_are_repeatable_and_use_every_kind_of_event():
     assert schedules.generate(7) == schedules.generate(7) != schedules.generate(8)
-    kinds = {one["kind"] for seed in range(50) for one in schedules.generate(seed)["events"]}
-    assert kinds == set(schedules.WEIGHTS) <= set(vars(Injector))
+    kinds = {
+        one["kind"] for seed in range(1000, 1060) for one in schedules.generate(seed)["events"]
+    }
+    assert kinds == {*schedules.WEIGHTS, *schedules.MORE_WEIGHTS} <= set(vars(Injector))
 
 
-def test_the_site_has_the_generated_settings_for_dnsmasq_and_pgbouncer(tmp_path):
+def test_the_site_has_the_generated_settings(tmp_path):
     arguments = "site create -server a=10.0.0.1 -database a -scope db -app a".split()
     subprocess.run([BINARY, *arguments], cwd=tmp_path, check=True)
     assert (tmp_path / "site/dnsmasq.conf").read_text().endswith(DNSMASQ)
+    assert yaml.safe_load((tmp_path / "site/recommended-dcs.yml").read_text()) == RECOMMENDED
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())
     assert (tmp_path / "site/hosts/a/pgbouncer.ini").read_text().endswith(settings)

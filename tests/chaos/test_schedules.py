@@ -11,17 +11,22 @@ pytestmark = pytest.mark.deep
 needs_consul = pytest.mark.consul
 
 
-def run_campaign(name, *arguments):
+def run_campaign(name, arguments):
     directory = pathlib.Path(ROOT, "build", "chaos-tests", name)
     shutil.rmtree(directory, ignore_errors=True)
-    subprocess.run([ROOT + "/tests/chaos/run", "--dir", directory, *arguments], check=True)
+    subprocess.run([ROOT + "/tests/chaos/run", "--dir", directory, *arguments.split()], check=True)
 
 
 def test_proconsul_passes_the_checks():
     # These seeds have an early failover, a reverted server and a snapshot of all servers.
-    run_campaign("alone", "--seeds", "10,43,113")
+    run_campaign("alone", "--seeds 10,43,113 --products early")
+
+
+def test_the_recommended_settings_beside_etcd():
+    # These seeds have a second cluster, a replaced server, a busy primary and a step of a clock.
+    run_campaign("etcd", "--seeds 1005,1014 --products early etcd --patroni recommended")
 
 
 @needs_consul
 def test_proconsul_does_no_worse_than_consul():
-    run_campaign("compared", "--seeds", "21,113", "--consul", "21,113")
+    run_campaign("compared", "--seeds 21,113 --products proconsul consul")

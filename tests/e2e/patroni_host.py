@@ -22,7 +22,7 @@ import psycopg2.errors
 
 from cluster import DNS_PORT, wait_for
 
-PROGRAMS = ("agent", "patroni", "postgres", "dnsmasq", "pgbouncer")
+PROGRAMS = ("agent", "patroni", "postgres", "dnsmasq", "haproxy", "pgbouncer")
 EXPECTED = (OSError, LookupError, ValueError, http.client.HTTPException, psycopg2.Error)
 PASSWORD = "secret"
 CREATE_TABLE = "CREATE TABLE t (writer text, n int)"
@@ -41,6 +41,10 @@ PGBOUNCER = {
     "tcp_user_timeout": 5000,
     "tcp_keepidle": 1,
     "tcp_keepintvl": 1,
+}
+RECOMMENDED = {  # docs/how-to/patroni-settings.md
+    "loop_wait": 3,
+    "postgresql": {"parameters": {"wal_sender_timeout": "5s"}},
 }
 TIMEOUTS = {  # docs/how-to/applications.md
     "connect_timeout": 2,

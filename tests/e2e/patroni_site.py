@@ -260,6 +260,8 @@ class Site:
     Configure the agents with a function of site_config.py, and then start them and the databases.
     """
 
+    host_class = SiteHost
+
     def __init__(self, job, settings, servers=3):
         self.directory, self.logs, self.template = job["directory"], job["logs"], job["template"]
         self.settings = TIMING | {"synchronous_mode": False} | settings
@@ -273,14 +275,25 @@ class Site:
         self.binary = self.install(job["binary"])
         run("mount", "-t", "tmpfs", "none", "/dev/shm")  # A killed PostgreSQL leaves files there.
         ip("link add br0 up type bridge")
-        dedicated = [SiteHost(self, "s%d" % n, "10.77.0.1%d" % n) for n in range(1, servers + 1)]
-        self.databases = [SiteHost(self, "pg%d" % n, "10.77.0.2%d" % n) for n in (1, 2, 3)]
+        self.hosts = []
+        dedicated = [self.add_host("s%d" % n, "10.77.0.1%d" % n) for n in range(1, servers + 1)]
+        self.databases = [self.add_host("pg%d" % n, "10.77.0.2%d" % n) for n in (1, 2, 3)]
         self.servers = dedicated or self.databases
-        self.app = SiteHost(self, "app", "10.77.0.31")
-        self.hosts = dedicated + self.databases + [self.app]
+        self.app = self.add_host("app", "10.77.0.31")
+        self.second = None  # the only member of a second cluster
         self.request = self.servers[0].request
         resolv_conf = self.app.write("resolv.conf", "nameserver 127.0.0.1\n")
         run("mount", "--bind", resolv_conf, "/etc/resolv.conf")
+
+    def add_host(self, name, address):
+        self.hosts.append(self.host_class(self, name, address))
+        return self.hosts[-1]
+
+    def add_second_cluster(self):
+        self.second = self.add_host("second", "10.77.0.41")
+        self.second.scope = "second"
+        self.second.dcs_settings = {name: self.settings[name] for name in TIMING}
+        run("cp", "-a", self.template + "/pg", self.second.directory)
 
     def install(self, binary):
         """Returns a path at which the user nobody can run the program."""
@@ -340,15 +353,21 @@ class Site:
         stats = [server.request("/v1/agent/self")["Stats"] for server in self.servers]
         return max(int(one["raft"]["term"]) for one in stats)
 
+    def servers_are_healthy(self, host):
+        return host.request("/v1/operator/autopilot/health")
+
+    def services_pass(self):
+        registered = sum(host.consul_settings["register_service"] for host in self.databases)
+        return len(self.request("/v1/health/service/db?passing")) == registered
+
     def healthy(self):
         """Returns the primary if both replicas stream from it, and its standbys have been
         chosen."""
         primary = self.holder()
         wanted = {False: 0, True: 1, "quorum": 2}[self.settings["synchronous_mode"]]
-        registered = sum(host.consul_settings["register_service"] for host in self.databases)
         if (
             primary
-            and len(self.request("/v1/health/service/db?passing")) == registered
+            and self.services_pass()
             and len(self.standbys()) == wanted
             and len(primary.streaming()) == 2
         ):
@@ -356,9 +375,9 @@ class Site:
         return None
 
     def hosts_in(self, response):
-        """Returns the database hosts whose A record is in a DNS response."""
+        """Returns the hosts whose A record is in a DNS response."""
         return [
-            one for one in self.databases if b"\0\4" + socket.inet_aton(one.address) in response
+            one for one in self.hosts if b"\0\4" + socket.inet_aton(one.address) in response
         ]
 
 

@@ -17,6 +17,7 @@ set -- -qq -o Dir::Etc::sourcelist="$PWD/sources.list" -o Dir::Etc::sourceparts=
 apt-get "$@" update >&2
 apt-get "$@" download patroni >&2
 dpkg-deb -x patroni_*.deb .
+/usr/bin/python3 -m compileall -q usr/lib/python3/dist-packages >&2
 """
 
 

@@ -57,6 +57,8 @@ def secured_proconsul(site):
         "site create -scope db -service patroni -server %s -database %s -app %s"
         % (listed(site.servers), listed(site.databases), listed([site.app])),
     )
+    if site.second:
+        run_program(site, "site add -scope second -database " + listed([site.second]))
     created = pathlib.Path(site.directory, "site")
     site.token = (created / "management.token").read_text().strip()
     site.socket_activation = True
@@ -66,8 +68,9 @@ def secured_proconsul(site):
             text = path.read_text().replace("/etc/proconsul.d", host.directory + "/conf")
             text = text.replace("/var/lib/proconsul", host.volume + "/data")
             host.write("conf/" + path.name, text)
-        if host in site.databases:
-            host.consul_settings = yaml.safe_load((files / "patroni-db.yml").read_text())["consul"]
+        if host in (*site.databases, site.second):
+            text = (files / ("patroni-%s.yml" % host.scope)).read_text()
+            host.consul_settings = yaml.safe_load(text)["consul"]
 
 
 def create_token(site, secret, rules):

@@ -44,25 +44,18 @@ def frozen(path):
         os.close(descriptor)
 
 
+def start_delaying_syncs(pids, seconds):
+    """Returns a process that delays every sync of these processes until it is terminated."""
+    calls = "fsync,fdatasync"
+    command = ["strace", "-f", "-qq", "-o", os.devnull, "-p", ",".join(map(str, pids))]
+    command += ["-e", "trace=" + calls, "-e", "inject=%s:delay_exit=%d" % (calls, seconds * 1e6)]
+    return subprocess.Popen(command)
+
+
 @contextlib.contextmanager
 def slow_syncs(pid, seconds):
     """Delays every sync of a running process."""
-    calls = "fsync,fdatasync"
-    with subprocess.Popen(
-        [
-            "strace",
-            "-f",
-            "-qq",
-            "-o",
-            os.devnull,
-            "-p",
-            str(pid),
-            "-e",
-            "trace=" + calls,
-            "-e",
-            "inject=%s:delay_exit=%d" % (calls, seconds * 1e6),
-        ]
-    ) as tracer:
+    with start_delaying_syncs([pid], seconds) as tracer:
 
         def attached():
             with open("/proc/%d/status" % pid, encoding="utf-8") as file:

@@ -251,6 +251,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
         membership_save_keys(membership, gossip_keyring(pool_gossip(membership->pool)));
         membership_confirm_keys(membership);
+        serf_dir_await_keys(membership->dir, pool_gossip(membership->pool));
     } else if (event->member != NULL) {
         struct entry *entry = member_index_find(&membership->member_index, event->member->name);
 

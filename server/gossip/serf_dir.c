@@ -27,6 +27,8 @@ struct serf_dir {
     char path[PATH_BYTES_MAX - 64];
     const char *const *names; /* lan_names or wan_names */
     struct file_queue *queue;
+    struct gossip *gossip;
+    uint64_t awaited; /* `gossip` waits until this many jobs have finished. */
 };
 
 static void file_path(const struct serf_dir *dir, enum serf_file file, char out[PATH_BYTES_MAX])
@@ -155,6 +157,23 @@ void serf_dir_write_keys(struct serf_dir *dir, enum serf_file file,
     }
     buffer_append_char(&text, ']');
     serf_dir_write(dir, file, &text);
+}
+
+static void dir_report_saving(void *context)
+{
+    struct serf_dir *dir = context;
+
+    gossip_set_saving_keys(dir->gossip, file_queue_finished(dir->queue) < dir->awaited);
+}
+
+void serf_dir_await_keys(struct serf_dir *dir, struct gossip *gossip)
+{
+    if (dir != NULL) {
+        dir->gossip = gossip;
+        dir->awaited = file_queue_queued(dir->queue);
+        file_queue_watch(dir->queue, dir_report_saving, dir);
+        dir_report_saving(dir);
+    }
 }
 
 void serf_dir_remove(struct serf_dir *dir, enum serf_file file)

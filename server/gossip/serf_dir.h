@@ -11,7 +11,7 @@
 
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
-#include "server/gossip/core/keyring.h"
+#include "server/gossip/core/gossip.h"
 
 enum {
     /* Maximum size of serf/local.snapshot that is read. Consul compacts the file at 128 KiB. */
@@ -64,6 +64,9 @@ void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *co
 /* Saves a copy of `keyring` to `file` in the background, using serf_dir_write(). */
 void serf_dir_write_keys(struct serf_dir *dir, enum serf_file file,
                          const struct gossip_keyring *keyring);
+/* Keeps `gossip` from acknowledging key changes until the pending writes have been attempted.
+ * `gossip` must stay valid until serf_dir_free(). Accepts a NULL `dir`. */
+void serf_dir_await_keys(struct serf_dir *dir, struct gossip *gossip);
 /* Removes a file in the background. The file need not exist. */
 void serf_dir_remove(struct serf_dir *dir, enum serf_file file);
 

@@ -333,6 +333,7 @@ static void wan_on_event(void *context, const struct gossip_event *event)
         wan->options.on_response(wan->options.context, event);
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
         wan_save_keys(wan);
+        serf_dir_await_keys(wan->dir, pool_gossip(wan->pool));
     } else if (event->member != NULL) {
         if (change != NULL) {
             (void)uv_inet_ntop(event->member->address.ip_size == 4 ? AF_INET : AF_INET6,

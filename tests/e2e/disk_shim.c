@@ -4,6 +4,7 @@
  * - "slow": each sync of the Raft log takes an extra 60 ms.
  * - "crawl": each sync of the Raft log takes an extra 1.5 s.
  * - "stall": each sync of the Raft log blocks until the file is removed or changed.
+ * - "keys": each replacement of a gossip keyring takes an extra 0.5 s.
  * - "suspend": CLOCK_BOOTTIME jumps 40 s ahead, as if the machine had been suspended.
  * All other calls pass through unchanged. */
 
@@ -73,6 +74,16 @@ int fdatasync(int fd)
         }
     }
     return real(fd);
+}
+
+int rename(const char *from, const char *to)
+{
+    char mode[16];
+
+    if (strstr(to, ".keyring") != NULL && strcmp(shim_mode(mode), "keys") == 0) {
+        (void)usleep(500 * 1000);
+    }
+    return renameat(AT_FDCWD, from, AT_FDCWD, to);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *out)

@@ -8,6 +8,8 @@ import socket
 import subprocess
 
 from cluster import BINARY, Cluster, wait_for
+from test_disk import shimmed
+from test_disk import build_shim  # noqa: F401 (a fixture)
 
 OLD = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 NEW = "N" * 42 + "A="
@@ -172,6 +174,22 @@ def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
             assert "after a restart" not in member.log()
             for other in servers:
                 assert "EventMemberFailed: " + other.name not in member.log()
+
+
+def change_keys(server, *options):
+    for option in options:
+        wait_for(option, lambda: server.cli("keyring", option).returncode == 0, 60)
+
+
+def test_an_acknowledged_key_change_survives_a_crash(shim):
+    wan = {"ports": {"serf_wan": 8302}, "retry_join_wan": ["127.0.0.1:1"]}
+    with shimmed(shim, 1, encrypt=OLD, **wan) as cluster:
+        server = cluster.servers[0]
+        server.disk("keys")
+        change_keys(server, "-install=" + NEW, "-use=" + NEW, "-remove=" + OLD)
+        server.kill()
+        cluster.start()
+        assert wait_for("the keys", lambda: keys(server), 60) == {NEW: "1/1"}
 
 
 def test_a_key_request_does_not_outlast_a_rotation():

@@ -217,6 +217,7 @@ void gossip_free(struct gossip *gossip)
     gossip_recent_deinit(&gossip->queries);
     buffer_deinit(&gossip->out.messages);
     buffer_deinit(&gossip->scratch);
+    buffer_deinit(&gossip->unsaved);
     buffer_deinit(&gossip->packet);
     free(gossip);
 }

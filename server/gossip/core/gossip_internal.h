@@ -264,7 +264,10 @@ struct gossip {
      * were fired earlier. */
     bool knows_events;
     uint64_t query_salt;
-    uint64_t heard_us; /* when a message last arrived from any sender */
+    uint64_t keys_ltime;   /* Lamport time of the last query that has changed the keys */
+    bool saving_keys;      /* See gossip_set_saving_keys(). */
+    struct buffer unsaved; /* the encoded queries whose responses wait for that */
+    uint64_t heard_us;     /* when a message last arrived from any sender */
     /* when this node last regained contact, that is, received a message after several seconds of
      * receiving nothing */
     uint64_t returned_us;

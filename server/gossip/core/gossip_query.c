@@ -11,6 +11,7 @@
 
 enum {
     RELAY_FACTOR_MAX = 5, /* Maximum number of members that relay a query response, as in Consul. */
+    UNSAVED_BYTES_MAX = 16 * 1024, /* Further key changes get no response while the disk hangs. */
     FLAG_ACK = 1,
     FLAG_NO_SPREAD = 2,
     FILTER_NAMES = 0,
@@ -109,10 +110,11 @@ static void respond_list_keys(const struct gossip_keyring *keyring, struct buffe
     buffer_deinit(&keys);
 }
 
-static void respond_change_keys(struct gossip *gossip, struct slice request, struct buffer *out,
+static void respond_change_keys(struct gossip *gossip, const struct message *query,
+                                struct buffer *out,
                                 const char *(*change)(struct gossip_keyring *, struct slice))
 {
-    struct reader reader = reader_from(request);
+    struct reader reader = reader_from(query->payload);
     struct message read;
     const char *failure = "the key request is malformed";
 
@@ -121,9 +123,14 @@ static void respond_change_keys(struct gossip *gossip, struct slice request, str
                                              : change(&gossip->keyring, read.key);
     }
     if (failure == NULL) {
+        gossip->keys_ltime = query->ltime;
         gossip_notify(gossip, GOSSIP_EVENT_KEYRING, NULL);
     }
-    respond_failure(failure, out);
+    if (failure != NULL || !gossip->saving_keys) {
+        respond_failure(failure, out);
+    } else if (gossip->unsaved.size < UNSAVED_BYTES_MAX) {
+        message_write(&gossip->unsaved, MESSAGE_QUERY, query);
+    }
 }
 
 static void respond_keys(struct gossip *gossip, const struct message *query, struct buffer *out)
@@ -148,8 +155,11 @@ static void respond_keys(struct gossip *gossip, const struct message *query, str
             respond_failure("encrypt_rotation is set; finish that rotation first", out);
         } else if (queries[i].change == NULL) {
             respond_list_keys(&gossip->keyring, out);
+        } else if (query->ltime < gossip->keys_ltime) {
+            /* A restarted member hears recent queries again, often the newest first. */
+            respond_failure("a later key change has arrived first; repeat the command", out);
         } else {
-            respond_change_keys(gossip, query->payload, out, queries[i].change);
+            respond_change_keys(gossip, query, out, queries[i].change);
         }
     }
 }
@@ -213,6 +223,24 @@ static void respond(struct gossip *gossip, const struct message *query, uint32_t
             respond_by_others(gossip, query, &requester, &response);
         }
     }
+}
+
+void gossip_set_saving_keys(struct gossip *gossip, bool saving)
+{
+    struct reader reader = reader_from(buffer_slice(&gossip->unsaved));
+    struct buffer success = {0};
+    struct message query;
+
+    gossip->saving_keys = saving;
+    if (saving) {
+        return;
+    }
+    respond_failure(NULL, &success);
+    while (reader_u8(&reader) == MESSAGE_QUERY - MESSAGE_SERF && message_read(&reader, &query)) {
+        respond(gossip, &query, 0, buffer_slice(&success));
+    }
+    buffer_deinit(&success);
+    buffer_deinit(&gossip->unsaved);
 }
 
 /* --- incoming messages --- */

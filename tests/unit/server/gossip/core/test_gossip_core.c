@@ -763,6 +763,35 @@ static void test_the_name_query_gets_a_response(void **state)
     story_deinit(&story);
 }
 
+static void hear_key_query(struct story *story, const char *name, uint64_t ltime)
+{
+    struct buffer request = {0};
+
+    message_write(&request, MESSAGE_KEY_REQUEST,
+                  &(struct message){.key = SLICE_LITERAL("0123456789abcdef")});
+    story->core->encrypted = true;
+    gossip_hear_query(story->core, &(struct message){.ltime = ltime,
+                                                     .name = slice_from_text(name),
+                                                     .payload = buffer_slice(&request)});
+    buffer_deinit(&request);
+}
+
+/* A restarted member has forgotten the queries that the others are still passing on. */
+static void test_an_old_query_does_not_bring_a_removed_key_back(void **state)
+{
+    struct story story;
+
+    (void)state;
+    story_init(&story);
+    gossip_set_keyring(story.core, &(struct gossip_keyring){1, {{.size = 16}}});
+    hear_key_query(&story, "_serf_remove-key", 2);
+    hear_key_query(&story, "_serf_install-key", 1);
+    assert_int_equal(gossip_keyring(story.core)->count, 1);
+    hear_key_query(&story, "_serf_install-key", 3);
+    assert_int_equal(gossip_keyring(story.core)->count, 2);
+    story_deinit(&story);
+}
+
 /* A keyring query goes to hundreds of members over UDP, which may lose responses. If the query has
  * a relay factor, each member therefore also sends its response through other members. The querying
  * member must count the duplicates only once. */
@@ -1155,6 +1184,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_user_event_is_delivered_once),
         cmocka_unit_test(test_no_event_is_redelivered_after_hundreds_of_others),
         cmocka_unit_test(test_the_name_query_gets_a_response),
+        cmocka_unit_test(test_an_old_query_does_not_bring_a_removed_key_back),
         cmocka_unit_test(test_a_relayed_response_counts_once),
         cmocka_unit_test(test_a_push_pull_marks_no_member_dead),
         cmocka_unit_test(test_a_push_pull_that_overtakes_a_leave_is_not_a_failure),

@@ -724,15 +724,6 @@ void wal_snapshot_synced(struct wal *wal, raft_index index, raft_term term)
     }
 }
 
-int wal_reset(struct wal *wal, uint64_t sequence, raft_index index, raft_term term)
-{
-    const struct wal_write write = {.sequence = sequence, .reset_index = index, .reset_term = term};
-
-    assert(index != 0);
-    assert(term != 0);
-    return wal_write(wal, &write);
-}
-
 /* Advances the start of the log to `first`. */
 static void wal_trim_to(struct wal *wal, raft_index first)
 {

@@ -117,9 +117,10 @@ struct wal_write {
     bool hard_state_changed;
     raft_term term;
     raft_id vote;
-    /* If not 0, the write first discards the whole log, as wal_reset does after a snapshot. The log
-     * then continues after this index, whose entry has the term reset_term. truncate_from must be 0
-     * if this field is set. */
+    /* If not 0, the write first discards the whole log, after a snapshot that is ahead of it or
+     * conflicts with it and that wal_snapshot_synced has reported (asserted). The log continues
+     * after this index, whose entry has the term reset_term. The term and vote are kept. A crash
+     * leaves either the complete old log or the new one. truncate_from must be 0. */
     raft_index reset_index;
     raft_term reset_term;
     raft_index truncate_from;
@@ -192,20 +193,11 @@ void wal_stats(const struct wal *wal, struct wal_stats *out);
 uint64_t wal_cut_bytes(const struct wal *wal);
 
 /* Reports that a snapshot is durable: its file is synced and has its final name, and its directory
- * is synced. `index` and `term` identify the snapshot's last entry. wal_trim and wal_reset may drop
+ * is synced. `index` and `term` identify the snapshot's last entry. wal_trim and a reset may drop
  * entries only after this call. The log does not persist this information, so after wal_open, call
  * this function again for the newest valid snapshot. An index lower than in an earlier call is
  * ignored. Cannot fail. */
 void wal_snapshot_synced(struct wal *wal, raft_index index, raft_term term);
-
-/* Restarts the log after a snapshot that is ahead of it or conflicts with it. All entries are
- * dropped, the next index is `index` + 1, and the term and vote are kept. The snapshot must have
- * been reported with wal_snapshot_synced (asserted).
- *
- * The reset is queued like any other write and becomes durable in `sequence` order. A crash leaves
- * either the complete old log or the new one. The old segments are deleted once the reset is
- * durable. Returns the same errors as wal_write. */
-int wal_reset(struct wal *wal, uint64_t sequence, raft_index index, raft_term term);
 
 /* How a newly opened log relates to the newest snapshot on disk. */
 enum wal_fit {
@@ -223,7 +215,7 @@ enum wal_fit {
  * 0 for both if there is no snapshot. Cannot fail. */
 enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term term);
 
-/* Opens the log, resets it as wal_reset does, waits until the reset is durable, and closes the log.
+/* Opens the log, resets it like reset_index, waits until the reset is durable, and closes the log.
  * Use this at startup if the server crashed after storing a snapshot but before resetting its log.
  * If the stored term is below `term`, it is raised to `term` and the vote is cleared. An `index` of
  * 0 changes only the term. Only the options `dir`, `segment_bytes`, `files` and `stepped` are used.

@@ -173,7 +173,7 @@ int query_find(struct store_txn *txn, struct slice name, struct query *out, bool
 
 /* --- selecting instances --- */
 
-static bool meta_has(struct strings meta, struct slice wanted_key, struct slice wanted_value)
+bool query_meta_has(struct strings meta, struct slice wanted_key, struct slice wanted_value)
 {
     struct reader it = strings_begin(meta);
     struct slice key, value;
@@ -192,7 +192,7 @@ static bool meta_matches(struct strings wanted, struct strings meta)
     struct slice key, value;
 
     while (strings_next(&it, &key) && strings_next(&it, &value)) {
-        if (!meta_has(meta, key, value)) {
+        if (!query_meta_has(meta, key, value)) {
             return false;
         }
     }

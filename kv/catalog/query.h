@@ -117,5 +117,7 @@ int query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id);
 int query_session_is_full(struct store_txn *txn, const struct uuid *session, bool *full);
 /* Deletes all queries that are bound to a session. */
 int query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session);
+/* Returns whether the map `meta` has this value for this key. */
+bool query_meta_has(struct strings meta, struct slice wanted_key, struct slice wanted_value);
 
 #endif

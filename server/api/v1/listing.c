@@ -10,6 +10,7 @@
 
 #include "kv/catalog/catalog_wan.h"
 #include "kv/catalog/primary.h"
+#include "kv/catalog/query.h"
 #include "kv/util/units.h"
 #include "server/api/v1/v1.h"
 #include "server/config/config.h"
@@ -554,19 +555,6 @@ bool listing_watch_named(struct http_request *request, struct http_read_spec *sp
 
 /* --- Parameters that select records --- */
 
-static bool listing_pair_in(struct strings pairs, struct slice key, struct slice value)
-{
-    struct reader it = strings_begin(pairs);
-    struct slice name, text;
-
-    while (strings_next(&it, &name) && strings_next(&it, &text)) {
-        if (slice_equal(name, key)) {
-            return slice_equal(text, value);
-        }
-    }
-    return false;
-}
-
 bool listing_meta_matches(const struct http_request *request, struct strings meta)
 {
     for (size_t i = 0; i < request->param_count; i++) {
@@ -582,7 +570,7 @@ bool listing_meta_matches(const struct http_request *request, struct strings met
             key.size = (size_t)(colon - param->value.data);
             value = slice_from(colon + 1, param->value.size - key.size - 1);
         }
-        if (!listing_pair_in(meta, key, value)) {
+        if (!query_meta_has(meta, key, value)) {
             return false;
         }
     }

@@ -12,8 +12,11 @@
 
 static void reset(struct test_log *log, raft_index index, raft_term term)
 {
+    const struct wal_write write = {
+        .sequence = ++log->sequence, .reset_index = index, .reset_term = term};
+
     wal_snapshot_synced(log->wal, index, term);
-    assert_int_equal(wal_reset(log->wal, ++log->sequence, index, term), WAL_OK);
+    assert_int_equal(wal_write(log->wal, &write), WAL_OK);
 }
 
 static void check_new_beginning(const struct test_log *log, raft_index index, raft_term term)

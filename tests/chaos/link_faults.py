@@ -1,4 +1,4 @@
-"""Drops, refuses or delays the packets from some hosts to others. Any number of faults can overlap."""
+"""Drops, refuses or delays the packets from some hosts to others. The faults can overlap."""
 import collections
 import contextlib
 import fcntl

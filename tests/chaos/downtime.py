@@ -72,6 +72,8 @@ def bounds(history, event, primary):
         return math.inf, recovery + RECONNECTION
     if stops_client(event) or delays(event, "app", primary):
         return math.inf, RECONNECTION
+    if lost and settings["replication"] == "quorum":
+        return 0, 0  # The other standby acknowledges the commits, unless it has a fault too.
     if lost:
         expiry = timer.ttl if silences(history, event, lost[0]) else math.inf
         return min(timer.wal_sender_timeout, expiry), recovery
@@ -100,17 +102,17 @@ def is_hindered(history, event, end):
 
 def excuses(history, primary, start, end):
     """Yields the beginning and the end of each period in which the events may stop the writes."""
+    timer = timers(history)
     for event in history["events"]:
         if found := bounds(history, event, primary):
             limit, after = found
-            # Patroni notices a fault up to a cycle and retry_timeout after it has begun.
-            timer = timers(history)
+            # A pause can begin after its fault has ended, while Patroni is still retrying.
             began = max(event["start"], min(start, event["end"] + timer.retry_timeout))
             over = max(event["end"], began)
             if event["kind"] in LINK_KINDS:  # TCP's backoff can double the length of a cut.
                 over += min(event["end"] - event["start"], timer.wal_sender_timeout)
             if strength(event) != HARMLESS and is_hindered(history, event, end):
-                limit, after = math.inf, 2 * after
+                limit, after = math.inf, after + recovery_time(history)
             yield event["start"], min(over, began + limit) + after
     if retries_ran_out(history, primary, start + 1):
         yield start, start + recovery_time(history) + RECONNECTION

@@ -290,6 +290,14 @@ def test_each_fault_has_a_bound_on_its_pause(make, fault, patroni, allowed, too_
     assert_fails(make(fault, pause=too_long, **patroni), "no writes from 39.0")
 
 
+def test_a_quorum_waits_only_if_both_standbys_fail():
+    record = steady(event("power", "pg2", 39, 60), pause=5)
+    record["schedule"]["settings"] = schedules.PLAIN_SETTINGS | {"replication": "quorum"}
+    assert_fails(record, "no writes from 39.0")
+    record["events"].append(event("pause", "pg3", 30, 44, program="postgres"))
+    assert_passes(record)
+
+
 def test_the_second_cluster_may_notice_only_the_servers():
     for state in ("cannot write", "has no name"):
         second = {"hosts": [*HOSTS, "second"], "second": [[0, "ok"], [30, state], [50, "ok"]]}

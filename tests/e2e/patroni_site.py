@@ -376,9 +376,7 @@ class Site:
 
     def hosts_in(self, response):
         """Returns the hosts whose A record is in a DNS response."""
-        return [
-            one for one in self.hosts if b"\0\4" + socket.inet_aton(one.address) in response
-        ]
+        return [one for one in self.hosts if b"\0\4" + socket.inet_aton(one.address) in response]
 
 
 def free_port(addresses):

@@ -78,7 +78,9 @@ def test_doctor_names_the_recommended_settings_that_a_synchronous_cluster_lacks(
     def timeout(value):
         return {"parameters": {"WAL_sender_timeout": value}}
 
-    assert lacking() == both and findings(server)[code]["Severity"] == "info"
+    assert lacking() == both
+    found = finds(server, "patroni-slow-standby-detection", exactly=False)
+    assert found[code]["Severity"] == "info"
     assert "recommended" not in server.cli("status").stdout
     assert lacking(False) == ""
     succeed(tmp_path, "create -server s=10.0.0.1")

@@ -59,8 +59,13 @@ void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast)
 void gossip_queue_drop_queries(struct gossip *gossip)
 {
     for (size_t sent = 0; sent < TRANSMITS_MAX; sent++) {
-        while (!TAILQ_EMPTY(&gossip->queue[TOPIC_QUERY][sent])) {
-            gossip_queue_drop(gossip, TAILQ_FIRST(&gossip->queue[TOPIC_QUERY][sent]));
+        struct broadcast *broadcast = TAILQ_FIRST(&gossip->queue[TOPIC_QUERY][sent]);
+
+        while (broadcast != NULL) {
+            struct broadcast *next = TAILQ_NEXT(broadcast, entry);
+
+            gossip_queue_drop(gossip, broadcast);
+            broadcast = next;
         }
     }
 }

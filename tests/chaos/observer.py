@@ -16,7 +16,7 @@ import psycopg2
 
 from history import DNS_PERIOD, LISTS, WRITE_PERIOD
 from patroni_host import EXPECTED, INSERT, TIMEOUTS, Inserter
-from patroni_site import PREFIX, dns_query, poll, spawn_thread
+from patroni_site import PREFIX, dns_query, poll, require, spawn_thread
 
 SECOND_NAME = "primary.second.service.consul"
 BULK_WRITE = "SELECT pg_logical_emit_message(true, 'load', repeat('x', 256 * 1024))"
@@ -72,10 +72,17 @@ class Observer:
         return round(time.monotonic() - self.origin, 3)
 
     def record(self, key, *values):
-        self.history[key].append([self.now(), *values])
+        if "began" in self.history:
+            self.history[key].append([self.now(), *values])
 
     def start(self):
+        # The history begins once the writers commit, so their first connection is not a pause.
+        for path in self.paths:
+            writer = RecordingInserter(self, path, lambda path=path: self.connect(path))
+            writer.start()
+            require("the writer " + path, lambda writer=writer: writer.commits)
         self.origin, self.history["began"] = time.monotonic(), time.time()
+        self.last_commit = 0
         spawn_thread(self.watch_names)
         spawn_thread(self.watch_scheduler)
         for host in self.site.servers:
@@ -83,8 +90,6 @@ class Observer:
         for host in self.site.databases:
             spawn_thread(self.watch_role, host)
             RecordingInserter(self, "local", lambda host=host: self.connect_locally(host)).start()
-        for path in self.paths:
-            RecordingInserter(self, path, lambda path=path: self.connect(path)).start()
         if self.history["schedule"]["settings"]["busy"]:
             spawn_thread(self.keep_primary_busy)
         if self.site.second:

@@ -40,6 +40,10 @@ def binaries(options):
                 "Consul was not found: set CONSUL_BINARY, or use " "--product proconsul"
             )
         found["consul"] = path
+    if previous := vars(options).get("previous"):
+        if not os.access(previous, os.X_OK):
+            raise CannotMeasure("--previous: no program at " + previous)
+        found["previous"] = os.path.abspath(previous)
     return found
 
 
@@ -89,9 +93,10 @@ def facts(options, found):
             "warning: %s is on tmpfs, so the results omit the cost of disk syncs" % options.dir
         )
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    names = {"previous": "Proconsul ", "proconsul": "Proconsul ", "consul": "Consul "}
     versions = [
-        name + " " + first_line([found[product], "version"], name + " ")
-        for product, name in (("proconsul", "Proconsul"), ("consul", "Consul"))
+        name + first_line([found[product], "version"], name)
+        for product, name in names.items()
         if product in found
     ]
     tools = []
@@ -150,7 +155,16 @@ def add_output_arguments(parser, has_table=True):
     )
     parser.add_argument("--json", metavar="FILE", help="write the figures of every round to FILE")
     if has_table:
+        parser.add_argument("--previous", metavar="PROGRAM", help="also measure this release")
         parser.add_argument("--markdown", action="store_true", help="rewrite the table in " + PAGE)
+
+
+def compare(samples, rows):
+    """Returns report.table() for {product: samples}."""
+    ours, theirs, previous = (
+        report.medians(samples.get(product, {})) for product in (*PRODUCTS, "previous")
+    )
+    return report.table(ours, theirs, rows, previous)
 
 
 def publish(options, table, known, samples, mark=None):

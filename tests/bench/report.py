@@ -69,13 +69,16 @@ def bar_met(bar, ratio):
     return ratio >= bar[1] if bar[0] == AT_LEAST else ratio <= bar[1]
 
 
-def table(ours, theirs, rows=ROWS):
+def table(ours, theirs, rows=ROWS, previous=None):
     """Returns the table as rows of cells, header first, and the titles of the rows that miss their
     target.
 
-    `ours` and `theirs` are results of medians(). A row is omitted if neither has a figure for
-    it."""
-    lines = [("measured", "Proconsul", "Consul", "ratio", "target", "met")]
+    `ours`, `theirs` and `previous` are results of medians(). A row is omitted if neither of the
+    first two has a figure for it."""
+    columns = {"Proconsul": ours, "Consul": theirs}
+    if previous:
+        columns = {"previous release": previous} | columns
+    lines = [("measured", *columns, "ratio", "target", "met")]
     missed = []
     for row in rows:
         key = row.measurement, row.figure
@@ -83,8 +86,8 @@ def table(ours, theirs, rows=ROWS):
             continue
         our, their = ours.get(key), theirs.get(key)
         cells = [
-            "%s %s" % (format_number(value), row.unit) if value is not None else "–"
-            for value in (our, their)
+            "%s %s" % (format_number(column[key]), row.unit) if key in column else "–"
+            for column in columns.values()
         ]
         ratio = our / their if our is not None and their else None
         cells.append("{:.2f}".format(ratio) if ratio is not None else "–")
@@ -112,7 +115,7 @@ def as_text(lines):
 def as_markdown(lines, facts):
     """Formats the table as Markdown, followed by the (name, text) pairs in `facts` as a list."""
     rows = ["| " + " | ".join(line) + " |" for line in lines]
-    rows.insert(1, "|---|--:|--:|--:|--:|---|")
+    rows.insert(1, "|---|" + "--:|" * (len(lines[0]) - 2) + "---|")
     return "\n".join(rows + [""] + ["- %s: %s" % fact for fact in facts])
 
 

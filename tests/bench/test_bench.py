@@ -89,6 +89,16 @@ def test_the_table_has_medians_ratios_and_missed_targets():
     assert missed == ["PUT, 64 connections, CPU per request"]
 
 
+def test_the_previous_release_has_a_column_but_no_part_in_the_ratio():
+    ours, theirs, previous = ({("put-64", "per_s"): rate} for rate in (800, 100, 700))
+    lines, _ = report.table(ours, theirs, previous=previous)
+    assert report.as_markdown(lines, []).splitlines() == [
+        "| measured | previous release | Proconsul | Consul | ratio | target | met |",
+        "|---|--:|--:|--:|--:|--:|---|",
+        "| PUT, 64 connections | 700 /s | 800 /s | 100 /s | 8.00 | ≥ 4 | yes |",
+    ]
+
+
 def test_a_single_product_has_no_ratio_and_misses_no_target():
     lines, missed = report.table(report.medians({"put-64": [{"per_s": 1}]}), {})
     assert lines[1:] == [("PUT, 64 connections", "1 /s", "–", "–", "≥ 4", "")]

@@ -69,6 +69,8 @@ def test_switch_over_to_each_member(site):
         site.wait_primary(member)
         wait_state(site, "armed")
     with site.undisturbed() as primary:
+        # A new primary adds its standbys one by one, so a single one proves nothing before this.
+        wait_standbys(primary, 2)
         primary.run(guide(PAGE, "node-count", **{"=2": "=1"}))
         wait_standbys(primary, 1)
         wait_state(site, "armed")

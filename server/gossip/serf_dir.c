@@ -163,7 +163,8 @@ static void dir_report_saving(void *context)
 {
     struct serf_dir *dir = context;
 
-    gossip_set_saving_keys(dir->gossip, file_queue_finished(dir->queue) < dir->awaited);
+    gossip_set_saving_keys(dir->gossip, file_queue_finished(dir->queue) < dir->awaited,
+                           file_queue_failure(dir->queue) != NULL);
 }
 
 void serf_dir_await_keys(struct serf_dir *dir, struct gossip *gossip)

@@ -64,7 +64,7 @@ void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *co
 /* Saves a copy of `keyring` to `file` in the background, using serf_dir_write(). */
 void serf_dir_write_keys(struct serf_dir *dir, enum serf_file file,
                          const struct gossip_keyring *keyring);
-/* Keeps `gossip` from acknowledging key changes until the pending writes have been attempted.
+/* Makes `gossip` respond to key changes only after the pending writes, and with their result.
  * `gossip` must stay valid until serf_dir_free(). Accepts a NULL `dir`. */
 void serf_dir_await_keys(struct serf_dir *dir, struct gossip *gossip);
 /* Removes a file in the background. The file need not exist. */

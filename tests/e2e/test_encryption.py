@@ -7,7 +7,10 @@ import re
 import socket
 import subprocess
 
+import pytest
+
 from cluster import BINARY, Cluster, wait_for
+from federation import Federation
 from test_disk import shimmed
 from test_disk import build_shim  # noqa: F401 (a fixture)
 
@@ -190,6 +193,22 @@ def test_an_acknowledged_key_change_survives_a_crash(shim):
         server.kill()
         cluster.start()
         assert wait_for("the keys", lambda: keys(server), 60) == {NEW: "1/1"}
+
+
+@pytest.mark.parametrize("name", ["local.keyring", "remote.keyring"])
+def test_a_key_change_that_cannot_be_saved_fails_and_can_be_repeated(name):
+    with Federation(extra={"encrypt": OLD}, links=False) as sites:
+        server = sites["dc1"].servers[0]
+        path = os.path.join(server.data_dir, "serf", name)
+        change_keys(server, "-install=" + OLD)
+        for option in ("-install=" + NEW, "-use=" + NEW, "-remove=" + OLD):
+            os.remove(path)
+            os.mkdir(path)  # Not even root can replace a directory with a file.
+            done = server.cli("keyring", option)
+            assert done.returncode != 0 and "cannot save the keyring" in done.stderr, done
+            os.rmdir(path)
+            change_keys(server, option)
+        assert saved_keys(server, name) == [NEW]
 
 
 def test_a_key_request_does_not_outlast_a_rotation():

@@ -327,8 +327,9 @@ bool gossip_tag_next(const struct gossip_member *member, size_t *position, struc
 const struct gossip_keyring *gossip_keyring(const struct gossip *gossip);
 /* Replaces this member's keyring with a copy of `keyring`. No event is reported. */
 void gossip_set_keyring(struct gossip *gossip, const struct gossip_keyring *keyring);
-/* While `saving` is set, the core holds back its responses to successful key changes. */
-void gossip_set_saving_keys(struct gossip *gossip, bool saving);
+/* While `saving` is set, the core holds back its responses to successful key changes. It then
+ * sends them, as errors if `failed` is set. Serf also fails a change that it cannot save. */
+void gossip_set_saving_keys(struct gossip *gossip, bool saving, bool failed);
 /* Applies keyring_rotate() and reports GOSSIP_EVENT_KEYRING. Until a call with KEYRING_STAGE_NONE,
  * the core refuses key queries, with which a holder of the old key could read the new one. Does
  * nothing if gossip is not encrypted. */

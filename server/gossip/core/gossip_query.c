@@ -225,21 +225,22 @@ static void respond(struct gossip *gossip, const struct message *query, uint32_t
     }
 }
 
-void gossip_set_saving_keys(struct gossip *gossip, bool saving)
+void gossip_set_saving_keys(struct gossip *gossip, bool saving, bool failed)
 {
+    static const char failure[] = "cannot save the keyring in data_dir; see this agent's log";
     struct reader reader = reader_from(buffer_slice(&gossip->unsaved));
-    struct buffer success = {0};
+    struct buffer response = {0};
     struct message query;
 
     gossip->saving_keys = saving;
     if (saving) {
         return;
     }
-    respond_failure(NULL, &success);
+    respond_failure(failed ? failure : NULL, &response);
     while (reader_u8(&reader) == MESSAGE_QUERY - MESSAGE_SERF && message_read(&reader, &query)) {
-        respond(gossip, &query, 0, buffer_slice(&success));
+        respond(gossip, &query, 0, buffer_slice(&response));
     }
-    buffer_deinit(&success);
+    buffer_deinit(&response);
     buffer_deinit(&gossip->unsaved);
 }
 

@@ -79,6 +79,7 @@ def test_switch_over_to_each_member(site):
 def test_power_off_the_primary(site):
     old = site.wait_primary()
     old.sql("CREATE TABLE committed AS SELECT 1")
+    wait_state(site, "armed")  # Each write of the "sync" key disarms the rule for a moment.
     site.cut(old)  # A host without power does not reset its connections.
     site.lose(old)
     new = site.wait_successor(old)

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from cluster import wait_for
-from live_site import guide
+from live_site import TUTORIAL, guide
 from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
 
 
@@ -32,6 +32,61 @@ def test_the_guard_notices_a_silent_agent_and_its_own_failure(site, monkeypatch)
         server, "lookup", side_effect=RuntimeError
     ) as lookup:
         wait_for("a lookup", lambda: lookup.called, 60)
+
+
+def test_reboot_the_host_of_the_primary(site):
+    def wait_status(pattern):
+        wait_for(
+            pattern, lambda: re.search(pattern, site.app.attempt("proconsul status").stdout), 180
+        )
+
+    host = site.wait_primary()
+    wait_status("(?s): OK.* 1 may fail")
+    site.switch_over()
+    with site.undisturbed():
+        site.running.remove(host)
+        host.run("systemctl stop patroni proconsul.socket proconsul.service")
+        host.kill()
+        wait_status("2 of 3 up")
+        host.run("systemctl start proconsul.socket proconsul.service patroni")
+        site.running.append(host)
+        wait_status(r"(?s): OK.*%s \d.* 1 may fail" % host.name)
+
+
+def test_a_paused_pgbouncer_hides_a_switchover(site):
+    app, old = site.app, site.wait_primary()
+    pause = "PGPASSWORD=PASSWORD " + guide("applications", "pause", ADMIN="postgres")
+
+    def wait_writes(primary):
+        def written():
+            assert "error" not in (log := (app.directory / "pgbench.log").read_text()), log
+            return primary.sql("SELECT 1 FROM writes WHERE host = $$%s$$ LIMIT 1" % primary.address)
+
+        wait_for("writes on " + primary.name, written, 60)
+
+    old.sql("CREATE TABLE writes (host inet)")
+    app.run(
+        """mkdir -p site/local; echo 'admin_users = postgres' >site/local/pgbouncer.ini
+        proconsul site generate
+        install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
+        echo '"postgres" "PASSWORD"' >/etc/pgbouncer/userlist.txt
+        rm -f /etc/resolv.conf; echo 'nameserver 127.0.0.1' >/etc/resolv.conf
+        dnsmasq -C site/hosts/app-21/dnsmasq.conf
+        pgbouncer -u postgres /etc/pgbouncer/pgbouncer.ini >pgbouncer.log 2>&1 &"""
+    )
+    wait_for("PgBouncer", lambda: app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
+    # A client of pgbench reports any error, and does not reconnect.
+    writer = app.run(
+        """echo 'INSERT INTO writes SELECT inet_server_addr()' | PGPASSWORD=PASSWORD pgbench \
+            -h 127.0.0.1 -p 6432 -U postgres -n -f - -c 4 -R 20 -T 600 postgres >pgbench.log 2>&1 &
+        touch pgbench.log; echo $!"""
+    )
+    wait_writes(old)
+    app.run(pause)
+    assert "Successfully switched over" in old.run(TUTORIAL["switchover"])
+    app.run(pause.replace("PAUSE", "RESUME"))
+    wait_writes(site.wait_successor(old))
+    app.run("kill " + writer)
 
 
 def test_add_and_remove_hosts(site):

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from cluster import BINARY
+from harness import BINARY
 
 pytestmark = pytest.mark.default
 
@@ -262,6 +262,7 @@ def test_run_sh_installs_every_python_module_that_a_test_imports():
         {name.split(".")[0] for name in imported}
         - sys.stdlib_module_names
         - {path.stem for path in files}
+        - {"harness"}
     )
     exceptions = {
         "dns": "python3-dnspython",

@@ -1,0 +1,152 @@
+"""A machine of a test site: an address, the programs that run on it, and its network faults."""
+import contextlib
+import os
+import pwd
+import shutil
+import signal
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, ContextManager, final
+
+from . import network
+from .process import Process
+
+if TYPE_CHECKING:
+    from .site import Site
+
+
+def run_as_owner(directory: str, user: str = "postgres") -> dict[str, Any]:
+    """Returns the options of Popen for a program that writes to `directory`. PostgreSQL and
+    PgBouncer refuse to run as root, so root gives the directory to `user`."""
+    if os.geteuid() != 0:
+        return {}
+    group = pwd.getpwnam(user).pw_gid
+    shutil.chown(directory, user, group)
+    return {"user": user, "group": group, "extra_groups": []}
+
+
+def send_signal(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+@final
+class Host:
+    """Site.add_host() creates a host. On a site with namespaces, each host has its own."""
+
+    def __init__(self, site: "Site", name: str, address: str) -> None:
+        self.site, self.name, self.address = site, name, address
+        self.directory = os.path.join(site.dir, "hosts", name)
+        os.makedirs(self.directory)
+        self.environment: dict[str, str] = {}  # added to that of each program
+        self.programs: dict[str, Process] = {}  # the last process of each program
+        # These functions find the processes that others have started, such as PostgreSQL's.
+        self.descendants: dict[str, Callable[[], set[int]]] = {}
+        self.namespace = ""
+        self.link = "v%d" % len(site.hosts)  # the other end of eth0, in the site's namespace
+        self._blocked: set[str] = set()
+        if site.namespace:
+            self._connect()
+
+    def _connect(self) -> None:
+        self.namespace = "%s-%s" % (self.site.namespace, self.name)
+        with network.inside(self.site.namespace):
+            network.ip(
+                "netns add " + self.namespace,
+                "link add name %s type veth peer name eth0 netns %s" % (self.link, self.namespace),
+                "link set dev %s master br0 up" % self.link,
+            )
+        with self.inside():
+            network.ip(
+                "link set lo up", "addr add %s/24 dev eth0" % self.address, "link set eth0 up"
+            )
+
+    def inside(self) -> ContextManager[None]:
+        """Returns a context in which new sockets and processes belong to this host."""
+        if self.namespace:
+            return network.inside(self.namespace)
+        return contextlib.nullcontext()
+
+    def write(self, name: str, text: str) -> str:
+        """Writes a file in the host's directory, and returns its path."""
+        path = os.path.join(self.directory, name)
+        with open(path, "w", encoding="utf-8") as file:
+            file.write(text)
+        return path
+
+    # --- programs ---
+
+    def run(self, *command: str) -> str:
+        with self.inside():
+            return network.run(*command)
+
+    def start(self, program: str, *command: str | os.PathLike[str], **options: Any) -> Process:
+        """Starts a program, which the site ends when it closes. The `options` are those of Process,
+        and `env` adds variables to the environment."""
+        if program in self.programs:
+            self.programs[program].check()
+            assert not self.runs(program), "%s on %s runs already" % (program, self.name)
+        options.setdefault("log_path", "%s/%s-%s.log" % (self.site.dir, self.name, program))
+        options["env"] = {**os.environ, **self.environment, **options.get("env", {})}
+        with self.inside():
+            self.programs[program] = Process("%s on %s" % (program, self.name), command, **options)
+        return self.programs[program]
+
+    def runs(self, program: str) -> bool:
+        return program in self.programs and self.programs[program].alive()
+
+    def pids(self, *programs: str) -> set[int]:
+        found = {self.programs[program].pid for program in programs if self.runs(program)}
+        for program in self.descendants.keys() & programs:
+            found |= self.descendants[program]()
+        return found
+
+    def kill(self, *programs: str) -> None:
+        """Kills the programs, and does not wait for their end. All processes are stopped first, so
+        that none can react to the death of another."""
+        send_signal(self.pids(*programs), signal.SIGSTOP)
+        pids = self.pids(*programs)
+        for program in self.programs.keys() & programs:
+            self.programs[program].send_signal(signal.SIGKILL)
+        send_signal(pids, signal.SIGKILL)
+
+    def die(self) -> None:
+        """Kills all programs, and waits for their end."""
+        self.kill(*self.programs, *self.descendants)
+        for process in self.programs.values():
+            process.wait()
+
+    def remove_namespace(self) -> None:
+        pids = set(map(int, network.run("ip", "netns", "pids", self.namespace).split()))
+        send_signal(pids - {os.getpid()}, signal.SIGKILL)
+        network.run("ip", "netns", "del", self.namespace)
+
+    # --- network faults, which need a site with namespaces ---
+
+    def _change_link(self, *settings: str) -> None:
+        network.run("ip", "-n", self.site.namespace, "link", "set", "dev", self.link, *settings)
+
+    def cut(self) -> None:
+        """Silently drops all of the host's packets."""
+        self._change_link("nomaster")
+
+    def unplug(self) -> None:
+        """Takes the host's link down, which its kernel notices."""
+        self._change_link("down")
+
+    def block(self, target: "Host") -> None:
+        """Drops this host's packets to `target`. The other direction stays open."""
+        self.run("ip", "route", "replace", "blackhole", target.address + "/32")
+        self._blocked.add(target.address)
+
+    def reconnect(self) -> None:
+        """Undoes cut(), unplug() and block()."""
+        self._change_link("master", "br0", "up")
+        while self._blocked:
+            self.run("ip", "route", "del", "blackhole", self._blocked.pop() + "/32")
+
+    def filter(self, *rules: str, table: str = "t", hook: str = "input") -> None:
+        """Replaces the nftables rules in one table. Without rules, it lets all packets pass."""
+        chain = "type filter hook %s priority 0; %s" % (hook, "".join(r + "; " for r in rules))
+        table = "table ip " + table
+        self.run("nft", "add %s; delete %s; %s { chain c { %s }; }" % (table, table, table, chain))

@@ -1,0 +1,36 @@
+"""Makes pytest fail each test during which a process has failed, and keep that test's logs."""
+from collections.abc import Generator
+from typing import Any
+
+import pytest
+
+from .logs import LOGS
+from .process import FAILURES, check_processes
+from .waiting import SetupError
+
+REPORTED = pytest.StashKey[int]()  # the number of FAILURES that have been reported
+
+
+def pytest_runtest_logstart(nodeid: str) -> None:
+    LOGS.name = nodeid.rpartition("/")[2]
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: Any, call: Any) -> Generator[None, Any, None]:
+    """Runs after the set-up, the body and the teardown of each test."""
+    report = (yield).get_result()
+    check_processes()
+    failures = FAILURES[item.config.stash.get(REPORTED, 0) :]
+    item.config.stash[REPORTED] = len(FAILURES)
+    if failures:
+        if report.failed:
+            report.sections.append(("the test's own error", report.longreprtext))
+        report.outcome, report.longrepr = "failed", "; ".join(failures)
+    elif call.excinfo and call.excinfo.errisinstance(SetupError):
+        report.only_setup_failed = True
+    if report.failed:
+        report.sections.append(("logs", LOGS.keep()))
+
+
+def pytest_runtest_logfinish() -> None:
+    LOGS.finish()

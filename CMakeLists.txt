@@ -193,6 +193,9 @@ add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE server_cli)
 # Resolve all symbols at startup. This makes the GOT read-only and avoids lookups at run time.
 target_link_options(proconsul PRIVATE -Wl,-z,relro,-z,now)
+if(PROCONSUL_SANITIZE)
+  target_sources(proconsul PRIVATE tests/sanitizer_options.c)
+endif()
 if(PROCONSUL_STATIC)
   # release.sh reads the map to find the libraries whose licenses it must include.
   target_link_options(proconsul PRIVATE -static-pie -Wl,--gc-sections,-Map=link.map)

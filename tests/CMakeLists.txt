@@ -65,8 +65,13 @@ target_link_libraries(site_sim PRIVATE site)
 # gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim gossip/gossip_sim.c)
 target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
-add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/test_gossip.py
+add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/gossip/test_gossip.py
 target_link_libraries(gossip_member PRIVATE module::server_gossip)
+
+# proconsul_defective is the program with the deliberate defects that test_harness.py selects.
+add_executable(proconsul_defective EXCLUDE_FROM_ALL ../server/main.c defects.c sanitizer_options.c)
+target_link_libraries(proconsul_defective PRIVATE server_cli)
+target_link_options(proconsul_defective PRIVATE LINKER:--wrap=kv_set,--wrap=kv_lock)
 
 # Benchmark programs in tests/bench. ctest does not run them, but they are always built so that
 # they keep compiling.

@@ -409,7 +409,8 @@ def check_docs_paths():
 def check_threat_model():
     page = "docs/reference/threat-model.md"
     for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read(page)):
-        if "def %s(" % test not in read("tests/e2e/" + file):
+        paths = (ROOT / "tests/e2e").glob("*/" + file)
+        if not any("def %s(" % test in read(path) for path in paths):
             yield "%s: %s has no test %s" % (page, file, test)
     for test, file in re.findall(r"`(\w+)`\s+in\s+`(tests/unit/[\w/]+\.c)`", read(page)):
         if (ROOT / file).exists() and "void %s(" % test not in read(file):

@@ -4,6 +4,9 @@ import os
 
 import pytest
 
+pytest.register_assert_rewrite("harness")
+pytest_plugins = ["harness.plugin"]
+
 LABELS = ("default", "system", "deep", "release")
 
 
@@ -55,13 +58,9 @@ def pytest_terminal_summary(terminalreporter):
         failed.add(report.nodeid)
         crash = getattr(report.longrepr, "reprcrash", None)
         message = crash.message if crash else str(report.longrepr)
-        terminalreporter.line("FAIL %s: %s" % (report.nodeid, message.replace("\n", " | ")))
-    # A site that several tests share prints its logs after the last one, which may have passed.
-    for report in reports.get("", []):
-        if failed and report.nodeid not in failed:
-            for title, text in report.get_sections("Captured stdout teardown"):
-                terminalreporter.section(title)
-                terminalreporter.line(text)
+        kind = "(set-up) " if getattr(report, "only_setup_failed", False) else ""
+        message = message.replace("\n", " | ")
+        terminalreporter.line("FAIL %s%s: %s" % (kind, report.nodeid, message))
     # A test that fails in its teardown has also been reported as passed.
     passed = {report.nodeid for report in reports.get("passed", [])} - failed
     terminalreporter.line("%d passed, %d failed" % (len(passed), len(failed)))

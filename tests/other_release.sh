@@ -35,8 +35,9 @@ unit)
     ;;
 e2e)
     PROCONSUL_BINARY=/usr/bin/proconsul python3 -m pytest -q -n 3 \
-        -k "$e2e_tests" tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py \
-        tests/e2e/test_dns_recipes.py tests/e2e/test_host_names.py tests/e2e/test_reload.py
+        -k "$e2e_tests" tests/e2e/patroni/test_patroni.py tests/e2e/dns/test_dns_clients.py \
+        tests/e2e/dns/test_dns_recipes.py tests/e2e/daemon/test_host_names.py \
+        tests/e2e/daemon/test_reload.py
     ;;
 *)
     echo "usage: other_release.sh install|build|unit|e2e" >&2

@@ -16,13 +16,13 @@ packages_default="libcmocka-dev mold clang-format-19 spin patroni postgresql dns
 bind9-dnsutils openssl procps python3 python3-pytest python3-consul python3-cryptography
 python3-dnspython python3-grpcio python3-h2 python3-msgpack python3-psycopg2 python3-selenium
 python3-yaml"
-packages_system="black python3-flake8 curl ldnsutils iproute2 nftables musl-tools pgbouncer unbound
-prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor pgpool2
-libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium chromium-driver
-fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf mkdocs-material
-python3-markdown-it"
+packages_system="black python3-flake8 mypy curl ldnsutils iproute2 nftables musl-tools pgbouncer
+unbound prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor
+pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
+chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf
+mkdocs-material python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
-etcd-client python3-etcd jq ansible-core ansible-lint libfaketime"
+etcd-client python3-etcd jq ansible-core ansible-lint libfaketime python3-matplotlib"
 
 fail() {
     echo "run.sh: $*" >&2
@@ -57,10 +57,10 @@ esac
 
 packages="$(build_packages) $packages_default"
 if [ $label = default ]; then
-    preset=dev targets=all retry=
+    preset=dev targets=all
 else
     require_privileges
-    preset=release targets=programs retry=--retry
+    preset=release targets=programs
     packages="$packages $packages_system"
     # Third-party nodejs packages include npm and conflict with Debian's.
     command -v npm >/dev/null || packages="$packages nodejs npm"
@@ -90,4 +90,4 @@ if ! sh tests/build.sh $preset $targets >>$log 2>&1; then
 fi
 
 # Most tests wait for elections and timeouts, so several share a core.
-exec python3 tests/tally.py $retry build/$preset -L "^$label\$" -j $((4 * $(nproc))) "$@"
+exec python3 tests/tally.py build/$preset -L "^$label\$" -j $((4 * $(nproc))) "$@"

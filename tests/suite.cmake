@@ -1,11 +1,12 @@
 # Registers all tests with CTest. Each test has one of the labels default, system, deep and release,
-# which docs/internals/testing.md describes. tally.py explains the labels sockets and uncounted.
+# which docs/internals/testing.md describes. tally.py explains the label uncounted.
 
 # Debian's Python modules are installed for /usr/bin/python3, which may not be first in the PATH.
 find_program(PYTHON python3 HINTS /usr/bin REQUIRED)
 set(PROGRAM $<TARGET_FILE:proconsul>)
 set(PYTEST ${PYTHON} -m pytest -q --durations=10)
 set(BUILDS ${PROJECT_SOURCE_DIR}/build)
+set(ASAN_PROGRAM ${BUILDS}/asan/proconsul)
 # A long command that only computes has no deadlines, so it yields to the servers of other tests.
 set(NICE nice -n 10)
 
@@ -31,6 +32,13 @@ function(proconsul_fixture name)
   set_tests_properties(${name} PROPERTIES FIXTURES_SETUP ${name})
 endfunction()
 
+# proconsul_asan_test(NAME LABEL [COST seconds] [NEEDS fixture...] COMMAND ...)
+# Repeats the test NAME with the program that has ASan and UBSan.
+function(proconsul_asan_test name label)
+  proconsul_test(asan_${name} ${label} uncounted NEEDS build_asan ${ARGN})
+  set_tests_properties(asan_${name} PROPERTIES ENVIRONMENT PROCONSUL_BINARY=${ASAN_PROGRAM})
+endfunction()
+
 # --- static checks ---
 proconsul_test(format default COST 20 COMMAND sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
@@ -50,17 +58,11 @@ set(THREADED "^test_(wal|kv_store|dns|server)")
 # threads after a fork, which it does not support.
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
                              "server_(http_(gzip|listing|stream)|repair|mirror_feed|replica_unknown))$")
-string(CONCAT USES_SOCKETS "uv_run|<sys/socket.h>|dns_recursors[.]h|"
-                           "(http|agent|records|relay|replica|tls)_(fixture|client)[.]h")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
-  file(STRINGS unit/${path} uses_sockets LIMIT_COUNT 1 REGEX ${USES_SOCKETS})
-  if(uses_sockets)
-    set(options sockets)
-  endif()
   if(name MATCHES "^test_server_(membership|recovery|replica|http_stream|resolve)$")
-    list(APPEND options COST 60)
+    set(options COST 60)
   endif()
 
   if(name MATCHES ${PRIVILEGED})
@@ -81,7 +83,8 @@ foreach(path IN LISTS UNIT_TESTS)
                            ${BUILDS}/tsan/tests/${name})
   endif()
 endforeach()
-proconsul_fixture(build_asan COMMAND ${NICE} sh tests/build.sh asan ${asan_targets} sim gossip_sim)
+proconsul_fixture(build_asan COMMAND ${NICE} sh tests/build.sh asan ${asan_targets} sim gossip_sim
+                                     gossip_member bench_clients proconsul proconsul_defective)
 proconsul_fixture(build_tsan COMMAND ${NICE} sh tests/build.sh tsan ${tsan_targets})
 
 # --- simulators and the model ---
@@ -176,8 +179,14 @@ endforeach()
 # --- recordings of Consul 1.8.7 ---
 set(CASES tests/conformance)
 function(proconsul_recording name label runner)
-  proconsul_test(recorded_${name} ${label} sockets COST 70
+  proconsul_test(recorded_${name} ${label} COST 70
                  COMMAND ${PYTHON} ${CASES}/${runner} --binary ${PROGRAM} ${ARGN})
+  set(asan_label deep)
+  if(label STREQUAL default)
+    set(asan_label system)
+  endif()
+  proconsul_asan_test(recorded_${name} ${asan_label} COST 70
+                      COMMAND ${PYTHON} ${CASES}/${runner} --binary ${ASAN_PROGRAM} ${ARGN})
 endfunction()
 
 # Replays the ACL cases on a server whose "acl" block has the JSON members `settings`.
@@ -210,9 +219,17 @@ proconsul_recording(cli system run-cli)
 # --- tests in Python ---
 # These files take a minute or more.
 string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
-              "fleet|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
+              "cluster|fleet|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
               ".*guides?)[.]py$")
+# CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The deep
+# tests repeat the other end-to-end tests, except those in NOT_UNDER_ASAN.
+string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"
+              "agent|client_agent|restart|snapshots|archive)[.]py$")
+# These files measure memory or depend on the speed of the program, or do not run the built one.
+string(CONCAT NOT_UNDER_ASAN "^e2e/(packaging|guides)/|"
+              "/test_(budget|fleet|lossy|prediction_live|soak|spool|trickle)[.]py$")
 # The fixtures that a test needs, by the name of the test.
+set(NEEDS_harness_system build_asan)
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)
 set(NEEDS_e2e_container_deep bare_root)
 set(NEEDS_e2e_package_deep bare_root)
@@ -240,8 +257,9 @@ file(GLOB_RECURSE PYTEST_FILES CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE
 foreach(path IN LISTS PYTEST_FILES)
   proconsul_pytest_labels(${path})
   foreach(label IN LISTS labels)
-    # For example, e2e/test_cli.py becomes e2e_cli_default.
-    string(REGEX REPLACE "test_(.*)[.]py$" "\\1_${label}" name ${path})
+    # For example, e2e/daemon/test_cli.py becomes e2e_cli_default.
+    string(REGEX REPLACE "^e2e/[a-z]+/" "e2e/" name ${path})
+    string(REGEX REPLACE "test_(.*)[.]py$" "\\1_${label}" name ${name})
     string(MAKE_C_IDENTIFIER ${name} name)
     set(cost 30)
     if(path MATCHES ${SLOW_FILES})
@@ -252,14 +270,21 @@ foreach(path IN LISTS PYTEST_FILES)
       string(REGEX REPLACE "_release$" "" name ${name})
       set(needs build_dist bare_root)
     endif()
-    proconsul_test(${name} ${label} sockets COST ${cost} NEEDS ${needs}
+    proconsul_test(${name} ${label} COST ${cost} NEEDS ${needs}
                    COMMAND ${PYTEST} tests/${path} --label=${label})
     if(label STREQUAL release)
       set_tests_properties(${name} PROPERTIES PROCESSORS 3) # Each runs a whole site.
+    elseif(path MATCHES "^e2e/" AND NOT path MATCHES ${NOT_UNDER_ASAN})
+      set(asan_label deep)
+      if(path MATCHES ${ASAN_IN_CI} AND NOT label STREQUAL deep)
+        set(asan_label system)
+      endif()
+      proconsul_asan_test(${name} ${asan_label} COST ${cost} NEEDS ${needs}
+                          COMMAND ${PYTEST} tests/${path} --label=${label} -m "not unsanitized")
     endif()
   endforeach()
 endforeach()
-proconsul_fixture(unpack_resolvers COMMAND sh tests/e2e/unpack_resolvers.sh build/unpacked)
+proconsul_fixture(unpack_resolvers COMMAND sh tests/e2e/dns/unpack_resolvers.sh build/unpacked)
 
 # --- minimal Debian systems: this machine's release, and the other supported one ---
 cmake_host_system_information(RESULT this_release QUERY DISTRIB_VERSION_CODENAME)
@@ -274,7 +299,7 @@ proconsul_fixture(other_root COMMAND sh tests/root.sh create build/${other_relea
 proconsul_fixture(other_install NEEDS other_root COMMAND ${in_other_release} install)
 proconsul_fixture(other_build NEEDS other_install COMMAND ${NICE} ${in_other_release} build)
 foreach(stage unit e2e)
-  proconsul_test(other_release_${stage} deep uncounted sockets COST 100 NEEDS other_build
+  proconsul_test(other_release_${stage} deep uncounted COST 100 NEEDS other_build
                  COMMAND ${in_other_release} ${stage})
 endforeach()
 
@@ -283,14 +308,14 @@ set(arm64 sh tests/root.sh run build/static sh tests/release/arm64.sh)
 proconsul_fixture(build_dist COMMAND sh -c "rm -rf build/dist && sh server/package/release.sh build/dist")
 proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${arm64} build)
 proconsul_test(arm64_unit release uncounted NEEDS build_arm64 COMMAND ${arm64} unit)
-proconsul_test(static_e2e release uncounted sockets NEEDS build_dist
+proconsul_test(static_e2e release uncounted NEEDS build_dist
                COMMAND sh tests/release/static_e2e.sh)
 proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
                --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
 set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)
-proconsul_test(consul_secondary release uncounted sockets
+proconsul_test(consul_secondary release uncounted
                COMMAND sh -uc [[DC2_BINARY=$CONSUL_BINARY "$@"]] sh ${datacenters})
-proconsul_test(consul_primary release uncounted sockets
+proconsul_test(consul_primary release uncounted
                COMMAND sh -uc [[DC2_BINARY=$PROCONSUL_BINARY PROCONSUL_BINARY=$CONSUL_BINARY "$@"]]
                        sh ${datacenters})
 

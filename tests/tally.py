@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
 """Runs CTest, and counts the cases inside its tests.
 
-    tally.py [--retry] BUILD_DIRECTORY [CTEST_ARGUMENT...]
+    tally.py BUILD_DIRECTORY [CTEST_ARGUMENT...]
 
 A test reports its cases as cmocka does, or in a line "N passed, M failed". Any other test is one
 case. A test with the label "uncounted" prepares other tests or repeats them in another build, so
 only its failures count.
 
-With --retry, a failed test that has the label "sockets" runs again alone. If it passes then, it
-counts as passed and is reported as UNSTEADY.
+A test runs again, alone, only if each of its failures is that of a site's set-up, which it reports
+in a line "FAIL (set-up) ...". If it passes then, it counts as passed and is reported as RETRIED.
 
 The summary has a line for each failure, and for each case that was NOT TESTED. Its last line is
 "N passed, M failed". The output of each test is saved in BUILD_DIRECTORY/test-logs.
@@ -23,8 +23,7 @@ import sys
 import xml.etree.ElementTree
 
 RETRIES_MAX = 10  # More failures than this point to the program, not to a busy machine.
-# These messages always mean a bug, however rarely they appear.
-NEVER_RETRIED = "Sanitizer|runtime error|Assertion `|was disturbed|seed [0-9]+: failed"
+ERRORS = r"^.*(?:FAILED|ERROR|error:|Sanitizer|Assertion `|seed [0-9]+: failed).*"
 OUTPUT_BYTES_MAX = 10_000_000  # CTest would otherwise cut off the totals at the end of the output.
 CTEST_SOME_FAILED = 8  # the exit status of a complete run with failures
 
@@ -56,7 +55,7 @@ def parse_outcome(output, succeeded):
         return Outcome(passed, 0, [], not_tested)
     reasons = (
         re.findall(r"^FAIL (.*)", output, re.M)
-        or re.findall(r"^.*(?:FAILED|ERROR|error:|%s).*" % NEVER_RETRIED, output, re.M)
+        or re.findall(ERRORS, output, re.M)
         or output.splitlines()[-5:]
         or ["no output"]
     )
@@ -83,21 +82,21 @@ def run_ctest(directory, arguments, log_suffix=".log"):
     return outcomes or {"ctest": Outcome(0, 1, ["no test ran, or the run was aborted"], [])}
 
 
-def retry(directory, outcomes, labels):
-    """Updates the outcomes of the tests that pass alone, and returns their first outcomes."""
-    failed = [name for name, outcome in outcomes.items() if outcome.failed]
-    unsteady = {}
-    if len(failed) > RETRIES_MAX:
-        return unsteady
-    for name in failed:
-        if "sockets" not in labels[name] or re.search(NEVER_RETRIED, str(outcomes[name].reasons)):
-            continue
+def only_setup_failed(outcome):
+    """Returns whether a test reports a failed set-up for each failed case, and nothing else."""
+    in_setup = [reason for reason in outcome.reasons if reason.startswith("(set-up) ")]
+    return 0 < outcome.failed <= len(in_setup) == len(outcome.reasons)
+
+
+def retry(directory, outcomes):
+    """Updates the outcomes of the tests whose set-up has failed, and returns their first ones."""
+    first = {name: outcome for name, outcome in outcomes.items() if only_setup_failed(outcome)}
+    if len(first) > RETRIES_MAX:
+        return {}
+    for name in first:
         arguments = ["-R", "^%s$" % name, "--fixture-exclude-any", "."]
-        second = run_ctest(directory, arguments, ".retry.log").get(name)
-        if second and not second.failed:
-            unsteady[name] = outcomes[name]
-            outcomes[name] = second
-    return unsteady
+        outcomes.update(run_ctest(directory, arguments, ".retry.log"))
+    return first
 
 
 def print_reasons(word, outcomes):
@@ -107,12 +106,11 @@ def print_reasons(word, outcomes):
 
 
 def main():
-    directory, *arguments = [argument for argument in sys.argv[1:] if argument != "--retry"]
+    directory, *arguments = sys.argv[1:]
     directory = pathlib.Path(directory).resolve()
     labels = read_labels(directory)
     outcomes = run_ctest(directory, arguments)
-    if "--retry" in sys.argv:
-        print_reasons("UNSTEADY", retry(directory, outcomes, labels))
+    print_reasons("RETRIED", retry(directory, outcomes))
     print_reasons("FAIL", outcomes)
 
     passed = failed = 0

@@ -11,7 +11,7 @@ import pytest
 
 import check_docs
 from check_docs import ALERT_RULES, FINDINGS_PAGE, LIMITS_PAGE, METRICS_PAGE, SETTINGS_PAGE
-from cluster import BINARY, Cluster
+from harness import BINARY, Site
 
 pytestmark = pytest.mark.default
 
@@ -67,7 +67,7 @@ def test_every_metric_of_a_running_server_is_listed():
     names = "|".join(re.findall(r"^\| `([^`{]+)", section, re.M))
     listed = re.sub(r"<\w+>", ".+", re.sub(r"[.-]", "_", names))
     telemetry = {"prometheus_retention_time": "1m", "disable_hostname": True}
-    with Cluster(size=1, extra={"telemetry": telemetry}) as cluster:
+    with Site(size=1, extra={"telemetry": telemetry}) as cluster:
         page = cluster.wait_leader().request("GET", "/v1/agent/metrics?format=prometheus")[2]
     reported = re.findall(r"^# TYPE (?:consul_)?(\S+)", page.decode(), re.M)
     assert "raft_term" in reported

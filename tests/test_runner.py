@@ -18,11 +18,12 @@ pytestmark = pytest.mark.default
 HERE = os.path.dirname(os.path.abspath(__file__))
 LABELS = {"default", "system", "deep", "release"}
 
-# Fails when it runs for the first time in a directory.
-FLAKY = "test -e %(name)s || { touch %(name)s; echo 'error: too early'; exit 1; }"
+# Reports a failure when it runs for the first time in a directory.
+ONCE = "test -e %%(name)s || { touch %%(name)s; %s; exit 1; }"
+SETUP = "echo 'FAIL (set-up) a: no leader'"
 
 
-def tally(directory, *options, **commands):
+def tally(directory, **commands):
     """Runs shell commands as tests, and returns the exit status and the lines of the summary. The
     first word of a test's name is its label."""
     with open(directory / "CTestTestfile.cmake", "w", encoding="utf-8") as file:
@@ -31,10 +32,10 @@ def tally(directory, *options, **commands):
             file.write(
                 "set_tests_properties(%s PROPERTIES LABELS %s)\n" % (name, name.split("_")[0])
             )
-    command = [sys.executable, os.path.join(HERE, "tally.py"), *options, directory]
+    command = [sys.executable, os.path.join(HERE, "tally.py"), directory]
     done = subprocess.run(command, text=True, stdout=subprocess.PIPE, check=False)
     lines = done.stdout.splitlines()
-    reports = [line for line in lines if line.startswith(("UNSTEADY ", "FAIL ", "NOT TESTED: "))]
+    reports = [line for line in lines if line.startswith(("RETRIED ", "FAIL ", "NOT TESTED: "))]
     return done.returncode, reports + lines[-1:]
 
 
@@ -68,27 +69,27 @@ def test_a_repeat_counts_only_if_it_fails(tmp_path):
 
 
 def test_nothing_is_retried_by_default(tmp_path):
-    result = tally(tmp_path, sockets=FLAKY)
-    assert result == (1, ["FAIL sockets: error: too early", "0 passed, 1 failed"])
+    result = tally(tmp_path, only=ONCE % "echo 'error: too early'")
+    assert result == (1, ["FAIL only: error: too early", "0 passed, 1 failed"])
 
 
-def test_a_test_that_passes_on_retry_does_not_fail_the_run(tmp_path):
-    result = tally(tmp_path, "--retry", sockets=FLAKY)
-    assert result == (0, ["UNSTEADY sockets: error: too early", "1 passed, 0 failed"])
+def test_a_test_whose_set_up_passes_on_retry_does_not_fail_the_run(tmp_path):
+    result = tally(tmp_path, only=ONCE % SETUP)
+    assert result == (0, ["RETRIED only: (set-up) a: no leader", "1 passed, 0 failed"])
 
 
 @pytest.mark.parametrize(
     "commands",
     [
-        {"deterministic": FLAKY},
-        {"sockets": "false"},
-        {"sockets": FLAKY.replace("error: too early", "WARNING: ThreadSanitizer: data race")},
-        {"sockets_%d" % number: FLAKY for number in range(11)},
+        {"only": ONCE % (SETUP + "; echo 'FAIL b: not linearizable'")},
+        {"only": SETUP + "; false"},
+        {"only": ONCE % "echo 'WARNING: ThreadSanitizer: data race'"},
+        {"test_%d" % number: ONCE % SETUP for number in range(11)},
     ],
-    ids=["deterministic", "failing again", "sanitizer", "many"],
+    ids=["after the set-up", "failing again", "sanitizer", "many"],
 )
 def test_a_retry_does_not_hide_a_bug(tmp_path, commands):
-    assert tally(tmp_path, "--retry", **commands)[1][-1] == "0 passed, %d failed" % len(commands)
+    assert tally(tmp_path, **commands)[1][-1] == "0 passed, %d failed" % len(commands)
 
 
 def test_pytest_accepts_only_a_skip_that_says_why(tmp_path):
@@ -105,7 +106,7 @@ def test_late(): pytest.skip("because there is no IPv6")
 """,
         encoding="utf-8",
     )
-    assert tally(tmp_path, file=sys.executable + " -m pytest")[1] == [
+    assert tally(tmp_path, file="PYTHONPATH=%s %s -m pytest" % (HERE, sys.executable))[1] == [
         "FAIL file: test_made_up.py::test_bad: RuntimeError: no",
         "FAIL file: test_made_up.py::test_skipped: skipped: not here",
         "NOT TESTED: file: test_made_up.py::test_marked, because there is no Consul",
@@ -252,7 +253,7 @@ def test_run_sh_installs_every_python_module_that_a_test_imports():
     files = [path for path in pathlib.Path(HERE).rglob("*") if path.is_file()]
     imported = set()
     for path in files:
-        if path.suffix == ".py" or path.read_bytes().startswith(b"#!/usr/bin/env python3"):
+        if path.suffix == ".py" or re.match(b"#!.*python", path.read_bytes()):
             for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
                 if isinstance(node, ast.Import):
                     imported.update(alias.name for alias in node.names)

@@ -1,9 +1,9 @@
 """The faults of tests/bench/early-failover, and the result that each must have."""
 import collections
-import subprocess
 import time
 
-from patroni_site import SERVERS, poll, require
+from harness.deployment import poll
+from harness.patroni import require
 
 # A scenario expects either the longest permitted pause in seconds, or one of these results.
 STAYS = "the primary stays"
@@ -35,70 +35,70 @@ def passes(scenario, outcome):
 
 def processes_die(site):
     site.begin_fault()
-    site.old.kill("patroni", "postgres")
+    site.old.host.kill("patroni", "postgres")
 
 
 def host_dies(site):
     site.begin_fault()
-    site.old.die()
+    site.power_off(site.old.host)
 
 
 def host_cut(site):
     site.begin_fault()
-    site.old.cut()
+    site.old.host.cut()
 
 
 def both_restart(site):
     processes_die(site)
     site.sleep_until(0.1)
-    site.old.start_patroni()
+    site.start_again(site.old.host, "patroni")
 
 
 def patroni_upgrade(site):
     site.begin_fault()
-    site.old.kill("patroni")
+    site.old.host.kill("patroni")
     site.sleep_until(10)
-    site.old.start_patroni()
+    site.start_again(site.old.host, "patroni")
 
 
 def postgres_crashes(site):
     site.begin_fault()
-    site.old.kill("postgres")
+    site.old.host.kill("postgres")
 
 
 def agent_dies(site):
     site.begin_fault()
-    site.old.kill("agent")
+    site.old.host.kill("agent")
     site.sleep_until(8)
-    site.old.start_agent()
+    site.start_again(site.old.host, "agent")
 
 
 def servers_unreachable(site):
     site.begin_fault()
-    site.old.filter("ip saddr { %s } drop" % ", ".join(SERVERS))
+    site.old.host.filter("ip saddr { %s } drop" % ", ".join(one.address for one in site.servers))
     site.sleep_until(15)
-    site.old.filter()
+    site.old.host.filter()
 
 
 def new_connections_fail(site):
     """Existing connections work, as with a full table of tracked connections."""
     site.begin_fault()
-    site.old.filter("tcp dport { 5432, 8008 } tcp flags syn drop")
+    site.old.host.filter("tcp dport { 5432, 8008 } tcp flags syn drop")
     site.sleep_until(25)
-    site.old.filter()
+    site.old.host.filter()
 
 
 def cut_for(seconds):
     def fault(site):
         host_cut(site)
         site.sleep_until(seconds)
-        site.old.reconnect()
+        site.old.host.reconnect()
 
     return fault
 
 
 def cut_while_paused(site):
-    site.configure(pause=True)
+    site.cluster.configure(pause=True)
     time.sleep(site.settings["loop_wait"] + 1)
     cut_for(8)(site)
 
@@ -108,24 +108,24 @@ def quick_reboot(site):
     ports = ", ".join(
         str(port) for port, in site.old.sql("SELECT client_port FROM pg_stat_replication")
     )
-    for host in (site.standby, site.other):
-        host.filter("tcp dport { %s } drop" % ports)
+    for member in (site.standby, site.other):
+        member.host.filter("tcp dport { %s } drop" % ports)
     time.sleep(1)
     host_dies(site)
     site.sleep_until(5)
-    site.old.boot()
+    site.boot(site.old.host)
 
 
 def partly_healed(site):
     """After 10 s, the primary reaches one replica again. That replica's Patroni cannot reach its
     agent, so the replica goes on streaming."""
-    site.other.filter("tcp dport 8500 drop")
+    site.other.host.filter("tcp dport 8500 drop")
     host_cut(site)
     site.sleep_until(10)
-    site.old.filter("iif eth0 ip saddr != %s drop" % site.other.address)
-    site.old.reconnect()
+    site.old.host.filter("iif eth0 ip saddr != %s drop" % site.other.address)
+    site.old.host.reconnect()
     site.sleep_until(22)
-    site.other.filter()
+    site.other.host.filter()
 
 
 def sync_write_in_flight(site):
@@ -133,25 +133,22 @@ def sync_write_in_flight(site):
     write arrives after the session has ended, and the replicas stay out of reach."""
 
     def write_was_attempted():
-        with site.old.inside():
-            return "packets 0 " not in subprocess.check_output(
-                ["nft", "list", "ruleset"], text=True
-            )
+        return "packets 0 " not in site.old.host.run("nft", "list", "ruleset")
 
     no_replicas = "ip saddr { %s, %s } drop" % (site.standby.address, site.other.address)
     # This matches "PUT /v1/kv/service/db/sync". Patroni retries the rejected request.
     sync_write = "tcp dport 8500 @ih,0,32 0x%s @ih,176,32 0x%s" % (b"PUT ".hex(), b"sync".hex())
-    site.old.filter(sync_write + " counter reject with tcp reset")
-    for host in (site.other, site.standby):
-        host.set_tags(nosync=True)
+    site.old.host.filter(sync_write + " counter reject with tcp reset")
+    for member in (site.other, site.standby):
+        member.set_tags(nosync=True)
     require("a write to the sync key", write_was_attempted)
     host_cut(site)
     if not poll(site.session_ended, 10):
         raise TimeoutError("the session has not ended early, so the write was not late")
-    site.old.reconnect()
-    site.old.filter(no_replicas)
+    site.old.host.reconnect()
+    site.old.host.filter(no_replicas)
     site.sleep_until(15)
-    site.old.filter()
+    site.old.host.filter()
 
 
 ASYNC = {"synchronous_mode": False}

@@ -10,17 +10,18 @@ import time
 
 import psycopg2
 
-import machine  # adds tests/e2e to sys.path
-import site_config
-from patroni_host import EXPECTED, Inserter
-from patroni_site import PREFIX, Site, database_template, launch, require, spawn_thread
-from recent_patroni import recent_patroni
+import machine
+from harness.database import EXPECTED, Inserter, connect
+from harness.deployment import PREFIX, Deployment, spawn_thread
+from harness.isolation import database_template, launch
+from harness.patroni import require
+from harness.recent_patroni import recent_patroni
 
 DEFAULTS = {"synchronous_mode": True, "proconsul": {"early_failover": 5}}
 
 
 def launch_all(function, jobs, options):
-    """Returns the result of patroni_site.launch() for each job."""
+    """Returns the result of isolation.launch() for each job."""
     if os.geteuid() != 0:
         raise machine.CannotMeasure("namespaces need root: run the script as root")
     with recent_patroni():
@@ -55,13 +56,12 @@ class CancellingInserter(Inserter):
             timer.cancel()
 
 
-class ObservedSite(Site):
+class ObservedSite(Deployment):
     """`old` is the first primary, `standby` its synchronous standby, and `other` the third
     member."""
 
     def __init__(self, job, settings):
         super().__init__(job, DEFAULTS | settings)
-        site_config.unsecured(self)
         self.events, self.commits = [], []
         self.fault_time = self.last_old_read = 0
         self.old, self.standby, self.other = self.databases
@@ -70,15 +70,15 @@ class ObservedSite(Site):
         self.start_agents()
         self.start_databases(self.old, replica_tags)
         self.standby, self.other = sorted(
-            self.databases[1:], key=lambda host: host.name not in self.standbys()
+            self.databases[1:], key=lambda one: one.name not in self.cluster.standbys()
         )
 
     def start_application(self):
         """Starts a writer that uses the primary's name, and records the keys and that name."""
         self.write("app", self.connect_by_name, interval=0.05, backoff=0.05)
-        self.watch("lock", lambda: self.key("leader") or "free")
-        self.watch("sync", lambda: "+".join(self.standbys()) or "nobody")
-        self.watch("dns", lambda: "+".join(host.name for host in self.app.resolve()) or "nobody")
+        self.watch("lock", lambda: self.cluster.key("leader") or "free")
+        self.watch("sync", lambda: "+".join(self.cluster.standbys()) or "nobody")
+        self.watch("dns", lambda: "+".join(host.name for host in self.resolve()) or "nobody")
         require("the application's inserts", self.writing)
 
     def observe_old_primary(self):
@@ -87,12 +87,11 @@ class ObservedSite(Site):
         self.write("plain", self.old.connect)
         self.write("cancel", self.old.connect, CancellingInserter)
         self.write("local", lambda: self.old.connect(options="-c synchronous_commit=local"))
-        session = self.request(PREFIX + "leader")[0]["Session"]
-        self.watch(
-            "session", lambda: "held" if self.request("/v1/session/info/" + session) else "ended"
-        )
-        for host in self.databases:
-            self.watch_role(host)
+        server = self.servers[0]
+        path = "/v1/session/info/" + server.get_json(PREFIX + "leader")[0]["Session"]
+        self.watch("session", lambda: "held" if server.get_json(path, 5) else "ended")
+        for member in self.databases:
+            self.watch_role(member)
 
     # --- the timeline ---
 
@@ -115,13 +114,13 @@ class ObservedSite(Site):
 
         spawn_thread(record)
 
-    def watch_role(self, host):
+    def watch_role(self, member):
         connection = None
 
         def role():
             nonlocal connection
             try:
-                connection = connection or host.connect()
+                connection = connection or member.connect()
                 cursor = connection.cursor()
                 cursor.execute("SELECT pg_is_in_recovery()")
                 if cursor.fetchone()[0]:
@@ -129,11 +128,11 @@ class ObservedSite(Site):
             except psycopg2.Error:
                 connection = None
                 return "down"
-            if host is self.old:
+            if member is self.old:
                 self.last_old_read = time.monotonic()
             return "primary"
 
-        self.watch(host.name, role)
+        self.watch(member.name, role)
 
     def timeline(self):
         """Returns (seconds after the fault, subject, value) for each change since the fault."""
@@ -151,10 +150,8 @@ class ObservedSite(Site):
     # --- writers ---
 
     def connect_by_name(self):
-        host = self.app.resolve()[0]
-        return self.app.connect(
-            host.address, tcp_user_timeout=1000, keepalives_idle=1, keepalives_interval=1
-        )
+        timeouts = {"tcp_user_timeout": 1000, "keepalives_idle": 1, "keepalives_interval": 1}
+        return connect(self.app.host, self.resolve()[0].address, **timeouts)
 
     def write(self, label, connect, kind=Inserter, interval=0.1, backoff=0.4):
         kind(self.databases, connect, label, lambda: interval, backoff, self.commits).start()
@@ -167,9 +164,9 @@ class ObservedSite(Site):
     def writing(self):
         return len(self.app_commits(time.monotonic() - 2)) > 10
 
-    def first_commit_elsewhere(self, host):
+    def first_commit_elsewhere(self, member):
         return next(
-            (commit for commit in self.app_commits(self.fault_time) if commit.host is not host),
+            (commit for commit in self.app_commits(self.fault_time) if commit.member is not member),
             None,
         )
 

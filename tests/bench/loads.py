@@ -5,23 +5,20 @@ timeout."""
 import http.client
 import json
 import os
-import re
 import random
+import re
 import resource
 import selectors
-import shutil
 import socket
 import struct
 import subprocess
-import sys
 import tempfile
 import threading
 import time
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(os.path.dirname(HERE), "e2e"))
-from cluster import DNS_PORT, HTTP_PORT, ROOT, wait_for  # noqa: E402
+from harness import DNS_PORT, HTTP_PORT, ROOT, wait_for
 
+HERE = os.path.dirname(os.path.abspath(__file__))
 TOOLS = os.path.join(ROOT, "build", "release", "tests")
 # Restores the settings that the test cluster shortens.
 DEFAULT_TIMING = {"performance": {}, "retry_interval": "30s"}
@@ -46,13 +43,7 @@ class LoadError(Exception):
 def start_agents(cluster, count, extra=None):
     """Starts `count` agents and waits until all are in the catalog and can reach the servers."""
     agents = [cluster.start_agent(extra) for _ in range(count)]
-
-    def all_passing():
-        checks = cluster.servers[0].get_json("/v1/health/state/passing?stale") or []
-        nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
-        return {agent.name for agent in agents} <= nodes
-
-    wait_for("all agents in the catalog", all_passing, 60 + count)
+    cluster.wait_members(60 + count)
     for agent in agents:
         wait_for("an answer through " + agent.name, agent.leader, 60)
     return agents
@@ -100,14 +91,8 @@ class CpuClock:
 
 def memory(processes):
     """Returns the total resident memory of the processes, and the part that is not file-backed."""
-    sums = {"VmRSS": 0, "RssAnon": 0}
-    for one in processes:
-        with open("/proc/%d/status" % one.process.pid, encoding="utf-8") as file:
-            for line in file:
-                name, _, value = line.partition(":")
-                if name in sums:
-                    sums[name] += int(value.split()[0])
-    return {"resident_mib": sums["VmRSS"] / 1024, "anonymous_mib": sums["RssAnon"] / 1024}
+    fields = {"resident_mib": "VmRSS", "anonymous_mib": "RssAnon"}
+    return {name: sum(one.memory_mib(fields[name]) for one in processes) for name in fields}
 
 
 def settle(processes, seconds=120):
@@ -186,20 +171,9 @@ def run_tool(command, seconds, environment=None):
 
 def wrk_once(server, operation, connections, threads, seconds):
     path = "/v1/kv/bench/put/" if operation == "put" else "/v1/kv/bench/" + operation
-    command = [
-        "wrk",
-        "-t",
-        str(min(threads, connections)),
-        "-c",
-        str(connections),
-        "-d",
-        "%ds" % seconds,
-        "--timeout",
-        "10s",
-        "-s",
-        os.path.join(HERE, "load.lua"),
-        "http://%s:%d%s" % (server.address, HTTP_PORT, path),
-    ]
+    command = f"wrk -t {min(threads, connections)} -c {connections} -d {int(seconds)}s".split()
+    url = "http://%s:%d%s" % (server.address, HTTP_PORT, path)
+    command += ["--timeout", "10s", "-s", os.path.join(HERE, "load.lua"), url]
     output = run_tool(
         command, seconds, {"BENCH_OPERATION": operation, "BENCH_STAMP": str(time.time_ns())}
     )
@@ -284,34 +258,12 @@ def dns_responses(server, name, query_type):
 
 
 def dnsperf_once(server, query_type, seconds):
-    path = os.path.join(server.cluster.dir, "queries")
+    path = os.path.join(server.site.dir, "queries")
     with open(path, "w", encoding="ascii") as queries:
         queries.write("%s %s\n" % (DNS_NAMES[query_type], TYPE_TEXT[query_type]))
-    output = run_tool(
-        [
-            "dnsperf",
-            "-f",
-            "inet",
-            "-m",
-            "udp",
-            "-s",
-            server.address,
-            "-p",
-            str(DNS_PORT),
-            "-d",
-            path,
-            "-c",
-            str(DNS_SOCKETS),
-            "-T",
-            "1",
-            "-q",
-            str(DNS_OUTSTANDING),
-            "-l",
-            str(seconds),
-        ],
-        seconds,
-    )
-    return parse_dnsperf(output)
+    command = f"dnsperf -f inet -m udp -s {server.address} -p {DNS_PORT} -l {seconds}"
+    command += f" -c {DNS_SOCKETS} -T 1 -q {DNS_OUTSTANDING} -d"
+    return parse_dnsperf(run_tool([*command.split(), path], seconds))
 
 
 def parse_dnsperf(output):
@@ -376,11 +328,7 @@ def register_services(cluster):
                     "ServiceID": "%s-%s" % (name, node),
                 },
             }
-            status, _, text = cluster.servers[0].request(
-                "PUT", "/v1/catalog/register", json.dumps(body)
-            )
-            if status != 200:
-                raise LoadError("registering %s: %d %r" % (name, status, text[:200]))
+            cluster.servers[0].call("PUT", "/v1/catalog/register", body)
 
 
 # --- failover ---
@@ -404,7 +352,6 @@ def failover(cluster, silent=False):
     leader = cluster.wait_leader(60)
     if silent:
         time.sleep(IDLE_AFTER_S + random.random())
-    others = [server for server in cluster.servers if server is not leader]
     finished = []
     start = time.monotonic()
     if silent:
@@ -417,7 +364,7 @@ def failover(cluster, silent=False):
             daemon=True,
             args=(server, "bench/failover/%d" % server.number, start + FAILOVER_S_MAX, finished),
         )
-        for server in others
+        for server in cluster.others(leader)
     ]
     for writer in writers:
         writer.start()
@@ -442,7 +389,3 @@ def disk_sync_us(directory, count=50):
             os.fdatasync(file.fileno())
             times.append(time.perf_counter() - start)
     return sorted(times)[count // 2] * 1e6
-
-
-def missing_tools(tools):
-    return [tool for tool in tools if shutil.which(tool) is None]

@@ -11,12 +11,15 @@ import sys
 
 import loads
 import report
-from cluster import BINARY, ROOT  # importing loads adds tests/e2e to sys.path
+from harness import BINARY, ROOT, run_program
+from harness.process import ProcessFailure
+from harness.waiting import SetupError
 
 PAGE = os.path.join(ROOT, "docs", "internals", "performance.md")
 PRODUCTS = ("proconsul", "consul")
 # Warn if unrelated processes use more than this percentage of the machine's CPU time.
 OTHERS_PCT_MAX = 10
+ERRORS = (loads.LoadError, AssertionError, OSError, ValueError, ProcessFailure, SetupError)
 
 
 class CannotMeasure(Exception):
@@ -37,7 +40,7 @@ def binaries(options):
         path = shutil.which(os.environ.get("CONSUL_BINARY", "consul"))
         if path is None:
             raise CannotMeasure(
-                "Consul was not found: set CONSUL_BINARY, or use " "--product proconsul"
+                "Consul was not found: set CONSUL_BINARY, or use --product proconsul"
             )
         found["consul"] = path
     if previous := vars(options).get("previous"):
@@ -50,19 +53,26 @@ def binaries(options):
 def first_line(command, mark=""):
     """Runs a command and returns the text after `mark` in the first output line that contains
     it."""
-    done = subprocess.run(
-        command,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        timeout=10,
-        encoding="utf-8",
-        errors="replace",
-        check=False,
-    )
+    done = run_program(command, stderr=subprocess.STDOUT, errors="replace")
     for line in done.stdout.splitlines():
         if line.strip() and mark in line:
             return (line.partition(mark)[2] if mark else line).strip()
     return "?"
+
+
+def versions(found):
+    """Returns the names and versions of the result of binaries()."""
+    names = {"previous": "Proconsul ", "proconsul": "Proconsul ", "consul": "Consul "}
+    return [
+        name + first_line([found[product], "version"], name)
+        for product, name in names.items()
+        if product in found
+    ]
+
+
+def require_tools(tools):
+    if missing := [tool for tool in tools if shutil.which(tool) is None]:
+        raise CannotMeasure("tools are missing; run: apt-get install " + " ".join(missing))
 
 
 def file_system(directory):
@@ -93,12 +103,6 @@ def facts(options, found):
             "warning: %s is on tmpfs, so the results omit the cost of disk syncs" % options.dir
         )
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    names = {"previous": "Proconsul ", "proconsul": "Proconsul ", "consul": "Consul "}
-    versions = [
-        name + first_line([found[product], "version"], name)
-        for product, name in names.items()
-        if product in found
-    ]
     tools = []
     if shutil.which("wrk"):
         tools.append(" ".join(first_line(["wrk", "-v"]).split()[:2]))
@@ -115,7 +119,7 @@ def facts(options, found):
             "%s, %.0f µs to append and sync 128 bytes (median)"
             % (kind, loads.disk_sync_us(options.dir)),
         ),
-        ("versions", "; ".join(versions + tools)),
+        ("versions", "; ".join(versions(found) + tools)),
     ] + (
         [("load", "%d s for each row, median of %d" % (options.seconds, options.rounds))]
         if "seconds" in options
@@ -144,6 +148,23 @@ def note(samples, name, figures):
 def data_directory(path):
     os.makedirs(path, exist_ok=True)
     return os.path.realpath(path)
+
+
+def add_only(parser, choices):
+    """Adds --only, whose value is a list of some of the `choices`."""
+
+    def names(text):
+        for name in set(text.split(",")) - set(choices):
+            parser.error("unknown name %r; choose from %s" % (name, ", ".join(choices)))
+        return text.split(",")
+
+    text = "one or more of " + ", ".join(choices)
+    parser.add_argument("--only", metavar="NAME[,NAME]", type=names, default=[*choices], help=text)
+
+
+def add_product(parser):
+    options = dict(dest="products", nargs=1, choices=PRODUCTS, default=PRODUCTS)
+    parser.add_argument("--product", help="measure only this product", **options)
 
 
 def add_output_arguments(parser, has_table=True):
@@ -195,6 +216,6 @@ def run(main):
         sys.exit(main())
     except KeyboardInterrupt:
         sys.exit(2)
-    except (CannotMeasure, loads.LoadError, AssertionError) as problem:
+    except (CannotMeasure, *ERRORS) as problem:
         progress("%s: %s" % (sys.argv[0], problem))
         sys.exit(2)

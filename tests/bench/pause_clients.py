@@ -4,8 +4,8 @@ import itertools
 import random
 import time
 
-from patroni_host import PGBOUNCER, TIMEOUTS, Inserter
-from patroni_site import DECLARED, REGISTERED
+from harness.database import PGBOUNCER, TIMEOUTS, Inserter, connect, start_dnsmasq, start_pgbouncer
+from harness.deployment import DECLARED, REGISTERED
 
 CLIENTS = 4  # on each path
 PERIOD = 0.2  # seconds between the inserts of one client
@@ -39,13 +39,13 @@ class Clients:
     def __init__(self, site, paths):
         self.site, self.paths = site, paths
         self.commits, self.writers = [], collections.defaultdict(list)
-        site.app.start_dnsmasq()
-        for host in site.databases:
-            self.start(FloorInserter, (FLOOR, 0), host.connect, lambda: 0.03)
+        start_dnsmasq(site.app.host)
+        for member in site.databases:
+            self.start(FloorInserter, (FLOOR, 0), member.connect, lambda: 0.03)
         for port, path in enumerate(paths, 6432):
             name, settings = PATHS[path]
             if path.startswith("pgbouncer"):
-                site.app.start_pgbouncer(name, settings, port, path)
+                start_pgbouncer(site.app.host, name, 5432, settings | {"listen_port": port}, path)
                 name, settings = "127.0.0.1", {"port": port}
             phase = random.random()
             for client in range(CLIENTS):
@@ -57,7 +57,7 @@ class Clients:
         self.start(
             Inserter,
             label,
-            lambda: self.site.app.connect(name, **settings),
+            lambda: connect(self.site.app.host, name, **settings),
             lambda: PERIOD - (time.monotonic() - phase) % PERIOD,
         )
 
@@ -69,19 +69,19 @@ class Clients:
     def commits_of(self, path, since):
         return [one for one in self.commits if one.time > since and one.writer[0] == path]
 
-    def all_write_on(self, host, since):
-        writers = {one.writer for one in self.commits if one.time > since and one.host is host}
+    def all_write_on(self, member, since):
+        writers = {one.writer for one in self.commits if one.time > since and one.member is member}
         return len(writers - {(FLOOR, 0)}) == CLIENTS * len(self.paths)
 
     def results(self, primary):
         """Returns the figures of each path since the fault. `primary` is the last one."""
         start, end = self.site.fault_time - 0.5, time.monotonic()
         commits = {path: self.commits_of(path, start) for path in [FLOOR, *self.paths]}
-        promoted = min(one.time for one in commits[FLOOR] if one.host is primary)
+        promoted = min(one.time for one in commits[FLOOR] if one.member is primary)
 
         def pause(path):
             """A commit on the former primary after the promotion does not end a pause."""
-            valid = (one for one in commits[path] if one.host is primary or one.time < promoted)
+            valid = (one for one in commits[path] if one.member is primary or one.time < promoted)
             return longest_gap(start, (one.time for one in valid), end)
 
         return {

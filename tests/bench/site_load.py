@@ -10,7 +10,7 @@ import threading
 import time
 
 import loads
-from cluster import HTTP_PORT, wait_for  # importing loads adds tests/e2e to sys.path
+from harness import HTTP_PORT, wait_for
 
 SCOPES = ("main", "ci", "registry")
 MEMBERS = 3
@@ -65,20 +65,9 @@ class Patroni:
         self.agent, self.leader = agent, leader
         self.keys = "/v1/kv/service/%s/" % scope
         self.connection = http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=60)
-        self.session = json.loads(
-            self.call(
-                "PUT",
-                "/v1/session/create",
-                json.dumps(
-                    {
-                        "Name": "%s-%s" % (scope, agent.name),
-                        "TTL": "15.0s",
-                        "LockDelay": "0.001s",
-                        "Behavior": "delete",
-                    }
-                ),
-            )
-        )["ID"]
+        self.session = agent.create_session(
+            Name="%s-%s" % (scope, agent.name), TTL="15.0s", LockDelay="0.001s", Behavior="delete"
+        )
         if leader:
             self.call("PUT", self.keys + "initialize?cas=0", "7290000000000000000")
             self.call(
@@ -132,14 +121,14 @@ class Patroni:
             )
 
 
-class Site:
-    """Adds client agents to `cluster` and keeps them at work until the `with` block ends."""
+class SiteLoad:
+    """Adds client agents to `site` and keeps them at work until the `with` block ends."""
 
-    def __init__(self, cluster):
-        self.cluster = cluster
+    def __init__(self, site):
+        self.site = site
         self.over = threading.Event()
         self.failures = []
-        self.web = CheckServer((cluster.servers[0].address, 0), CheckTarget)
+        self.web = CheckServer((site.servers[0].address, 0), CheckTarget)
 
     def __enter__(self):
         threading.Thread(target=self.web.serve_forever, daemon=True).start()
@@ -165,33 +154,17 @@ class Site:
         threading.Thread(target=loop, daemon=True).start()
 
     def register(self, agent, name, tags, path):
-        status, _, text = agent.request(
-            "PUT",
-            "/v1/agent/service/register",
-            json.dumps(
-                {
-                    "Name": name,
-                    "ID": "%s/%s" % (name, agent.name),
-                    "Tags": tags,
-                    "Port": 5432,
-                    "Check": {
-                        "HTTP": "http://%s:%d/%s" % (*self.web.server_address, path),
-                        "Interval": CHECK_INTERVAL,
-                    },
-                }
-            ),
-        )
-        if status != 200:
-            raise loads.LoadError(
-                "registering %s on %s: %d %r" % (name, agent.name, status, text[:200])
-            )
+        url = "http://%s:%d/%s" % (*self.web.server_address, path)
+        service = {"Name": name, "ID": "%s/%s" % (name, agent.name), "Tags": tags, "Port": 5432}
+        service["Check"] = {"HTTP": url, "Interval": CHECK_INTERVAL}
+        agent.call("PUT", "/v1/agent/service/register", service)
 
     def grow(self, count):
         """Starts agents until there are `count`. The first PATRONI_HOSTS of them serve Patroni."""
-        first = len(self.cluster.agents)
-        while len(self.cluster.agents) < count:
-            loads.start_agents(self.cluster, min(START_BATCH, count - len(self.cluster.agents)))
-        agents = list(enumerate(self.cluster.agents))[first:]
+        first = len(self.site.agents)
+        while len(self.site.agents) < count:
+            loads.start_agents(self.site, min(START_BATCH, count - len(self.site.agents)))
+        agents = list(enumerate(self.site.agents))[first:]
         for number, agent in agents:
             if number < PATRONI_HOSTS:
                 scope, leader = SCOPES[number // MEMBERS], number % MEMBERS == 0
@@ -221,8 +194,8 @@ class Site:
         self.repeat(look_up, LOOKUP_INTERVAL_S)
 
     def healthy(self):
-        checks = self.cluster.servers[0].get_json("/v1/health/state/passing?stale")
-        return sum(1 for check in checks if check["ServiceID"]) == len(self.cluster.agents)
+        checks = self.site.servers[0].get_json("/v1/health/state/passing?stale")
+        return sum(1 for check in checks if check["ServiceID"]) == len(self.site.agents)
 
     def verify(self):
         """Raises LoadError if any request has failed: a broken site would be cheap to run."""

@@ -1,20 +1,20 @@
 """Tests that the benchmarks parse their tools' output and evaluate their targets correctly, and
 that the scripts run."""
 import os
-import subprocess
+import pathlib
 import sys
 
 import pytest
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, HERE)
-import loads  # noqa: E402
-import failover_scenarios  # noqa: E402
-import naming  # noqa: E402
-import pause_clients  # noqa: E402
-import report  # noqa: E402
-from cluster import BINARY  # noqa: E402  (loads extends sys.path)
+import failover_scenarios
+import loads
+import naming
+import pause_clients
+import report
+from harness import BINARY, ROOT, run_program
 
+HERE = os.path.dirname(os.path.abspath(__file__))
+PAGE = pathlib.Path(ROOT, "docs/internals/performance.md")
 DNSPERF = """
   Queries sent:         1000
   Queries completed:    998 (99.80%)
@@ -27,6 +27,10 @@ DNSPERF = """
 
   Average Latency (s):  0.000751 (min 0.000040, max 0.010)
 """
+
+
+def help_of(script):
+    return run_program([sys.executable, os.path.join(HERE, script), "--help"], check=True).stdout
 
 
 @pytest.mark.parametrize(
@@ -110,10 +114,7 @@ def test_updating_the_table_preserves_the_surrounding_text():
     assert report.replace_table(page, "new") == page.replace("old", "new")
     with pytest.raises(ValueError):
         report.replace_table("no marks", "new")
-    with open(
-        os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8"
-    ) as file:
-        report.replace_table(file.read(), "new")
+    report.replace_table(PAGE.read_text(encoding="utf-8"), "new")
 
 
 def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
@@ -125,15 +126,9 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
         "PROCONSUL_BINARY": str(program),
         "CONSUL_BINARY": str(tmp_path / "none"),
     }
-    done = subprocess.run(
-        [sys.executable, os.path.join(HERE, "run"), "--dir", str(tmp_path)],
-        env=environment,
-        stderr=subprocess.PIPE,
-        timeout=120,
-        check=False,
-    )
+    done = run_program([sys.executable, HERE + "/run", "--dir", tmp_path], env=environment)
     assert done.returncode == 2
-    assert b"CONSUL_BINARY" in done.stderr
+    assert "CONSUL_BINARY" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -152,14 +147,10 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
 )
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()
-    done = subprocess.run(
-        [sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)],
-        stdout=subprocess.PIPE,
-        text=True,
-        timeout=300,
-        check=False,
-    )
-    assert done.returncode == ("target missed" in done.stdout) and row in done.stdout
+    command = [sys.executable, os.path.join(HERE, script), *arguments, "--dir", tmp_path]
+    done = run_program(command, timeout=300)
+    assert done.returncode == ("target missed" in done.stdout) and row in done.stdout, done
+    assert "error: " not in done.stderr  # A process has failed, which also gives the status 1.
 
 
 @pytest.mark.parametrize(
@@ -195,9 +186,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
     [("soak", "level off"), ("joins", "large gossip pool"), ("status", "longest pause")],
 )
 def test_the_benchmarks_of_large_sites_load(script, word):
-    assert word in subprocess.check_output(
-        [sys.executable, os.path.join(HERE, script), "--help"], text=True, timeout=120
-    )
+    assert word in help_of(script)
 
 
 @pytest.mark.parametrize(
@@ -225,30 +214,17 @@ def test_the_early_failover_benchmark_evaluates_its_scenarios(
 
 
 def test_the_early_failover_benchmark_loads():
-    assert "--deaths" in subprocess.check_output(
-        [sys.executable, os.path.join(HERE, "early-failover"), "--help"], text=True, timeout=120
-    )
+    assert "--deaths" in help_of("early-failover")
 
 
 def test_the_application_pause_benchmark_uses_the_recipe_of_the_guides():
-    assert "--previous" in subprocess.check_output(
-        [sys.executable, os.path.join(HERE, "application-pause"), "--help"], text=True, timeout=120
-    )
+    assert "--previous" in help_of("application-pause")
     with open(os.path.join(HERE, "../../docs/how-to/dns-forwarding.md"), encoding="utf-8") as file:
         assert "".join("%s = %s\n" % one for one in pause_clients.PGBOUNCER.items()) in file.read()
 
 
 def test_the_primary_name_benchmark_loads():
-    with open(
-        os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8"
-    ) as file:
-        report.replace_table(file.read(), "new", "<!-- table: primary-name -->")
-    assert "round trip" in subprocess.check_output(
-        [sys.executable, os.path.join(HERE, "remote-dns"), "--help"], text=True, timeout=120
-    )
-    assert "large site" in subprocess.check_output(
-        [sys.executable, os.path.join(HERE, "mirror"), "--help"], text=True, timeout=120
-    )
-    assert "gossip" in subprocess.check_output(
-        [sys.executable, os.path.join(HERE, "primary-name"), "--help"], text=True, timeout=120
-    )
+    report.replace_table(PAGE.read_text(encoding="utf-8"), "new", "<!-- table: primary-name -->")
+    assert "round trip" in help_of("remote-dns")
+    assert "large site" in help_of("mirror")
+    assert "gossip" in help_of("primary-name")

@@ -12,6 +12,7 @@ import history
 import picture
 import schedules
 from contact import stops
+from harness.isolation import FAILURES_FILE
 
 REPEATS = 5
 REPEATED_EXCESS = 4  # Chance gives such a difference in at most 1% of the repeated seeds.
@@ -116,8 +117,13 @@ class Seed:
         """The first run does not count, because the seed was selected for its result."""
         return sum(self.failovers(product)[1:])
 
+    def process_failures(self):
+        """These count even if a stall has made the run inconclusive, or if it has no history."""
+        paths = sorted(self.directory.glob("*/" + FAILURES_FILE))
+        return ["%s: %s" % (path, line) for path in paths for line in path.read_text().splitlines()]
+
     def result(self):
-        if any(run.result == "failed" for run in self.runs):
+        if self.process_failures() or any(run.result == "failed" for run in self.runs):
             return "failed"
         if self.missing_runs():
             return "inconclusive"
@@ -128,7 +134,7 @@ class Seed:
         return "passed"
 
     def report(self):
-        lines = ["seed %d: %s" % (self.number, self.result())]
+        lines = ["seed %d: %s" % (self.number, self.result()), *self.process_failures()]
         for run in self.runs:
             if run.complaints:
                 lines += ["%s/picture.svg: %s" % (run.directory, run.result)]

@@ -23,7 +23,7 @@ def prepare(host):
     libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
     assert libraries, "a step of the clock needs the package libfaketime"
     host.write("sitecustomize.py", SITECUSTOMIZE)
-    host.environment = os.environ | {
+    host.environment = {
         "LD_PRELOAD": libraries[0],
         "FAKETIME_TIMESTAMP_FILE": host.write("clock", "+0"),
         "FAKETIME_CACHE_DURATION": "1",

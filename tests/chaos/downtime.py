@@ -5,8 +5,21 @@ import math
 
 from contact import HARMLESS, LINK_KINDS, MACHINE_KINDS, Contact, hinders, stops, strength
 from failovers import blocks_loop, covered, retries_ran_out
-from history import STEP, WRITERS, floor, lock_spans, pauses, primaries, spans, steps, timers
-from history import SHORTEST_PAUSE, value_at, was_refused, worst_pauses
+from history import (
+    SHORTEST_PAUSE,
+    STEP,
+    WRITERS,
+    floor,
+    lock_spans,
+    pauses,
+    primaries,
+    spans,
+    steps,
+    timers,
+    value_at,
+    was_refused,
+    worst_pauses,
+)
 
 # All times are in seconds.
 RECONNECTION = 7  # the writers' tcp_user_timeout and connect_timeout

@@ -5,7 +5,8 @@ import csv
 import json
 import socket
 
-from patroni_site import Site, SiteHost, poll, require
+from harness.deployment import Deployment, poll
+from harness.patroni import PatroniCluster, require
 
 PEER_PORT, CLIENT_PORT, PROXY_PORT = 8300, 2379, 5432
 
@@ -30,98 +31,105 @@ listen primary
 """
 
 
-class EtcdHost(SiteHost):
-    cluster_state = "new"
+def url(server, port):
+    return "http://%s:%d" % (server.address, port)
 
-    def url(self, port):
-        return "http://%s:%d" % (self.address, port)
 
-    def call(self, path, **body):
-        return self.request("/v3/" + path, "POST", body, "%s:%d" % (self.address, CLIENT_PORT))
+def call(server, path, **body):
+    return server.call("POST", "/v3/" + path, body, timeout=5)
 
-    def read(self, name, serializable=False):
-        """Returns the store's revision, and the value of one of Patroni's keys."""
-        key = base64.b64encode(b"/service/db/" + name.encode()).decode()
-        response = self.call("kv/range", key=key, serializable=serializable)
-        value = response.get("kvs", [{}])[0].get("value", "")
-        return int(response["header"]["revision"]), base64.b64decode(value).decode()
 
-    def leading_term(self):
-        """Returns the Raft term if this server believes that it is the leader, and otherwise 0."""
-        status = self.call("maintenance/status")
-        return int(status["raftTerm"]) * (status.get("leader") == status["header"]["member_id"])
+def read(server, name, serializable=False):
+    """Returns the store's revision, and the value of one of Patroni's keys."""
+    key = base64.b64encode(b"/service/db/" + name.encode()).decode()
+    response = call(server, "kv/range", key=key, serializable=serializable)
+    value = response.get("kvs", [{}])[0].get("value", "")
+    return int(response["header"]["revision"]), base64.b64decode(value).decode()
 
-    def start_agent(self):
-        members = ["%s=%s" % (host.name, host.url(PEER_PORT)) for host in self.site.servers]
+
+def leading_term(server):
+    """Returns the Raft term if this server believes that it is the leader, and otherwise 0."""
+    status = call(server, "maintenance/status")
+    return int(status["raftTerm"]) * (status.get("leader") == status["header"]["member_id"])
+
+
+class EtcdCluster(PatroniCluster):
+    def key(self, name):
+        return read(self.site.servers[0], name)[1]
+
+    def services_pass(self):
+        return True  # etcd has no catalog.
+
+
+class EtcdDeployment(Deployment):
+    cluster_class = EtcdCluster
+
+    def __init__(self, job, settings, servers):
+        super().__init__(job, settings, servers)
+        self.added_again = set()
+        for server in self.servers:
+            server.client_address, server.ports["http"] = server.address, CLIENT_PORT
+        endpoints = ["%s:%d" % server.endpoint() for server in self.servers]
+        for member in self.databases:
+            member.extra = {"consul": None, "etcd3": {"hosts": endpoints}}
+
+    def start_agent(self, agent):
+        members = ["%s=%s" % (server.name, url(server, PEER_PORT)) for server in self.servers]
         config = {
-            "name": self.name,
-            "data-dir": self.volume + "/data",
-            "listen-peer-urls": self.url(PEER_PORT),
-            "initial-advertise-peer-urls": self.url(PEER_PORT),
-            "listen-client-urls": self.url(CLIENT_PORT),
-            "advertise-client-urls": self.url(CLIENT_PORT),
+            "name": agent.name,
+            "data-dir": agent.data_dir,
+            "listen-peer-urls": url(agent, PEER_PORT),
+            "initial-advertise-peer-urls": url(agent, PEER_PORT),
+            "listen-client-urls": url(agent, CLIENT_PORT),
+            "advertise-client-urls": url(agent, CLIENT_PORT),
             "initial-cluster": ",".join(members),
-            "initial-cluster-state": self.cluster_state,
+            "initial-cluster-state": "existing" if agent in self.added_again else "new",
             "enable-grpc-gateway": True,
             "pre-vote": True,  # the default since etcd 3.5
         }
-        path = self.write("etcd.yml", json.dumps(config))
-        self.start("agent", self.binary, "--config-file", path)
+        command = [agent.binary, "--config-file", agent.host.write("etcd.yml", json.dumps(config))]
+        agent.host.start("agent", *command, log_path=agent.log_path, **agent.options)
 
-    def patroni_config(self):
-        config = super().patroni_config()
-        del config["consul"]
-        hosts = ["%s:%d" % (host.address, CLIENT_PORT) for host in self.site.servers]
-        return config | {"etcd3": {"hosts": hosts}}
-
-
-class EtcdSite(Site):
-    host_class = EtcdHost
-
-    def start_agents(self, hosts=None):
-        for host in self.servers:
-            host.start_agent()
-        require("the servers", lambda: all(host.read("leader") for host in self.servers))
+    def start_agents(self, agents=None):
+        for server in self.servers:
+            self.start_agent(server)
+        require("the servers", lambda: self.servers_are_healthy(None))
 
     def start_proxy(self):
-        text = HAPROXY % {"directory": self.app.directory, "port": PROXY_PORT}
-        for host in self.databases:
-            text += "    server %s %s:5432 check port 8008\n" % (host.name, host.address)
-        self.app.start("haproxy", "haproxy", "-db", "-f", self.app.write("haproxy.cfg", text))
+        app = self.app.host
+        text = HAPROXY % {"directory": app.directory, "port": PROXY_PORT}
+        for member in self.databases:
+            text += "    server %s %s:5432 check port 8008\n" % (member.name, member.address)
+        command = ["haproxy", "-db", "-f", app.write("haproxy.cfg", text)]
+        app.start("haproxy", *command, start_new_session=True)
 
     def routed(self):
         """Returns the names of the hosts to which HAProxy sends new connections."""
         with socket.socket(socket.AF_UNIX) as client:
             client.settimeout(0.2)
-            client.connect(self.app.directory + "/haproxy.socket")
+            client.connect(self.app.host.directory + "/haproxy.socket")
             client.sendall(b"show stat -1 4 -1\n")
             rows = csv.DictReader(client.makefile())
             return [row["svname"] for row in rows if (row["status"] or "").startswith("UP")]
 
-    def key(self, name):
-        return self.servers[0].read(name)[1]
-
     def raft_leader(self):
-        return require("a leader", lambda: next(filter(EtcdHost.leading_term, self.servers), None))
-
-    def services_pass(self):
-        return True  # etcd has no catalog.
+        return require("a leader", lambda: next(filter(leading_term, self.servers), None))
 
     def servers_are_healthy(self, _):
-        return all(host.read("leader") for host in self.servers)
+        return all(read(server, "leader") for server in self.servers)
 
-    def add_again(self, host):
+    def add_again(self, server):
         """Removes a member that has lost data and adds a new one, as etcd's manual requires."""
-        other = next(server for server in self.servers if server is not host)
-        urls = [host.url(PEER_PORT)]
+        other = self.site.others(server)[0]
+        urls = [url(server, PEER_PORT)]
 
         def added():
-            for member in other.call("cluster/member/list")["members"]:
+            for member in call(other, "cluster/member/list")["members"]:
                 if member["peerURLs"] == urls:
                     if "name" not in member:  # A member gets its name when it first starts.
                         return True
-                    other.call("cluster/member/remove", ID=member["ID"])
-            return other.call("cluster/member/add", peerURLs=urls)
+                    call(other, "cluster/member/remove", ID=member["ID"])
+            return call(other, "cluster/member/add", peerURLs=urls)
 
         poll(added, 200, 1)
-        host.cluster_state = "existing"
+        self.added_again.add(server)

@@ -1,4 +1,4 @@
-"""Runs one schedule on one site, in the namespaces of patroni_site.launch()."""
+"""Runs one schedule on one site, in the namespaces of isolation.launch()."""
 import collections
 import concurrent.futures
 import contextlib
@@ -6,19 +6,19 @@ import hashlib
 import os
 import pathlib
 import random
-import signal
 import time
 
 import checks
 import clocks
 import history
 import schedules
-import site_config
-from etcd_site import EtcdSite
+from etcd_site import EtcdDeployment
+from harness import deployment, site_config
+from harness.database import EXPECTED, PGBOUNCER, RECOMMENDED, start_dnsmasq, start_pgbouncer
+from harness.deployment import DECLARED, REGISTERED, Deployment, spawn_thread
+from harness.patroni import require
 from injector import NEED_VOLUMES, EtcdInjector, Injector
 from observer import SECOND_NAME, EtcdObserver, Observer
-from patroni_host import EXPECTED, PGBOUNCER, RECOMMENDED
-from patroni_site import DECLARED, REGISTERED, Site, require, spawn_thread
 
 RECOVERY_MIN, RECOVERY_MAX = 12, 100  # seconds after the last event
 RUN_MAX = 900  # seconds
@@ -45,7 +45,7 @@ def start_site(job):
     declared = settings["services"] == "declared"
     if settings["installed_patroni"]:
         del os.environ["PYTHONPATH"]
-    site_class = EtcdSite if job["product"] == "etcd" else Site
+    site_class = EtcdDeployment if job["product"] == "etcd" else Deployment
     site = site_class(job, patroni_settings(job), 5 if settings["layout"] == "dedicated" else 0)
     if settings["second_cluster"] and job["product"] not in history.PEERS:
         site.add_second_cluster()
@@ -53,35 +53,35 @@ def start_site(job):
         if schedules.has(schedule, "clock"):
             clocks.prepare(host)
         if schedules.has(schedule, *NEED_VOLUMES):
-            host.format_volume()
-            host.mount_volume()
-        if declared and host in site.databases:
-            host.declare_service()
+            deployment.format_volume(host)
+            deployment.mount_volume(host)
+    for member in site.databases if declared else ():
+        deployment.declare_service(member)
     if job["product"] == "consul":
         site_config.secured_consul(site)
     elif job["product"] != "etcd":
         site_config.secured_proconsul(site)
-    for host in site.databases:
-        host.consul_settings["register_service"] = not declared
+    for member in site.databases:
+        member.consul_settings["register_service"] = not declared
     site.start_agents()
     leader = site.raft_leader()
     site.start_databases(
-        max(site.databases, key=lambda host: (host is leader) == settings["primary_on_leader"])
+        max(site.databases, key=lambda one: (one.agent is leader) == settings["primary_on_leader"])
     )
     if site.second:
-        site.second.start_patroni()
-        require("the second cluster", lambda: site.second.resolve(SECOND_NAME))
+        site.second.start()
+        require("the second cluster", lambda: site.resolve(SECOND_NAME, site.second.host))
     if job["product"] == "etcd":
         name = "127.0.0.1"
         site.start_proxy()
         require("HAProxy's checks", lambda: len(site.routed()) == 1)
     else:
         name = DECLARED if declared else REGISTERED
-        require("the name", lambda: all(host.resolve(name) for host in site.hosts))
-        site.app.start_dnsmasq()
-    site.app.start_pgbouncer(name, PGBOUNCER)
+        require("the name", lambda: all(site.resolve(name, host) for host in site.hosts))
+        start_dnsmasq(site.app.host)
+    start_pgbouncer(site.app.host, name, 5432, PGBOUNCER)
     # Consul never syncs its node ID, but a real site has been running for more than a few seconds.
-    site.app.run("sync", "--file-system", *(host.volume for host in site.hosts))
+    site.app.host.run("sync", "--file-system", *map(deployment.volume, site.hosts))
     return site, name
 
 
@@ -90,9 +90,9 @@ def inspect(site, observer, has_doctor):
     final = {"failing": observer.failing_paths(), "rows": None, "streaming": 0, "audit": None}
     if has_doctor:
         final["audit"] = observer.run_doctor()
-    final["upgraded"] = len({host.binary for host in site.hosts}) == 1
+    final["upgraded"] = len({agent.binary for agent in site.agents.values()}) == 1
     observer.history.update(final=final, end=observer.now())
-    primary = next(host for host in site.databases if host.name == observer.last_holder)
+    primary = next(member for member in site.databases if member.name == observer.last_holder)
     with contextlib.suppress(*EXPECTED):
         ((final["rows"], final["streaming"]),) = primary.sql(
             "SELECT array(SELECT n FROM t), count(*) FROM pg_stat_replication "
@@ -103,7 +103,7 @@ def inspect(site, observer, has_doctor):
 def read_journal(site):
     """Returns the journal's entries about the leader lock."""
     path = "/v1/operator/journal?stale&key=service/db/leader"
-    return require("the journal", lambda: [site.app.request(path)])[0]
+    return require("the journal", lambda: [site.app.call("GET", path)])[0]
 
 
 def cpu_seconds():
@@ -118,9 +118,14 @@ def cpu_seconds():
     return totals
 
 
+def limit_duration():
+    time.sleep(RUN_MAX)
+    raise TimeoutError("the run has not ended within %d s" % RUN_MAX)
+
+
 def run(job):
     """Saves the history among the logs."""
-    signal.alarm(RUN_MAX)
+    spawn_thread(limit_duration)
     launched, schedule = time.monotonic(), job["schedule"]
     has_doctor = job["product"] not in history.PEERS
     observer_class, injector_class = Observer, Injector
@@ -154,3 +159,4 @@ def run(job):
         record["journal"] = read_journal(site)
     record.update(cpu=cpu_seconds(), wall=time.monotonic() - launched)
     history.save(record, job["logs"] + "/history.json.gz")
+    injector.stop_supervising()

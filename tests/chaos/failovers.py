@@ -4,8 +4,16 @@ The rules are those of "When the primary moves" in docs/reference/failure-detect
 import itertools
 
 from contact import Contact, hinders, periods, stops
-from history import STEP, in_switchover, lock_spans, primaries, role_spans, steps, timers
-from history import was_refused
+from history import (
+    STEP,
+    in_switchover,
+    lock_spans,
+    primaries,
+    role_spans,
+    steps,
+    timers,
+    was_refused,
+)
 
 OBSERVATION = 1  # seconds by which the recorded time of a change can be wrong
 

@@ -11,13 +11,27 @@ import time
 
 import clocks
 import link_faults
-import storage
-from network import run
-from patroni_host import EXPECTED, PROGRAMS, send_signal
-from patroni_site import poll, require, spawn_thread
+import schedules
+from harness import Process, storage
+from harness.database import EXPECTED
+from harness.deployment import (
+    PROGRAMS,
+    format_volume,
+    image,
+    mount_volume,
+    poll,
+    spawn_thread,
+    volume,
+)
+from harness.host import send_signal
+from harness.network import run
+from harness.patroni import require
+from harness.process import SANITIZER_STATUS
+from history import PEERS
 
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 NEED_VOLUMES = ("freeze", "snapshot", "fill", "power", "revert", "replace")
+BLOCK_DISKS = ("freeze", "snapshot", "slow")
 SNAPSHOT_PAUSE = 1.5  # seconds
 STOP_TIMEOUT = 30  # seconds until a program that ignores SIGTERM is killed
 
@@ -38,32 +52,32 @@ def parts_of(event):
 
 
 def stop_for(hosts, programs, seconds):
-    pids = [pid for host in hosts for pid in host.processes(programs)]
+    pids = [pid for host in hosts for pid in host.pids(*programs)]
     send_signal(pids, signal.SIGSTOP)
     time.sleep(seconds)
     send_signal(pids, signal.SIGCONT)
 
 
 @contextlib.contextmanager
-def powered_off(hosts):
+def powered_off(site, hosts):
     """Each agent's volume loses what has not been synced, and is unmounted during the block."""
     for host in hosts:
-        host.die()
-        descriptor = os.open(host.volume, os.O_RDONLY)
+        site.power_off(host)
+        descriptor = os.open(volume(host), os.O_RDONLY)
         fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
         os.close(descriptor)
     for host in hosts:
-        if "agent" in host.started:
-            host.started["agent"].wait()
-        require("an unused volume", lambda: run("umount", host.volume) is None)
+        if "agent" in host.programs:
+            host.programs["agent"].wait(300)
+        require("an unused volume", lambda: run("umount", volume(host)) == "")
     yield
     for host in hosts:
-        host.mount_volume()
-        host.boot()
+        mount_volume(host)
+        site.boot(host)
 
 
 def fill_volume(host):
-    with open(host.volume + "/filler", "ab") as file:
+    with open(volume(host) + "/filler", "ab") as file:
         for size in (1 << shift for shift in range(31, 11, -1)):
             with contextlib.suppress(OSError):
                 os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
@@ -75,24 +89,27 @@ class Injector:
     def __init__(self, site, observer, new_binary):
         self.site, self.observer, self.new_binary = site, observer, new_binary
         self.named = {host.name: host for host in site.hosts}
+        self.servers = [server.host for server in site.servers]
+        self.databases = [member.host for member in site.databases]
         self.busy, self.mutex = set(), threading.Lock()
+        self.filled = set()  # the hosts whose volume has been full
 
     def resolve(self, role, pick, other_than=()):
         """Returns the hosts that have a role now."""
         site, seen = self.site, self.observer
-        backend = [host for host in site.hosts if host not in (site.app, site.second)]
-        groups = {"everyone": site.hosts, "backend": backend, "servers": site.servers}
+        backend = [host for host in site.hosts if host in self.servers + self.databases]
+        groups = {"everyone": site.hosts, "backend": backend, "servers": self.servers}
         if role in groups:
             return [host for host in groups[role] if host not in other_than]
-        primary, leader = self.named[seen.last_holder], seen.raft_leader()
-        replicas = [host for host in site.databases if host is not primary]
+        primary, leader = self.named[seen.last_holder], seen.raft_leader().host
+        replicas = [host for host in self.databases if host is not primary]
         replicas.sort(key=lambda host: (host.name not in seen.standby_names, host is leader))
-        followers = [host for host in site.servers if host not in (leader, primary, *other_than)]
+        followers = [host for host in self.servers if host not in (leader, primary, *other_than)]
         followers = followers or [
-            host for host in site.servers if host not in (primary, *other_than)
+            host for host in self.servers if host not in (primary, *other_than)
         ]
         follower = followers[pick % len(followers)]
-        if primary in site.servers and not other_than:
+        if primary in self.servers and not other_than:
             # Each product elects other leaders. The seed therefore decides whether an event for a
             # server hits the primary's host, or only one product might have a reason to fail over.
             if seen.history["schedule"]["settings"]["primary_on_leader"]:
@@ -108,7 +125,7 @@ class Injector:
             "replica": replicas[1],
             "leader": leader,
             "follower": follower,
-            "app": site.app,
+            "app": site.app.host,
         }[role]
         return [follower if host in other_than else host]
 
@@ -131,6 +148,7 @@ class Injector:
             hosts = [one for one in hosts if not any((one, part) in self.busy for part in parts)]
             claimed = {(host, part) for host in hosts for part in parts}
             self.busy |= claimed
+            self.allow_exits()
         if not hosts:
             return False
         event = planned | {"hosts": [host.name for host in hosts], "start": self.observer.now()}
@@ -139,18 +157,35 @@ class Injector:
         self.observer.history["events"].append(event | {"end": self.observer.now()})
         with self.mutex:
             self.busy -= claimed
+            self.allow_exits()
         return True
+
+    def allow_exits(self):
+        """Only Proconsul is under test, and a fault may end any other program. Like check_crashes,
+        this allows its agent an error only if its disk has been full."""
+        for host in self.site.hosts:
+            for program, process in list(host.programs.items()):
+                if program != "agent" or self.observer.history["product"] in PEERS:
+                    process.expect_exit(*range(-signal.SIGSYS, 256))
+                elif host in self.filled:
+                    process.expect_exit(*range(1, SANITIZER_STATUS))
 
     def supervise(self):
         """Restarts the programs that have exited by themselves, as systemd does."""
         while True:
             time.sleep(1)
             with self.mutex:
+                self.allow_exits()
                 for host in self.site.hosts:
-                    for program, process in list(host.started.items()):
-                        if (host, program) not in self.busy and process.poll() is not None:
-                            self.observer.record("exits", host.name, program, process.returncode)
-                            host.start_again(program)
+                    for program, process in list(host.programs.items()):
+                        if (host, program) not in self.busy and not process.alive():
+                            status = process.popen.returncode
+                            self.observer.record("exits", host.name, program, status)
+                            self.site.start_again(host, program)
+
+    def stop_supervising(self):
+        self.mutex.acquire()  # It is never released.
+        self.allow_exits()
 
     # --- processes ---
 
@@ -158,12 +193,12 @@ class Injector:
         (host,) = hosts
         host.kill(*programs_of(event))
         if "agent" in programs_of(event):
-            host.close_sockets()
+            self.site.close_sockets(host)
         if event["program"] != "postgres":  # Patroni decides when PostgreSQL starts again.
             time.sleep(event["seconds"])
         for program in programs_of(event):
-            if program in host.started:
-                host.start_again(program)
+            if program in host.programs:
+                self.site.start_again(host, program)
 
     def pause(self, event, hosts):
         (host,) = hosts
@@ -181,9 +216,9 @@ class Injector:
     def saturate(self, event, _):
         """All hosts and sites share the machine's cores, so no random schedule has this event."""
         command = ["timeout", str(event["seconds"]), "sha256sum", "/dev/zero"]
-        loads = [subprocess.Popen(command, start_new_session=True) for _ in range(os.cpu_count())]
-        for process in loads:
-            process.wait()
+        options = {"log_path": os.devnull, "start_new_session": True}
+        for process in [Process("load", command, **options) for _ in range(os.cpu_count())]:
+            process.wait_exit(124, event["seconds"] + 60)
 
     # --- links ---
 
@@ -235,7 +270,7 @@ class Injector:
     def freeze(self, event, hosts):
         with contextlib.ExitStack() as stack:
             for host in hosts:
-                stack.enter_context(storage.frozen(host.volume))
+                stack.enter_context(storage.frozen(volume(host)))
             if event["kind"] == "snapshot":
                 stop_for(hosts, ["agent"], SNAPSHOT_PAUSE)
             time.sleep(event["seconds"])
@@ -245,9 +280,10 @@ class Injector:
     def slow(self, event, hosts):
         programs = event.get("syncs_of", ["agent"])
         with contextlib.ExitStack() as stack:
-            if pids := [pid for host in hosts for pid in host.processes(programs)]:
+            if pids := [pid for host in hosts for pid in host.pids(*programs)]:
                 tracer = storage.start_delaying_syncs(pids, event["sync_seconds"])
-                stack.callback(stack.enter_context(tracer).terminate)
+                tracer.expect_exit(1)  # if the processes have ended before it could attach
+                stack.callback(tracer.stop)
             time.sleep(event["seconds"])
 
     def clock(self, event, hosts):
@@ -259,25 +295,26 @@ class Injector:
         """Is called while a host that has lost data is off. Its agent recovers by itself."""
 
     def fill(self, event, hosts):
+        self.filled.update(hosts)
         for host in hosts:
             fill_volume(host)
         time.sleep(event["seconds"])
         for host in hosts:
-            os.unlink(host.volume + "/filler")
-            run("sync", host.volume)  # Otherwise a power cut would bring the file back.
+            os.unlink(volume(host) + "/filler")
+            run("sync", volume(host))  # Otherwise a power cut would bring the file back.
 
     def power(self, event, hosts):
-        with powered_off(hosts):
+        with powered_off(self.site, hosts):
             time.sleep(event["seconds"])
 
     def revert(self, event, hosts):
         (host,) = hosts
-        with storage.frozen(host.volume):
-            run("cp", "--sparse=always", host.image, host.image + ".old")
+        with storage.frozen(volume(host)):
+            run("cp", "--sparse=always", image(host), image(host) + ".old")
         time.sleep(self.site.settings["loop_wait"])  # Each member writes its key meanwhile.
         event["start"] = self.observer.now()
-        with powered_off(hosts):
-            os.replace(host.image + ".old", host.image)
+        with powered_off(self.site, hosts):
+            os.replace(image(host) + ".old", image(host))
             self.lose_data(host)
             time.sleep(event["seconds"])
 
@@ -285,18 +322,18 @@ class Injector:
 
     def replace(self, event, hosts):
         (host,) = hosts
-        with powered_off(hosts):
-            os.unlink(host.image)
-            host.format_volume()
-            shutil.rmtree(host.directory + "/pg", ignore_errors=True)
+        with powered_off(self.site, hosts):
+            os.unlink(image(host))
+            format_volume(host)
+            if host in self.databases:
+                shutil.rmtree(self.site.members[host].directory + "/pg", ignore_errors=True)
             self.lose_data(host)
             time.sleep(event["seconds"])
 
-    @staticmethod
-    def post(event, host, path, body):
+    def post(self, event, host, path, body):
         """Patroni may refuse an operation during a fault, so the result is only recorded."""
         try:
-            event["result"] = host.request_patroni("POST", path, body, timeout=25)
+            event["result"] = self.site.members[host].request("POST", path, body, timeout=25)
         except EXPECTED as error:
             event["result"] = str(error)
 
@@ -305,9 +342,9 @@ class Injector:
         self.post(event, hosts[0], "/switchover", body)
 
     def set_pause(self, value):
-        for host in self.site.databases:
+        for member in self.site.databases:
             with contextlib.suppress(*EXPECTED):
-                return host.request_patroni("PATCH", "/config", {"pause": value})
+                return member.request("PATCH", "/config", {"pause": value})
         return None
 
     def maintenance(self, event, _):
@@ -320,28 +357,31 @@ class Injector:
         if event["program"] == "postgres":
             self.post(event, host, "/restart", {})
             return
-        process = host.started[event["program"]]
-        process.terminate()
+        process = host.programs[event["program"]]
+        process.may_stall = schedules.has(self.observer.history["schedule"], *BLOCK_DISKS)
+        # A program that has only just started dies of the signal.
+        process.expect_exit(*process.stop_statuses, -signal.SIGTERM)
+        process.send_signal(signal.SIGTERM)
         with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(STOP_TIMEOUT)
-        process.kill()
-        host.start_again(event["program"])
+            process.popen.wait(STOP_TIMEOUT)
+        process.send_signal(signal.SIGKILL)
+        self.site.start_again(host, event["program"])
 
     def reload(self, event, hosts):
         if event["program"] == "postgres":
             with contextlib.suppress(*EXPECTED):
-                hosts[0].sql("SELECT pg_reload_conf()")
+                self.site.members[hosts[0]].sql("SELECT pg_reload_conf()")
         else:
-            hosts[0].started[event["program"]].send_signal(signal.SIGHUP)
+            hosts[0].programs[event["program"]].send_signal(signal.SIGHUP)
 
     def upgrade(self, _, hosts):
         """Follows docs/how-to/upgrade.md, and gives up if the servers do not become healthy."""
-        leader, servers = self.observer.raft_leader(), self.site.servers
+        leader, servers = self.observer.raft_leader().host, self.servers
         step = {"kind": "restart", "program": "agent", "role": "upgrade"}
         for host in sorted(hosts, key=lambda host: (host not in servers, host is leader)):
             if not poll(lambda: self.site.servers_are_healthy(host), 100, 1):
                 return
-            host.binary = self.new_binary
+            self.site.agents[host].binary = self.new_binary
             require("the end of another event", lambda: self.attempt(step, [host]))
             if host in servers:
                 time.sleep(3)  # Consul updates the servers' health every two seconds.
@@ -352,12 +392,12 @@ class EtcdInjector(Injector):
         """HAProxy gets the faults of dnsmasq. The fault of a client agent has no counterpart."""
         if planned.get("program") == "dnsmasq":
             planned = planned | {"program": "haproxy"}
-        if planned.get("program") == "agent" and "agent" not in hosts[0].started:
+        if planned.get("program") == "agent" and "agent" not in hosts[0].programs:
             return True
         return super().attempt(planned, hosts)
 
     def lose_data(self, host):
-        if host.started.pop("agent", None):
+        if host.programs.pop("agent", None):
             spawn_thread(self.rejoin, host)
 
     def rejoin(self, host):
@@ -365,10 +405,10 @@ class EtcdInjector(Injector):
             with self.mutex:
                 if self.busy & {(host, "agent"), (host, "volume")}:
                     return False
-                shutil.rmtree(host.volume + "/data", ignore_errors=True)
-                host.start_agent()
+                shutil.rmtree(volume(host) + "/data", ignore_errors=True)
+                self.site.start_agent(self.site.agents[host])
             return True
 
         require("the host's return", lambda: (host, "agent") not in self.busy)
-        self.site.add_again(host)
+        self.site.add_again(self.site.agents[host])
         require("the end of another event", started)

@@ -10,7 +10,7 @@ import threading
 import time
 
 from etcd_site import CLIENT_PORT, PEER_PORT
-from network import ip
+from harness.network import ip
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 DROPS = {

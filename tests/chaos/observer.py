@@ -14,9 +14,12 @@ import time
 
 import psycopg2
 
+import etcd_site
+from harness import run_program
+from harness.database import EXPECTED, INSERT, TIMEOUTS, Inserter, connect
+from harness.deployment import PREFIX, dns_query, poll, spawn_thread
+from harness.patroni import require
 from history import DNS_PERIOD, LISTS, WRITE_PERIOD
-from patroni_host import EXPECTED, INSERT, TIMEOUTS, Inserter
-from patroni_site import PREFIX, dns_query, poll, require, spawn_thread
 
 SECOND_NAME = "primary.second.service.consul"
 BULK_WRITE = "SELECT pg_logical_emit_message(true, 'load', repeat('x', 256 * 1024))"
@@ -42,7 +45,7 @@ class RecordingInserter(Inserter):
         super().insert()
         observer, commit = self.observer, self.commits[-1]
         observer.standby_names = commit.standbys
-        observer.record("commits", self.label, commit.number, commit.host.name, commit.waited)
+        observer.record("commits", self.label, commit.number, commit.member.name, commit.waited)
         if self.label == "direct":
             observer.last_commit = observer.now()
 
@@ -57,14 +60,14 @@ class Observer:
         self.site, self.name = site, name
         self.history = {key: [] for key in LISTS}
         self.origin = time.monotonic()
-        self.by_address = {host.address: host for host in site.hosts}
+        self.by_address = {server.address: server for server in site.servers}
         self.paths = {
             "pgbouncer": {"address": "127.0.0.1", "port": 6432},
             "direct": {"address": name, "target_session_attrs": "read-write", **TIMEOUTS},
             "defaults": {"address": name, "connect_timeout": None},
         }
         # The latest observations, from which the injector finds the hosts for its roles.
-        self.lock_index, self.last_holder, self.standby_names = 0, site.holder().name, ""
+        self.lock_index, self.last_holder, self.standby_names = 0, site.cluster.holder().name, ""
         self.leaders, self.last_leader = {}, site.raft_leader()
         self.last_commit, self.roles = 0, {}
 
@@ -85,11 +88,11 @@ class Observer:
         self.last_commit = 0
         spawn_thread(self.watch_names)
         spawn_thread(self.watch_scheduler)
-        for host in self.site.servers:
-            spawn_thread(self.watch_lock, host)
-        for host in self.site.databases:
-            spawn_thread(self.watch_role, host)
-            RecordingInserter(self, "local", lambda host=host: self.connect_locally(host)).start()
+        for server in self.site.servers:
+            spawn_thread(self.watch_lock, server)
+        for member in self.site.databases:
+            spawn_thread(self.watch_role, member)
+            RecordingInserter(self, "local", lambda one=member: self.connect_locally(one)).start()
         if self.history["schedule"]["settings"]["busy"]:
             spawn_thread(self.keep_primary_busy)
         if self.site.second:
@@ -98,13 +101,13 @@ class Observer:
     # --- writers ---
 
     def connect(self, path):
-        return self.site.app.connect(**self.paths[path])
+        return connect(self.site.app.host, **self.paths[path])
 
-    def connect_locally(self, host):
+    def connect_locally(self, member):
         """This client needs neither a name nor the network, so it commits whenever anyone can."""
-        if self.roles.get(host) != "primary":
+        if self.roles.get(member) != "primary":
             raise LookupError("the host is not a primary")
-        return host.connect(target_session_attrs="read-write")
+        return member.connect(target_session_attrs="read-write")
 
     def keep_primary_busy(self):
         """A replica that stops for two seconds then exceeds maximum_lag_on_failover."""
@@ -116,15 +119,19 @@ class Observer:
             sleep_to_next(WRITE_PERIOD)
 
     def watch_second_cluster(self):
-        host, cursor = self.site.second, None
+        member, cursor = self.site.second, None
+
+        def has_name():
+            return self.site.resolve(SECOND_NAME, member.host) == [member.host]
+
         while True:
             try:
-                cursor = cursor or host.connect().cursor()
+                cursor = cursor or member.connect().cursor()
                 cursor.execute(INSERT, ("second", 0))
                 state = "ok"
             except psycopg2.Error:
                 cursor, state = None, "cannot write"
-            if state == "ok" and not poll(lambda: host.resolve(SECOND_NAME) == [host], 2):
+            if state == "ok" and not poll(has_name, 2):
                 state = "has no name"
             self.record("second", state)
             sleep_to_next(1)
@@ -151,7 +158,7 @@ class Observer:
         """The ID of a query is the number of its round, so a late response is recorded too."""
         sockets, rounds = {}, self.history["names"]
         resolvers = [(host.name, host, 8600) for host in self.site.hosts]
-        for label, host, port in [*resolvers, ("dnsmasq", self.site.app, 53)]:
+        for label, host, port in [*resolvers, ("dnsmasq", self.site.app.host, 53)]:
             with host.inside():
                 sockets[label, port] = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         while True:
@@ -169,13 +176,13 @@ class Observer:
         connection, index = http.client.HTTPConnection("127.0.0.1:8500", timeout=4), 0
 
         def get(path):
-            connection.request("GET", path, headers={"X-Consul-Token": self.site.token})
+            connection.request("GET", path, headers={"X-Consul-Token": self.site.site.token})
             response = connection.getresponse()
             if response.status not in (200, 404):
                 raise OSError("status %d" % response.status)
             return json.loads(response.read() or "[]"), int(response.getheader("X-Consul-Index", 0))
 
-        with server.inside():
+        with server.as_client():
             while True:
                 try:
                     entries, index = get(PREFIX + "leader?stale&wait=3s&index=%d" % index)
@@ -192,7 +199,8 @@ class Observer:
         index = 0
         while True:
             with contextlib.suppress(*EXPECTED):
-                (entry,) = self.site.app.request(PREFIX + "sync?stale&wait=4s&index=%d" % index)
+                path = PREFIX + "sync?stale&wait=4s&index=%d" % index
+                (entry,) = self.site.app.call("GET", path, timeout=5)
                 index, value = entry["ModifyIndex"], base64.b64decode(entry["Value"])
                 self.record("sync", json.loads(value).get("sync_standby"))
             sleep_to_next(WRITE_PERIOD)
@@ -209,18 +217,18 @@ class Observer:
                 self.last_leader = self.by_address[address]
         return self.last_leader
 
-    def watch_role(self, host):
+    def watch_role(self, member):
         cursor = None
         while True:
             try:
-                cursor = cursor or host.connect().cursor()
+                cursor = cursor or member.connect().cursor()
                 cursor.execute("SELECT pg_is_in_recovery()")
                 role = "standby" if cursor.fetchone()[0] else "primary"
             except psycopg2.Error:
                 cursor, role = None, "down"
-            if role != self.roles.get(host):
-                self.record("roles", host.name, role)
-                self.roles[host] = role
+            if role != self.roles.get(member):
+                self.record("roles", member.name, role)
+                self.roles[member] = role
             sleep_to_next(WRITE_PERIOD)
 
     def watch_scheduler(self):
@@ -229,7 +237,7 @@ class Observer:
         before = {}
         while True:
             sleep_to_next(2)
-            waited, agents = {}, [host.started.get("agent") for host in self.site.hosts]
+            waited, agents = {}, [host.programs.get("agent") for host in self.site.hosts]
             for pid in (agent.pid for agent in agents if agent):
                 with contextlib.suppress(OSError), open("/proc/%d/schedstat" % pid, "rb") as file:
                     waited[pid] = int(file.read().split()[1]) / 1e9
@@ -240,13 +248,10 @@ class Observer:
     def run_doctor(self):
         start, app = self.now(), self.site.app
         command = [app.binary, "doctor", "-format=json", "-settle=0s"]
-        env = os.environ | {"CONSUL_HTTP_TOKEN": self.site.token}
+        env = os.environ | {"CONSUL_HTTP_TOKEN": self.site.site.token}
         try:
-            with app.inside():
-                done = subprocess.run(
-                    command, env=env, capture_output=True, timeout=30, check=False
-                )
-            result = json.loads(done.stdout)
+            with app.as_client():
+                result = json.loads(run_program(command, env=env, timeout=30).stdout)
         except (subprocess.TimeoutExpired, ValueError) as error:
             result = {"Status": "unknown", "Error": str(error)}
         self.record("audits", start, result)
@@ -276,10 +281,10 @@ class EtcdObserver(Observer):
         """Only the Raft leader is read often, to save CPU time."""
         while True:
             with contextlib.suppress(*EXPECTED):
-                if (term := server.leading_term()) > self.term:
+                if (term := etcd_site.leading_term(server)) > self.term:
                     self.term, self.last_leader = term, server
                     self.record("leaders", server.name)
                 while server is self.last_leader:
-                    self.note_lock(*server.read("leader", serializable=True))
+                    self.note_lock(*etcd_site.read(server, "leader", serializable=True))
                     sleep_to_next(WRITE_PERIOD)
             sleep_to_next(2)

@@ -1,5 +1,4 @@
 """Gives the checker histories with and without each fault that it must find."""
-import subprocess
 import xml.etree.ElementTree
 
 import pytest
@@ -10,10 +9,11 @@ import checks
 import downtime
 import history
 import schedules
-from cluster import BINARY
+from harness import BINARY, run_program
+from harness.database import DNSMASQ, PGBOUNCER, RECOMMENDED
+from harness.deployment import TIMING
+from harness.isolation import FAILURES_FILE
 from injector import Injector
-from patroni_host import DNSMASQ, PGBOUNCER, RECOMMENDED
-from patroni_site import TIMING
 
 pytestmark = pytest.mark.default
 
@@ -416,6 +416,14 @@ def test_a_seed_with_more_failovers_is_repeated(tmp_path, ours, theirs, result):
     assert "40.0 to 130.0 s: pg2" in picture.itertext()
 
 
+def test_a_failed_process_fails_a_seed_whose_run_is_inconclusive(tmp_path):
+    seed = campaign.Seed(tmp_path, 1, ["proconsul"])
+    run = add_run(seed, failover() | {"cpu_waits": [[10, 1.5]]})
+    assert seed.result() == "inconclusive"
+    (run.directory / FAILURES_FILE).write_text("agent on pg1 has ended with SIGABRT\n")
+    assert seed.result() == "failed" and "SIGABRT" in seed.report()
+
+
 def test_the_totals_of_the_first_runs_are_judged(tmp_path):
     products = ["proconsul", "early", "consul"]
 
@@ -449,7 +457,7 @@ def test_the_schedules_are_repeatable_and_use_every_kind_of_event():
 
 def test_the_site_has_the_generated_settings(tmp_path):
     arguments = "site create -server a=10.0.0.1 -database a -scope db -app a".split()
-    subprocess.run([BINARY, *arguments], cwd=tmp_path, check=True)
+    run_program([BINARY, *arguments], cwd=tmp_path, check=True)
     assert (tmp_path / "site/dnsmasq.conf").read_text().endswith(DNSMASQ)
     assert yaml.safe_load((tmp_path / "site/recommended-dcs.yml").read_text()) == RECOMMENDED
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())

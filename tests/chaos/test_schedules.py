@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from cluster import ROOT
+from harness import ROOT
 
 pytestmark = pytest.mark.deep
 needs_consul = pytest.mark.consul

@@ -11,6 +11,7 @@ program openssl."""
 import base64
 import collections
 import concurrent.futures
+import contextlib
 import http.client
 import json
 import os
@@ -22,12 +23,10 @@ import uuid
 
 import pytest
 
-import launcher
+from harness import BINARY, Site, run_program, setting_up
+from harness.waiting import Timeout
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-BINARY = os.environ.get(
-    "PROCONSUL_BINARY", os.path.join(HERE, "..", "..", "build", "release", "proconsul")
-)
 DC2_BINARY = os.environ.get("DC2_BINARY", BINARY)
 CLIENT_BINARY = os.environ.get("CLIENT_BINARY")
 DNS = runpy.run_path(os.path.join(HERE, "run-dns"))
@@ -68,7 +67,8 @@ def soon(look, want, what, seconds=10):
             got = trouble
         if got == want:
             return
-        assert time.monotonic() < end, f"{what}: want {want!r}, after {seconds} s still {got!r}"
+        if time.monotonic() > end:
+            raise Timeout(f"{what}: want {want!r}, after {seconds} s still {got!r}")
         time.sleep(0.2)
 
 
@@ -84,84 +84,55 @@ def background(function, *arguments):
 
 # --- agents ---
 
+SETTINGS = {
+    "bootstrap_expect": None,
+    "retry_join": None,
+    "retry_interval_wan": "1s",
+    "autopilot": {"server_stabilization_time": "1s"},
+    "gossip_wan": {
+        "probe_interval": "1s",
+        "probe_timeout": "500ms",
+        "gossip_interval": "100ms",
+        "suspicion_mult": 3,
+    },
+}
 Reply = collections.namedtuple("Reply", "status headers body")
 
 
-class Agent(launcher.Agent):
-    """x1 is the first server of dc1, y2 the second of dc2; numbers from 8 on are client agents.
-    The names are not hexadecimal, because DNS also finds a node by a prefix of its random ID."""
+class Peer:
+    """The requests that the tests send to one agent.
+
+    x1 is the first server of dc1, y2 the second of dc2; numbers from 8 on are client agents. The
+    names are not hexadecimal, because DNS also finds a node by a prefix of its random ID."""
 
     def __init__(self, world, name, config):
-        site, number = "xyz".index(name[0]) + 1, int(name[1])
-        self.name, self.dc, self.server = name, f"dc{site}", number < 8
-        self.ip, self.token = f"{world.net}.{site}{number}", None
+        dc, number = "xyz".index(name[0]) + 1, int(name[1])
+        self.name, self.dc, self.server, self.token = name, f"dc{dc}", number < 8, None
+        add = world.everything.add_server if self.server else world.everything.add_agent
+        self.agent = agent = add({"datacenter": self.dc, **config}, name, 10 * dc + number)
         # only gossip tells these
-        self.rpc_port, self.wan_port = 18300 + 10 * site, 18400 + 10 * site + number
-        self.wan = f"{self.ip}:{self.wan_port}"
-        binary = DC2_BINARY if site == 2 else BINARY
+        self.rpc_port, self.wan_port = 18300 + 10 * dc, 18400 + 10 * dc + number
+        self.ip, self.wan = agent.address, f"{agent.address}:{self.wan_port}"
+        agent.ports = dict(http=HTTP_PORT, dns=DNS_PORT, serf_lan=LAN_PORT)
+        agent.ports.update(server=self.rpc_port, serf_wan=self.wan_port)
+        agent.binary = DC2_BINARY if dc == 2 else BINARY
         if CLIENT_BINARY and not self.server:
-            binary = CLIENT_BINARY
-        super().__init__(
-            binary,
-            {
-                "server": self.server,
-                "node_name": name,
-                "datacenter": self.dc,
-                "bind_addr": self.ip,
-                "client_addr": self.ip,
-                "retry_interval": "1s",
-                "retry_interval_wan": "1s",
-                "autopilot": {"server_stabilization_time": "1s"},
-                "gossip_wan": {
-                    "probe_interval": "1s",
-                    "probe_timeout": "500ms",
-                    "gossip_interval": "100ms",
-                    "suspicion_mult": 3,
-                },
-                "ports": {
-                    "http": HTTP_PORT,
-                    "dns": DNS_PORT,
-                    "serf_lan": LAN_PORT,
-                    "server": self.rpc_port,
-                    "serf_wan": self.wan_port,
-                },
-            },
-        )
+            agent.binary = CLIENT_BINARY
         if number > 1:
-            self.config["retry_join"] = [f"{world.net}.{site}1:{LAN_PORT}"]
-        self.config.update(config)
+            agent.extra["retry_join"] = [f"{world.net}.{dc}1:{LAN_PORT}"]
         if "encrypt" in config and {DC2_BINARY, CLIENT_BINARY} - {None, BINARY}:
-            # Consul can't show the key on the server port
-            self.offer(consul_agent_cidrs=[world.net + ".0/24"])
-
-    def offer(self, **settings):
-        """Adds settings if the program knows them."""
-        self.reconfigure(settings)
-        if (
-            subprocess.run(
-                [self.binary, "validate", self.config_path], capture_output=True
-            ).returncode
-            != 0
-        ):
-            self.reconfigure(dict.fromkeys(settings))
+            # Consul can't show the key on the server port, and does not know this setting.
+            agent.extra["consul_agent_cidrs"] = [world.net + ".0/24"]
+            if run_program([agent.binary, "validate", agent.write_config()]).returncode != 0:
+                del agent.extra["consul_agent_cidrs"]
 
     def call(self, method, path, body=None, token=None):
         token = self.token if token is None else token
-        return Reply(
-            *self.request(
-                method,
-                "/v1/" + path,
-                json.dumps(body) if isinstance(body, (dict, list)) else body,
-                {"X-Consul-Token": token} if token else {},
-            )
-        )
+        return Reply(*self.agent.request(method, "/v1/" + path, body, 15, token))
 
     def json(self, method, path, body=None, token=None):
-        reply = self.call(method, path, body, token)
-        assert (
-            reply.status == 200
-        ), f"{method} {path} at {self.name}: {reply.status} {reply.body[:200]!r}"
-        return json.loads(reply.body) if reply.body else None
+        token = self.token if token is None else token
+        return self.agent.call(method, "/v1/" + path, body, timeout=15, token=token)
 
     def get(self, path, token=None):
         return self.json("GET", path, None, token)
@@ -173,17 +144,9 @@ class Agent(launcher.Agent):
         return base64.b64decode(self.get("kv/" + key, token)[0]["Value"]).decode()
 
     def cli(self, *words, status=0):
-        done = subprocess.run(
-            [self.binary, *words],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=40,
-            env={"CONSUL_HTTP_ADDR": f"{self.ip}:{HTTP_PORT}"},
-        )
-        assert (
-            done.returncode == status
-        ), f"exit status of `{' '.join(words)}` ({done.stdout.strip()[:200]})"
+        env = {"CONSUL_HTTP_ADDR": f"{self.ip}:{HTTP_PORT}"}
+        done = run_program([self.agent.binary, *words], stderr=subprocess.STDOUT, env=env)
+        assert done.returncode == status, done
         return done.stdout
 
     def dns(self, name, kind="A", timeout=8):
@@ -245,34 +208,33 @@ class Agent(launcher.Agent):
 class World:
     """The agents of one test class, as attributes by their names."""
 
-    def __init__(self, directory):
-        self.directory, self.net = directory, launcher.free_address().rpartition(".")[0]
+    def __init__(self, everything):
+        self.everything = everything  # the Site that runs the agents of all datacenters
+        self.net = everything.network.rstrip(".")
         self.agents, self.tests_begun = [], set()
 
     def add(self, name, **config):
-        agent = Agent(self, name, config)
+        agent = Peer(self, name, config)
         self.agents.append(agent)
         setattr(self, name, agent)
         return agent
 
     def site(self, names, join=None, **config):
         """Starts a datacenter; its first server joins the WAN pool at the server `join`."""
-        agents = [self.add(name, **config) for name in names.split()]
-        servers = [agent for agent in agents if agent.server]
+        peers = [self.add(name, **config) for name in names.split()]
+        servers = [peer for peer in peers if peer.server]
         for server in servers:
-            server.config["bootstrap_expect"] = len(servers)
+            server.agent.extra["bootstrap_expect"] = len(servers)
         if join:
-            servers[0].config["retry_join_wan"] = [join.wan]
-        for agent in agents:
-            agent.token = MASTER if "acl" in config else None
-            agent.start()
+            servers[0].agent.extra["retry_join_wan"] = [join.wan]
+        for peer in peers:
+            peer.token = MASTER if "acl" in config else None
+            peer.agent.start()
 
     def ready(self, *agents):
         for agent in agents or self.agents:
             soon(
-                lambda: [
-                    c["Status"] for c in agent.get("health/node/" + agent.config["node_name"])
-                ],
+                lambda: [c["Status"] for c in agent.get("health/node/" + agent.name)],
                 ["passing"],
                 f"{agent.name} in its catalog",
                 40,
@@ -281,55 +243,26 @@ class World:
     def federated(self):
         self.ready()
         servers = [agent for agent in self.agents if agent.server]
-        everybody = {f"{server.config['node_name']}.{server.dc}": ALIVE for server in servers}
+        everybody = {f"{server.name}.{server.dc}": ALIVE for server in servers}
         for server in servers:
             soon(server.pool, everybody, f"WAN pool at {server.name}", 20)
 
     def certificate(self, name):
         """The settings of a server with a certificate for `name`."""
-        ca, own = os.path.join(self.directory, "ca"), os.path.join(self.directory, name)
+        ca, own = (os.path.join(self.everything.dir, base) for base in ("ca", name))
 
-        def make(path, *more):
-            subprocess.run(
-                [
-                    "openssl",
-                    "req",
-                    "-x509",
-                    "-newkey",
-                    "ec",
-                    "-pkeyopt",
-                    "ec_paramgen_curve:P-256",
-                    "-nodes",
-                    "-days",
-                    "2",
-                    "-subj",
-                    "/CN=" + os.path.basename(path),
-                    "-keyout",
-                    path + ".key",
-                    "-out",
-                    path + ".pem",
-                    *more,
-                ],
-                check=True,
-                capture_output=True,
-            )
+        def make(path, more=""):
+            command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+            files = f" -subj /CN={os.path.basename(path)} -keyout {path}.key -out {path}.pem "
+            if not os.path.exists(path + ".pem"):
+                run_program((command + files + more).split(), check=True)
 
-        if not os.path.exists(ca + ".pem"):
-            make(ca)
-        if not os.path.exists(own + ".pem"):
-            make(
-                own,
-                "-CA",
-                ca + ".pem",
-                "-CAkey",
-                ca + ".key",
-                "-addext",
-                "subjectAltName=DNS:" + name,
-                "-addext",
-                "basicConstraints=CA:FALSE",
-                "-addext",
-                "extendedKeyUsage=serverAuth,clientAuth",
-            )
+        make(ca)
+        make(
+            own,
+            f"-CA {ca}.pem -CAkey {ca}.key -addext subjectAltName=DNS:{name}"
+            " -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth",
+        )
         return {
             "ca_file": ca + ".pem",
             "cert_file": own + ".pem",
@@ -338,11 +271,6 @@ class World:
             "verify_outgoing": True,
             "verify_server_hostname": True,
         }
-
-    def close(self):
-        for agent in self.agents:
-            agent.kill()
-            agent.close()
 
 
 def access_control(tokens, **more):
@@ -376,18 +304,16 @@ class Scenario:
     the order written."""
 
     @pytest.fixture(scope="class")
-    def world(self, tmp_path_factory):
-        world = World(tmp_path_factory.mktemp("certificates"))
-        try:
-            self.start(world)
+    def world(self):
+        with contextlib.closing(Site(0, SETTINGS)) as site:
+            world = World(site)
+            with setting_up():
+                self.start(world)
             yield world
-        finally:
-            world.close()
 
     @pytest.fixture
     def w(self, request, world):
-        """First runs the earlier tests that were not selected, so that any test can be run or
-        retried alone."""
+        """First runs the earlier tests that were not selected, so that any test can run alone."""
         names = [name for name in vars(type(self)) if name.startswith("test_")]
         for name in names[: names.index(request.node.name)]:
             if name not in world.tests_begun:
@@ -455,10 +381,10 @@ class TestWanPool(Scenario):
             assert row[1:4] + row[6:7] == [there.wan, "alive", "server", there.dc], "members -wan"
 
     def test_retry_join_waits_for_the_other_side(self, w):
-        w.y1.kill()
+        w.y1.agent.kill()
         w.site("z1", join=w.y1)
         w.ready(w.z1)
-        w.y1.start()
+        w.y1.agent.start()
         w.federated()
 
     def test_datacenters_are_listed_with_the_local_one_first(self, w):
@@ -489,6 +415,7 @@ class TestWanPool(Scenario):
 
     def test_a_datacenter_that_leaves_is_unknown(self, w):
         w.z1.cli("leave")
+        w.z1.agent.process.wait_exit(0)
         soon(lambda: w.y1.pool()["z1.dc3"], LEFT, "status")
         for agent in (w.x9, w.y1):
             soon(lambda: sorted(agent.get("catalog/datacenters")), ["dc1", "dc2"], "datacenters")
@@ -640,8 +567,8 @@ class TestDns(Scenario):
     def start(self, w):
         w.site("x1 x9", dns_config={"service_ttl": {"*": "3s"}})
         w.site("y1", join=w.x1, dns_config={"service_ttl": {"*": "9s"}})
-        w.add("x8", translate_wan_addrs=True).start()
-        w.add("y9", advertise_addr_wan="192.0.2.29").start()
+        w.add("x8", translate_wan_addrs=True).agent.start()
+        w.add("y9", advertise_addr_wan="192.0.2.29").agent.start()
         w.federated()
         w.x1.register("p1", "10.1.0.1", "pg", "master", TaggedAddresses={"wan": "192.0.2.11"})
         w.x1.register("p2", "10.1.0.2", "pg", "replica")
@@ -814,7 +741,7 @@ class TestPreparedQueries(Scenario):
 
     def test_failover_skips_a_dead_datacenter(self, w):
         w.x1.register("r1", "10.1.0.2", "pg", "replica", "critical")
-        w.y1.kill()
+        w.y1.agent.kill()
         soon(lambda: w.x9.execute("read"), ("dc3", 2, ["r3"]), "execute")
         soon(lambda: w.x9.lookup("read.query.consul"), ["10.3.0.2"], "DNS")
 
@@ -845,7 +772,7 @@ class TestOutage(Scenario):
 
     def test_writes_resume_after_the_remote_leader_dies(self, w):
         leader = w.y1.get("status/leader").split(":")[0]
-        {server.ip: server for server in w.far}[leader].kill()
+        {server.ip: server for server in w.far}[leader].agent.kill()
         soon(
             lambda: [w.x9.put("kv/kept?dc=dc2", "yes") for _ in range(5)],
             [True] * 5,
@@ -859,7 +786,7 @@ class TestOutage(Scenario):
         )
         time.sleep(0.5)
         for server in w.far:
-            server.kill()
+            server.agent.kill()
         assert w.x9.call("PUT", "kv/lost?dc=dc2", "x").status == 500, "a write"
         assert waiting.result().status == 500, "a blocking query"
 
@@ -884,8 +811,8 @@ class TestOutage(Scenario):
 
     def test_a_datacenter_returns_without_a_join(self, w):
         for server in w.far:
-            server.config.pop("retry_join_wan", None)
-            server.start()
+            server.agent.extra.pop("retry_join_wan", None)
+            server.agent.start()
         soon(lambda: w.x9.value("kept?dc=dc2"), "yes", "a read", 45)
         assert w.x9.call("GET", "kv/lost?dc=dc2").status == 404, "the write that had failed"
         soon(lambda: w.y2.value("leader?dc=dc1"), "x9", "the other way", 35)
@@ -918,8 +845,9 @@ class TestKeyring(Scenario):
         w.x1.cli("keyring", "-install", KEY_2)
         w.y1.cli("keyring", "-use", KEY_2)
         w.x1.cli("keyring", "-remove", KEY_1)
-        w.y1.kill()
-        w.ready(w.y1.start())  # its configuration still has the first key
+        w.y1.agent.kill()
+        w.y1.agent.start()  # its configuration still has the first key
+        w.ready(w.y1)
         soon(
             lambda: rings(w.y1),
             {"WAN": {KEY_2: 2}, "dc1": {KEY_2: 2}, "dc2": {KEY_2: 1}},
@@ -932,7 +860,7 @@ class TestKeyring(Scenario):
 class TestTls(Scenario):
     def start(self, w):
         w.site("x1", **w.certificate("server.dc1.consul"))
-        w.add("x9", **w.certificate("client.dc1.consul")).start()
+        w.add("x9", **w.certificate("client.dc1.consul")).agent.start()
         w.site("y1", join=w.x1, **w.certificate("server.dc2.consul"))
         w.site(
             "z1",
@@ -1030,7 +958,7 @@ class TestAcl(Scenario):
 
     def test_secondaries_outlive_the_primary(self, w):
         assert writes(w.z1, w.used) == 200, "before"
-        w.x1.kill()
+        w.x1.agent.kill()
         time.sleep(2.5)  # longer than what is cached counts
         assert [writes(w.y9, token) for token in (w.used, w.unused, w.local)] == [
             200
@@ -1044,8 +972,8 @@ class TestAcl(Scenario):
     def test_a_secondary_restarts_without_the_primary(self, w):
         session = w.y9.put("session/create", {"TTL": "30s", "Checks": []}, w.used)["ID"]
         assert w.y9.put("kv/service/pg/leader?acquire=" + session, "y9", w.used) is True, "acquire"
-        w.y1.kill()
-        w.y1.start()
+        w.y1.agent.kill()
+        w.y1.agent.start()
         soon(
             lambda: w.y9.put("session/renew/" + session, None, w.used)[0]["ID"],
             session,

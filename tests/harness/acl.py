@@ -13,12 +13,16 @@ def settings(tokens: dict[str, str] | None = None, **more: Any) -> Config:
     return {"acl": {"enabled": True, "default_policy": "deny", "tokens": tokens or {}, **more}}
 
 
+def create_policy(server: Agent, rules: str) -> str:
+    """Creates a policy with a random name, and returns its ID."""
+    body = {"Name": "p" + os.urandom(6).hex(), "Rules": rules}
+    return str(server.call("PUT", "/v1/acl/policy", body)["ID"])
+
+
 def grant(server: Agent, rules: str, **fields: Any) -> str:
     """Creates a token with these rules and further fields of the API, and returns its secret."""
-    name = "p" + os.urandom(6).hex()
-    policy = server.call("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules})
-    token = server.call("PUT", "/v1/acl/token", {"Policies": [{"ID": policy["ID"]}], **fields})
-    return str(token["SecretID"])
+    body = {"Policies": [{"ID": create_policy(server, rules)}], **fields}
+    return str(server.call("PUT", "/v1/acl/token", body)["SecretID"])
 
 
 def token_of(server: Agent, secret: str) -> Any:

@@ -149,7 +149,8 @@ class Agent:
 
     def start(self) -> None:
         """Starts the process, and does not wait until it is ready."""
-        os.makedirs(self.data_dir, exist_ok=True)
+        if "user" not in self.options:  # Another user could not write to the directory.
+            os.makedirs(self.data_dir, exist_ok=True)
         command = self.command()
         options: Config = {"log_path": self.log_path, "stop_statuses": self._stop_statuses()}
         options |= self.options

@@ -1,14 +1,18 @@
 """A machine of a test site: an address, the programs that run on it, and its network faults."""
 import contextlib
 import os
+import pathlib
 import pwd
 import shutil
 import signal
+import subprocess
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ContextManager, final
 
 from . import network
-from .process import Process
+from .process import Process, run_program
+from .systemd import ENV, Systemd
+from .waiting import wait_for
 
 if TYPE_CHECKING:
     from .site import Site
@@ -42,6 +46,7 @@ class Host:
         self.programs: dict[str, Process] = {}  # the last process of each program
         # These functions find the processes that others have started, such as PostgreSQL's.
         self.descendants: dict[str, Callable[[], set[int]]] = {}
+        self.systemd: Systemd | None = None  # is set between boot() and power_off()
         self.namespace = ""
         self.link = "v%d" % len(site.hosts)  # the other end of eth0, in the site's namespace
         self._blocked: set[str] = set()
@@ -86,7 +91,7 @@ class Host:
         if program in self.programs:
             self.programs[program].check()
             assert not self.runs(program), "%s on %s runs already" % (program, self.name)
-        options.setdefault("log_path", "%s/%s-%s.log" % (self.site.dir, self.name, program))
+        options.setdefault("log_path", "%s/%s-%s.log" % (self.site.log_dir, self.name, program))
         options["env"] = {**os.environ, **self.environment, **options.get("env", {})}
         with self.inside():
             self.programs[program] = Process("%s on %s" % (program, self.name), command, **options)
@@ -112,6 +117,7 @@ class Host:
 
     def die(self) -> None:
         """Kills all programs, and waits for their end."""
+        self.power_off()
         self.kill(*self.programs, *self.descendants)
         for process in self.programs.values():
             process.wait()
@@ -120,6 +126,38 @@ class Host:
         pids = set(map(int, network.run("ip", "netns", "pids", self.namespace).split()))
         send_signal(pids - {os.getpid()}, signal.SIGKILL)
         network.run("ip", "netns", "del", self.namespace)
+
+    # --- a whole system, which needs a site with systemd ---
+
+    def boot(self, mounts: dict[Any, str] | None = None) -> None:
+        """Boots systemd with the site's image and no enabled unit. Only the site's directory and
+        `mounts`, which maps directories to their mount points, survive power_off()."""
+        assert self.site.systemd, "the site lacks the option systemd"
+        self.systemd = Systemd(self, mounts or {})
+        wait_for("systemd", self.systemd.has_booted, errors=(OSError, IndexError))
+
+    def power_off(self) -> None:
+        if self.systemd:
+            self.systemd.power_off()
+        self.systemd = None
+
+    def path(self, path: str) -> pathlib.Path:
+        """Returns the path at which the test reaches a file of the booted system."""
+        assert self.systemd, self.name + " is off"
+        return pathlib.Path("/proc/%d/root%s" % (self.systemd.pid, path))
+
+    def shell(self, script: str, **options: Any) -> "subprocess.CompletedProcess[str]":
+        """Runs a script on the booted system. The `options` are those of run_program. By default,
+        the script must succeed, and its `stdout` includes its error messages."""
+        assert self.systemd, self.name + " is off"
+        command = ["nsenter", "--target", str(self.systemd.pid), "--all", "sh", "-ec", script]
+        defaults = {"check": True, "env": ENV, "stderr": subprocess.STDOUT, "timeout": 300}
+        return run_program(command, **(defaults | options))
+
+    def unit_log(self, unit: str = "proconsul") -> str:
+        """Returns the output of a service in all boots of this host."""
+        path = pathlib.Path(self.site.dir, "%s-%s.log" % (self.name, unit))
+        return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
     # --- network faults, which need a site with namespaces ---
 
@@ -133,6 +171,11 @@ class Host:
     def unplug(self) -> None:
         """Takes the host's link down, which its kernel notices."""
         self._change_link("down")
+
+    def sysctl(self, name: str, value: int) -> None:
+        """Changes a setting in net.ipv4."""
+        with self.inside(), open("/proc/sys/net/ipv4/" + name, "r+", encoding="ascii") as file:
+            file.write(str(value))
 
     def block(self, target: "Host") -> None:
         """Drops this host's packets to `target`. The other direction stays open."""

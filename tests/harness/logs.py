@@ -49,7 +49,7 @@ class Logs:
         """Ends the current test."""
         if not self.failed:
             shutil.rmtree(self.directory(), ignore_errors=True)
-        self.failed = False
+        self.name, self.failed = "between-tests", False
         self.paths = set(filter(os.path.exists, self.paths))
 
 

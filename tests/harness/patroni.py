@@ -1,4 +1,5 @@
 """Real Patroni and PostgreSQL on the hosts of a site."""
+import base64
 import contextlib
 import http.client
 import json
@@ -56,8 +57,10 @@ class Member:
         os.chmod(self.directory, 0o700)  # PostgreSQL's Unix socket needs no password.
         self.owner = run_as_owner(self.directory)
         self.host.descendants["postgres"] = self._postgres_pids
+        agent.site.cleanup.callback(self._remove_shared_memory)
         self.extra: Config = {}  # overrides sections of the configuration; None removes one
         self.tags: Config = {}
+        self.connect_options: Config = {}  # overrides arguments of database.connect()
         self.consul_settings: Config = {
             "host": "%s:%d" % agent.endpoint(),
             "register_service": True,
@@ -164,6 +167,13 @@ class Member:
             return {postmaster, *map(int, children.split())}
         return set()
 
+    def _remove_shared_memory(self) -> None:
+        """A killed PostgreSQL leaves the System V segment that its pid file names."""
+        with contextlib.suppress(OSError, IndexError):
+            with open(self.directory + "/pg/postmaster.pid", encoding="utf-8") as file:
+                segment = file.readlines()[6].split()[1]
+            subprocess.run(["ipcrm", "-m", segment], stderr=subprocess.DEVNULL, check=False)
+
     # --- clients ---
 
     def request(self, method: str, path: str, body: Any = None, timeout: float = 5) -> Any:
@@ -181,10 +191,10 @@ class Member:
         return text
 
     def connect(self, **options: Any) -> Any:
-        """Connects from the member's own host. It uses TCP, on which a new database accepts no
-        login until Patroni has set it up."""
-        options = {"port": self.port, "connect_timeout": 30} | options
-        return database.connect(self.host, self.address, **options)
+        """Connects from the member's own host. By default it uses TCP, on which a new database
+        accepts no login until Patroni has set it up."""
+        defaults: Config = {"address": self.address, "port": self.port, "connect_timeout": 30}
+        return database.connect(self.host, **(defaults | self.connect_options | options))
 
     def sql(self, statement: str, **options: Any) -> Any:
         with contextlib.closing(self.connect(**options)) as connection:
@@ -225,10 +235,11 @@ class PatroniCluster:
         agents: list[Agent],
         name_servers: list[Agent] | None = None,
         pgbouncer: bool = True,
+        app: Host | None = None,
     ) -> None:
         self.site, self.pgbouncer = site, pgbouncer
         self.name_servers = name_servers or site.servers
-        self.app = site.add_host("app", 64)
+        self.app = app or site.add_host("app", 64)
         self.dns_port = 53 if pgbouncer else 8053
         self.members = []
         for number, agent in enumerate(agents, 1):
@@ -299,6 +310,46 @@ class PatroniCluster:
             return len(states) >= count and "sync" in states and "sync_standby" in roles
 
         require("%d replicas" % count, streaming, seconds)
+
+    # --- Patroni's keys, as the first server reports them ---
+
+    def key(self, name: str) -> str:
+        """Returns the value of a key, or "" if it does not exist."""
+        path = "/v1/kv/service/%s/%s" % (self.members[0].scope, name)
+        entries = self.site.servers[0].get_json(path, timeout=5) or [{}]
+        return base64.b64decode(entries[0].get("Value") or "").decode()
+
+    def holder(self) -> Member | None:
+        name = self.key("leader")
+        return next((member for member in self.members if member.name == name), None)
+
+    def standbys(self) -> list[str]:
+        names = json.loads(self.key("sync") or "{}").get("sync_standby") or ""
+        return [name for name in names.split(",") if name]
+
+    def services_pass(self) -> bool:
+        registered = sum(member.consul_settings["register_service"] for member in self.members)
+        path = "/v1/health/service/%s?passing" % self.members[0].scope
+        return len(self.site.servers[0].get_json(path, timeout=5)) == registered
+
+    def healthy(self) -> Member | None:
+        """Returns the primary if all replicas stream from it, and its standbys have been chosen."""
+        primary, replicas = self.holder(), len(self.members) - 1
+        mode = self.members[0].dcs_settings["synchronous_mode"]
+        if (
+            primary
+            and self.services_pass()
+            and len(self.standbys()) == {False: 0, True: 1, "quorum": replicas}[mode]
+            and len(primary.streaming()) == replicas
+        ):
+            return primary
+        return None
+
+    def configure(self, **change: Any) -> None:
+        """Changes the dynamic configuration."""
+        require("a holder of the lock", self.holder).request("PATCH", "/config", change)
+
+    # --- clients ---
 
     def resolve(self, name: str = MASTER_NAME, server: Agent | None = None) -> list[str]:
         """Resolves a name through dnsmasq, or directly on `server`, and returns the addresses.

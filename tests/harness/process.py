@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, final
 
 from .logs import LOGS
@@ -19,7 +19,8 @@ from .waiting import wait_for
 
 SANITIZER_STATUS = 86  # set by tests/sanitizer_options.c
 CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
-DEFECT = r"(?:ERROR|WARNING): \w+Sanitizer|: runtime error: |Assertion `.*' failed"
+# "panic: runtime error" comes from Consul or etcd, and not from UBSan.
+DEFECT = r"(?:ERROR|WARNING): \w+Sanitizer|(?<!panic): runtime error: |Assertion `.*' failed"
 # The agent gives up a shutdown that takes too long, and its exit status does not show that.
 STALL = r"shutdown did not finish in|did not close in \d+ ms|event loop was not empty at exit"
 
@@ -80,7 +81,9 @@ def run_program(command: Command, **options: Any) -> "subprocess.CompletedProces
         FAILURES.append("%s has ended with %s" % (name, describe(done.returncode)))
     output = done.stderr or done.stdout or ""
     check_output(name, output if options["text"] else os.fsdecode(output))
-    assert not check or done.returncode == 0, done
+    if check and done.returncode != 0:
+        result = (command, describe(done.returncode), done.stdout, done.stderr or "")
+        raise AssertionError("%s has ended with %s:\n%s%s" % result)
     return done
 
 
@@ -103,6 +106,7 @@ class Process:
         self.name, self.command, self.log_path = name, command, str(log_path)
         self.stop_statuses = stop_statuses
         self.may_stall = False  # A test sets this if it blocks the shutdown on purpose.
+        self.on_log: Callable[[str], None] = lambda text: None  # further checks of new lines
         self._expected: set[int] = set()
         self._terminated = False
         self._lock = threading.RLock()
@@ -161,6 +165,7 @@ class Process:
             self._checked_bytes += len(data)
             text = data.decode(errors="replace")
             check_output(self.name, text)
+            self.on_log(text)
             if not self.may_stall:
                 check_output(self.name, text, STALL)
 

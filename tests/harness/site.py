@@ -21,6 +21,9 @@ from .sources import BINARY, is_proconsul
 from .tls import CertificateAuthority
 from .waiting import setting_up, wait_for
 
+# A host may lack the units, so the log shows the result.
+STOP_UNITS = "systemctl stop proconsul.socket proconsul.service"
+
 
 @final
 class Site:
@@ -35,6 +38,7 @@ class Site:
     tls         creates the CA `ca`, and requires its certificates between the agents
     namespaces  gives each host a network namespace, for network faults; needs root. The calling
                 thread moves to a further namespace, from which it reaches all hosts.
+    systemd     implies `namespaces`, and lets a host boot systemd; see Host.boot()
     subnet      the first three bytes of the addresses in the namespaces
     prepare     is called with each new Agent, to set its attributes"""
 
@@ -48,6 +52,7 @@ class Site:
         acl: bool = False,
         tls: bool = False,
         namespaces: bool = False,
+        systemd: bool = False,
         subnet: str = network.SUBNET,
         prepare: Callable[[Agent], object] = lambda agent: None,
     ) -> None:
@@ -65,10 +70,15 @@ class Site:
         self._earlier_failures = len(FAILURES)
         self.dir = tempfile.mkdtemp(prefix="proconsul-e2e-", dir=parent_dir)
         os.chmod(self.dir, 0o755)
+        self.log_dir = self.dir  # of the programs other than the agents
         self.cleanup.callback(shutil.rmtree, self.dir, ignore_errors=True)
         atexit.register(self.close)
         self.namespace = ""
-        if namespaces:
+        self.systemd = systemd
+        # Each boot copies these files into the host. Unless the test supplies a directory, the
+        # first boot installs the program and its units there.
+        self.image = pathlib.Path(self.dir, "image")
+        if namespaces or systemd:
             self.network = subnet
             self._create_bridge()
         else:
@@ -146,7 +156,8 @@ class Site:
             self.cleanup.enter_context(network.inside(self.namespace))
         for server in self.servers:
             server.start()
-        self.wait_leader()
+        if self.servers:
+            self.wait_leader()
 
     def start_patroni(self, count: int = 3) -> PatroniCluster:
         """Adds `count` client agents with a Patroni member each. Returns their cluster when it has
@@ -169,6 +180,12 @@ class Site:
         unless the test has `failed` already."""
         with self.cleanup:
             atexit.unregister(self.close)
+            for host in self.hosts:
+                self.cleanup.callback(host.power_off)  # in case one of the scripts times out
+            for host in self.hosts:
+                if host.systemd and not failed:
+                    host.shell(STOP_UNITS, check=False)
+                host.power_off()
             for host in self.hosts:
                 host.kill(*({*host.programs, *host.descendants} - {"agent"}))
                 if failed:

@@ -91,3 +91,11 @@ class StallMeter:
             delay = self._delay(now)
             self._woken = now
             self._stalled_s += delay
+
+
+def timed(function: Callable[..., Value], *arguments: object) -> tuple[Value, float]:
+    """Calls the function. Returns its result, and its duration in seconds without the stalls."""
+    with StallMeter() as stalls:
+        start = time.monotonic()
+        result = function(*arguments)
+        return result, time.monotonic() - start - stalls.seconds

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Checks all Python files with black and flake8. With --fix, it first formats them. It
-# needs the packages black and python3-flake8.
+# Checks all Python files with black and flake8, and the types of tests/harness with mypy. With
+# --fix, it first formats them. It needs the packages black, python3-flake8 and mypy.
 #
 # The style of black changes every year, and the sources follow the version in Debian 12. On a
-# system with another version, this script runs only flake8, and says so.
+# system with another version, this script does not check the format, and says so.
 set -eu
 cd "$(dirname "$0")/../.."
 
@@ -31,4 +31,5 @@ case "$version" in
 *) echo "NOT TESTED: the format of the Python code, because it needs black 23 and not $version" ;;
 esac
 /usr/bin/python3 -m flake8 --config tests/lint/flake8.ini $files || status=1
+/usr/bin/python3 -m mypy --config-file tests/lint/mypy.ini || status=1
 exit "$status"

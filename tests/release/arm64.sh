@@ -13,7 +13,7 @@ build)
     PKG_CONFIG_LIBDIR=/usr/lib/aarch64-linux-gnu/pkgconfig cmake -B build/arm64 -DPROCONSUL_TESTS=ON
     cmake --build build/arm64 --target $(find tests/unit -name 'test_*.c' | xargs basename -s .c)
     ;;
-unit) python3 tests/tally.py --retry build/arm64 -j "$(nproc)" -R '^test_' ;;
+unit) python3 tests/tally.py build/arm64 -j "$(nproc)" -R '^test_' ;;
 *)
     echo "usage: arm64.sh build|unit" >&2
     exit 2

@@ -5,79 +5,26 @@ default."""
 import base64
 import concurrent.futures
 import contextlib
-import json
 import os
+import pathlib
 import re
 import socket
 import subprocess
 import threading
 import time
 
-from cluster import BINARY, HTTP_PORT, Agent, Cluster, Server, blocks, wait_for
-from patroni_host import lookup
-from patroni_site import SCOPE, Group
-from test_gossip import CONSUL, KEY
+from harness import BINARY, CONSUL, HTTP_PORT, Site, acl, blocks, run_program, setting_up, wait_for
+from harness.acl import MASTER
+from harness.guides import lookup
+from harness.logs import LOGS
+from harness.patroni import SCOPE, PatroniCluster
+from harness.tls import GOSSIP_KEY
 
-MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
 HOST = "aaaaaaaa-0000-0000-0000-000000000002"  # the token of the agents and of Patroni
 HOST_RULES = " ".join(
     '%s_prefix "" { policy = "write" }' % kind for kind in ("node", "service", "session", "key")
 )
 GUIDE = blocks("how-to/migration.md")
-
-
-class ConsulServer(Server):
-    def config(self):
-        config = {
-            name: value
-            for name, value in super().config().items()
-            if name not in ("performance", "autopilot", "ports")
-        }
-        return {
-            **config,
-            **self.cluster.certificate("server"),
-            "retry_join": [one.address for one in self.cluster.old],
-        }
-
-
-class ConsulAgent(Agent):
-    def config(self):
-        return {
-            **super().config(),
-            **self.cluster.certificate("client"),
-            "acl": {**self.cluster.extra["acl"], "tokens": {"agent": HOST, "default": HOST}},
-        }
-
-
-class NewServer(ConsulServer):
-    """A Proconsul server that is configured as step 1 says."""
-
-    def __init__(self, cluster, number, key):
-        super().__init__(cluster, number)
-        self.key, self.blocks = key, [GUIDE["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8")]
-
-    def config(self):
-        config = super().config()
-        acl = {**config["acl"], "tokens": {**config["acl"]["tokens"], "initial_management": MASTER}}
-        acl["tokens"].pop("master", None)
-        return {
-            **config,
-            "acl": acl,
-            "encrypt": self.key,
-            "retry_join": [one.gossip_address() for one in self.cluster.new],
-        }
-
-    def gossip_address(self):
-        return self.address
-
-    def command(self, path):
-        return [
-            BINARY,
-            "agent",
-            "-config-file",
-            path,
-            *(word for block in self.blocks for word in ("-hcl", block)),
-        ]
 
 
 @contextlib.contextmanager
@@ -105,13 +52,8 @@ class Writer:
 
     def __init__(self, agent):
         agent.store("count", "")
-        self.agent, self.longest, self.count, self.errors, self.last = (
-            agent,
-            0,
-            0,
-            [],
-            time.monotonic(),
-        )
+        self.agent, self.errors, self.last = agent, [], time.monotonic()
+        self.longest = self.count = 0
 
     def write(self):
         try:
@@ -121,11 +63,8 @@ class Writer:
             ), "the site was disturbed: write %d is lost: %r" % (self.count, entry)
             count = entry[0]["Flags"] + 1
             if self.agent.put("count", "", "?flags=%d&cas=%d" % (count, entry[0]["ModifyIndex"])):
-                self.count, self.longest, self.last = (
-                    count,
-                    max(self.longest, time.monotonic() - self.last),
-                    time.monotonic(),
-                )
+                now = time.monotonic()
+                self.count, self.longest, self.last = count, max(self.longest, now - self.last), now
         except (ValueError, OSError) as error:
             self.errors.append(str(error))
 
@@ -159,55 +98,56 @@ def tunnel(listener, target, delay_s):
                     threading.Thread(target=carry, args=ends, daemon=True).start()
 
 
-class Site(Cluster):
-    """`old` are the Consul servers, `new` the Proconsul servers, and `transcript` has the commands
-    that were run."""
+class ConsulSite:
+    """`old` are the Consul servers, and `new` the Proconsul servers. `servers` are those that serve
+    the site. The file `transcript` has the commands that were run."""
 
     def __init__(self, size=3, datacenter="dc1", primary=None):
-        tokens = {
-            "agent": HOST,
-            "default": HOST,
-            **({"replication": MASTER} if primary else {"master": MASTER}),
+        tokens = {"agent": HOST, "default": HOST, "replication" if primary else "master": MASTER}
+        extra = {
+            "datacenter": datacenter,
+            "primary_datacenter": "dc1",
+            "encrypt": GOSSIP_KEY,
+            "verify_incoming_rpc": True,
+            "verify_outgoing": True,
+            "verify_server_hostname": True,
+            **acl.settings(tokens, enable_token_replication=bool(primary)),
         }
-        super().__init__(
-            size,
-            {
-                "datacenter": datacenter,
-                "primary_datacenter": "dc1",
-                "encrypt": KEY,
-                "verify_incoming_rpc": True,
-                "verify_outgoing": True,
-                "verify_server_hostname": True,
-                "acl": {
-                    "enabled": True,
-                    "default_policy": "deny",
-                    "enable_token_replication": bool(primary),
-                    "tokens": tokens,
-                },
-            },
-            CONSUL,
-            server_class=ConsulServer,
-        )
-        self.token, self.old, self.new, self.group, self.transcript, self.primary = (
-            MASTER,
-            list(self.servers),
-            [],
-            None,
-            "",
-            primary,
-        )
+        self.site = site = Site(size, extra, CONSUL)
+        site.token, self.extra, self.agents = MASTER, site.extra, site.agents
+        self.old, self.new, self.primary, self.group = list(site.servers), [], primary, None
+        self.servers = self.old
+        self.transcript = pathlib.Path(site.dir, "transcript.log")
+        LOGS.paths.add(str(self.transcript))
         # Consul's leader, and the socket of a tunnel to its HTTP port
         self.source = self.listener = None
-        self.key = KEY  # the gossip key that is in use
-        self.pki = primary.pki if primary else self.dir
+        self.key = GOSSIP_KEY  # the gossip key that is in use
+        self.pki = primary.pki if primary else site.dir
         if primary:
             self.extra["retry_join_wan"] = [primary.old[0].address]
-        for words in ["ca create"] * (not primary) + [
-            "cert create -%s -dc %s" % (kind, datacenter) for kind in ("server", "client")
-        ]:
-            subprocess.run(
-                [CONSUL, "tls", *words.split()], cwd=self.pki, capture_output=True, check=True
-            )
+        else:
+            run_program([CONSUL, "tls", "ca", "create"], cwd=self.pki, check=True)
+        for kind in ("-server", "-client"):
+            command = [CONSUL, "tls", "cert", "create", kind, "-dc", datacenter]
+            run_program(command, cwd=self.pki, check=True)
+        for server in self.old:
+            server.extra = self.server_settings([one.address for one in self.old])
+
+    def __enter__(self):
+        with contextlib.ExitStack() as stack, setting_up():
+            stack.enter_context(self.site)
+            if not self.primary:
+                for path, body in (
+                    ("/v1/acl/policy", {"Name": "host", "Rules": HOST_RULES}),
+                    ("/v1/acl/token", {"SecretID": HOST, "Policies": [{"Name": "host"}]}),
+                ):
+                    wait_for(path, lambda: self.old[0].call("PUT", path, body), 120)
+            self.site.wait_members(120)
+            stack.pop_all()
+        return self
+
+    def __exit__(self, kind, *_):
+        self.site.close(failed=kind is not None)
 
     def certificate(self, kind):
         stem = "%s/%s-%s-consul-0" % (self.pki, self.extra["datacenter"], kind)
@@ -217,58 +157,41 @@ class Site(Cluster):
             "key_file": stem + "-key.pem",
         }
 
-    def start(self):
-        super().start()
-        if not self.primary:
-            for path, body in (
-                ("policy", {"Name": "host", "Rules": HOST_RULES}),
-                ("token", {"SecretID": HOST, "Policies": [{"Name": "host"}]}),
-            ):
-                wait_for(
-                    "the " + path,
-                    lambda: self.old[0].request("PUT", "/v1/acl/" + path, json.dumps(body))[0]
-                    == 200,
-                    120,
-                )
-        self.wait_members(120)
-
-    def close(self, failed=False):
-        if self.listener:
-            self.listener.shutdown(socket.SHUT_RDWR)  # close() would not interrupt accept().
-        if self.group:
-            self.group.close(failed)
-        self.servers = self.old + self.new
-        super().close(failed)
-        if failed:
-            print(self.transcript)
+    def server_settings(self, peers):
+        defaults = dict.fromkeys(("performance", "autopilot", "ports"))
+        return defaults | self.certificate("server") | {"retry_join": peers}
 
     def start_agents(self, count):
-        self.agents = [ConsulAgent(self, 100 + number) for number in range(1, count + 1)]
-        for agent in self.agents:
-            agent.start()
-        for agent in self.agents:
-            wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 120)
+        settings = {**self.extra["acl"], "tokens": {"agent": HOST, "default": HOST}}
+        for number in range(101, 101 + count):
+            self.site.add_agent(
+                {**self.certificate("client"), "acl": settings}, number=number
+            ).start()
+        with setting_up():
+            for agent in self.agents:
+                wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 120)
         return self.agents
 
     def start_patroni(self, agents):
         """Starts one Patroni for each agent, and returns the primary, which is the first."""
-        self.group = group = Group(self, agents)
-        for node in group.nodes:
+        self.group = group = PatroniCluster(self.site, agents)
+        for node in group.members:
             node.consul_settings["token"] = HOST
             del node.consul_settings["service_check_interval"]
             for name in ("ttl", "loop_wait", "retry_timeout", "synchronous_mode"):
                 del node.dcs_settings[name]
-        group.nodes[0].start_patroni()
-        wait_for("the primary", lambda: self.locks(agents[0]).get("leader"), 240)
-        for node in group.nodes[1:]:
-            node.start_patroni()
-        self.wait_patroni(agents[0])
-        return group.wait_primary(60)
+        with setting_up():
+            group.members[0].start()
+            wait_for("the primary", lambda: self.locks(agents[0]).get("leader"), 240)
+            for node in group.members[1:]:
+                node.start()
+            self.wait_patroni(agents[0])
+            return group.wait_primary(60)
 
     def wait_patroni(self, agent):
         def passing():
             return len(agent.get_json("/v1/health/service/%s?passing" % SCOPE)) == len(
-                self.group.nodes
+                self.group.members
             ) and self.locks(agent).get("leader")
 
         wait_for("all Patroni members", passing, 300)
@@ -303,10 +226,12 @@ class Site(Cluster):
                 "Address": "192.0.2.1",
                 "Service": {"Service": "s%d" % number},
             }
-            assert self.old[0].request("PUT", "/v1/catalog/register", json.dumps(body))[0] == 200
+            self.old[0].call("PUT", "/v1/catalog/register", body)
 
     def open_tunnel(self, delay_s):
-        self.listener = socket.create_server((self.network + "200", HTTP_PORT))
+        self.listener = socket.create_server((self.site.network + "200", HTTP_PORT))
+        # close() would not interrupt accept().
+        self.site.cleanup.callback(self.listener.shutdown, socket.SHUT_RDWR)
         threading.Thread(
             target=tunnel,
             args=(self.listener, lambda: (self.source.address, HTTP_PORT), delay_s),
@@ -315,7 +240,8 @@ class Site(Cluster):
 
     # --- the guide ---
 
-    def spawn(self, script, host):
+    def command(self, script, host):
+        """Returns the command that runs a script of the guide on a host, and its options."""
         script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, script)
         if self.listener:
             script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())
@@ -325,32 +251,21 @@ class Site(Cluster):
             .replace("/opt/consul", host.data_dir)
         )
         script = re.sub(r"\b10\.0\.0\.1\b", lambda _: self.source.address, script)
-        self.transcript += "%s$ %s\n" % (host.name, script.strip())
-        return subprocess.Popen(
-            ["sh", "-ec", script],
-            cwd=self.dir,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            start_new_session=True,
-            env={
-                **os.environ,
-                "CONSUL_HTTP_ADDR": "%s:%d" % (host.address, HTTP_PORT),
-                "CONSUL_HTTP_TOKEN": MASTER,
-            },
-        )
+        env = {"CONSUL_HTTP_ADDR": "%s:%d" % (host.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": MASTER}
+        return ["sh", "-ec", script], {"cwd": self.site.dir, "env": os.environ | env}
 
     def shell(self, script, host):
-        process = self.spawn(script, host)
-        process.output = process.communicate(timeout=240)[0]
-        self.transcript += process.output
-        return process
+        command, options = self.command(script, host)
+        done = run_program(command, stderr=subprocess.STDOUT, timeout=240, **options)
+        with self.transcript.open("a") as file:
+            file.write("%s$ %s\n%s" % (host.name, command[-1].strip(), done.stdout))
+        return done
 
     def run(self, name, host, guide=GUIDE):
         """Runs a block of the guide, which must succeed. Returns its output."""
         done = self.shell(guide[name], host)
-        assert done.returncode == 0, done.output
-        return done.output
+        assert done.returncode == 0, done.stdout
+        return done.stdout
 
     def find_leader_and_key(self):
         """Follows "Before you begin". Sets `source` to Consul's leader, and returns the gossip
@@ -360,17 +275,27 @@ class Site(Cluster):
         (key,) = set(re.findall(r"(\S+=) \[", self.run("key", self.old[0])))
         return key
 
-    def start_new_servers(self, *more):
-        """Follows step 1. `more` are further blocks of configuration."""
-        key = self.find_leader_and_key()
-        self.new = [NewServer(self, 11 + number, key) for number in range(self.size)]
+    def add_new_servers(self, key, numbers, *more):
+        """Configures Proconsul's servers as step 1 says. `more` are further blocks of HCL."""
+        tokens = {**self.extra["acl"]["tokens"], "initial_management": MASTER}
+        tokens.pop("master", None)
+        extra = {"acl": {**self.extra["acl"], "tokens": tokens}, "encrypt": key}
+        extra |= self.server_settings([self.site.address_of(number) for number in numbers])
+        self.new = [self.site.add_server(extra, number=number) for number in numbers]
+        takeover = GUIDE["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8")
         for server in self.new:
-            server.blocks += more
+            server.binary = BINARY
+            server.arguments = [word for block in (takeover, *more) for word in ("-hcl", block)]
+
+    def start_new_servers(self, *more):
+        """Follows step 1."""
+        self.add_new_servers(self.find_leader_and_key(), range(11, 11 + len(self.old)), *more)
+        for server in self.new:
             server.start()
         wait_for(
             "a leader",
             lambda: " leader "
-            in self.shell("proconsul operator raft list-peers", self.new[0]).output,
+            in self.shell("proconsul operator raft list-peers", self.new[0]).stdout,
             120,
         )
         self.run("join", self.new[0])
@@ -382,17 +307,18 @@ class Site(Cluster):
                 assert self.shell(failed[1], self.source).returncode == 0
             else:
                 name = re.search(r"Next: run `consul leave` on (\S+)", output)[1]
-                self.run("shrink", next(one for one in self.old if one.name == name))
+                follower = next(one for one in self.old if one.name == name)
+                follower.process.expect_exit(0)
+                self.run("shrink", follower)
 
 
 def wait_cycles(sites, count):
-    nodes = [node for site in sites for node in site.group.nodes]
-    before = [node.log("patroni").count("INFO: no action") for node in nodes]
+    nodes = [node for site in sites for node in site.group.members]
+    before = [node.log().count("INFO: no action") for node in nodes]
     wait_for(
         "Patroni's cycles",
         lambda: all(
-            node.log("patroni").count("INFO: no action") >= one + count
-            for node, one in zip(nodes, before)
+            node.log().count("INFO: no action") >= one + count for node, one in zip(nodes, before)
         ),
         120,
     )
@@ -408,8 +334,8 @@ def same_primary(*sites):
         return [
             (
                 [node.name for node in site.group.primaries(30)],
-                [node.postmaster() for node in site.group.nodes],
-                re.findall("(?i).*demot.*", site.group.nodes[0].log("patroni")),
+                [node.postmaster() for node in site.group.members],
+                re.findall("(?i).*demot.*", site.group.members[0].log()),
             )
             for site in sites
         ]
@@ -423,7 +349,7 @@ def same_primary(*sites):
         after = state()
         assert after == before, "the primary was disturbed: %r became %r" % (before, after)
     for site in sites:
-        primary = site.group.nodes[0]
+        primary = site.group.members[0]
         found = (
             site.agents[0].request("GET", "/v1/kv/service/%s/leader?raw" % SCOPE)[2].decode(),
             site.lookup(),
@@ -441,7 +367,7 @@ def same_name(*sites, tolerated=(None,)):
     def look():
         for site in sites:
             found = site.lookup()
-            assert found in ([site.group.nodes[0].address], *tolerated), (
+            assert found in ([site.group.members[0].address], *tolerated), (
                 "the primary was disturbed: its name resolved to %r" % found
             )
 
@@ -452,7 +378,7 @@ def same_name(*sites, tolerated=(None,)):
 def undisturbed(*sites):
     """Combines `same_primary` and `same_name`, and also fails if a lock or its session changes."""
     before = [site.locks(site.agents[0]) for site in sites]
-    assert [len(locks) for locks in before] == [len(site.group.nodes) + 1 for site in sites]
+    assert [len(locks) for locks in before] == [len(site.group.members) + 1 for site in sites]
     with same_name(*sites), same_primary(*sites):
         yield
     after = [site.locks(site.agents[0]) for site in sites]
@@ -464,7 +390,7 @@ def migrate_under_patroni(
 ):
     """Migrates a site with a Patroni cluster, and checks that Patroni has not noticed. Returns the
     Writer that ran meanwhile."""
-    with Site() as site:
+    with ConsulSite() as site:
         agents = site.start_agents(2)
         site.rotate_key()
         site.register_services(services)
@@ -476,6 +402,6 @@ def migrate_under_patroni(
             site.start_new_servers()
             site.remove_followers()
             switch(site)
-            site.source.process.wait(60)
+            site.source.process.wait_exit(0)
         assert site.new[0].get_json("/v1/operator/takeover")["Phase"] == "switched"
         return writer

@@ -5,7 +5,7 @@ import platform
 import shutil
 import tarfile
 
-from cluster import ROOT
+from harness import ROOT
 
 DIST = pathlib.Path(ROOT, "build", "dist")
 BUILD_ROOT = pathlib.Path(ROOT, "build", "static")

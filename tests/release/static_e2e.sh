@@ -9,5 +9,6 @@ mkdir build/static-program
 tar -xzf build/dist/*-linux-"$(dpkg --print-architecture)".tar.gz -C build/static-program \
     --strip-components=1
 PROCONSUL_BINARY=$PWD/build/static-program/proconsul /usr/bin/python3 -m pytest -q \
-    tests/e2e/test_check_types.py tests/e2e/test_host_names.py tests/e2e/test_process.py \
-    tests/e2e/test_tls.py tests/e2e/test_package.py::test_the_unit_allows_the_system_calls_of_a_server
+    tests/e2e/agents/test_check_types.py tests/e2e/daemon/test_host_names.py \
+    tests/e2e/daemon/test_process.py tests/e2e/tls/test_tls.py \
+    tests/e2e/packaging/test_package.py::test_the_unit_allows_the_system_calls_of_a_server

@@ -1,5 +1,5 @@
 """Follows the guides that secure, upgrade and repair a site that is configured by hand, with real
-Patroni. See tests/e2e/live_site.py."""
+Patroni. See tests/harness/guides.py."""
 import json
 import re
 import shutil
@@ -7,9 +7,9 @@ import shutil
 import pytest
 import yaml
 
-from cluster import BINARY, wait_for
-from live_site import Site, guide, secret_in
-from test_upgrade import NEW_LEVEL, build_last_release  # noqa: F401 (the fixture `former`)
+from harness import BINARY, wait_for
+from harness.guides import GuideSite, guide, secret_in
+from harness.releases import NEW_LEVEL, former
 
 
 def start_by_hand(host):
@@ -24,7 +24,7 @@ def start_by_hand(host):
 @pytest.fixture(name="manual", scope="module")
 def deploy_by_hand():
     """Each test continues from the state that the previous one has left."""
-    with Site() as site:
+    with GuideSite() as site:
         for host in site.of("db"):
             site.define_replica_service(host)
             host.configure_patroni(yaml.safe_load(guide("deploy", "patroni.yml")))
@@ -144,7 +144,7 @@ def test_enable_acls_and_rotate_a_token(manual):
         )
 
 
-def test_downgrade_and_upgrade(manual, former):
+def test_downgrade_and_upgrade(manual):
     def install(binary):
         def prepare(host):
             (host.directory / "proconsul_0.deb").unlink(missing_ok=True)
@@ -160,7 +160,7 @@ def test_downgrade_and_upgrade(manual, former):
 
     with manual.undisturbed():
         current = manual.app.run("proconsul version")
-        for binary in (former, BINARY):
+        for binary in (former(), BINARY):
             install(binary)
             assert (manual.app.run("proconsul version") == current) == (binary == BINARY)
             wait_for("the feature level", lambda: level() == str(NEW_LEVEL), 60)

@@ -1,16 +1,14 @@
 """Tests that trouble in a datacenter that runs the real Consul does not reach a Proconsul
 datacenter."""
 import re
-import subprocess
 
 import pytest
 
-from cluster import BINARY, wait_for
 from consul_site import repeating
-from federation import Federation
-from test_acl import MASTER, grant, put, settings, status
-from test_consul_datacenter import lookup, send
-from test_gossip import CONSUL, needs_consul
+from harness import BINARY, CONSUL, wait_for
+from harness.acl import MASTER, grant, settings, status
+from harness.federation import Federation
+from harness.peers import needs_consul
 
 pytestmark = needs_consul
 NAME = "master.pg.service.dc1"
@@ -18,10 +16,9 @@ PATRONI = 'key_prefix "service/" { policy = "write" }'
 
 
 def promote(server, address):
-    send(
-        server,
+    server.call(
         "PUT",
-        "catalog/register",
+        "/v1/catalog/register",
         {"Node": "db", "Address": address, "Service": {"Service": "pg", "Tags": ["master"]}},
     )
 
@@ -60,8 +57,8 @@ def test_a_leader_that_replays_its_log_changes_no_copy(pair):
     consul, secondary = pair
     promote(consul, "192.0.2.1")
     for number in range(2500):
-        put(
-            consul,
+        consul.call(
+            "PUT",
             "/v1/txn",
             [
                 {"KV": {"Verb": "set", "Key": "%d/%d" % (number % 50, key), "Value": "eA=="}}
@@ -70,11 +67,11 @@ def test_a_leader_that_replays_its_log_changes_no_copy(pair):
         )
     promote(consul, "192.0.2.2")
     token = new_token(consul, secondary)
-    wait_for("the name", lambda: lookup(secondary, NAME) == ["192.0.2.2"], 30)
+    wait_for("the name", lambda: secondary.resolve(NAME + ".consul") == ["192.0.2.2"], 30)
     seen = set()
     with repeating(
         lambda: seen.update(
-            [status(secondary, "/v1/kv/service/a", token), str(lookup(secondary, NAME))]
+            [status(secondary, "/v1/kv/service/a", token), str(secondary.resolve(NAME + ".consul"))]
         ),
         0.02,
     ):
@@ -133,7 +130,7 @@ def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
             60,
         )
         promote(far[0], "192.0.2.1")
-        wait_for("the name", lambda: lookup(near, NAME) == ["192.0.2.1"], 30)
+        wait_for("the name", lambda: near.resolve(NAME + ".consul") == ["192.0.2.1"], 30)
         address = (
             far[0].get_json("/v1/status/leader")
             if victim == "the leader"
@@ -141,14 +138,10 @@ def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
         ).split(":")[0]
         others = [server for server in far if server.address != address]
         peers = "{%s}" % ", ".join(server.address for server in others)
-        subprocess.run(
-            [
-                "nft",
-                "add table ip t; add chain ip t i { type filter hook input priority 0; "
-                "meta length <= %d accept; ip saddr %s ip daddr %s drop; "
-                "ip saddr %s ip daddr %s drop; }" % (lost_bytes, address, peers, peers, address),
-            ],
-            check=True,
+        far[0].host.filter(
+            "meta length <= %d accept" % lost_bytes,
+            "ip saddr %s ip daddr %s drop" % (address, peers),
+            "ip saddr %s ip daddr %s drop" % (peers, address),
         )
         wait_for(
             "the majority's leader",
@@ -157,4 +150,4 @@ def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
         )
         promote(others[0], "192.0.2.2")
         # A blocking query that is stuck would end after a minute.
-        wait_for("the new name", lambda: lookup(near, NAME) == ["192.0.2.2"], 25)
+        wait_for("the new name", lambda: near.resolve(NAME + ".consul") == ["192.0.2.2"], 25)

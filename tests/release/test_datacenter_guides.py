@@ -1,63 +1,42 @@
 """Follows docs/how-to/standby-datacenter.md and docs/how-to/acl-replication.md with sites from
 `proconsul site create`. Each test continues from the state that the previous one has left. See
-tests/e2e/live_site.py."""
+tests/harness/guides.py."""
 import contextlib
 import re
 
 import pytest
 import yaml
 
-import network
-from cluster import wait_for
-from live_site import TUTORIAL, Site, guide, secret_in
-from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
+from harness import network, wait_for
+from harness.guides import TUTORIAL, GuideSite, guide, secret_in
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 
 
-class Secondary(Site):
+class Secondary(GuideSite):
     """Datacenter number N has the subnet 10.0.(N-1).0/24, so the tutorial's `samenet` does not
     admit its hosts to another datacenter. Its site directory is next to that of `first`."""
 
     def __init__(self, first, number):
-        super().__init__()
+        # Patroni's names must differ between the datacenters.
+        super().__init__(subnet="10.0.%d." % (number - 1), db="db-%d" % number)
         self.first, self.initial_management = first, ""
         self.directory = first.app.directory / ("site%d" % number)
-        for host in self.hosts():
-            host.address = "10.0.%d.%d" % (number - 1, host.number)
-            # Patroni's names must differ between the datacenters.
-            host.name = host.name.replace("db-1", "db-%d" % number)
-            self.named[host.name] = host
 
     def files(self, host):
         return self.directory / "hosts" / host.name
 
     def connect(self, other):
-        network.run(
-            "ip",
-            "-n",
-            self.hub,
-            "link",
-            "add",
-            "uplink",
-            "type",
-            "veth",
-            "peer",
-            "name",
-            "downlink",
-            "netns",
-            other.hub,
-        )
-        for site, link in ((self, "uplink"), (other, "downlink")):
-            network.run("ip", "-n", site.hub, "link", "set", link, "master", "br0", "up")
-            for host in site.hosts():
-                network.run(
-                    "ip", "-n", host.namespace, "route", "replace", "10.0.0.0/8", "dev", "eth0"
-                )
+        with network.inside(self.site.namespace):
+            network.ip("link add uplink type veth peer name downlink netns " + other.site.namespace)
+        for site, link in ((self.site, "uplink"), (other.site, "downlink")):
+            network.run("ip", "-n", site.namespace, "link", "set", link, "master", "br0", "up")
+            for host in site.hosts:
+                host.run("ip", "route", "replace", "10.0.0.0/8", "dev", "eth0")
 
     def set_link(self, state):
-        network.run("ip", "-n", self.hub, "link", "set", "uplink", state)
+        network.run("ip", "-n", self.site.namespace, "link", "set", "uplink", state)
 
     def join(self, create, tokens):
         """Follows step 1 of the guide. `create` is the script that writes the site directory."""
@@ -81,6 +60,13 @@ class Secondary(Site):
             host.run("cd files\n" + guide("deploy", "install"))
         self.wait_servers()
         wait_replication(self, "running")
+
+
+@pytest.fixture(name="site", scope="module")
+def deploy_site():
+    with GuideSite() as site:
+        site.deploy()
+        yield site
 
 
 @pytest.fixture(name="second", scope="module")

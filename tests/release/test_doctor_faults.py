@@ -1,36 +1,35 @@
 """Causes the findings of `proconsul doctor` that take long, and audits a large site. The others are
-in tests/e2e/test_doctor.py."""
+in tests/e2e/diagnostics/test_doctor.py."""
 import concurrent.futures
+import contextlib
 import http.client
 import json
 import pathlib
 import re
-import subprocess
 import time
 
-import lossy
-from cluster import BINARY, HTTP_PORT, Cluster, wait_for
-from doctor import audit, findings, finds, pair
-from test_disk import STEADY, SmallDisk, build_shim, others_of, shimmed  # noqa: F401, a fixture
-from test_doctor import resolve
-from test_gossip import CONSUL, needs_consul
-from test_patroni_status import wait_ties
-from test_tls import CertificateAuthority
-from test_upgrade import build_last_release  # noqa: F401, a fixture
+from harness import BINARY, CONSUL, HTTP_PORT, Site, lossy, run_program, wait_for
+from harness.doctor import audit, findings, finds, pair
+from harness.patroni_records import wait_ties
+from harness.peers import needs_consul
+from harness.releases import former
+from harness.shims import preload_disk, set_disk
+from harness.storage import STEADY, SmallDisk
+from harness.tls import CertificateAuthority
 
 
-def start_as(cluster, binary, start):
-    usual, cluster.binary = cluster.binary, binary
-    try:
-        return start()
-    finally:
-        cluster.binary = usual
+def start_agent_of(cluster, binary):
+    agent = cluster.add_agent()
+    agent.binary = binary
+    agent.start()
+    return agent
 
 
-def test_slow_stalled_and_full_disks(shim):
-    cluster = shimmed(shim, 3, **STEADY)
+def test_slow_stalled_and_full_disks():
+    cluster = Site(3, STEADY, prepare=preload_disk)
     small = cluster.servers[2]
-    with SmallDisk(small, ".", 256) as disk, cluster:
+    disk = SmallDisk(small, ".", 256)
+    with cluster:
         wait_for(
             "another leader",
             lambda: cluster.wait_leader() is not small
@@ -38,9 +37,9 @@ def test_slow_stalled_and_full_disks(shim):
             60,
         )
         leader = cluster.wait_leader()
-        other = next(server for server in others_of(cluster, leader) if server is not small)
+        other = next(server for server in cluster.others(leader) if server is not small)
         finds(leader, "")
-        other.disk("slow")
+        set_disk(other, "slow")
         for number in range(100):
             leader.store("a", str(number))
             wait_for(
@@ -49,12 +48,12 @@ def test_slow_stalled_and_full_disks(shim):
                 60,
             )
         assert other.name in finds(leader, "disk-slow", exactly=False)["disk-slow"]["Nodes"]
-        other.disk("stall")
+        set_disk(other, "stall")
         leader.store("a", "c")
         assert finds(leader, "disk-stalled no-tolerance", exactly=False)["disk-stalled"][
             "Nodes"
         ] == [other.name]
-        other.disk(None)
+        set_disk(other, None)
         disk.fill()
 
         def write(_):
@@ -77,9 +76,9 @@ def test_slow_stalled_and_full_disks(shim):
 
 
 def test_hosts_that_hang_fail_or_are_removed():
-    cluster = Cluster(3, {"autopilot": {"cleanup_dead_servers": True}, "ports": {"serf_wan": 8302}})
+    cluster = Site(3, {"autopilot": {"cleanup_dead_servers": True}, "ports": {"serf_wan": 8302}})
     first = cluster.servers[0]
-    try:
+    with contextlib.closing(cluster):
         first.start()
         finds(first, "no-cluster incomplete")
         for server in cluster.servers[1:]:
@@ -90,7 +89,7 @@ def test_hosts_that_hang_fail_or_are_removed():
         assert finds(first, "host-silent", exactly=False)["host-silent"]["Nodes"] == [agent.name]
         finds(first, "member-failed")
         agent.resume()
-        with Cluster(
+        with Site(
             1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [first.address]}
         ):
             wait_for(
@@ -101,18 +100,16 @@ def test_hosts_that_hang_fail_or_are_removed():
         finds(first, "datacenter-unreachable", 120)
         cluster.servers[2].kill()
         finds(first, "servers-missing no-tolerance datacenter-unreachable", 180)
-    finally:
-        cluster.close()
 
 
 def test_an_agent_that_has_lost_the_servers_serves_old_data(tmp_path):
-    with Cluster(1) as cluster:
+    with Site(1) as cluster:
         server, agent = cluster.servers[0], cluster.start_agent()
         wait_ties(server)
         primary, _ = pair(server, "main")
         wait_for(
             "the name",
-            lambda: resolve(agent, "primary.main.service.consul") == [primary.address],
+            lambda: agent.addresses("primary.main.service.consul") == [primary.address],
             60,
         )
         agent.extra.update(ca_file=CertificateAuthority(tmp_path).ca, verify_outgoing=True)
@@ -121,7 +118,7 @@ def test_an_agent_that_has_lost_the_servers_serves_old_data(tmp_path):
 
 
 def test_an_overdue_backup(tmp_path):
-    with Cluster(
+    with Site(
         1, {"backup": {"directory": str(tmp_path / "missing" / "backups"), "interval": "1s"}}
     ) as cluster:
         assert (
@@ -133,7 +130,7 @@ def test_an_overdue_backup(tmp_path):
 
 
 def test_packet_loss():
-    with lossy.Site(1) as site, lossy.cycling(site):
+    with lossy.running_site(1) as site, lossy.cycling(site):
         assert "packet-loss" not in findings(site.servers[0])
         lossy.drop(site, 30)
         wait_for(
@@ -143,39 +140,35 @@ def test_packet_loss():
         finds(site.servers[0], "packet-loss", exactly=False)
 
 
-def test_other_versions(former, tmp_path):
+def test_other_versions(tmp_path):
     later = tmp_path / "proconsul"
-    version = re.search(
-        rb"Proconsul v([\d.]+)", subprocess.check_output([BINARY, "version"], timeout=60)
-    )[1]
+    version = re.search(r"Proconsul v([\d.]+)", run_program([BINARY, "version"]).stdout)[1].encode()
     later.write_bytes(
         pathlib.Path(BINARY)
         .read_bytes()
         .replace(version + b"\0", re.sub(rb"\d", b"9", version) + b"\0")
     )
     later.chmod(0o755)
-    with Cluster(3, STEADY) as cluster:
-        agent = start_as(cluster, str(later), cluster.start_agent)
+    with Site(3, STEADY) as cluster:
+        agent = start_agent_of(cluster, str(later))
         assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [
             agent.name
         ]
-    cluster = Cluster(3, STEADY)
+    cluster = Site(3, STEADY)
     new, old = cluster.servers[0], cluster.servers[2]
-    try:
-        for server in cluster.servers[:2]:
+    old.binary = former()
+    with contextlib.closing(cluster):
+        for server in cluster.servers:
             server.start()
-        start_as(cluster, former, old.start)
-        agent = start_as(cluster, former, cluster.start_agent)
+        agent = start_agent_of(cluster, former())
         wait_for("the old agent", agent.leader, 60)
         finds(new, "server-versions agent-versions")
-    finally:
-        cluster.close()
 
 
 @needs_consul
 def test_a_consul_agent_is_only_noted():
-    with Cluster(1) as cluster:
-        agent = start_as(cluster, CONSUL, cluster.start_agent)
+    with Site(1) as cluster:
+        agent = start_agent_of(cluster, CONSUL)
         assert finds(cluster.servers[0], "not-audited")["not-audited"]["Nodes"] == [agent.name]
         assert cluster.servers[0].cli("doctor").returncode == 0
         assert agent.cli("doctor").returncode == 3
@@ -183,7 +176,7 @@ def test_a_consul_agent_is_only_noted():
 
 def test_a_large_site(agents=100, clusters=1000):
     """The audit must cover every host and name."""
-    with Cluster(1, {"performance": {"raft_multiplier": 10}}, parent_dir="/dev/shm") as cluster:
+    with Site(1, {"performance": {"raft_multiplier": 10}}, parent_dir="/dev/shm") as cluster:
         server = cluster.servers[0]
         wait_ties(server)
         with concurrent.futures.ThreadPoolExecutor(8) as pool:

@@ -1,12 +1,12 @@
 """Follows docs/how-to/early-failover.md on a site from `proconsul site create`. Each test continues
-from the state that the previous one has left. See tests/e2e/live_site.py."""
+from the state that the previous one has left. See tests/harness/guides.py."""
 import re
 
 import pytest
 
-from cluster import wait_for
-from live_site import Site, guide
-from recent_patroni import recent_patroni
+from harness import wait_for
+from harness.guides import GuideSite, guide
+from harness.recent_patroni import recent_patroni
 
 PAGE = "early-failover"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
@@ -14,7 +14,7 @@ PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 
 @pytest.fixture(name="site", scope="module")
 def deploy_site():
-    with recent_patroni(), Site() as site:
+    with recent_patroni(), GuideSite() as site:
         site.deploy()
         yield site
 
@@ -80,7 +80,7 @@ def test_power_off_the_primary(site):
     old = site.wait_primary()
     old.sql("CREATE TABLE committed AS SELECT 1")
     wait_state(site, "armed")  # Each write of the "sync" key disarms the rule for a moment.
-    site.cut(old)  # A host without power does not reset its connections.
+    old.host.unplug()  # A host without power does not reset its connections.
     site.lose(old)
     new = site.wait_successor(old)
     assert new.sql("TABLE committed") == "1"
@@ -90,7 +90,7 @@ def test_power_off_the_primary(site):
     assert re.search(
         r"turned on early failover\. - The probes from [^.]*" + new.name, explanation
     ), explanation
-    site.heal()
+    old.host.reconnect()
     site.install(old)
     site.wait_servers()
 

@@ -1,6 +1,5 @@
 """Follows the migration guides with real Consul and real Patroni. tests/bench/migration repeats the
 first test."""
-import json
 import os
 import re
 import signal
@@ -8,19 +7,18 @@ import time
 
 import pytest
 
-from cluster import BINARY, blocks, wait_for
 from consul_site import (
     GUIDE,
-    NewServer,
-    Site,
+    ConsulSite,
     Writer,
     migrate_under_patroni,
     same_name,
     same_primary,
     undisturbed,
 )
-from patroni_site import SCOPE
-from test_gossip import CONSUL, needs_consul
+from harness import BINARY, CONSUL, StallMeter, blocks, wait_for
+from harness.patroni import SCOPE
+from harness.peers import needs_consul
 
 pytestmark = needs_consul
 DATACENTERS = blocks("how-to/migrate-datacenters.md")
@@ -38,44 +36,36 @@ def test_patroni_does_not_notice_a_migration():
 
 def test_the_servers_complete_the_switch_if_the_command_is_killed():
     def interrupted_switch(site):
-        command = site.spawn(GUIDE["switch"], site.new[0])
+        words, options = site.command(GUIDE["switch"], site.new[0])
+        command = site.new[0].host.start("migrate", *words, start_new_session=True, **options)
         wait_for(
             "Consul to begin to leave", lambda: "server starting leave" in site.source.log(), 120
         )
         os.killpg(command.pid, signal.SIGKILL)
-        assert "stopped accepting" not in command.communicate()[0]
+        command.wait_exit(-signal.SIGKILL)
+        assert "stopped accepting" not in command.log()
 
     print("longest pause: %.1f s" % migrate_under_patroni(interrupted_switch).longest)
 
 
-class ServerBeside(NewServer):
-    """Shares the address of a Consul server."""
-
-    def __init__(self, consul, key):
-        super().__init__(consul.cluster, 10 + consul.number, key)
-        self.address = consul.address
-        self.blocks.append(GUIDE["beside.hcl"])
-
-    def gossip_address(self):
-        return self.address + ":8311"
-
-
 def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
-    with Site() as site:
+    with ConsulSite() as site:
         key = site.find_leader_and_key()
         # The worst case: the primary's Consul server leaves early.
         hosts = sorted(site.old, key=lambda one: one is site.source)
         primary = site.start_patroni(hosts)
         connection, postmaster = primary.connect(), primary.postmaster()
-        site.new = [ServerBeside(one, key) for one in hosts]
-        for server in site.new:
+        site.add_new_servers(key, [10 + one.number for one in hosts], GUIDE["beside.hcl"])
+        for server, consul in zip(site.new, hosts):
+            server.host.address = consul.address
+            server.extra["retry_join"] = [one.address + ":8311" for one in hosts]
             server.start()
         wait_for(
             "a leader",
             lambda: " leader "
             in site.shell(
                 "proconsul operator raft list-peers -http-addr 127.0.0.1:8510", site.source
-            ).output,
+            ).stdout,
             120,
         )
         site.run("beside-join", site.source)
@@ -85,15 +75,13 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         began = time.monotonic()
         site.remove_followers("beside-rehearse", site.source)
         site.run("beside-switch", site.source)
-        site.source.process.wait(60)
+        site.source.process.wait_exit(0)
         for server in site.new:
             server.stop()
-            server.blocks = [
-                "".join(
-                    line
-                    for line in GUIDE["beside.hcl"].splitlines(True)
-                    if "http" not in line and "dns" not in line
-                )
+            lines = GUIDE["beside.hcl"].splitlines(True)
+            server.arguments = [
+                "-hcl",
+                "".join(one for one in lines if not re.search("http|dns", one)),
             ]
             server.start()
             wait_for(
@@ -110,7 +98,7 @@ def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
         assert (
             site.group.primaries(30),
             primary.postmaster(),
-            "demot" in primary.log("patroni").lower(),
+            "demot" in primary.log().lower(),
         ) == ([primary], postmaster, False), "the primary was disturbed"
         connection.cursor().execute("CREATE TABLE still_the_primary ()")
 
@@ -119,19 +107,19 @@ def switch(site):
     """Follows steps 2 to 4."""
     site.remove_followers()
     site.run("switch", site.new[0])
-    site.source.process.wait(60)
-    site.servers = site.new  # This is the agents' retry_join.
+    site.source.process.wait_exit(0)
+    site.servers = site.new
     site.agents[0].store("written", "in Proconsul")
 
 
-def replace_agent(agent, binary):
+def replace_agent(site, agent, binary):
     """Follows step 5, or step 2 of "Go back to Consul" as far as it concerns the agent."""
     agent.kill()
     if binary == CONSUL:
-        agent.cluster.run("back-agent", agent)
-    agent.cluster.binary = binary
+        site.run("back-agent", agent)
+    agent.binary = binary
+    agent.extra["retry_join"] = [server.address for server in site.servers]
     agent.start()
-    agent.cluster.binary = CONSUL
     wait_for(
         "the agent",
         lambda: agent.get_json("/v1/agent/self") and agent.get_json("/v1/kv/written"),
@@ -158,10 +146,13 @@ def finish_going_back(site):
         return alive >= {server.name for server in site.old}
 
     # The servers have their former names. Without help, Consul can take a minute to accept them.
-    wait_for("Consul's servers", lambda: all(map(sees_all_servers, site.old + site.agents)), 10)
+    with StallMeter() as stalls:
+        start = time.monotonic()
+        wait_for("Consul's servers", lambda: all(map(sees_all_servers, site.old + site.agents)))
+        assert time.monotonic() - start < 10 + stalls.seconds
     for server in site.new:
         site.run("back-leave", server)
-        server.process.wait(60)
+        server.process.wait_exit(0)
     wait_for(
         "the key",
         lambda: site.agents[0].request("GET", "/v1/kv/written?raw")[2] == b"in Proconsul",
@@ -174,22 +165,22 @@ def finish_going_back(site):
 def test_patroni_keeps_its_primary_when_the_site_goes_back_to_consul():
     """The primary's host also changes its client agent in both directions. The replica's host keeps
     Consul's agent."""
-    with Site() as site:
+    with ConsulSite() as site:
         agents = site.start_agents(2)
         site.rotate_key()
         primary = site.start_patroni(agents)
         with undisturbed(site):
             site.start_new_servers()
             switch(site)
-            replace_agent(agents[0], BINARY)
+            replace_agent(site, agents[0], BINARY)
             site.rotate_key()
         with Writer(agents[1]).running(), same_primary(site):
             site.run("back-pause", agents[0])
-            replace_agent(agents[0], CONSUL)
+            replace_agent(site, agents[0], CONSUL)
             # Otherwise the old registration could be mistaken for the new one.
             wait_for("the agent to remove the service", lambda: site.lookup() == [], 120)
-            primary.stop("patroni")
-            primary.start_patroni()
+            primary.stop()
+            primary.start()
             wait_for("the name to return", lambda: site.lookup() == [primary.address], 120)
             with same_name(site, tolerated=IN_STANDBY):
                 start_empty_consul(site)
@@ -213,10 +204,10 @@ def migrate_datacenter(site, other):
     )
 
     def checked():
-        output = other.shell(check, other.servers[0]).output
+        output = other.shell(check, other.servers[0]).stdout
         alive = re.findall(r"(?m)^(\S+)\.%s .* alive " % site.extra["datacenter"], output)
         return alive == [site.new[0].name] and re.search(
-            r"\sA\s+%s\n" % site.group.nodes[0].address, output
+            r"\sA\s+%s\n" % site.group.members[0].address, output
         )
 
     wait_for("the result of step 3", checked, 60)
@@ -229,7 +220,7 @@ def resume_replication(primary, secondary):
         "replication to stop", lambda: not server.get_json("/v1/acl/replication")["Running"], 120
     )
     secondary.run("resume", server, DATACENTERS)
-    index = json.loads(primary.agents[0].request("PUT", "/v1/acl/token", "{}")[2])["CreateIndex"]
+    index = primary.agents[0].call("PUT", "/v1/acl/token", {})["CreateIndex"]
     wait_for(
         "the new token",
         lambda: server.get_json("/v1/acl/replication")["ReplicatedTokenIndex"] >= index,
@@ -241,7 +232,7 @@ def resume_replication(primary, secondary):
 def test_a_federation_with_acls_migrates_and_goes_back(both):
     """Each datacenter has a Patroni primary. The secondary datacenter always migrates. The primary
     one does so if `both` is set."""
-    with Site(1) as first, Site(1, "dc2", first) as second:
+    with ConsulSite(1) as first, ConsulSite(1, "dc2", first) as second:
         for site in first, second:
             site.start_patroni(site.start_agents(1))
         with undisturbed(first, second):
@@ -260,13 +251,13 @@ def test_a_federation_with_acls_migrates_and_goes_back(both):
             second.run("back-pause", second.agents[0])
             start_empty_consul(second)
             if not both:
-                output = second.shell(GUIDE["back"], second.new[0]).output
+                output = second.shell(GUIDE["back"], second.new[0]).stdout
                 assert "proconsul join -wan" in output and "Proconsul serves the site" in output
             second.run("back", second.new[0], DATACENTERS)
             finish_going_back(second)
         for site, other in (first, second), (second, first):
             wait_for(
                 "the remote name",
-                lambda: other.lookup(site.extra["datacenter"]) == [site.group.nodes[0].address],
+                lambda: other.lookup(site.extra["datacenter"]) == [site.group.members[0].address],
                 120,
             )

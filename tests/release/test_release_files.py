@@ -7,9 +7,9 @@ import tarfile
 
 import pytest
 
+from harness.browser import check_in_browser
+from harness.packages import check_life_cycle, output
 from release_files import BUILD_ROOT, CPUS, DIST, NATIVE, archived, one_file
-from test_manual import check_in_browser
-from test_package import check_life_cycle, output
 
 # The root has no RPM database, so a package stands in for the system's own, and another for PGDG's.
 RPM_LIFE = r"""

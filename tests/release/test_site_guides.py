@@ -1,14 +1,20 @@
 """Follows the longer procedures of the guides on a site from `proconsul site create`. See
-tests/e2e/test_live_guides.py."""
+tests/e2e/guides/test_live_guides.py."""
 import json
 import re
 from unittest import mock
 
 import pytest
 
-from cluster import wait_for
-from live_site import TUTORIAL, guide
-from test_live_guides import deploy_site  # noqa: F401 (the fixture `site`)
+from harness import wait_for
+from harness.guides import TUTORIAL, GuideSite, guide
+
+
+@pytest.fixture(name="site", scope="module")
+def deploy_site():
+    with GuideSite() as site:
+        site.deploy()
+        yield site
 
 
 def test_the_guard_notices_a_lost_name_and_a_restarted_primary(site):

@@ -1,57 +1,39 @@
 """Tests the statically linked programs. Each server runs in a root directory that has no libraries,
 /dev, /proc or /tmp."""
 import base64
-import json
 import pathlib
 import shutil
 import urllib.parse
 
 import pytest
 
-from cluster import HTTP_PORT, Cluster, Server, wait_for
-from patroni_site import Group
+from harness import HTTP_PORT, Site, wait_for
+from harness.drill import drill
+from harness.name_server import name_server
+from harness.patroni import PatroniCluster
+from harness.tls import CertificateAuthority
 from release_files import CPUS, NATIVE, install_program
-from test_host_names import name_server
-from test_patroni import drill
-from test_tls import CertificateAuthority
 
 
-class ConfinedServer(Server):
-    architecture = NATIVE
+def confine(server, architecture=NATIVE):
+    """Makes the server's data_dir the root directory of its next process."""
+    root = pathlib.Path(server.data_dir)
+    root.mkdir(exist_ok=True)
+    program = " ".join(install_program(architecture, root))
+    # The script replaces the usual command, of which it needs only the configuration file.
+    script = 'cp "$4" "$0/config.json"; exec env -i %s "$0" %s agent -config-file /config.json'
+    server.wrapper = ["sh", "-ec", script % (shutil.which("chroot"), program), root]
+    server.extra["data_dir"] = "/data"
 
-    def __init__(self, cluster, number):
-        super().__init__(cluster, number)
-        self.root = pathlib.Path(self.data_dir)
 
-    def write(self, path, text):
-        path = self.root / path
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
-
-    def config(self):
-        return {**super().config(), "data_dir": "/data"}
-
-    def command(self, path):
-        shutil.copy(path, self.root / "config.json")
-        return [
-            "env",
-            "-i",
-            shutil.which("chroot"),
-            self.root,
-            *install_program(self.architecture, self.root),
-            "agent",
-            "-config-file",
-            "/config.json",
-        ]
+def write(server, name, text):
+    path = pathlib.Path(server.data_dir, name)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text, encoding="utf-8")
 
 
 def wait_passing(server, check):
-    assert (
-        server.request("PUT", "/v1/agent/check/register", json.dumps({"Interval": "1s", **check}))[
-            0
-        ]
-        == 200
-    )
+    server.call("PUT", "/v1/agent/check/register", {"Interval": "1s", **check})
 
     def passing():
         state = server.get_json("/v1/agent/checks")[check["Name"]]
@@ -64,7 +46,7 @@ def wait_passing(server, check):
 
 @pytest.mark.parametrize("architecture", CPUS)
 def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture):
-    cluster = Cluster(server_class=ConfinedServer)
+    cluster = Site()
     cluster.extra = {"retry_join": [server.name for server in cluster.servers]}
     if architecture != NATIVE:
         # Emulated servers are too slow for the shortest Raft timeouts.
@@ -73,8 +55,9 @@ def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture
         cluster, {server.name + ".site.example": server.address for server in cluster.servers}
     ):
         for server in cluster.servers:
-            server.architecture = architecture
-            server.write(
+            confine(server, architecture)
+            write(
+                server,
                 "etc/resolv.conf",
                 pathlib.Path(cluster.dir, "resolv.conf").read_text(encoding="utf-8"),
             )
@@ -90,19 +73,16 @@ def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture
                 },
             )
             hosts = [server for server in cluster.servers if server is not leader][:3]
-            group = Group(cluster, hosts)
-            # The name server above has the usual address.
-            group.dns_address = cluster.network + "54"
-            with group:
-                group.start()
-                drill(cluster, group, hosts)
+            group = PatroniCluster(cluster, hosts)
+            group.start()
+            drill(cluster, group, hosts)
 
 
 @pytest.mark.parametrize("writer, reader", [("amd64", "arm64"), ("arm64", "amd64")])
 def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, reader):
-    cluster = Cluster(1, server_class=ConfinedServer)
+    cluster = Site(1)
     server = cluster.servers[0]
-    server.architecture = writer
+    confine(server, writer)
     paths = ("/v1/kv/?recurse", "/v1/session/list", "/v1/catalog/service/db")
 
     def state():
@@ -116,20 +96,20 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
                 "k/" + urllib.parse.quote("zé"[number % 2] + str(number)),
                 bytes(range(256)) * number,
             )
-        session = json.loads(server.request("PUT", "/v1/session/create")[2])["ID"]
+        session = server.create_session()
         assert server.put("leader", "pg1", "?acquire=" + session)
         service = {
             "Node": "pg1",
             "Address": "192.0.2.1",
             "Service": {"Service": "db", "Port": 5432, "Tags": ["primary"]},
         }
-        assert server.request("PUT", "/v1/catalog/register", json.dumps(service))[0] == 200
+        server.call("PUT", "/v1/catalog/register", service)
         written = state()
         assert len(written[0]) == 101 and base64.b64decode(written[0][-1]["Value"]) == b"pg1"
         backup = server.request("GET", "/v1/snapshot")[2]
         server.stop()
 
-        server.architecture = reader
+        confine(server, reader)
         server.start()
         assert state() == written
         # After a crash too, the server reads the whole log.
@@ -146,12 +126,12 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
 
 def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):
     files = CertificateAuthority(tmp_path).files("server")
-    cluster = Cluster(1, server_class=ConfinedServer)
+    cluster = Site(1, prepare=confine)
     server = cluster.servers[0]
     cluster.extra = {
         "cert_file": "/cert.pem",
         "key_file": "/key.pem",
-        "ports": {**server.config()["ports"], "https": 8501},
+        "ports": {**server.ports, "https": 8501},
         "addresses": {"http": server.address + " unix:///http.sock"},
         "unix_sockets": {"group": "postgres"},
     }
@@ -160,15 +140,16 @@ def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):
         ("key.pem", "key_file"),
         ("etc/pki/tls/certs/ca-bundle.crt", "ca_file"),
     ):
-        server.write(path, pathlib.Path(files[key]).read_text(encoding="utf-8"))
+        write(server, path, pathlib.Path(files[key]).read_text(encoding="utf-8"))
     # An attempt to load either of these missing modules makes the start fail.
-    server.write("etc/nsswitch.conf", "group: sss [UNAVAIL=return] files\n")
-    server.write(
+    write(server, "etc/nsswitch.conf", "group: sss [UNAVAIL=return] files\n")
+    write(
+        server,
         "usr/lib/ssl/openssl.cnf",
         "config_diagnostics = 1\nopenssl_conf = init\n[init]\nproviders = providers\n"
         "[providers]\nfips = fips\n[fips]\nactivate = 1\n",
     )
-    server.write("etc/group", "postgres:x:26:\n")
+    write(server, "etc/group", "postgres:x:26:\n")
     with cluster:
         assert (server.root / "http.sock").stat().st_gid == 26
         wait_passing(

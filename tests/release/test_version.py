@@ -1,11 +1,10 @@
 """Tests that every file which names the current version names the same one."""
 import pathlib
 import re
-import subprocess
 
 import pytest
 
-from cluster import BINARY, ROOT
+from harness import BINARY, ROOT, run_program
 
 
 @pytest.mark.parametrize(
@@ -19,6 +18,4 @@ from cluster import BINARY, ROOT
 )
 def test_the_file_names_the_version_of_the_program(path, pattern):
     version = re.search(pattern, pathlib.Path(ROOT, path).read_text(encoding="utf-8"))[1]
-    assert (
-        "v" + version in subprocess.check_output([BINARY, "version"], text=True, timeout=60).split()
-    )
+    assert "v" + version in run_program([BINARY, "version"], check=True).stdout.split()

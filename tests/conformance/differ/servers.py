@@ -5,18 +5,16 @@ import contextlib
 import gzip
 import http.client
 import json
-import os
 import re
-import shutil
 import subprocess
 import time
 import urllib.parse
 
-import launcher
 import normalise
+import replaying
 import sequences
+from harness import Site, run_program, setting_up
 
-DNS_PORT = 8600
 RESPONSE_SECONDS = 10
 JOIN_SECONDS = 0.3  # time allowed for a woken blocking query to respond
 WAITING_MAX = 64
@@ -26,9 +24,7 @@ def is_consul(path):
     """Returns whether the binary is HashiCorp Consul. Proconsul can be installed under the same
     name."""
     try:
-        output = subprocess.run(
-            [path, "version"], stdout=subprocess.PIPE, timeout=20, check=True
-        ).stdout
+        output = run_program([path, "version"], text=False).stdout
     except (OSError, subprocess.SubprocessError):
         return False
     return output.startswith(b"Consul v") and b"Proconsul" not in output
@@ -42,52 +38,32 @@ class Ended(Exception):
     """A server exited unexpectedly."""
 
 
-class Server(launcher.Agent):
-    def __init__(self, binary, settings, dns):
-        self.address = launcher.free_address()
-        super().__init__(
-            binary,
-            {
-                "server": True,
-                "bootstrap": True,
-                "node_name": "node1",
-                "bind_addr": self.address,
-                "client_addr": self.address,
-                "ports": {
-                    "http": 8500,
-                    "dns": DNS_PORT if dns else -1,
-                    "server": 8300,
-                    "serf_lan": 8301,
-                    "serf_wan": -1,
-                },
-            },
-        )
-        self.base_config = self.config
-        self.configure(settings)
+class ComparedServer:
+    """Sends the steps of a sequence to one of the two servers."""
+
+    def __init__(self, agent):
+        self.agent, self.address = agent, agent.address
 
     def rebuild(self):
-        """Starts the server again with an empty data directory and log."""
-        shutil.rmtree(self.config["data_dir"], ignore_errors=True)
-        os.remove(self.log_path)
-        self.start().wait_ready()
+        """Starts Consul again with an empty data directory, after a request has crashed it."""
+        self.agent.process.expect_exit(self.agent.process.popen.returncode)
+        self.agent.replace()
+        replaying.wait_ready(self.agent)
 
     def last_words(self):
-        lines = self.log_lines()
-        return next((line for line in lines if line.startswith("panic:")), (lines or [""])[-1])
+        lines = self.agent.log().rpartition("---- started")[2].splitlines()
+        return next((line for line in lines if line.startswith("panic:")), lines[-1])
 
     def configure(self, settings):
         """Replaces the earlier settings. A running server needs a reload to apply them."""
-        self.config = {**self.base_config, **settings}
-        self.reconfigure({})
+        self.agent.extra = settings
+        self.agent.write_config()
 
     def send(self, method, target, data, headers=()):
         try:
-            status, received, raw = self.request(
-                method,
-                target,
-                data,
-                {name: value.encode() for name, value in headers},
-                RESPONSE_SECONDS,
+            headers = {name: value.encode() for name, value in headers}
+            status, received, raw = self.agent.request(
+                method, target, data, RESPONSE_SECONDS, headers=headers
             )
             if raw and received["Content-Encoding"] == "gzip":
                 raw = gzip.decompress(raw)
@@ -95,7 +71,7 @@ class Server(launcher.Agent):
         except TimeoutError:
             return -1, {}, b"no answer in time"
         except (http.client.HTTPException, ConnectionError) as error:
-            if self.process.poll() is not None:
+            if not self.agent.alive():
                 raise Ended(self.last_words()) from error
             return 0, {}, b"connection closed"
 
@@ -217,15 +193,15 @@ def capture(raw, headers, where):
 @contextlib.contextmanager
 def pair(ours, theirs, settings=None, dns=False):
     """Starts Proconsul and Consul with `settings`. On exit, stops both and removes their files."""
-    started = []
-    try:
+    with contextlib.ExitStack() as stack:
+        started = []
         for binary in (ours, theirs):
-            started.append(Server(binary, settings or {}, dns))
-            started[-1].start()
-        for server in started:
-            server.wait_ready()
+            site = Site(0, replaying.ALONE, binary)
+            agent = site.add_server(settings, "node1")
+            if not dns:
+                agent.ports["dns"] = -1
+            stack.enter_context(site)
+            with setting_up():
+                replaying.wait_ready(agent)
+            started.append(ComparedServer(agent))
         yield started
-    finally:
-        for server in started:
-            server.kill()
-            server.close()

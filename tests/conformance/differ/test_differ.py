@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/python3
 """Unit tests for the differ's normalization, shrinking and request generation. No server is
 started."""
 import os

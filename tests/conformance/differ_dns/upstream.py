@@ -4,12 +4,11 @@ import threading
 import zlib
 
 import dns.exception
-import dns.flags
 import dns.message
 import dns.rcode
 import dns.rrset
 
-import launcher
+from harness.network import free_network
 
 PORT = 5300
 RECORDS = [
@@ -47,7 +46,8 @@ class Upstream:
     """Serves DNS over UDP and TCP until close() is called."""
 
     def __init__(self):
-        address = launcher.free_address()
+        prefix, self.claim = free_network()
+        address = prefix + "1"
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.bind((address, PORT))
         self.listener = socket.create_server((address, PORT))
@@ -58,6 +58,7 @@ class Upstream:
     def close(self):
         self.socket.close()
         self.listener.close()
+        self.claim.close()
 
     def datagrams(self):
         while True:

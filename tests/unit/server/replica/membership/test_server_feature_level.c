@@ -1,5 +1,5 @@
 /* Tests when the leader raises the feature level. A server with feature_level_max stands in for an
- * older one; tests/e2e/test_upgrade.py uses the real previous release. */
+ * older one; tests/e2e/servers/test_upgrade.py uses the real previous release. */
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,0 +1,386 @@
+"""Tests the commands and flags that Consul 1.8 lacks, such as snapshot file names, snapshot
+inspection and JSON output (docs/reference/compatibility.md). Also tests interrupted commands."""
+import gzip
+import http.client
+import http.server
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import threading
+
+import pytest
+
+from harness import BINARY, HTTP_PORT, Process, Site, run_program, wait_for
+
+pytestmark = pytest.mark.default
+
+KEYS = {
+    "service/pg/leader": 100,
+    "service/pg/members/a": 4000,
+    "service/pg/members/b": 4000,
+    "service/pg-x": 1,
+    "service/other/leader": 1,
+    "vault/core": 1,
+    "top": 1,
+    "": 0,
+    "ä/b/": 5,
+}
+
+
+@pytest.fixture(scope="module", name="server")
+def one_server():
+    with Site(size=1) as cluster:
+        server = cluster.wait_leader()
+        cluster.wait_members()  # The tests count the server's own catalog entries.
+        for key, size in KEYS.items():
+            if key:
+                assert server.put(key.replace("ä", "%C3%A4"), b"x" * size)
+        yield server
+
+
+def run(server, directory, *arguments):
+    environment = dict(os.environ, CONSUL_HTTP_ADDR="%s:%d" % (server.address, HTTP_PORT))
+    return run_program([BINARY, *arguments], cwd=directory, env=environment)
+
+
+@pytest.fixture(scope="module", name="directory")
+def saved(server, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("snapshots")
+    done = run(server, directory, "snapshot", "save", "s.snap")
+    assert done.returncode == 0, done.stderr
+    return directory
+
+
+def inspect(server, directory, *flags):
+    done = run(server, directory, "snapshot", "inspect", *flags, "s.snap")
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+@pytest.mark.parametrize(
+    "listed, name",
+    [
+        ("version,dc,node,status", "b-1.21.4-dc1-server-1-leader.tgz"),
+        ("status,node", "b-server-1-leader.tgz"),  # The parts have a fixed order.
+        ("dc,nosuch", "b-dc1.tgz"),
+        ("", "b.tgz"),
+    ],
+)
+def test_append_filename_adds_details_to_the_snapshot_name(server, tmp_path, listed, name):
+    done = run(server, tmp_path, "snapshot", "save", "-append-filename", listed, "b.tgz")
+    assert done.returncode == 0, done.stderr
+    assert os.listdir(tmp_path) == [name]
+
+
+def test_only_the_last_path_component_has_an_extension(server, tmp_path):
+    os.mkdir(tmp_path / "a.b")
+    assert run(server, tmp_path, "snapshot", "save", "-append-filename=dc", "a.b/c").returncode == 0
+    assert os.listdir(tmp_path / "a.b") == ["c-dc1"]
+
+
+def test_an_unknown_append_filename_field_saves_nothing(server, tmp_path):
+    done = run(
+        server,
+        tmp_path,
+        "snapshot",
+        "save",
+        "-append-filename=dc",
+        "-http-addr=127.0.0.1:1",
+        "b.tgz",
+    )
+    assert done.returncode == 1 and done.stderr.startswith(
+        "Error connecting to Consul agent and fetching datacenter/version: Get "
+    )
+    assert os.listdir(tmp_path) == []
+
+
+def test_an_interrupted_save_leaves_no_file(tmp_path):
+    """The command streams the snapshot to a file, so that it need not fit into memory. An interrupt
+    must remove that file."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = "127.0.0.1:%d" % listener.getsockname()[1]
+        command = [BINARY, "snapshot", "save", "-http-addr", address, "b.tgz"]
+        with Process("save", command, tmp_path.with_suffix(".log"), cwd=tmp_path) as process:
+            peer, _ = listener.accept()
+            peer.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n" + bytes(1000))
+            wait_for(
+                "the first bytes",
+                lambda: [name.stat().st_size for name in tmp_path.iterdir()] == [1000],
+                60,
+            )
+            process.send_signal(signal.SIGINT)
+            process.wait_exit(-signal.SIGINT)
+            peer.close()
+    assert os.listdir(tmp_path) == []
+
+
+def test_inspect_without_flags_prints_as_consul_1_8(server, directory):
+    assert re.fullmatch(
+        r"ID {11}\d+-\d+-\d+\nSize {9}\d+\nIndex {8}\d+\nTerm {9}\d+\n" r"Version {6}2\n\n",
+        inspect(server, directory),
+    )
+
+
+def test_inspect_as_json_lists_types_and_totals(server, directory):
+    shown = json.loads(inspect(server, directory, "-format=json"))
+    assert list(shown) == ["Meta", "Stats", "StatsKV", "TotalSize", "TotalSizeKV"]
+    assert list(shown["Meta"]) == ["ID", "Size", "Index", "Term", "Version"]
+    assert shown["Meta"]["Version"] == 2
+    sums = [one["Sum"] for one in shown["Stats"]]
+    assert sums == sorted(sums, reverse=True)
+    assert sum(sums) == shown["TotalSize"] < shown["Meta"]["Size"]
+    counts = {one["Name"]: one["Count"] for one in shown["Stats"]}
+    assert counts["KVS"] == len(KEYS) - 1
+    assert counts["Register"] == 3  # the server's own node, service and check
+    assert shown["StatsKV"] is None and shown["TotalSizeKV"] == 0
+
+
+@pytest.mark.parametrize(
+    "flags, expected",
+    [
+        (
+            [],
+            {
+                "service/pg": 3,
+                "service/pg-x": 1,
+                "service/other": 1,
+                "vault/core": 1,
+                "top": 1,
+                "ä/b": 1,
+            },
+        ),
+        (["-kvdepth", "1"], {"service": 5, "vault": 1, "top": 1, "ä": 1}),
+        (
+            ["-kvdepth=3"],
+            {
+                "service/pg/members": 2,
+                "service/pg/leader": 1,
+                "service/pg-x": 1,
+                "service/other/leader": 1,
+                "vault/core": 1,
+                "top": 1,
+                "ä/b/": 1,
+            },
+        ),
+        (["-kvdepth=0"], {"": 8}),
+        (["-kvfilter", "service/pg"], {"service/pg": 3, "service/pg-x": 1}),
+        (["-kvfilter=nosuch"], None),
+    ],
+)
+def test_inspect_groups_keys_by_prefix(server, directory, flags, expected):
+    shown = json.loads(inspect(server, directory, "-kvdetails", "-format=json", *flags))
+    groups = shown["StatsKV"]
+    if expected is None:
+        assert groups is None
+        return
+    assert {one["Name"]: one["Count"] for one in groups} == expected
+    order = [(-one["Sum"], one["Name"].encode()) for one in groups]
+    assert order == sorted(order)
+    assert sum(one["Sum"] for one in groups) == shown["TotalSizeKV"]
+
+
+def test_tables_are_laid_out_as_in_consul(server, directory):
+    text = inspect(server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3")
+    shown = json.loads(
+        inspect(
+            server, directory, "-kvdetails", "-kvfilter=service/pg", "-kvdepth=3", "-format=json"
+        )
+    )
+    head, types, keys = text.split("\n\n")
+    assert head.split("\n")[1] == " Size         %d" % shown["Meta"]["Size"]
+    assert types.split("\n")[0].split() == ["Type", "Count", "Size"]
+    lines = keys.split("\n")
+    rows = [
+        re.fullmatch(r" (.{24})(.{11})(.{%d})" % (len(line) - 36), line).groups()
+        for line in lines[:-1]
+    ]
+    assert [row[0].strip() for row in rows] == [
+        "Key Name",
+        "----",
+        "service/pg/members",
+        "service/pg/leader",
+        "service/pg-x",
+        "----",
+        "Total",
+    ]
+    assert [row[1].strip() for row in rows] == ["Count", "----", "2", "1", "1", "----", ""]
+    sizes = [row[2] for row in rows]
+    assert len({len(size) for size in sizes}) == 1 and sizes[0].rstrip() == "Size"
+    assert re.fullmatch(r"8(\.\d)?KB", sizes[2].rstrip())
+    assert sizes[4].rstrip() == "%dB" % shown["StatsKV"][2]["Sum"]
+
+
+@pytest.mark.parametrize(
+    "flags, text",
+    [
+        (["-format=xml"], "Error outputting enhanced snapshot data: Unknown format: xml\n"),
+        (["-kvdetails", "-kvdepth=-1"], 'invalid value "-1" for flag -kvdepth: parse error\n'),
+        (["-kvdetails", "-kvdepth=2x"], 'invalid value "2x" for flag -kvdepth: parse error\n'),
+    ],
+)
+def test_wrong_flags_are_named(server, directory, flags, text):
+    done = run(server, directory, "snapshot", "inspect", *flags, "s.snap")
+    assert (done.returncode, done.stdout, done.stderr) == (1, "", text)
+
+
+def test_version_prints_json(server, directory):
+    shown = json.loads(run(server, directory, "version", "-format=json").stdout)
+    assert shown["Version"] == server.get_json("/v1/agent/self")["Config"]["Version"]
+    assert shown["RPC"] == {"Default": 2, "Min": 2, "Max": 3}
+    assert {"Revision", "Prerelease", "BuildDate"} < set(shown)
+    done = run(server, directory, "version", "-format=xml")
+    assert (done.returncode, done.stderr) == (1, "Unknown format: xml\n")
+    assert run(server, directory, "version", "-nosuch").returncode == 1
+
+
+@pytest.mark.parametrize(
+    "command, listed",
+    [
+        ("snapshot save", "-append-filename"),
+        ("snapshot inspect", "-kvdepth"),
+        ("snapshot restore", "-http-addr"),
+        ("operator raft list-peers", "-http-addr"),
+        ("version", "-format"),
+    ],
+)
+def test_help_lists_the_flags(server, directory, command, listed):
+    done = run(server, directory, *command.split(), "-h")
+    assert done.returncode == 0 and listed in done.stdout and done.stderr == ""
+
+
+def test_help_takes_a_command(server, directory):
+    done = run(server, directory, "help", "kv", "get")
+    assert done.returncode == 0 and done.stdout == run(server, directory, "kv", "get", "-h").stdout
+    assert 'Did you mean "get"?' in run(server, directory, "help", "kv", "gte").stderr
+    usage = run(server, directory, "-h").stdout
+    assert usage.index(" doctor ") < usage.index(" acl ")
+
+
+def test_only_proconsuls_commands_take_options_after_arguments(server, directory):
+    done = run(server, directory, "explain", "node", "-since", "1h", "x", "-format=json")
+    assert done.returncode == 0 and '"Events"' in done.stdout
+    assert run(server, directory, "kv", "put", "negative", "-1").returncode == 0
+
+
+def test_every_command_and_group_has_help():
+    manual = run_program([BINARY, "manual"], check=True).stdout
+    names = re.findall(r'^\.SS "([a-z][a-z-]*(?: [a-z][a-z-]*(?= ))*)', manual, re.M)
+    assert {"acl", "acl policy", "tls ca", "kv get"} < set(names)
+    for name in names:
+        done = run_program([BINARY, *name.split(), "-h"])
+        assert done.returncode == 0 and done.stdout.startswith("Usage: proconsul " + name), name
+
+
+@pytest.mark.parametrize(
+    "typed, last_line",
+    [
+        ("membres", 'Unknown command "membres". Did you mean "members"?'),
+        ("kv gte a", 'Unknown command "gte". Did you mean "get"?'),
+        ("operator raft list", 'Unknown command "list". Did you mean "list-peers"?'),
+        ("xy", 'Unknown command "xy".'),
+        ("nonsense", 'Unknown command "nonsense".'),
+    ],
+)
+def test_a_mistyped_command_gets_a_suggestion(typed, last_line):
+    done = run_program(["/bin/other", *typed.split()], executable=BINARY)
+    assert (
+        done.returncode != 0
+        and done.stderr.startswith("Usage: other ")
+        and done.stderr.splitlines()[-1] == last_line
+    )
+
+
+def test_a_restore_brings_back_what_was_saved(server, tmp_path):
+    for index in range(20):  # Make the archive large enough to be sent in several chunks.
+        assert server.put("restored/%d" % index, os.urandom(100_000))
+    expected = server.get_json("/v1/kv/restored/19")[0]["Value"]
+    assert run(server, tmp_path, "snapshot", "save", "b.tgz").returncode == 0
+    assert server.put("restored/19", b"later")
+    done = run(server, tmp_path, "snapshot", "restore", "b.tgz")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "Restored snapshot\n", "")
+    assert server.get_json("/v1/kv/restored/19")[0]["Value"] == expected
+
+
+def test_a_refused_restore_reports_its_reason_for_any_file_size(server, tmp_path):
+    (tmp_path / "junk.tgz").write_bytes(os.urandom(50_000_000))
+    done = run(server, tmp_path, "snapshot", "restore", "junk.tgz")
+    assert done.returncode == 1
+    assert done.stderr.startswith("Error restoring snapshot: Unexpected response code: ")
+
+
+@pytest.mark.parametrize(
+    "words, expected",
+    [
+        (["consul", "k"], ["keygen", "keyring", "kv"]),
+        (["consul", "kv", ""], ["delete", "export", "get", "import", "put"]),
+        (["consul", "kv", "get", "-ke"], ["-keys"]),
+        (["proconsul", "operator", "raft", "l"], ["list-peers"]),
+    ],
+)
+def test_bash_completes_commands_and_options(words, expected, tmp_path):
+    script = tmp_path / "completion"
+    with open(script, "wb") as file:
+        run_program([BINARY, "completion", "bash"], stdout=file, check=True)
+    line = (
+        '. "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _proconsul; printf "%s\\n'
+        '" "${COMPREPLY[@]}"'
+    )
+    done = run_program(["bash", "-c", line, str(script), *words], check=True)
+    assert done.stdout.split() == expected
+
+
+def test_an_installation_brings_manual_page_and_completion(tmp_path):
+    """Installs from the build directory that contains the program under test."""
+    build = os.path.dirname(os.path.realpath(BINARY))
+    subprocess.run(
+        ["cmake", "--install", build],
+        env=dict(os.environ, DESTDIR=str(tmp_path)),
+        stdout=subprocess.DEVNULL,
+        timeout=60,
+        check=True,
+    )
+    share = tmp_path / "usr" / "local" / "share"
+    page = gzip.decompress((share / "man" / "man1" / "proconsul.1.gz").read_bytes()).decode()
+    assert "(null)" not in page and os.listdir(share.parent / "bin") == ["proconsul"]
+    assert '.SS "kv get [options] [KEY_OR_PREFIX]"' in page
+    assert (share / "bash-completion" / "completions" / "proconsul").stat().st_size > 1000
+    assert (share / "fish" / "vendor_completions.d" / "proconsul.fish").stat().st_size > 1000
+
+
+def test_a_semaphore_keeps_its_holders_when_they_cannot_be_listed(server, tmp_path):
+    """A failed listing must not count as "no live holders", which would admit more commands than
+    the limit."""
+
+    class FailListings(http.server.BaseHTTPRequestHandler):
+        def relay(self):
+            status, body = 500, b"No cluster leader"
+            request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            if "recurse" not in self.path:
+                upstream = http.client.HTTPConnection(server.address, HTTP_PORT, timeout=30)
+                upstream.request(self.command, self.path, request)
+                response = upstream.getresponse()
+                status, body = response.status, response.read()
+                upstream.close()
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_GET = do_PUT = do_DELETE = relay
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), FailListings) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        # The outer command holds one slot while the inner one competes through the proxy.
+        inner = "%s lock -http-addr 127.0.0.1:%d -n 2 slots touch ran; %s kv get slots/.lock" % (
+            BINARY,
+            proxy.server_port,
+            BINARY,
+        )
+        result = run(server, tmp_path, "lock", "-n", "2", "slots", inner)
+        proxy.shutdown()
+    assert "Lock acquisition failed" in result.stderr
+    assert not (tmp_path / "ran").exists()
+    assert len(json.loads(result.stdout)["Holders"]) == 1

@@ -1,0 +1,148 @@
+"""Tests that each part of the program resolves host names, and that a silent name server harms no
+other part. tests/unit/server/net/test_server_resolve.c tests the rules of a lookup."""
+import concurrent.futures
+import json
+import pathlib
+import socket
+
+import dns.message
+import dns.query
+import pytest
+
+from harness import BINARY, DNS_PORT, HTTP_PORT, Site, run_program, wait_for
+from harness.name_server import name_server, use_resolv_conf, with_resolv_conf
+
+
+@pytest.fixture(name="site", scope="module")
+def build_site():
+    """Yields two servers that know each other only by name, the zone, and a statsd receiver."""
+    cluster = Site(2, prepare=use_resolv_conf)
+    zone = {server.name + ".site.example": server.address for server in cluster.servers}
+    zone.update(
+        {
+            "statsd.site.example": "127.0.0.1",
+            "recursor.site.example": cluster.network + "53",
+            "www.example": "192.0.2.1",
+        }
+    )
+    with name_server(cluster, zone), socket.socket(type=socket.SOCK_DGRAM) as statsd:
+        statsd.bind(("127.0.0.1", 0))
+        statsd.settimeout(60)
+        cluster.extra = {
+            "retry_join": [server.name for server in cluster.servers],
+            "recursors": ["recursor"],
+            "telemetry": {"statsd_address": "statsd:%d" % statsd.getsockname()[1]},
+        }
+        with cluster:
+            yield cluster, zone, statsd
+
+
+def test_a_join_resolves_its_address(site):
+    first, second = site[0].servers
+    assert first.request("PUT", "/v1/agent/join/" + second.name)[0] == 200
+    status, _, body = first.request("PUT", "/v1/agent/join/missing")
+    assert status == 500 and b"Failed to resolve missing: lookup missing: no such host" in body
+
+
+def test_a_check_follows_the_record_of_its_target(site):
+    cluster, zone, _ = site
+    server = cluster.servers[0]
+
+    def wait_for_output(text):
+        wait_for(text, lambda: text in server.get_json("/v1/agent/checks")["db"]["Output"], 30)
+
+    check = {"Name": "db", "TCP": "db:%d" % HTTP_PORT, "Interval": "1s"}
+    assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200
+    wait_for_output("dial tcp: lookup db: no such host")
+    zone["db.site.example"] = server.address
+    wait_for_output("Success")
+    zone["db.site.example"] = cluster.network + "99"
+    wait_for_output("dial tcp %s99:%d: connect: connection refused" % (cluster.network, HTTP_PORT))
+
+
+def test_a_recursor_is_resolved(site):
+    def response():
+        return dns.query.udp(
+            dns.message.make_query("www.example", "A"), site[0].servers[0].address, 30, DNS_PORT
+        ).answer
+
+    assert wait_for("an answer", response, 30)[0][0].address == "192.0.2.1"
+
+
+def test_the_statsd_receiver_is_resolved(site):
+    assert b"consul." in site[2].recv(65536)
+
+
+def test_commands_resolve_their_addresses(site):
+    def run(*arguments):
+        done = run_program([*with_resolv_conf(site[0]), BINARY, *arguments])
+        return done.stdout + done.stderr
+
+    assert "server-2" in run("members", "-http-addr=server-1:%d" % HTTP_PORT)
+    assert "dial tcp: lookup missing: no such host" in run(
+        "members", "-http-addr=missing:%d" % HTTP_PORT
+    )
+    assert "invalid port" in run("members", "-http-addr=server-1:65536")
+    assert "Port %d on server-1 is open" % HTTP_PORT in run(
+        "troubleshoot", "ports", "-host=server-1", "-ports=%d" % HTTP_PORT
+    )
+
+
+def test_a_silent_name_server_delays_neither_other_lookups_nor_a_shutdown():
+    names = [
+        "%s.example" % name
+        for name in (
+            "join1",
+            "join2",
+            "join3",
+            "recursor1",
+            "recursor2",
+            "statsd",
+            "check",
+            "request",
+        )
+    ]
+    cluster = Site(
+        1,
+        {
+            "recursors": names[3:5],
+            "telemetry": {"statsd_address": names[5]},
+        },
+        prepare=use_resolv_conf,
+    )
+    server = cluster.servers[0]
+    with name_server(
+        cluster, None
+    ) as queries, concurrent.futures.ThreadPoolExecutor() as pool, cluster:
+        # An empty server would not bootstrap while its join addresses are silent.
+        server.stop()
+        cluster.extra["retry_join"] = names[:3]
+        cluster.start()
+        for name, host in (("far", "check.example"), ("near", "localhost")):
+            check = {"Name": name, "TCP": "%s:1" % host, "Interval": "1s", "Timeout": "1h"}
+            assert server.request("PUT", "/v1/agent/check/register", json.dumps(check))[0] == 200
+        wait_for(
+            "the local check",
+            lambda: "refused" in server.get_json("/v1/agent/checks")["near"]["Output"],
+            30,
+        )
+        wait_for(
+            "the time limit",
+            lambda: "did not respond" in server.get_json("/v1/agent/checks")["far"]["Output"],
+            60,
+        )
+        # Retried joins do not pile up. A lookup may have one socket for A and one for AAAA.
+        remote = "%s:0035" % socket.inet_aton(cluster.network + "53")[::-1].hex().upper()
+        sockets = [
+            line.split()[2]
+            for line in pathlib.Path("/proc/net/udp").read_text(encoding="utf-8").splitlines()
+        ]
+        assert sockets.count(remote) <= 2 * len(names)
+        assert server.reload()[0] == 200
+        pool.submit(server.request, "PUT", "/v1/agent/join/request.example")
+        wait_for("a query for each name", lambda: queries >= set(names), 60)
+        server.stop()
+        assert (
+            server.log().count("shutdown complete") == 2
+            and "the event loop was not empty" not in server.log()
+        )

@@ -1,0 +1,372 @@
+"""Tests operator-facing features: configuration errors, logging, watches, statsd, the watchdog and
+progress output."""
+import http.server
+import json
+import os
+import pty
+import queue
+import re
+import signal
+import socket
+import subprocess
+import tarfile
+import threading
+
+import pytest
+
+from harness import BINARY, Site, run_program, wait_for
+
+# Typical configuration files for these Consul releases, in the style that packages and deployment
+# tools write them.
+RELEASES = {
+    "1.8": (
+        '"server" = true\nui = true\nbootstrap_expect=3\nraft_protocol = 3\nenable_syslog = true\n'
+        '"acl" = {\n"enabled" = true\n"tokens" = { "master" = "t" }\n}\naddresses = {\n'
+        '  http = "0.0.0.0"\n  grpc = "0.0.0.0"\n}\nretry_join = [\n  "a.example",\n]\n'
+        "disable_update_check = true\n"
+    ),
+    "1.14": (
+        'ui_config{\n  enabled = true\n}\nbind_addr = "[::]" # all\nadvertise_addr = "127.0.0.1"\n'
+        'retry_join = ["[::1]:8301"]\nports { grpc = 8502, grpc_tls = -1 }\n'
+        'license_path = "/none"\nconnect { enabled = false }\npeering { enabled = false }\n'
+        'log_rotate_duration = "24h"\n'
+    ),
+    "1.22": (
+        'server = true\nraft_logstore { backend = "wal" }\n'
+        'limits { request_limits { mode = "permissive" } }\n'
+        'tls { defaults { tls_min_version = "TLSv1_3" } }\nacl { tokens { dns = "t" } }\n'
+        'services { name = "a" }\nservices { name = "b" }\n'
+        'watches = [{ type = "nodes", args = ["true"] }]\n'
+    ),
+}
+
+
+def run(*arguments):
+    return run_program([BINARY, *arguments], stderr=subprocess.STDOUT)
+
+
+@pytest.fixture(name="directory")
+def config_directory(tmp_path):
+    (tmp_path / "0.hcl").write_text('data_dir = "%s/data"\nbind_addr = "127.0.0.1"\n' % tmp_path)
+    return tmp_path
+
+
+@pytest.fixture(name="server", scope="module")
+def one_server():
+    with Site(
+        1,
+        {
+            "ui": True,
+            "raft_protocol": 3,
+            "disable_anonymous_signature": True,
+            "check": {"name": "never", "tcp": "127.0.0.1:1", "interval": "1s"},
+        },
+    ) as cluster:
+        cluster.wait_members()
+        yield cluster.servers[0]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_hcl_of_consuls_releases_is_valid(directory, release):
+    (directory / "consul.hcl").write_text(RELEASES[release])
+    done = run("validate", directory)
+    assert done.returncode == 0 and done.stdout.count("no effect") <= 1, done.stdout
+
+
+@pytest.mark.parametrize("command", (["validate"], ["agent", "-config-dir"]))
+@pytest.mark.parametrize(
+    "files, locations",
+    [
+        (
+            {
+                "a.hcl": 'sever = true\nports {\n  dns = "x"\n}\n',
+                "b.json": '{\n  "server": 3,\n  "nonsense": 1}',
+                "c.json": '{\n "a" 1}',
+                "d.hcl": "\na = ]",
+            },
+            ["a.hcl:1:1", "a.hcl:3:3", "b.json:2:3", "b.json:3:3", "c.json:2:", "d.hcl:2:5"],
+        ),
+        (
+            {
+                "a.hcl": (
+                    'log_level = "loud"\nretry_interval = "soon"\nwatches = [{type = "key"}]\n'
+                    'check { name = "c" }'
+                )
+            },
+            ["a.hcl:%d:" % line for line in (1, 2, 3, 4)],
+        ),
+    ],
+)
+def test_all_problems_are_reported_at_once_with_their_locations(
+    directory, command, files, locations
+):
+    for name, text in files.items():
+        (directory / name).write_text(text)
+    done = run(*command, directory)
+    assert done.returncode == 1 and all(
+        location in done.stdout for location in locations
+    ), done.stdout
+
+
+@pytest.mark.parametrize(
+    "setting, named",
+    [
+        ('ca_file = "DIR/missing.pem"', "missing.pem"),
+        ('cert_file = "DIR/0.hcl", key_file = "DIR/0.hcl"', "0.hcl"),
+        ('tls { https { ca_path = "DIR/missing" } }', "missing"),
+        ('tls_cipher_suites = "TLS_NONSENSE"', "TLS_NONSENSE"),
+        ('data_dir = "DIR/0.hcl"', "data_dir"),
+        ('log_file = "DIR/missing/a.log"', "log_file"),
+        ('addresses { http = "127.0.0.1 unix://DIR/missing/s" }', "missing/"),
+        (
+            'addresses { http = "unix://DIR/s" }\nunix_sockets { user = "no-such-user" }',
+            "no-such-user",
+        ),
+        ('server = true\npid_file = "DIR/missing/pid"', "missing/"),
+    ],
+)
+def test_validate_rejects_the_files_that_a_start_would_reject(directory, setting, named):
+    (directory / "a.hcl").write_text(setting.replace("DIR", str(directory)))
+    done = run("validate", directory)
+    assert done.returncode == 1 and named in done.stdout, done.stdout
+    assert sorted(os.listdir(directory)) == ["0.hcl", "a.hcl"]
+
+
+def test_validate_accepts_directories_that_a_start_creates(directory):
+    (directory / "a.hcl").write_text(
+        'server = true\npid_file = "%s/data/pid"\naddresses { http = "unix:///run/proconsul/s" }'
+        % directory
+    )
+    assert run("validate", directory).returncode == 0
+
+
+def test_a_start_that_fails_says_why_in_the_log_file(directory):
+    assert (
+        run(
+            "agent",
+            "-config-dir",
+            directory,
+            "-log-file",
+            directory / "a.log",
+            "-hcl",
+            "nonsense = 1",
+        ).returncode
+        == 1
+    )
+    assert "nonsense" in (directory / "a.log").read_text()
+
+
+def test_log_files_are_json_and_rotate(tmp_path):
+    (tmp_path / "consul-other.log").write_text("")
+    with Site(
+        1,
+        {
+            "log_file": "%s/" % tmp_path,
+            "log_json": True,
+            "log_rotate_bytes": 500,
+            "log_rotate_max_files": 4,
+        },
+    ) as cluster:
+        server = cluster.servers[0]
+        for number in range(30):
+            server.request("PUT", "/v1/kv/%d?cas=x" % number)
+        server.kill()
+        assert all(json.loads(line)["@level"] for line in server.log().splitlines()[1:])
+    files = [*tmp_path.glob("consul-[0-9]*.log"), tmp_path / "consul.log"]
+    assert len(files) == 5 and (tmp_path / "consul-other.log").exists()
+    assert "/v1/kv/29" in [
+        json.loads(line).get("url") for file in files for line in file.read_text().splitlines()
+    ]
+
+
+def test_the_log_follows_logrotate_and_its_signals_are_harmless(tmp_path):
+    log = tmp_path / "a.log"
+    with Site(1, {"log_file": str(log)}) as cluster:
+        server = cluster.servers[0]
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
+            log.rename(tmp_path / "a.log.1")
+            if number == signal.SIGHUP:
+                log.touch()  # logrotate's "create"
+            server.process.send_signal(number)
+            server.request("PUT", "/v1/kv/%s?cas=x" % number.name)
+            wait_for("a new file", lambda: log.exists() and number.name in log.read_text(), 60)
+
+
+def receive(listener, pattern):
+    listener.settimeout(60)
+    for _ in range(200):
+        if re.search(pattern, listener.recv(65536).decode()):
+            return
+    raise AssertionError("nothing like " + pattern)
+
+
+def test_syslog_and_the_watchdog_receive_messages(tmp_path):
+    def manage(server):
+        script = 'mount --bind /dev/null $0/null; mount --rbind $0 /dev; exec "$@"'
+        server.wrapper = ["unshare", "--mount", "sh", "-ec", script, tmp_path]
+        server.wrapper += ["env", "NOTIFY_SOCKET=%s/notify" % tmp_path, "WATCHDOG_USEC=1000000"]
+
+    (tmp_path / "null").touch()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log, socket.socket(
+        socket.AF_UNIX, socket.SOCK_DGRAM
+    ) as notify:
+        log.bind(str(tmp_path / "log"))
+        notify.bind(str(tmp_path / "notify"))
+        with Site(1, {"enable_syslog": True, "syslog_facility": "LOCAL3"}, prepare=manage):
+            receive(log, r"^<157>consul\[\d+\]: .*\[INFO\]")
+            for _ in range(3):
+                receive(notify, "WATCHDOG=1")
+
+
+def test_statsd_and_dogstatsd_receive_metrics():
+    with socket.socket(type=socket.SOCK_DGRAM) as plain, socket.socket(
+        type=socket.SOCK_DGRAM
+    ) as dog:
+        for one in (plain, dog):
+            one.bind(("127.0.0.1", 0))
+        with Site(
+            1,
+            {
+                "telemetry": {
+                    "statsd_address": "%s:%d" % plain.getsockname(),
+                    "dogstatsd_addr": "%s:%d" % dog.getsockname(),
+                    "dogstatsd_tags": ["env:test"],
+                }
+            },
+        ) as cluster:
+            cluster.servers[0].store("a", "b")
+            receive(plain, r"consul\.fsm\.kvs\.set:[\d.]+\|ms")
+            receive(dog, r"consul\.fsm\.kvs:.*\|#env:test,op:set")
+
+
+def test_failed_requests_are_logged_with_the_client_without_secrets_and_rate_limited(server):
+    for _ in range(30):
+        server.request("PUT", "/v1/kv/bad?cas=x&token=hush")
+    server.request("GET", "/v1/acl/info/hush")
+    server.request("POST", "/v1/operator/keyring", '{"Key": "hush"}')
+    assert (
+        10
+        <= len(
+            re.findall(
+                r"\[ERROR\] agent.http: Request error: "
+                r"method=PUT url=/v1/kv/bad from=127\.\S+ error=",
+                server.log(),
+            )
+        )
+        < 30
+    )
+    assert "hush" not in server.log()
+    wait_for(
+        "the log message about the failing check",
+        lambda: "Check is now critical: check=never" in server.log(),
+        60,
+    )
+
+
+def test_watches_run_their_handlers_until_a_reload_or_the_agents_death(tmp_path):
+    posts, seen = queue.Queue(), tmp_path / "seen"
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            posts.put(
+                (
+                    self.path,
+                    self.headers["X-Mine"],
+                    json.loads(self.rfile.read(int(self.headers["Content-Length"]))),
+                )
+            )
+            self.send_response(204)
+            self.end_headers()
+
+    def running(pids):
+        return [
+            line
+            for line in subprocess.run(
+                ["ps", "-o", "stat=", *pids], capture_output=True, check=False
+            ).stdout.split()
+            if b"Z" not in line
+        ]
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as receiver, Site(
+        1,
+        {
+            "watches": [
+                {
+                    "type": "key",
+                    "key": "a/b",
+                    "args": ["sh", "-c", "{ echo $CONSUL_INDEX; cat; } >%s" % seen],
+                }
+            ]
+        },
+    ) as cluster:
+        server = cluster.servers[0]
+
+        def children():
+            return subprocess.run(
+                ["pgrep", "-P", str(server.process.pid)], capture_output=True, check=True
+            ).stdout.split()
+
+        for value in ("1", "2"):
+            server.store("a/b", value)
+            entry = server.get_json("/v1/kv/a/b")[0]
+            wait_for(
+                "the script",
+                lambda: re.match(
+                    r"%d\n.*%s" % (entry["ModifyIndex"], entry["Value"]), seen.read_text()
+                ),
+                60,
+            )
+        former = children()
+        threading.Thread(target=receiver.handle_request, daemon=True).start()
+        cluster.extra["watches"] = [
+            {
+                "type": "keyprefix",
+                "prefix": "a/",
+                "handler_type": "http",
+                "http_handler_config": {
+                    "path": "http://%s:%d/hook?x" % receiver.server_address,
+                    "header": {"X-Mine": ["yes"]},
+                },
+            }
+        ]
+        assert server.reload()[0] == 200
+        path, header, body = posts.get(timeout=60)
+        assert (path, header, body[0]["Key"]) == ("/hook?x", "yes", "a/b")
+        wait_for("the former watch's end", lambda: not running(former), 60)
+        latter = children()
+        server.kill()
+        wait_for("no orphan", lambda: not running(latter), 60)
+
+
+@pytest.mark.parametrize(
+    "command",
+    ("members", "members -detailed", "catalog nodes", "operator raft list-peers", "session list"),
+)
+def test_tables_can_be_printed_as_json(server, command):
+    server.request("PUT", "/v1/session/create")
+    assert json.loads(server.cli(*command.split(), "-format=json").stdout)[0]["Node"] == server.name
+
+
+def test_long_work_shows_progress_on_a_terminal_only(server):
+    for command in (
+        ["snapshot", "save", "s"],
+        ["snapshot", "restore", "s"],
+        ["kv", "import", '[{"key": "a", "value": ""}]'],
+        ["operator", "log", "verify", "-data-dir", server.data_dir],
+    ):
+        assert server.cli(*command).stderr == ""
+        ours, theirs = pty.openpty()
+        server.cli(*command, preexec_fn=lambda: os.dup2(theirs, 2))
+        os.close(theirs)
+        assert re.search(rb"\d+ \w+.*\r", os.read(ours, 4096)), command
+        os.close(ours)
+
+
+def test_debug_collects_an_archive(server):
+    done = server.cli("debug", "-duration=10s", "-interval=5s", "-output=d")
+    assert done.returncode == 0, done.stderr
+    with tarfile.open(os.path.join(server.site.dir, "d.tar.gz")) as archive:
+        assert json.load(archive.extractfile("d/agent.json"))["Config"]["NodeName"] == server.name
+        assert {"cluster.json", "metrics.json", "consul.log"} <= set(
+            map(os.path.basename, archive.getnames())
+        )

@@ -1,0 +1,424 @@
+"""Builds real Patroni clusters in random states, and compares the prediction with what they do.
+
+    PYTHONPATH=tests /usr/bin/python3 tests/e2e/diagnostics/patroni_states.py FIRST_SEED LAST_SEED
+
+prints a record of each state, and reports each wrong prediction. It runs the installed Patroni, or
+the one in PYTHONPATH. test_prediction.py replays the records in patroni_states.jsonl."""
+import base64
+import concurrent.futures
+import contextlib
+import json
+import pathlib
+import random
+import re
+import select
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+
+import psycopg2
+
+from harness import Site, wait_for
+from harness.database import EXPECTED, PASSWORD, pg_bin
+from harness.host import run_as_owner, send_signal
+from harness.patroni import Member
+
+PREFIX, PORT = "service/pg/", 15432
+QUIET_S = 10  # longer than any period for which the servers wait with a loop_wait of 2
+COMMIT_S = 8  # A commit that takes longer counts as waiting.
+RACES = 4  # A member that has lost this many leader races in a row counts as unable to win.
+# These fields take much space in a record, and the prediction does not use them.
+OMITTED = re.compile(
+    r'"(postmaster_start_time|replayed_timestamp|dcs_last_seen|database_system_identifier|api_url'
+    r'|server_version|usename|client_addr)":[^,]*, ?|"pending_restart".*?}}, ?'
+)
+
+MODES = {
+    "asynchronous": {},
+    "synchronous": {"synchronous_mode": True},
+    "strict": {"synchronous_mode": True, "synchronous_mode_strict": True},
+    "quorum": {"synchronous_mode": "quorum"},
+    "strict-quorum": {"synchronous_mode": "quorum", "synchronous_mode_strict": True},
+}
+TAGS = [
+    {"nofailover": True},
+    {"nofailover": "false"},
+    {"failover_priority": 0},
+    {"failover_priority": 2},
+    {"nosync": True},
+    {"noloadbalance": True},
+]
+FAULTS = "stopped killed patroni-killed frozen host-dead stalled refused password diverged".split()
+NEVER_STREAMING = ("password", "diverged")
+
+# Creates the data directories "current" on timeline 2, and "diverged" with more WAL on timeline 1.
+TEMPLATES = """
+run() {
+    pg_ctl -sD $1 -l log -o "-F -h '' -k $PWD" start
+    psql -Xqh $PWD -U postgres -c "$2"
+    pg_ctl -sD $1 stop
+}
+initdb -N -A trust -U postgres --wal-segsize 1 --no-locale current
+run current "CREATE TABLE t (n int); $ROLES"
+cp -a current diverged
+run diverged 'CREATE TABLE lost AS SELECT generate_series(1, 150000)'
+touch current/standby.signal
+run current 'SELECT pg_promote()'
+"""
+
+
+@contextlib.contextmanager
+def templates():
+    """Yields the directory of the data directories that the members copy."""
+    role = "CREATE USER pg%d REPLICATION PASSWORD '%s';"
+    environment = {
+        "PATH": pg_bin() + ":/usr/bin:/bin",
+        "ROLES": "".join(role % (number, PASSWORD) for number in range(1, 5)),
+    }
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        owner = run_as_owner(directory)
+        subprocess.check_output(["sh", "-ec", TEMPLATES], cwd=directory, env=environment, **owner)
+        yield directory
+
+
+def eventually(what, condition, seconds=180):
+    def attempt():
+        with contextlib.suppress(*EXPECTED):
+            if value := condition():
+                return value
+        return time.sleep(0.9)  # Most conditions start a PostgreSQL backend.
+
+    return wait_for(what, attempt, seconds)
+
+
+def add_member(site, name):
+    """Returns a member with a client agent and a replication user of its own."""
+    member = Member(name, site.start_agent())
+    member.scope, member.port, member.extra["watchdog"] = "pg", PORT, {"mode": "off"}
+    member.consul_settings["checks"] = []
+    rules = ["local all,replication all trust", "host all all all trust"]
+    rules.append("host replication all all password")
+    member.postgresql_settings.update(use_pg_rewind=False, pg_hba=rules)
+    member.postgresql_settings["authentication"]["replication"]["username"] = name
+    return member
+
+
+def copy(template, member, standby=True):
+    subprocess.run(["cp", "-a", template, member.directory + "/pg"], check=True)
+    if standby:
+        subprocess.run(["touch", member.directory + "/pg/standby.signal"], **member.owner)
+
+
+def commits(member, statement):
+    """Returns whether the statement is acknowledged within COMMIT_S."""
+    connection = psycopg2.connect(host=member.address, port=PORT, user="postgres", async_=True)
+    with contextlib.closing(connection):
+        wait_for("a connection", lambda: not connection.poll(), 60)
+        cursor = connection.cursor()
+        cursor.execute(statement)
+        with contextlib.suppress(psycopg2.errors.ReadOnlySqlTransaction):
+            while connection.poll():
+                if not select.select([connection], [], [], COMMIT_S)[0]:
+                    return False
+            return True
+    return False
+
+
+@contextlib.contextmanager
+def databases(template, members, config):
+    with Site(1, parent_dir="/dev/shm") as site:
+        yield Databases(site, template, members, config)
+
+
+class Databases:
+    """A Patroni cluster with the members pg1, pg2 and so on, on a site with one server."""
+
+    def __init__(self, site, template, members, config):
+        self.site, self.template, self.server, self.source = site, template, site.servers[0], None
+        self.nodes = [add_member(site, "pg%d" % (number + 1)) for number in range(members)]
+        self.primary, *self.replicas = self.nodes
+        self.parameters = {"fsync": "off", "autovacuum": "off", "max_connections": 30}
+        self.parameters["dynamic_shared_memory_type"] = "mmap"
+        self.config = config | {"postgresql": {"parameters": self.parameters}}
+
+    def start_source(self):
+        """Starts a PostgreSQL without Patroni, which the cluster follows as a standby cluster."""
+        self.source = source = add_member(self.site, "source")
+        copy(self.template + "/current", source, standby=False)
+        rules = "\n".join(source.postgresql_settings["pg_hba"])
+        pathlib.Path(source.directory, "pg/pg_hba.conf").write_text(rules)
+        options = "-D pg -F -B 200 --wal-keep-size=64 --max-connections=30 --autovacuum=off -k ."
+        options += " --dynamic-shared-memory-type=mmap -h %s -p %d" % (source.address, PORT)
+        command = [pg_bin() + "/postgres", *options.split()]
+        source.host.start("postgres", *command, cwd=source.directory, **source.owner)
+        self.config["standby_cluster"] = {"host": source.address, "port": PORT}
+
+    def start_members(self, faults=None):
+        faults = faults or {}
+        self.configure()
+        for node in self.nodes:
+            name = "/diverged" if faults.get(node.name) == "diverged" else "/current"
+            copy(self.template + name, node, node is not self.primary or self.source)
+            eventually(
+                "its node", lambda: node.agent.get_json("/v1/catalog/node/" + node.agent.name)
+            )
+            node.start()
+            eventually("a leader", lambda: self.key("status") and self.holder() is self.primary)
+        count = sum(faults.get(node.name) not in NEVER_STREAMING for node in self.replicas)
+        eventually("the instances", lambda: len(self.status()["Instances"]) == len(self.nodes))
+        eventually("replication", lambda: len(self.primary.streaming()) == count)
+
+    def configure(self, **change):
+        self.config.update(change)
+        self.server.store(PREFIX + "config", json.dumps(self.config))
+
+    def key(self, name):
+        return (self.server.get_json("/v1/kv/" + PREFIX + name) or [{}])[0]
+
+    def holder(self):
+        name = base64.b64decode(self.key("leader").get("Value", "")).decode()
+        return next((node for node in self.nodes if node.name == name), None)
+
+    def expire(self, node):
+        """Ends the member's session, as its TTL would."""
+        session = self.key("members/" + node.name)["Session"]
+        assert self.server.request("PUT", "/v1/session/destroy/" + session)[0] == 200
+
+    def status(self):
+        return self.server.get_json("/v1/operator/patroni")[0]
+
+    def records(self):
+        """Returns the keys and checks in the order of their last writes."""
+        found = []
+        for entry in self.server.get_json("/v1/kv/" + PREFIX + "?recurse"):
+            name = entry["Key"].removeprefix(PREFIX)
+            if name not in ("history", "initialize", "leader"):
+                found.append(
+                    (entry["ModifyIndex"], name, base64.b64decode(entry["Value"]).decode())
+                )
+        for instance in self.server.get_json("/v1/health/service/pg"):
+            member = instance["Service"]["ID"].removeprefix("pg/")
+            for check in instance["Checks"]:
+                if check["ServiceID"] or check["Status"] != "passing":
+                    kind = check["Status"] if check["ServiceID"] else "failed"
+                    found.append((check["ModifyIndex"], kind + "/" + member, check["Output"]))
+        text = json.dumps([record[1:] for record in sorted(found)])
+        for node in self.nodes:
+            text = text.replace(node.address, "10.0.0." + node.name[-1])
+        return [(name, OMITTED.sub("", value)) for name, value in json.loads(text)]
+
+    def settle(self, seconds=QUIET_S):
+        """Waits until no record has changed for `seconds`. Returns the status and the records."""
+        last, since = None, 0
+        for _ in range(300):
+            status, records = self.status(), self.records()
+            if records != last:
+                last, since = records, time.monotonic()
+            elif time.monotonic() - since >= seconds:
+                return status, records
+            time.sleep(1)
+        raise AssertionError("the cluster does not settle")
+
+
+def draw(seed):
+    """Returns the plan of a state. It omits the choices that have their default."""
+    rng = random.Random(seed)
+
+    def sometimes(**choices):
+        return {
+            name: rng.choice(values)
+            for name, (probability, *values) in choices.items()
+            if rng.random() < probability
+        }
+
+    names = ["pg2", "pg3", "pg4"][: rng.choice([1, 1, 1, 2, 2, 2, 2, 2, 3])]
+    mode = rng.choice(["asynchronous", "asynchronous", *MODES])
+    plan = sometimes(
+        switchover=(0.3, None, "gone", *names, *names),
+        standby=(0.06, "connected", "lost"),
+        lag=(0.6, True),
+        expire=(0.5, True),
+        pause=(0.06, True),
+        leader_nofailover=(0.04, True),
+    )
+    plan["config"] = MODES[mode] | sometimes(
+        check_timeline=(0.25, True),
+        maximum_lag_on_failover=(0.15, -1, 1 << 30),
+        synchronous_node_count=(0.15, 2),
+        failsafe_mode=(0.1, True),
+    )
+    plan["parameters"] = sometimes(
+        synchronous_commit=(0.1, "local"),
+        synchronous_standby_names=(
+            0.3 * (mode == "asynchronous"),
+            *["pg2", '"PG2", pg3', "ANY 2 (pg2, pg3)", "*"],
+        ),
+    )
+    plan["replicas"] = {
+        name: sometimes(tags=(0.25, *TAGS), watchdog=(0.1, True), fault=(0.5, *FAULTS, "diverged"))
+        for name in names
+    }
+    return plan
+
+
+def inject(cluster, node, fault, expire):
+    if fault == "stopped":
+        node.stop()
+    elif fault == "stalled":
+        send_signal(node.sql("SELECT pid FROM pg_stat_wal_receiver")[0], signal.SIGSTOP)
+    elif fault == "refused":
+        cluster.primary.postgresql_settings["pg_hba"].insert(
+            0, "host replication %s all reject" % node.name
+        )
+        cluster.primary.reload()
+        end = "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE usename = '%s'"
+        eventually(
+            "a refusal",
+            lambda: not cluster.primary.sql(end % node.name) and "rejects" in node.log(),
+        )
+    elif fault in ("killed", "patroni-killed", "frozen", "host-dead"):
+        programs = ["patroni"] if fault == "patroni-killed" else ["patroni", "postgres"]
+        # Like a dead host, a suspended process does not close its connections.
+        send_signal(node.host.pids(*programs), signal.SIGSTOP)
+        if fault.endswith("killed"):
+            node.host.kill(*programs)
+        if fault == "host-dead":
+            node.agent.kill()
+        record = ("failed/" if fault == "host-dead" else "critical/") + node.name
+        eventually("a failed check", lambda: record in dict(cluster.records()))
+        if expire:
+            cluster.expire(node)
+
+
+def build(cluster, plan):
+    """Brings the cluster into the planned state. Returns the rows that it has acknowledged."""
+    faults = {name: replica.get("fault") for name, replica in plan["replicas"].items()}
+    # No timeout may change the state between the prediction and the failure.
+    cluster.parameters.update(plan["parameters"], wal_sender_timeout=0)
+    if "standby" in plan:
+        cluster.start_source()
+    for node in cluster.replicas:
+        node.tags = plan["replicas"][node.name].get("tags", {})
+        if "watchdog" in plan["replicas"][node.name]:
+            node.extra["watchdog"] = {"mode": "required", "device": node.directory + "/missing"}
+        if faults[node.name] == "password":
+            node.postgresql_settings["authentication"]["replication"]["password"] = "wrong"
+    cluster.start_members(faults)
+    cluster.settle(5)
+    cluster.configure(**plan["config"], pause="pause" in plan)
+    if "leader_nofailover" in plan:
+        cluster.configure(slots={"backup": {"type": "physical"}})
+        cluster.primary.set_tags(nofailover=True)
+    if "switchover" in plan:
+        request = {"leader": "pg1", "member": plan["switchover"]}
+        request["scheduled_at"] = "2099-01-01T00:00:00+00:00"
+        cluster.server.store(PREFIX + "failover", json.dumps(request))
+    for node in cluster.replicas:
+        inject(cluster, node, faults[node.name], "expire" in plan)
+    writer = cluster.source or cluster.primary
+    if "lag" in plan:
+        writer.sql("SELECT pg_logical_emit_message(false, '', repeat('x', 3000000))")
+    rows = {1} if commits(writer, "INSERT INTO t VALUES (1)") else set()
+    if plan.get("standby") == "lost":
+        cluster.settle(3)
+        cluster.source.host.kill("postgres")
+    return rows
+
+
+def fail_over(cluster, plan):
+    """Kills the leader. Returns its successor, or None if every member keeps losing the race."""
+    racing = [
+        node
+        for node in cluster.replicas
+        if plan["replicas"][node.name].get("fault")
+        in (None, "stalled", "refused", *NEVER_STREAMING)
+    ]
+    cluster.primary.die()
+    cluster.expire(cluster.primary)
+    offsets = {node: len(node.log()) for node in racing}
+
+    def keeps_losing(node):
+        log = node.log()[offsets[node] :]
+        return log.count("following a different leader") + log.count("PAUSE: ") >= RACES
+
+    def decided():
+        if (holder := cluster.holder()) is None:
+            return all(map(keeps_losing, racing)) and cluster.holder() is None and [None]
+        offsets.update({node: len(node.log()) for node in racing})
+        # A promotion waits for the WAL receiver, so the stall ends once the race is decided.
+        send_signal(holder.host.pids("postgres"), signal.SIGCONT)
+        role = holder.request("GET", "/patroni")["role"]
+        return role in ("primary", "master", "standby_leader") and [holder]
+
+    return eventually("the end of the leader race", decided)[0]
+
+
+def run_state(template, seed):
+    """Returns the record of a state, and the status that the server gave it."""
+    plan = draw(seed)
+    config = plan["config"] | {"ttl": 900, "loop_wait": 2, "retry_timeout": 30}
+    config.pop("maximum_lag_on_failover", None)  # A negative one would prevent the first election.
+    with databases(template, 1 + len(plan["replicas"]), config) as cluster:
+        rows = build(cluster, plan)
+        status, records = cluster.settle()
+        committed = commits(cluster.primary, "INSERT INTO t VALUES (2)")
+        if committed:
+            rows.add(2)
+        cluster.settle(4)
+        successor = fail_over(cluster, plan)
+        lost = rows - {n for (n,) in successor.sql("SELECT n FROM t")} if successor else set()
+    outcome = {"commits": committed, "successor": successor and successor.name}
+    outcome.update(acknowledged=len(rows), lost=len(lost))
+    return {"seed": seed, "plan": plan, "outcome": outcome, "records": records}, status
+
+
+def misses(state, status):
+    """Returns what is wrong with the status, given the state's real outcome."""
+    plan, outcome, found = state["plan"], state["outcome"], []
+    faults = {replica.get("fault") for replica in plan["replicas"].values()}
+    real = {
+        "Commits": outcome["commits"],
+        "FailsOver": outcome["successor"] is not None,
+        "LosesCommits": outcome["lost"] > 0,
+    }
+    # "maybe" is right only where the outcome depends on something that the servers cannot see.
+    uncertain = {
+        "Commits": faults & {"frozen", "host-dead"},
+        "FailsOver": plan["config"].get("maximum_lag_on_failover") == -1,
+        "LosesCommits": True,
+    }
+    for question, predicted in status["Prediction"].items():
+        right = {"yes" if real[question] else "no"}
+        if uncertain[question]:
+            right.add("maybe")
+        if question == "LosesCommits" and outcome["acknowledged"] == 0:
+            right.add("yes")  # No row was at stake.
+        if predicted["Answer"] not in right:
+            found.append("%s: %s (%s)" % (question, predicted["Answer"], predicted["Reason"]))
+    healthy = (
+        (real["Commits"] or "standby" in plan)
+        and (real["FailsOver"] or "pause" in plan)
+        and not real["LosesCommits"]
+    )
+    if not healthy and status["Status"] in ("ok", "unknown"):
+        found.append("Status: " + status["Status"])
+    return found
+
+
+def main(first, last, parallel=4):
+    failed = False
+    with templates() as template, concurrent.futures.ThreadPoolExecutor(parallel) as pool:
+        seeds = {pool.submit(run_state, template, seed): seed for seed in range(first, last + 1)}
+        for future in concurrent.futures.as_completed(seeds):
+            wrong = future.exception() or misses(*future.result())
+            if not future.exception():
+                print(json.dumps(future.result()[0], separators=(",", ":")), flush=True)
+            print("seed %d: %r" % (seeds[future], wrong or "right"), file=sys.stderr, flush=True)
+            failed = failed or bool(wrong)
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:])))

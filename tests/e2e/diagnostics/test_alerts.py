@@ -1,0 +1,202 @@
+"""Triggers each alert in docs/how-to/alerts.yml on a cluster that a real Prometheus monitors."""
+import contextlib
+import json
+import pathlib
+import re
+import subprocess
+
+import pytest
+
+from harness import ROOT, Site, blocks, wait_for
+from harness.monitoring import DOCS, prometheus
+from harness.patroni import SCOPE, PatroniCluster, require
+from harness.patroni_records import MemberRecords, healthy
+from harness.shims import preload_disk, set_disk
+from harness.storage import TEXT, SmallDisk, flip, flip_in_memory
+from harness.tls import CertificateAuthority
+
+
+def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
+    subprocess.run(["promtool", "check", "rules", DOCS / "alerts.yml"], check=True)
+    left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
+    # test_acl_replication.py triggers these.
+    left -= {"AclReplicationStopped", "AclReplicationFailing"}
+    ca = CertificateAuthority(tmp_path)
+    ca.run("proconsul tls cert create -server -days 10")
+    extra = json.loads(blocks("how-to/monitoring.md")["telemetry.json"]) | ca.files("server")
+    extra.update(
+        raft_snapshot_interval="2s", limits={"state_max_size": 100 << 20}, ports={"serf_wan": 8302}
+    )
+    cluster = Site(3, extra, prepare=preload_disk)
+    one, two, three = cluster.servers
+
+    def firing():
+        return {
+            alert["metric"]["alertname"].removeprefix("Proconsul")
+            for alert in send_query('ALERTS{alertstate="firing"}')
+        }
+
+    def fire(names, meanwhile=lambda: None):
+        wait_for(names, lambda: [meanwhile()] and set(names.split()) <= firing(), 120)
+        left.difference_update(names.split())
+
+    with SmallDisk(one, ".", 900) as disk, cluster, prometheus(cluster, tmp_path) as send_query:
+        one.store("a", "b")
+        old, new = MemberRecords(one, "pg", 1, "primary"), MemberRecords(one, "pg", 2)
+        old.lead()
+        wait_for("several scrapes", lambda: send_query("count_over_time(up[1m]) > 3"), 60)
+        wait_for("the Patroni cluster", lambda: send_query("consul_patroni_clusters == 1"), 60)
+        wait_for("no firing alerts", lambda: not firing(), 120)
+
+        old.expire()
+        fire("PatroniNoPrimary")
+        new.lead()
+        new.register("primary")
+        unprotected = MemberRecords(one, "bare", 1, register=False)
+        unprotected.lead()
+        fire("PatroniFormerPrimary PatroniNameMismatch PatroniNoReplica PatroniUnprotected")
+        fire("PatroniFailover")
+        for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
+            if panel["type"] == "row":
+                continue
+            wait_for(
+                panel["title"],
+                lambda: send_query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")),
+                60,
+            )
+        primary, replica = healthy(one, "risky")
+        primary.write("kv/service/risky/sync", leader="pg1", sync_standby="pg2")
+        local = {"parameters": {"synchronous_commit": "local"}}
+        primary.write("kv/service/risky/config", synchronous_mode=True, postgresql=local)
+        fire("PatroniLossyFailover")
+        primary.write("kv/service/risky/config", synchronous_mode=True)
+        replica.report("replica", "stopped")
+        fire("PatroniDegraded")
+        primary.report("primary", "stopped")
+        fire("PatroniNoCommits")
+        for number in 3, 4, 3, 4:
+            replica.expire()
+            replica.address = "10.0.0.%d" % number
+            replica.start("replica")
+        fire("PatroniDuplicateMember")
+        for member in primary, replica:
+            member.write("catalog/deregister", Node=member.node)
+        one.request("DELETE", "/v1/kv/service/risky/?recurse")
+        unprotected.register("primary")
+        old.start("replica")
+        old.register("replica")
+        with Site(
+            1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [one.address]}
+        ):
+            wait_for(
+                "the second datacenter",
+                lambda: "dc2" in one.get_json("/v1/catalog/datacenters"),
+                60,
+            )
+        fire("DatacenterUnreachable")
+        set_disk(two, "slow")
+        fire("SlowDisk", lambda: one.put("a", "b"))
+        set_disk(two, None)
+        cluster.extra.update(
+            ca.files("server", 1), backup={"directory": "/dev/null/backups", "interval": "1s"}
+        )
+        assert two.reload()[0] == 200
+        fire("Certificate BackupOverdue")
+        two.store("marked", TEXT)
+        cluster.wait_equal(60)
+        flip_in_memory(two)
+        flip(next(pathlib.Path(three.data_dir).glob("raft/*.wal")))
+        fire("StateMismatch Damage")
+        for number in range(104):
+            one.store("large/%d" % number, "v" * 512000)
+        fire("StateLarge")
+        disk.fill(80 * 1024)  # The alert fires below an eighth of this volume.
+        fire("DiskFilling")
+        disk.clear()
+
+        def hand_over():
+            cluster.wait_leader().request("POST", "/v1/operator/raft/transfer-leader")
+            return send_query("changes(consul_raft_term[15m]) > 5")
+
+        def freeze_leader():
+            leader = cluster.wait_leader()
+            leader.pause()
+            other = two if leader is one else one
+            wait_for(
+                "an election", lambda: other.leader() not in ("", leader.address + ":8300"), 60
+            )
+            leader.resume()
+
+        wait_for("several handovers", hand_over, 120)
+        assert "Elections" not in firing()
+        fire("Elections", freeze_leader)
+        three.kill()
+        fire("Down NoServerToSpare ServerUnhealthy MemberFailed")
+        two.kill()
+        fire("NoLeader NoLeaderMetrics StaleDNS")
+        line = wait_for(
+            "the log message about the lost quorum",
+            lambda: re.search(
+                r"a majority of the voters is unreachable: "
+                r"since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)",
+                one.log(),
+            ),
+            60,
+        )
+        assert two.name in line[1] and three.name in line[1]
+        assert "## " + line[3].replace("-", " ") in pathlib.Path(ROOT, line[2]).read_text().lower()
+
+        one.kill()
+        fire("AllServersDown")
+        assert not left
+
+        cluster.start()
+        wait_for(
+            "the alerts to clear",
+            lambda: not firing()
+            & {
+                "Down",
+                "AllServersDown",
+                "NoLeaderMetrics",
+                "NoServerToSpare",
+                "ServerUnhealthy",
+                "MemberFailed",
+                "StaleDNS",
+                "DiskFilling",
+                "PatroniNoPrimary",
+                "PatroniNameMismatch",
+                "PatroniFormerPrimary",
+                "PatroniNoReplica",
+                "PatroniUnprotected",
+            },
+            120,
+        )
+
+
+@pytest.mark.deep
+def test_a_real_failover_raises_one_alert_and_a_switchover_none(tmp_path):
+    telemetry = json.loads(blocks("how-to/monitoring.md")["telemetry.json"])
+    alert = 'ALERTS_FOR_STATE{alertname="ProconsulPatroniFailover",scope="%s"}' % SCOPE
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(Site(3, telemetry))
+        group = PatroniCluster(cluster, cluster.servers[:2], pgbouncer=False)
+        send_query = stack.enter_context(prometheus(cluster, tmp_path))
+
+        def wait_scrapes(labels):
+            query = "count_over_time(consul_patroni_change_time_seconds{%s}[5m]) > 5" % labels
+            require(labels, lambda: send_query(query))
+
+        group.start()
+        first = group.wait_primary(300)
+        group.wait_replicas(1, 300)
+        first.request("POST", "/switchover", {"leader": first.name}, timeout=120)
+        second = group.wait_primary(180, first)
+        wait_scrapes('kind="switchover"')
+        assert not send_query(alert)
+
+        group.wait_replicas(1, 300)
+        second.die()
+        since = require("the alert", lambda: send_query(alert))[0]["value"][1]
+        cluster.wait_leader().kill()
+        wait_scrapes('kind="failover",instance="%s:8500"' % cluster.wait_leader().address)
+        assert [one["value"][1] for one in send_query(alert)] == [since]

@@ -1,0 +1,385 @@
+"""Tests `proconsul doctor` by causing its findings. The tests share one site, and each leaves it
+healthy. tests/release/test_doctor_faults.py causes the findings that take longer."""
+import base64
+import concurrent.futures
+import contextlib
+import json
+import pathlib
+import re
+import uuid
+
+import pytest
+
+from check_docs import finding_codes
+from harness import ROOT, Site, blocks, wait_for
+from harness.acl import MASTER, grant
+from harness.browser import Browser
+from harness.doctor import acl, audit, findings, finds, pair, remove
+from harness.patroni_records import MemberRecords, wait_ties
+from harness.tls import CertificateAuthority
+
+KEY, SECOND_KEY, THIRD_KEY = (
+    base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3)
+)
+
+
+@pytest.fixture(name="site", scope="module")
+def start_site():
+    extra = {**acl(), "encrypt": KEY, "ui": True, "performance": {"raft_multiplier": 5}}
+    with Site(3, extra, parent_dir="/dev/shm") as site:
+        site.start_agent()
+        site.start_agent({"ports": {"http": -1}})  # The audit must not depend on HTTP ports.
+        wait_ties(site.servers[0])
+        site.main = pair(site.servers[0], "main")
+        wait_for("all reports", lambda: audit(site.agents[0])["Hosts"] == 5, 60)
+        finds(site.agents[0], "")
+        yield site
+
+
+@contextlib.contextmanager
+def reloaded(host, **settings):
+    """Reloads one host with other settings during the `with` block."""
+
+    def reload(extra):
+        shared, host.site.extra = host.site.extra, {**host.site.extra, **extra}
+        assert host.reload()[0] == 200
+        host.site.extra = shared
+
+    reload(settings)
+    try:
+        yield
+    finally:
+        reload({})
+
+
+def test_every_finding_is_caused_by_a_test():
+    codes = finding_codes()
+    tests = "".join(path.read_text() for path in pathlib.Path(ROOT, "tests").rglob("test_*.py"))
+    assert (
+        codes - set(" ".join(re.findall(r'finds\(\s*[^"\n]*\s*"([a-z -]+)"', tests)).split())
+        == set()
+    )
+
+
+def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
+    agent = site.agents[0]
+
+    def counters():
+        return [
+            {
+                one["Name"]
+                for one in host.get_json("/v1/agent/metrics")["Counters"]
+                if ".dns." in one["Name"] and one["Sum"]
+            }
+            for host in (agent, site.servers[0])
+        ]
+
+    # As in the tutorial, the service for replicas fails its check on the primary.
+    site.main[0].register(
+        "",
+        "HTTP GET http://127.0.0.1:8008/replica: 503 Service Unavailable Output: {}",
+        Service="readers",
+        ID="readers",
+        Tags=[],
+    )
+    # The catalog can still have the output from before Patroni started.
+    site.main[0].register(
+        "",
+        'Get "http://127.0.0.1:8008/replica": dial tcp: connection refused',
+        Service="early",
+        ID="early",
+        Tags=[],
+    )
+    result = agent.cli("doctor")
+    assert (result.returncode, result.stdout) == (
+        0,
+        "No problems found. Audited 5 hosts and 1 Patroni cluster.\n",
+    )
+    assert json.loads(agent.cli("doctor", "-format=json").stdout)["Status"] == "ok"
+    assert counters() == [set(), set()]
+    for query in ("settle=soon", "max_age=-1s"):
+        assert agent.request("GET", "/v1/operator/doctor?" + query)[0] == 400
+    for method, path in (("GET", "check"), ("PUT", "report")):
+        assert (
+            site.servers[0].request(
+                method, "/v1/operator/doctor/%s?use=dns&ticket=%s" % (path, uuid.uuid4())
+            )[0]
+            == 404
+        )
+
+
+def test_tokens_are_checked_on_every_host(site):
+    server, other, agent = site.servers[0], site.servers[2], site.agents[0]
+    with reloaded(other, **acl(dns="")), reloaded(agent, **acl(dns="", agent="")):
+        found = finds(server, "dns-denied token-denied")
+        assert found["dns-denied"]["Nodes"] == [agent.name, other.name] and found["token-denied"][
+            "Nodes"
+        ] == [agent.name]
+        assert (
+            agent.addresses("primary.main.service.consul")
+            == other.addresses("primary.main.service.consul")
+            == []
+        )
+        result = server.cli("doctor", "-settle=0s")
+        assert (
+            result.returncode == 2
+            and "CRITICAL: DNS on agent-100 and server-3 does not resolve "
+            "primary.main.service.consul." in result.stdout
+        )
+        result = server.cli("doctor", "-settle=0s", "-ignore=dns-denied", "-format=json")
+        assert (result.returncode, json.loads(result.stdout)["Status"]) == (
+            1,
+            "warning",
+        ) and "dns-denied" not in result.stdout
+    brief = server.call(
+        "PUT", "/v1/acl/token", {"ExpirationTTL": "1h", "Policies": [{"Name": "global-management"}]}
+    )["SecretID"]
+    with reloaded(
+        agent,
+        **acl(default="revoked-secret", agent=brief),
+        services=[{"name": "web", "token": "revoked-secret"}]
+    ):
+        found = finds(server, "token-unknown token-expiring registration-rejected")
+        assert (
+            "The default token of agent-100" in found["token-unknown"]["Summary"]
+            and " web " in found["registration-rejected"]["Summary"]
+        )
+        assert not re.search("|".join(("revoked-secret", brief, MASTER)), json.dumps(found))
+    finds(server, "")
+
+
+def test_each_agents_responses_are_compared(site):
+    server, agent = site.servers[0], site.agents[0]
+    primary = site.main[0]
+    assert agent.addresses("primary.main.service.consul") == [primary.address]
+    with reloaded(agent, dns_config={"service_ttl": {"*": "60s"}}):
+        assert "for 60 seconds" in finds(server, "dns-ttl")["dns-ttl"]["Summary"]
+    primary.write(
+        "catalog/register",
+        Node=primary.node,
+        SkipNodeUpdate=True,
+        Check={"Name": "load", "Status": "warning"},
+    )
+    with reloaded(agent, dns_config={"only_passing": True}), reloaded(
+        site.servers[1], dns_config={"only_passing": True}
+    ):
+        found = finds(server, "dns-wrong setting-differs")
+        assert (
+            found["dns-wrong"]["Summary"]
+            == "DNS on agent-100 and server-2 answers primary.main.service.consul with NXDOMAIN "
+            "instead of 10.0.0.1."
+        )
+        assert (
+            found["setting-differs"]["Nodes"] == ["server-2"]
+            and "only_passing (true instead of false)" in found["setting-differs"]["Summary"]
+        )
+    with reloaded(agent, domain="example"):
+        assert "domain" in finds(server, "restart-pending")["restart-pending"]["Advice"]
+    finds(server, "")
+
+
+def test_the_findings_respect_the_callers_permissions(site):
+    server = site.servers[0]
+    operator = grant(server, 'operator = "read"')
+    monitor = grant(server, blocks("how-to/monitoring.md")["doctor.hcl"])
+    result = server.cli(
+        "doctor",
+        "-format=json",
+        token=grant(server, 'node_prefix "" { policy = "read" }'),
+    )
+    assert (result.returncode, json.loads(result.stdout)["Status"]) == (
+        3,
+        "unknown",
+    ) and "operator:read" in result.stderr
+    members = MemberRecords(server, "payroll", 1), MemberRecords(server, "payroll", 2)
+    with reloaded(site.agents[0], **acl(dns="")):
+        finds(server, "patroni-no-primary dns-denied")
+        assert set(findings(server, token=monitor)) == {"patroni-no-primary", "dns-denied"}
+        result = audit(server, token=operator)
+        assert result["Status"] == "critical" and not re.search(
+            "payroll|main|agent-100", json.dumps(result)
+        )
+        assert "may not see 2 of" in finds(server, "hidden", token=operator)["hidden"]["Summary"]
+    remove(*members)
+
+
+def test_the_status_and_the_settings_of_patroni_clusters(site):
+    server = site.servers[0]
+    old, new = pair(server, "pg")
+    finds(server, "")
+    old.write("kv/service/pg/config", ttl=20, loop_wait="10", pause=True)
+    new.report("replica", tags={"nofailover": True})
+    third = MemberRecords(server, "pg", 3, register=False)
+    third.expire()
+    third.write(
+        "catalog/register",
+        Node=third.node,
+        SkipNodeUpdate=True,
+        Check={"Name": "serfHealth", "Status": "passing"},
+    )
+    third.session = third.write(
+        "session/create", Name="pg-pg3", Node=third.node, Behavior="delete", LockDelay="0s"
+    )["ID"]
+    third.report("replica", "stopped")
+    found = finds(server, "patroni-timing patroni-paused patroni-no-replica patroni-serf-health")
+    assert (
+        "at least 30 " in found["patroni-timing"]["Advice"]
+        and " on pg3." in found["patroni-serf-health"]["Advice"]
+    )
+    third.expire()
+    old.write("kv/service/pg/config")
+    new.report("replica")
+    old.register("primary", "connection refused")
+    assert (
+        finds(server, "patroni-not-in-dns check-critical")["patroni-not-in-dns"]["LeaderKey"]
+        == "service/pg/leader"
+    )
+    old.register("primary")
+    twin = MemberRecords(server, "pg", 4, "primary", namespace="other")
+    twin.lead()
+    finds(server, "patroni-shared-name")
+    remove(twin)
+    third.register("primary", ID="stray")
+    finds(server, "patroni-wrong-name patroni-unprotected")
+    old.expire()
+    new.lead()
+    new.register("primary")
+    finds(
+        server, "patroni-former-primary patroni-stale-claim patroni-no-replica patroni-unprotected"
+    )
+    remove(old, new, third)
+    finds(server, "")
+
+
+def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
+    server = site.servers[0]
+    old, new = pair(server, "shop")
+    stuck = MemberRecords(server, "stuck", 1, "primary")
+    stuck.lead()
+    stuck.register("primary", "connection refused")
+
+    def rounds():
+        """Returns the number of audits. In each, the server requests its own report through a
+        connection that it then closes."""
+        return server.log().count("client agent disconnected: node=" + server.name)
+
+    with reloaded(server, log_level="debug"), concurrent.futures.ThreadPoolExecutor() as pool:
+        old.write("kv/service/shop/failover", leader=old.name)
+        old.report("primary", "stopping")
+        old.register("primary", "connection refused")
+        before = rounds()
+        result = pool.submit(findings, server, query="settle=5s")
+        wait_for("the first round", lambda: rounds() > before, 60)
+        # One critical status follows another.
+        assert server.request("DELETE", "/v1/kv/service/stuck/leader")[0] == 200
+        old.report("replica")
+        assert server.request("DELETE", "/v1/kv/service/shop/leader")[0] == 200
+        new.lead()
+        for member, role in ((new, "primary"), (old, "replica")):
+            member.report(role)
+            member.register(role)
+        found = result.result()
+    assert set(found) == {"patroni-no-primary", "check-critical"} and "shop" not in json.dumps(
+        found
+    )
+    remove(old, new)
+    remove(stuck)
+
+
+def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
+    server, agent = site.servers[0], site.agents[1]
+    assert server.cli("keyring", "-install", SECOND_KEY).returncode == 0
+    assert len(finds(server, "keyring-rotation")["keyring-rotation"]["Nodes"]) == 5
+    # Gossip may still deliver the second key to a new agent, so it gets one that no other member
+    # has.
+    keyring = pathlib.Path(site.dir, "agent-%d" % (100 + len(site.agents)), "serf", "local.keyring")
+    keyring.parent.mkdir(parents=True)
+    keyring.write_text(json.dumps([KEY, THIRD_KEY]))
+    late = site.start_agent(
+        {"leave_on_terminate": True, "encrypt_verify_incoming": False, "domain": "example"}
+    )
+    found = finds(server, "keyring-rotation keyring-differs gossip-unverified dns-wrong")
+    assert (
+        found["keyring-differs"]["Nodes"] == found["gossip-unverified"]["Nodes"] == [late.name]
+        and "REFUSED" in found["dns-wrong"]["Summary"]
+    )
+    assert KEY not in json.dumps(found) and SECOND_KEY not in json.dumps(found)
+    assert server.cli("keyring", "-remove", SECOND_KEY).returncode == 0
+    late.extra.update(ca_file=CertificateAuthority(tmp_path).ca, verify_outgoing=True)
+    assert late.reload()[0] == 200
+    found = finds(server, "host-cannot-connect no-server", exactly=False)
+    assert found["host-cannot-connect"]["Nodes"] == [late.name] and agent.name not in json.dumps(
+        found
+    )
+    late.stop()
+    finds(server, "")
+
+
+def test_certificates_and_backups(site, tmp_path):
+    server = site.servers[0]
+    ca = CertificateAuthority(tmp_path)
+    ca.run("proconsul tls cert create -client -days 10")
+    files = ca.files("client", len(list(tmp_path.glob("dc1-client-*-key.pem"))) - 1)
+    late = site.start_agent(
+        {"leave_on_terminate": True, "ports": {"https": 8501}, "tls": {"https": {"ca_file": ca.ca}}}
+    )
+    assert "https port" in finds(server, "certificate-invalid")["certificate-invalid"]["Advice"]
+    late.extra["tls"] = {"https": files}
+    assert late.reload()[0] == 200
+    with reloaded(server, backup={"directory": str(tmp_path / "missing" / "backups")}):
+        found = finds(server, "certificate-expiring backup-failed")
+        # The certificate still has ten days in the second in which it was made.
+        assert re.search(" (9|10) full days left", found["certificate-expiring"]["Advice"])
+        assert found["backup-failed"]["Nodes"] == [server.name]
+    late.stop()
+    finds(server, "")
+
+
+def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
+    server = site.servers[1]
+    with reloaded(site.agents[0], **acl(dns="")), Browser(server) as page:
+        finds(server, "dns-denied")  # The page shows the server's last audit if it is recent.
+        page.sees("does not have permission")
+        page.execute_script(
+            "sessionStorage.setItem('token', arguments[0]); location.reload()", MASTER
+        )
+        page.sees("DNS on agent-100 does not resolve primary.main.service.consul.")
+        assert "The site is healthy" not in page.texts("main")[0]
+        first = audit(server, "max_age=1h")["Time"]
+        page.click("Nodes")
+        page.click("Overview")
+        site.servers[2].kill()
+        page.sees("server-3 is not responding.")
+        assert audit(server, "max_age=1h")["Time"] == first
+        site.servers[2].start()
+        assert site.agents[0].reload()[0] == 200
+        finds(site.servers[0], "")
+        page.click("Audit now")
+        page.sees("The site is healthy.")
+        assert not page.faults()
+
+
+def test_the_loss_of_servers(site):
+    leader = site.wait_leader()
+    first, second = (server for server in site.servers if server is not leader)
+    first.kill()
+    assert finds(leader, "server-down no-tolerance")["server-down"]["Nodes"] == [first.name]
+    second.kill()
+    finds(leader, "no-leader server-down incomplete")
+    assert site.agents[0].cli("doctor", "-settle=0s").returncode == 2
+    leader.kill()
+    assert leader.cli("doctor").returncode == 3
+
+
+def test_a_stalled_server_is_not_reported_as_a_failure_to_connect():
+    with Site(1) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        server, agent = cluster.servers[0], cluster.start_agent()
+        wait_for("a server", agent.leader, 60)
+        agent.pause()
+        found = pool.submit(findings, server)
+        concurrent.futures.wait([found], 0.3)  # The server calls the agent.
+        server.pause()
+        agent.resume()
+        concurrent.futures.wait([found], 2)  # The agent's attempt to connect times out.
+        server.resume()
+        assert "host-cannot-connect" not in found.result()

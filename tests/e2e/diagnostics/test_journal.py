@@ -1,0 +1,393 @@
+"""Tests the journal API and the web UI. test_explain.py tests both with Patroni."""
+import base64
+import concurrent.futures
+import gzip
+import json
+import os
+
+import pytest
+from selenium.webdriver.common.keys import Keys
+
+from harness import PATIENT, ROOT, Site, wait_for
+from harness.acl import MASTER, grant, settings
+from harness.browser import Browser
+from harness.catalog import hold
+
+
+@pytest.fixture(name="one")
+def start_one():
+    with Site(1, {"ui_config": {"enabled": True}}, acl=True) as cluster:
+        cluster.wait_members()
+        yield cluster.servers[0]
+
+
+def journal(server, query="", token=None):
+    status, _, text = server.request("GET", "/v1/operator/journal?" + query, token=token)
+    assert status == 200, text
+    return json.loads(text)
+
+
+def recorded(server, query):
+    return [
+        (entry["Kind"] + " " + entry.get("Cause", "")).strip() for entry in journal(server, query)
+    ]
+
+
+def test_each_way_to_lose_a_lock_is_recorded(one):
+    one.call(
+        "PUT",
+        "/v1/catalog/register",
+        {
+            "Node": "n",
+            "Address": "10.0.0.1",
+            "Checks": [{"Name": name, "Status": "passing"} for name in "ab"],
+        },
+    )
+    ways = [
+        ("lock-released", [], lambda key, id: one.put(key, "", "?release=" + id)),
+        ("lock-lost deleted", [], lambda key, id: one.request("DELETE", "/v1/kv/%s?recurse" % key)),
+        (
+            "lock-lost deleted",
+            [],
+            lambda key, id: one.request(
+                "DELETE",
+                "/v1/kv/%s?cas=%d" % (key, one.get_json("/v1/kv/" + key)[0]["ModifyIndex"]),
+            ),
+        ),
+        (
+            "lock-lost deleted",
+            [],
+            lambda key, id: one.call("PUT", "/v1/txn", [{"KV": {"Verb": "delete", "Key": key}}]),
+        ),
+        ("lock-lost destroyed", [], lambda key, id: one.call("PUT", "/v1/session/destroy/" + id)),
+        (
+            "lock-lost check-critical",
+            ["a"],
+            lambda key, id: one.call(
+                "PUT",
+                "/v1/catalog/register",
+                {"Node": "n", "SkipNodeUpdate": True, "Check": {"Name": "a"}},
+            ),
+        ),
+        (
+            "lock-lost check-removed",
+            ["b"],
+            lambda key, id: one.call(
+                "PUT", "/v1/catalog/deregister", {"Node": "n", "CheckID": "b"}
+            ),
+        ),
+        (
+            "lock-lost node-removed",
+            [],
+            lambda key, id: one.call("PUT", "/v1/catalog/deregister", {"Node": "n"}),
+        ),
+    ]
+    for key, (expected, checks, lose) in zip("stuvwxyz", ways):
+        session = hold(one, key, Node="n", NodeChecks=checks)
+        undone = [{"KV": {"Verb": "delete", "Key": key}}, {"KV": {"Verb": "get", "Key": "missing"}}]
+        assert one.request("PUT", "/v1/txn", json.dumps(undone))[0] == 409
+        assert one.put(key, "again", "?acquire=" + session)
+        lose(key, session)
+        assert recorded(one, "key=" + key) == ["lock-acquired", expected]
+
+
+def test_a_failed_acquisition_is_recorded_once_for_each_reason(one):
+    first, second = hold(one, "k", LockDelay="60s"), hold(one, "other")
+    for _ in range(2):
+        assert not any(one.put("k", "", "?acquire=" + second) for _ in range(5))
+        one.call("PUT", "/v1/session/destroy/" + first)
+    assert recorded(one, "key=k&session=" + second) == [
+        "lock-refused held",
+        "lock-refused lock-delay",
+    ]
+
+
+def test_a_blocking_query_waits_for_a_matching_entry(one):
+    session = hold(one, "k")
+    (entry,) = journal(one, "key=k")
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        waiting = pool.submit(recorded, one, "key=k&after=%(ID)d&index=%(Index)d" % entry)
+        hold(one, "other")
+        assert not concurrent.futures.wait([waiting], 0.3).done
+        one.call("PUT", "/v1/session/destroy/" + session)
+        assert waiting.result(30) == ["lock-lost destroyed"]
+    assert journal(one, "key=k&since=%(Time)s&until=%(Time)s" % entry) == [entry]
+    assert (
+        recorded(one, "until=1h")
+        == recorded(one, "node=nobody")
+        == recorded(one, "after=18446744073709551615")
+        == []
+    )
+    assert recorded(one, "service=CONSUL") == ["service-registered"]
+    assert one.request("GET", "/v1/operator/journal?since=yesterday")[0] == 400
+
+
+def test_the_journal_shows_only_what_the_token_may_read(one):
+    hold(one, "open", Name="holder\x1b[2J\x9b")
+    hold(one, "secret")
+    hold(one, "open/" + "x" * 300)
+    carol = grant(
+        one,
+        'key_prefix "open" { policy = "write" } session_prefix "" { policy = "read" }',
+        Description="carol",
+    )
+    assert one.request("DELETE", "/v1/kv/open", token=carol)[0] == 200
+    seen = journal(one, token=carol)
+    assert {entry.get("Key") for entry in seen} == {None, "open"} and all(
+        "Session" in entry for entry in seen
+    )
+    assert not {"Token", "Accessor", "Address"} & {name for entry in seen for name in entry}
+    assert not journal(one, token=grant(one, 'key_prefix "" { policy = "read" }'))
+    assert "403" in one.cli("explain", "secret", token=carol).stderr
+    printed = one.cli("explain", "open").stdout
+    assert "(carol)" in printed and carol not in printed and not set("\x1b\x9b") & set(printed)
+
+
+def test_explain_accepts_a_scope(one):
+    for key in ("service/pg/leader", "sites/pg/leader", "service/both/leader", "both"):
+        hold(one, key)
+    narrow = grant(
+        one, 'key_prefix "service/pg/" { policy = "read" } session_prefix "" { policy = "read" }'
+    )
+    assert "acquired service/pg/leader" in one.cli("explain", "pg", token=narrow).stdout
+    assert "acquired sites/pg/leader" in one.cli("explain", "sites/pg").stdout
+    assert "acquired both" in one.cli("explain", "both").stdout
+    assert "no history of key other" in one.cli("explain", "other").stdout
+
+
+def test_the_journal_lists_no_keys_without_list_permission():
+    with Site(
+        1, settings({"initial_management": MASTER, "agent": MASTER}, enable_key_list_policy=True)
+    ) as cluster:
+        cluster.wait_members()
+        one = cluster.servers[0]
+        hold(one, "unlisted")
+        reader = grant(
+            one,
+            " ".join(
+                '%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session")
+            ),
+        )
+        assert journal(one, "key=unlisted", reader)
+        for path in ("operator/journal", "operator/explain/node/server-1", "internal/ui/locks"):
+            assert [
+                b"unlisted" in one.request("GET", "/v1/" + path, token=token)[2]
+                for token in (MASTER, reader)
+            ] == [True, False]
+
+
+def test_a_busy_client_is_muted_but_its_lost_locks_are_recorded(one):
+    session, busy = hold(one, "k"), hold(one, "busy")
+    wait_for(
+        "the muting",
+        lambda: [
+            one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200
+        ]
+        and recorded(one, "kind=sender"),
+        120,
+    )
+    hold(one, "unseen")
+    one.call("PUT", "/v1/session/destroy/" + session)
+    assert recorded(one, "key=k")[-1] == "lock-lost destroyed" and not recorded(one, "key=unseen")
+    (span,) = one.get_json("/v1/operator/explain/key/unseen")["Spans"]
+    assert span["Current"] and "From" not in span
+
+
+def test_the_journal_is_replicated_and_survives_a_restore():
+    with Site(3, {**PATIENT, "session_ttl_min": "1s"}) as cluster, Site(1) as other:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        follower = next(server for server in cluster.servers if server is not leader)
+        follower.call("PUT", "/v1/session/renew/" + hold(leader, "k", TTL="2s"))
+        (lost,) = wait_for("the expiry", lambda: journal(leader, "kind=lock-lost"), 60)
+        assert (lost["Cause"], lost["Server"]) == ("ttl-expired", follower.name) and lost[
+            "Since"
+        ] < lost["Time"]
+        snapshot = leader.request("GET", "/v1/snapshot")[2]
+        hold(leader, "later")
+        for server in (leader, other.servers[0]):
+            assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
+            assert recorded(server, "key=k") == [
+                "lock-acquired",
+                "lock-lost ttl-expired",
+            ] and recorded(server, "kind=state")
+        assert recorded(leader, "key=later") == ["lock-acquired"]
+        follower.kill()
+        follower.start()
+        wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
+
+
+@pytest.mark.parametrize("form", [[], ["-format=consul"]])
+def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp_path, form):
+    path = str(tmp_path / "backup.snap")
+    # This token cannot read keys or sessions.
+    backup = "-token=" + grant(one, 'acl = "write"')
+    old, gone, _ = (
+        hold(one, key, Name=name)
+        for key, name in [("moved", "pg1"), ("freed", "pg\x1b"), ("same", "pg3")]
+    )
+    assert one.cli("snapshot", "save", backup, *form, path).returncode == 0
+    assert one.cli("snapshot", "restore", backup, "-dry-run", path).stdout.startswith(
+        "No lock would change hands."
+    )
+    for session in old, gone:
+        one.call("PUT", "/v1/session/destroy/" + session)
+    new, added = hold(one, "moved", Name="pg2"), hold(one, "added")
+    done = one.cli("snapshot", "restore", backup, "-dry-run", path)
+    table, advice = done.stdout.split("\n\n")
+    assert [" ".join(row.split()) for row in table.splitlines()[1:]] == [
+        "added session on server-1 (%.8s) nobody" % added,
+        "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
+        "freed nobody pg\\x1b on server-1 (%.8s)" % gone,
+    ]
+    assert done.returncode == 0 and "pause and stop" in advice
+    assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not recorded(one, "kind=state")
+    for arguments, error in [
+        ([backup, __file__], "Error verifying snapshot"),
+        (["-token=" + grant(one, 'operator = "read"'), path], "403"),
+    ]:
+        done = one.cli("snapshot", "restore", "-dry-run", *arguments)
+        assert done.returncode == 1 and error in done.stderr and not done.stdout
+
+
+def test_an_agent_reports_that_it_is_back_after_a_restart():
+    with Site(1) as cluster:
+        agent, server = cluster.start_agent(), cluster.servers[0]
+        cluster.wait_members()
+        wait_for("a connection", lambda: agent.request("GET", "/v1/kv/missing")[0] == 404, 60)
+        assert "restarted" not in server.cli("explain", "node", agent.name).stdout
+        agent.stop()
+        agent.start()
+        wait_for(
+            "the note",
+            lambda: "The agent on %s restarted." % agent.name
+            in server.cli("explain", "node", agent.name).stdout,
+            60,
+        )
+
+
+# --- web UI ---
+
+
+def test_the_web_ui_is_small_and_served_at_the_configured_path():
+    with Site(1, {"disable_journal": True}) as cluster:
+        agent = cluster.start_agent({"ui": True, "ui_content_path": "/a/b"})
+        assert cluster.servers[0].request("GET", "/ui/")[0] == 404
+        assert (
+            wait_for("the agent", lambda: agent.request("GET", "/"), 60)[1]["Location"]
+            == agent.request("GET", "/a/b")[1]["Location"]
+            == "/a/b/"
+        )
+        responses = [
+            agent.request("GET", "/a/b/" + name)
+            for name in os.listdir(os.path.join(ROOT, "server", "api", "ui"))
+        ]
+        assert all(
+            status == 200 and "default-src 'none'" in headers["Content-Security-Policy"]
+            for status, headers, _ in responses
+        )
+        assert sum(len(gzip.compress(body)) for _, _, body in responses) <= 150 * 1024
+        cluster.wait_members()
+        assert "journal is empty" in cluster.servers[0].cli("explain", "k").stdout
+
+
+def test_the_web_ui_handles_many_nodes_and_keys(one):
+    operations = [
+        {"KV": {"Verb": "set", "Key": "many/%d" % n, "Value": "b2xk", "Flags": 2**63 - 1}}
+        for n in range(10000)
+    ]
+    for n in range(300):
+        operations += [
+            {"Node": {"Verb": "set", "Node": {"Node": "db-%d" % n, "Address": "10.0.0.1"}}}
+        ]
+        operations += [
+            {
+                "Check": {
+                    "Verb": "set",
+                    "Check": {"Node": "db-%d" % n, "CheckID": "c%d" % k, "Status": "passing"},
+                }
+            }
+            for k in range(20)
+        ]
+    for at in range(0, len(operations), 64):
+        one.call("PUT", "/v1/txn", operations[at : at + 64])
+    # Large enough to be sent in several chunks.
+    assert len({entry["ID"] for entry in journal(one, "kind=check")}) == 6000
+    hold(one, "many/9999%20%3F%23", Name="<b>bold</b>")
+    reader = grant(
+        one,
+        " ".join(
+            '%s_prefix "" { policy = "read" }' % kind
+            for kind in ("key", "node", "session", "service")
+        ),
+    )
+    with Browser(one) as page:
+
+        def log_in(token):
+            page.find_element("id", "token").clear()
+            page.find_element("id", "token").send_keys(token, Keys.ENTER)
+
+        page.sees("Enter a token")
+        log_in(reader)
+        page.click("Nodes")
+        page.sees("100 of 301")
+        one.call(
+            "PUT",
+            "/v1/catalog/register",
+            {
+                "Node": "db-299",
+                "SkipNodeUpdate": True,
+                "Check": {"Name": "c0", "Output": "<i>broken</i>"},
+            },
+        )
+        page.click("db-299", "tr:first-child a")
+        page.sees("<i>broken</i>", "article")
+        one.call(
+            "PUT",
+            "/v1/catalog/register",
+            {
+                "Node": "db-299",
+                "SkipNodeUpdate": True,
+                "Check": {"Name": "c0", "Status": "warning"},
+            },
+        )
+        page.sees("changed to warning", "article")
+        page.click("Sessions")
+        page.click("<b>bold</b>")
+        page.sees("lock-acquired")
+        page.click("many/9999 ?#")
+        page.sees("Held by <b>bold</b>")
+        page.click("Keys")
+        page.sees("100 of 10,001")
+        page.type("/", "9999")
+        page.sees("<b>bold</b> on server-1")
+        page.type(Keys.TAB, Keys.ENTER)
+        page.sees("Read-only")
+        assert "Save" not in page.texts("main")[0]
+        log_in(MASTER)
+        page.sees("Save")
+        page.click(selector="textarea")
+        page.type(" änew", Keys.TAB, Keys.ENTER)
+        page.sees("Saved.")
+        (entry,) = one.get_json("/v1/kv/many/9999")
+        assert (base64.b64decode(entry["Value"]).decode(), entry["Flags"]) == (
+            "old änew",
+            2**63 - 1,
+        )
+        page.click(selector="textarea")
+        page.type(" mine")
+        one.put("many/9999", "theirs")
+        page.sees("Flags 0")
+        page.click("Save")
+        page.sees("another client has modified the key")
+        page.click("Discard")
+        page.sees("theirs", "textarea")
+        page.click("Delete")
+        page.switch_to.alert.accept()
+        page.sees("This key does not exist")
+        one.kill()
+        page.sees("may be out of date")
+        one.start()
+        one.store("many/9999", "back")
+        page.sees("back", "textarea")
+        assert not page.faults()

@@ -1,0 +1,237 @@
+"""Tests the prediction of what Patroni will do, without running Patroni."""
+import http.server
+import json
+import pathlib
+import threading
+import time
+
+import pytest
+
+from harness import Site, wait_for
+from harness.acl import grant
+from harness.doctor import acl, finds
+from harness.patroni_records import (
+    LEADER,
+    MIB,
+    REPLICA,
+    MemberRecords,
+    healthy,
+    response,
+    wait_ties,
+    write_check,
+)
+from patroni_states import PORT, QUIET_S, misses
+
+pytestmark = pytest.mark.default
+
+STRICT = {"synchronous_mode": True, "synchronous_mode_strict": True}
+
+
+@pytest.fixture(name="server", scope="module")
+def start_server():
+    with Site(1, acl(), parent_dir="/dev/shm") as cluster:
+        wait_ties(cluster.servers[0])
+        yield cluster.servers[0]
+
+
+def status_of(member, query="", **options):
+    path = "/v1/operator/patroni?filter=LeaderKey==%%22%s/leader%%22&%s" % (member.prefix, query)
+    _, headers, text = member.server.request("GET", path, **options)
+    return json.loads(text)[0] | {"Index": headers["X-Consul-Index"]}
+
+
+def problems(member):
+    return " ".join(one.get("Reason", one["Status"]) for one in status_of(member)["Problems"])
+
+
+def predicted(member, **options):
+    return " ".join(one["Answer"] for one in status_of(member, **options)["Prediction"].values())
+
+
+def replay(server, state):
+    """Writes a state's keys and checks in their original order, and returns its leader."""
+    scope, records = "seed%d" % state["seed"], dict(state["records"])
+    role = json.loads(records["members/pg1"])["role"].replace("master", "primary")
+    members = {"pg1": MemberRecords(server, scope, 1, role, register=False)}
+    members["pg1"].lead()
+    for name in state["plan"]["replicas"]:
+        members[name] = MemberRecords(server, scope, int(name[-1]), register=False)
+    for name, member in members.items():
+        if "passing/" + name in records or "critical/" + name in records:
+            member.register(role.replace("_", "-") if name == "pg1" else "replica")
+        if "members/" + name not in records:
+            member.expire()
+    for key, value in state["records"]:
+        kind, _, name = key.partition("/")
+        if kind == "failed":
+            write_check(members[name], value, "critical", "serfHealth")
+        elif kind in ("passing", "critical"):
+            write_check(members[name], value, kind)
+        else:
+            lock = "?acquire=" + members[name].session if kind == "members" else ""
+            assert server.put(
+                "service/%s/%s" % (scope, key), value.replace(":%d/" % PORT, ":5432/"), lock
+            )
+    return members["pg1"]
+
+
+def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
+    lines = pathlib.Path(__file__).with_name("patroni_states.jsonl").read_text().splitlines()
+    with Site(1, parent_dir="/dev/shm") as cluster:
+        wait_ties(cluster.servers[0])
+        states = [(state, replay(cluster.servers[0], state)) for state in map(json.loads, lines)]
+        # A member's first write starts the longest period for which the server waits.
+        _, last = healthy(cluster.servers[0], "last")
+        last.report("replica", **LEADER)
+        wait_for("the periods to end", lambda: problems(last) == "not-replicating", 6 * QUIET_S)
+        wrong = {state["seed"]: misses(state, status_of(leader)) for state, leader in states}
+        assert states and not {seed: found for seed, found in wrong.items() if found}
+        # A problem with the name would hide a wrong "ok".
+        statuses = {status_of(leader)["Status"] for _, leader in states}
+        assert statuses == {"ok", "no-commits", "no-replica", "lossy-failover", "degraded"}
+
+
+@pytest.mark.parametrize(
+    "name, config, report, expected, problem",
+    [
+        ("plain", {}, {}, "yes yes maybe", ""),
+        ("paused", {"pause": True}, {}, "yes no no", ""),
+        ("promoting", {}, {"role": "promoted"}, "no yes maybe", "promoting"),
+        ("starting", {}, {"state": "starting"}, "no yes maybe", "primary-down"),
+        (
+            "slots",
+            {"slots": {"a": {}}},
+            {"tags": {"nofailover": 1}},
+            "yes yes maybe",
+            "slots-dropped",
+        ),
+        ("source", {"standby_cluster": {"host": "a"}}, {}, "no yes maybe", "source-lost"),
+        ("archive", {"standby_cluster": {"restore_command": "a"}}, {}, "no yes maybe", ""),
+        ("old-sync", STRICT | {"standby_cluster": {"host": "a"}}, REPLICA, "no yes maybe", ""),
+    ],
+)
+def test_the_state_of_the_leader(server, name, config, report, expected, problem):
+    primary, _ = healthy(server, name, **config)
+    primary.write("kv/%s/sync" % primary.prefix, leader="gone", sync_standby="pg1")
+    primary.report(**{"role": "primary"} | LEADER | report)
+    assert (predicted(primary), problems(primary)) == (expected, problem)
+
+
+def test_waiting_commits_are_critical_and_cannot_be_dismissed(server):
+    old, new = healthy(server, "strict", **STRICT)
+    old.expire()
+    new.lead()
+    new.report("primary", **LEADER)
+    new.register("primary")
+    server.cli("operator", "patroni", "dismiss", "-no-replica", new.prefix + "/leader")
+    assert problems(new) == "former-primary strict-mode stale-claim"
+    finding = finds(server, "patroni-no-commits", exactly=False)["patroni-no-commits"]
+    assert (finding["LeaderKey"], finding["Severity"]) == (new.prefix + "/leader", "critical")
+    write_check(new, response("pg_receivewal"))
+    assert predicted(new) == "yes no no"
+    write_check(new, '{"state": "unknown", "role": "primary"}')
+    assert "primary-down" in problems(new)
+
+
+def test_only_some_failed_checks_mean_that_a_replica_is_down(server):
+    _, replica = healthy(server, "checks")
+    for output, expected in [
+        ("x509: certificate has expired", ""),
+        ('503 Output: {"state": "running", "role": "replica"}', ""),
+        ('503 Output: {"state": "unknown", "role": "replica"}', "replica-down"),
+        ("connect: connection refused", "replica-down"),
+    ]:
+        write_check(replica, output, "critical")
+        assert problems(replica) == expected, output
+    replica.report("replica", **REPLICA, pending_restart=True)
+    assert problems(replica) == ""
+
+
+def test_missing_malformed_and_hidden_keys_give_no_prediction(server):
+    primary, _ = healthy(server, "unknown")
+    rules = 'key_prefix "" {policy="read"} node_prefix "" {policy="read"} '
+    rules += 'service_prefix "" {policy="read"} key "service/unknown/%s" {policy="deny"}'
+    assert predicted(primary, token=grant(server, rules % "other")) == "yes yes maybe"
+    for key in ("config", "sync", "status", "failover", "members/pg2"):
+        assert predicted(primary, token=grant(server, rules % key)) == "unknown unknown unknown"
+    for key in ("config", "sync", "status", "failover", "members/pg2"):
+        server.put("service/unknown/" + key, '{"a":')
+        assert (predicted(primary), problems(primary)) == ("unknown unknown unknown", "malformed")
+        server.request("DELETE", "/v1/kv/service/unknown/" + key)
+        assert predicted(primary).startswith("unknown")
+
+
+def test_a_member_that_moves_is_not_a_duplicate(server):
+    _, replica = healthy(server, "twice")
+    for number, duplicate in (3, False), (4, False), (3, False), (4, True):
+        replica.expire()
+        replica.address = "10.0.0.%d" % number
+        replica.start("replica")
+        assert (status_of(replica)["Status"] == "duplicate-member") == duplicate
+    finds(server, "patroni-duplicate-member", exactly=False)
+
+
+def test_doctor_reports_a_diverged_candidate(server):
+    _, replica = healthy(server, "diverged")
+    replica.report("replica", **REPLICA | {"timeline": 1, "xlog_location": 130 * MIB})
+    finds(server, "patroni-lossy-failover patroni-degraded", exactly=False)
+    assert (predicted(replica), problems(replica)) == ("yes yes yes", "diverged not-replicating")
+    server.put("service/diverged/sync", "{")
+    finds(server, "patroni-unknown", exactly=False)
+
+
+def test_a_stall_wakes_a_blocking_query_and_lasts_until_the_replica_advances(server):
+    primary, replica = healthy(server, "stall")
+    primary.write("kv/service/stall/status", optime=200 * MIB)
+    status, start = status_of(primary), time.monotonic()
+    assert status["Status"] == "ok"
+    while status["Status"] != "no-replica":
+        assert time.monotonic() - start < 60
+        status = status_of(primary, "index=" + status["Index"], timeout=60)
+    for position in range(201, 240):
+        primary.write("kv/service/stall/status", optime=position * MIB)
+        assert problems(primary) == "lagging not-replicating"
+    replica.report("replica", **REPLICA | {"xlog_location": 240 * MIB})
+    assert problems(primary) == ""
+
+
+def test_an_agent_sends_output_early_only_if_the_prediction_uses_the_change(server):
+    class Api(http.server.BaseHTTPRequestHandler):
+        body = response("a", "b")
+
+        def do_GET(self):
+            self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + self.body.encode())
+
+    def sent():
+        checks = server.get_json("/v1/health/node/" + server.name)
+        return any(check["Output"].endswith(Api.body) for check in checks)
+
+    with http.server.HTTPServer((server.address, 0), Api) as api:
+        threading.Thread(target=api.serve_forever, daemon=True).start()
+        check = {"Name": "api", "HTTP": "http://%s:%d/" % api.server_address, "Interval": "1s"}
+        server.request("PUT", "/v1/agent/check/register", json.dumps(check))
+        wait_for("the first output", sent, 60)
+        for Api.body in response("b", "a", position=1), response("b", "a", position=2):
+            local = "/v1/agent/checks"
+            wait_for(
+                "a run", lambda: server.get_json(local)["api"]["Output"].endswith(Api.body), 60
+            )
+        assert "%d" % (100 * MIB) in json.dumps(server.get_json("/v1/health/node/" + server.name))
+        for Api.body in response("a"), response("a", watchdog_failed=True):
+            wait_for("the output", sent, 60)
+        api.shutdown()
+
+
+@pytest.mark.parametrize("year, cause", [(2020, "switchover"), (2999, "stepped-down")])
+def test_a_scheduled_switchover_is_a_cause_only_once_it_is_due(server, year, cause):
+    primary, _ = healthy(server, "due%d" % year)
+    key, due = primary.prefix + "/leader", "%d-01-01T00:00:00.123456+02:00" % year
+    primary.expire()
+    primary.node = server.name  # A member steps down through its own agent.
+    primary.start("primary")
+    primary.lead()
+    primary.write("kv/%s/failover" % primary.prefix, leader="pg1", scheduled_at=due)
+    index = server.get_json("/v1/kv/" + key)[0]["ModifyIndex"]
+    assert server.request("DELETE", "/v1/kv/%s?cas=%d" % (key, index))[0] == 200
+    events = json.loads(server.cli("explain", "-format=json", key).stdout)["Events"]
+    assert {event.get("Cause") for event in events} & {"switchover", "stepped-down"} == {cause}

@@ -1,0 +1,120 @@
+"""Tests the prediction against real Patroni."""
+import collections
+import concurrent.futures
+import contextlib
+import itertools
+import json
+import time
+
+import pytest
+
+import patroni_states
+from harness.database import EXPECTED
+from harness.recent_patroni import recent_patroni
+from patroni_states import MODES, databases, eventually, templates
+
+pytestmark = pytest.mark.deep
+
+HEALTHY_S = 600
+REPORT_S = 12  # Patroni reports a change within one loop_wait, and the samples are a second apart.
+# These problems are true for a moment during a switchover or the restart of a replica.
+BRIEF = set(
+    "no-primary not-in-dns stale-claim former-primary promoting primary-down strict-mode "
+    "standby-lost replica-down not-synchronous no-quorum not-replicating lagging".split()
+)
+
+
+@pytest.mark.release
+def test_random_states_with_patroni_4():
+    with recent_patroni():
+        assert patroni_states.main(1, 126, 8) == 0
+
+
+@pytest.mark.release
+def test_random_states_with_the_installed_patroni():
+    assert patroni_states.main(1001, 1040) == 0
+
+
+def test_two_replicas_with_one_name_are_critical():
+    with templates() as template, databases(template, 3, {"loop_wait": 2}) as cluster:
+        cluster.start_members()
+        twin = cluster.nodes[2]
+        twin.stop()
+        twin.name = "pg2"
+        # Later versions refuse to start while a member of the same name responds.
+        cluster.nodes[1].process.kill()
+        twin.start()
+        cluster.nodes[1].start()
+        eventually("the status", lambda: cluster.status()["Status"] == "duplicate-member")
+
+
+def is_intact(cluster, busy):
+    """Returns whether both replicas stream and one may take over. Also writes WAL if `busy`."""
+    with contextlib.suppress(*EXPECTED):
+        if (primary := cluster.holder()) is None:
+            return False
+        if busy:
+            primary.sql(
+                "SET synchronous_commit = local;"
+                "SELECT pg_logical_emit_message(true, '', repeat('x', 400000))"
+            )
+        sync = cluster.server.get_json("/v1/kv/service/pg/sync?raw")
+        return len(primary.streaming()) == 2 and (sync is None or sync["sync_standby"])
+    return False
+
+
+def maintain(cluster, end):
+    """Restarts each replica and then switches over, until the time `end`."""
+    for step in itertools.cycle((0, 1, None)):
+        time.sleep(40)
+        if time.monotonic() > end - 20:
+            return
+        primary = eventually("a primary", cluster.holder)
+        if step is None:
+            with contextlib.suppress(OSError):  # Patroni may not wait for the result.
+                primary.request("POST", "/switchover", {"leader": primary.name}, 60)
+            eventually("a switchover", lambda: cluster.holder() not in (None, primary))
+        else:
+            replica = [node for node in cluster.nodes if node is not primary][step]
+            replica.request("POST", "/restart", {}, 120)
+
+
+def watch(template, mode, busy):
+    """Returns, for each problem, the longest time by which it has outlasted a real disturbance."""
+    delays = collections.defaultdict(float)
+    with databases(template, 3, MODES[mode]) as cluster:
+        for node in cluster.nodes:
+            del node.consul_settings["service_check_interval"]
+        cluster.start_members()
+        eventually("health", lambda: cluster.status()["Status"] == "ok")
+        disturbed = time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            maintenance = pool.submit(maintain, cluster, disturbed + HEALTHY_S)
+            events = None
+            while not maintenance.done():
+                problems = cluster.status()["Problems"]
+                # A restart can fall between two samples.
+                logs = "".join(node.log() for node in cluster.nodes)
+                before, events = events, logs.count("started streaming") + logs.count(
+                    "shutting down"
+                )
+                if not is_intact(cluster, busy) or events != before:
+                    disturbed = time.monotonic()
+                for problem in problems:
+                    if problem["Severity"] != "info":
+                        name = problem.get("Reason", problem["Status"])
+                        delays[name] = max(delays[name], round(time.monotonic() - disturbed, 1))
+                time.sleep(1)
+            maintenance.result()
+    print(mode, "busy" if busy else "idle", json.dumps(delays))
+    return delays
+
+
+@pytest.mark.release
+def test_healthy_clusters_have_problems_only_during_maintenance():
+    cases = list(itertools.product(("asynchronous", "synchronous", "strict", "quorum"), (0, 1)))
+    with recent_patroni(), templates() as template:
+        with concurrent.futures.ThreadPoolExecutor(len(cases)) as pool:
+            results = list(pool.map(lambda case: watch(template, *case), cases))
+    for case, delays in zip(cases, results):
+        assert set(delays) <= BRIEF and max(delays.values(), default=0) <= REPORT_S, case

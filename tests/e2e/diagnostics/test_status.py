@@ -1,0 +1,267 @@
+"""Tests `proconsul status`, the summary of `proconsul explain`, and the metrics of each cluster."""
+import concurrent.futures
+import json
+import os
+import pathlib
+import pty
+import re
+import subprocess
+import time
+
+import pytest
+
+from harness import BINARY, HTTP_PORT, Site, wait_for
+from harness.browser import Browser
+from harness.patroni_records import MemberRecords
+
+TELEMETRY = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
+
+
+def pair(server, scope, node=None, **more):
+    members = MemberRecords(server, scope, 1, "primary", **more), MemberRecords(
+        server, scope, 2, **more
+    )
+    server.store(members[0].prefix + "/config", '{"ttl": 30}')
+    for member in members if node else ():
+        member.expire()
+        member.write("catalog/deregister", Node=member.node)
+        member.node, role = node, "primary" if member is members[0] else "replica"
+        member.start(role)
+        member.register(role)
+    members[0].lead()
+    return members
+
+
+def promote(member):
+    member.lead()
+    member.report("primary")
+    member.register("primary")
+
+
+def step_down(member, switchover):
+    """Releases the lock as Patroni does, from the member's own node."""
+    server, key = member.server, "/v1/kv/%s/leader" % member.prefix
+    server.store(
+        member.prefix + "/failover", json.dumps({"leader": member.name} if switchover else {})
+    )
+    server.request("DELETE", "%s?cas=%d" % (key, server.get_json(key)[0]["ModifyIndex"]))
+    member.report("replica")
+    member.register("replica")
+
+
+def screen(server, status, *words, **more):
+    done = server.cli("status", *words, **more)
+    lines = done.stdout.splitlines()
+    assert done.returncode == status, done.stdout + done.stderr
+    assert len(lines) <= 24 and all(len(line) <= 100 for line in lines), done.stdout
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def incidents(server, scope):
+    events = json.loads(server.cli("explain", scope, "-format=json").stdout)["Events"]
+    return [event["Incident"] for event in events if "Incident" in event]
+
+
+def series(server, name):
+    text = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
+    return re.findall(r"^consul_%s\b ?(.*)" % name, text, re.M)
+
+
+@pytest.fixture(name="one")
+def start_server():
+    with Site(1, {"ui": True, **TELEMETRY}) as cluster:
+        server = cluster.servers[0]
+        wait_for("the rule", lambda: series(server, "primary_follows_lock") == ["1"], 60)
+        yield server
+
+
+@pytest.mark.default
+def test_a_healthy_site_and_one_cluster_are_shown(one):
+    pair(one, "shop", namespace="other")
+    assert re.search(
+        r"OK\..* other/shop ok pg1 \S+ s pg2 .*none Servers: 1 of 1 up", screen(one, 0)
+    )
+    assert "Commits: yes" in screen(one, 0, "shop")
+    (predicted,) = wait_for(
+        "the metric",
+        lambda: [line for line in series(one, "patroni_prediction") if 'commits="yes"' in line],
+        60,
+    )
+    assert 'scope="/other/shop"' in predicted
+    assert "no such cluster" in screen(one, 3, "hop")
+    assert "no change of the primary" in one.cli("explain", "shop").stdout
+    one.store("other/shop/config", "{")
+    assert "UNKNOWN" in screen(one, 3) and "(unknown)" in screen(one, 3, "/other/shop")
+
+
+@pytest.mark.default
+def test_a_large_site_fits_the_screen_with_the_worst_first(one):
+    clusters = [pair(one, "a-rather-long-name-of-a-cluster-%02d" % number) for number in range(60)]
+    clusters[-1][0].expire()
+    assert re.search(
+        r"1 of 60 .* LAST CHANGE \S+-59 critical none .* (\d+) more, of which \1 are ok",
+        screen(one, 2),
+    )
+    for old, new in clusters:
+        old.expire()
+        promote(new)
+    assert re.search("of which 0 are ok.* more problems", screen(one, 2))
+    assert one.get_json("/v1/operator/status?index=99999&wait=1ms")["ClusterCount"] == 60
+
+
+@pytest.mark.default
+def test_only_a_terminal_gets_colour(one):
+    pair(one, "shop")
+    assert "\033" not in screen(one, 0)
+    for no_color in "", "1":
+        ours, theirs = pty.openpty()
+        command = [BINARY, "status", "-http-addr=%s:%d" % (one.address, HTTP_PORT)]
+        subprocess.run(
+            command, stdout=theirs, env={"TERM": "xterm", "NO_COLOR": no_color}, check=True
+        )
+        with open(ours, "rb") as terminal, open(theirs, "wb"):
+            row = next(line for line in terminal if line.startswith(b"shop"))
+        assert (b"\033[1;32mok" in row) == (not no_color)
+
+
+@pytest.mark.default
+def test_a_response_that_acls_have_emptied_is_no_success():
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root"}}
+    cluster = Site(1, {"acl": acl})
+    cluster.token = "root"
+    with cluster:
+        server = cluster.servers[0]
+        wait_for("the token", lambda: server.request("GET", "/v1/acl/tokens")[0] == 200, 60)
+        old, _ = pair(server, "shop")
+        old.write("acl/policy", Name="servers", Rules='operator = "read"')
+        token = old.write("acl/token", Policies=[{"Name": "servers"}])["SecretID"]
+        for weak in token, "anonymous":
+            output = screen(server, 3, token=weak)
+            assert "monitoring.token" in output and "shop" not in output
+
+
+@pytest.mark.default
+def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
+    old, new = pair(one, "shop", one.name)
+    begun = time.time()
+    old.register("primary", failure="connection refused")
+    step_down(old, switchover=False)
+    assert incidents(one, "shop")[0]["Kind"] == "ongoing"
+    promote(new)
+    lasted = time.time() - begun
+    step_down(new, switchover=True)
+    promote(old)
+    crash, planned = incidents(one, "shop")
+    assert (crash["Kind"], planned["Kind"]) == ("failover", "switchover")
+    assert 1 <= crash["OutageSeconds"] <= lasted + 1.1
+    assert [step["Text"] for step in crash["Steps"][1:]] == [
+        "pg1 failed its health check",
+        "pg1 gave up the lock",
+        "pg2 took the lock",
+        "pg2 was published as the primary",
+    ]
+    brief = one.cli("explain", "shop").stdout
+    assert "pg2 -> pg1: about" in brief.splitlines()[0] and "acquired" not in brief
+    assert "acquired" in one.cli("explain", "shop", "-verbose").stdout
+    assert "switchover, " in one.cli("status").stdout
+
+
+@pytest.mark.default
+def test_an_acquisition_that_the_journal_omits_is_no_lasting_outage(one):
+    old, new = pair(one, "shop")
+    old.expire()
+    assert "no primary for" in screen(one, 2)
+
+    def flood():
+        with concurrent.futures.ThreadPoolExecutor(8) as pool:
+            list(pool.map(new.report, ["replica"] * 100))
+        return one.get_json("/v1/operator/journal?kind=sender-muted")
+
+    wait_for("the limit of the journal", flood, 120)
+    promote(new)
+    assert "no primary for" not in screen(one, 2) and not incidents(one, "shop")
+
+
+@pytest.mark.default
+def test_an_outage_of_all_servers_is_reported(one):
+    old, _ = pair(one, "shop", one.name)
+    one.kill()
+    for segment in pathlib.Path(one.data_dir).glob("raft/*.wal"):
+        os.utime(segment, (time.time() - 5 * 3600,) * 2)
+    one.start()
+    wait_for(
+        "the outage",
+        lambda: "All servers were down for up to 5 h" in one.cli("explain", "shop").stdout,
+        60,
+    )
+    step_down(old, switchover=False)
+    promote(old)
+    restart = incidents(one, "shop")[-1]
+    assert restart["Cause"] == "site-down" and restart["OutageSeconds"] > 5 * 3600
+
+
+@pytest.mark.default
+def test_a_dead_host_is_one_problem_and_a_new_leader_keeps_the_metrics():
+    with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}) as cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        old, new = pair(leader, "shop")
+        old.expire()
+        old.node = leader.name
+        old.start("primary")
+        old.lead()
+        old.expire()
+        promote(new)
+
+        def change(server):
+            return [
+                one for one in series(server, "patroni_change_time_seconds") if "failover" in one
+            ]
+
+        before = wait_for("the metric", lambda: change(leader), 60)
+        assert before[0].startswith('{scope="shop",kind="failover",cause="destroyed"}')
+        assert sorted(series(one, "server_isLeader") for one in cluster.servers) == [
+            ["0"],
+            ["0"],
+            ["1"],
+        ]
+        for name, value in ("members_servers", "3"), ("state_nodes", "5"), ("state_services", "2"):
+            assert series(leader, name) == [value]
+        leader.kill()
+        successor = cluster.wait_leader()
+        assert wait_for("the metric", lambda: change(successor), 60) == before
+        wait_for("the failure", lambda: "has been unreachable" in screen(successor, 2), 90)
+        (problem,) = successor.get_json("/v1/operator/status")["Problems"]
+        assert problem["Nodes"] == [leader.name] and len(problem["Related"]) >= 3
+        assert "PostgreSQL is stopped" in problem["Advice"]
+        successor.kill()
+        wait_for(
+            "the age",
+            lambda: re.search(r"age: \d.* shop .* no leader", screen(cluster.live()[0], 2)),
+            60,
+        )
+        last = cluster.live()[0]
+        last.kill()
+        last.start()
+        wait_for("the restart", lambda: "1 of 3 up, no leader" in last.cli("status").stdout, 60)
+
+
+@pytest.mark.system
+def test_the_first_screen_of_the_web_ui_shows_ten_clusters(one):
+    old, new = [pair(one, "shop%d" % number) for number in range(12)][-1]
+    with Browser(one) as page:
+        page.screen(1366, 768)
+        page.sees("Every cluster has a primary", "h2")
+        page.sees("The site is healthy")
+        page.picture("healthy")
+        old.expire()
+        promote(new)
+        page.sees("failover, about", ".clusters tr:first-child")
+        page.picture("now")
+        assert len(page.texts(".clusters tbody tr")) == 10
+        assert page.execute_script(
+            "return document.querySelector('strong.critical').getBoundingClientRect().bottom < 768"
+        )
+        page.click(selector=".clusters tbody tr")
+        page.sees("pg1 -> pg2: about")
+        assert not page.faults()

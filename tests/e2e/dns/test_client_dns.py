@@ -1,0 +1,248 @@
+"""Tests DNS on a client agent. The agent responds from memory, stays as current as a server, and
+keeps responding when all servers are down."""
+import glob
+import os
+import pathlib
+import shutil
+import socket
+import threading
+import time
+
+import dns.message
+import dns.rcode
+import pytest
+
+from harness import DNS_PORT, PATIENT, Site, wait_for
+from harness.catalog import register, wait_serving
+
+MASTER = "master.patroni.service.consul"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Site(size=3, extra=PATIENT) as started:
+        started.wait_members()
+        started.start_agent()
+        yield started
+
+
+@pytest.fixture
+def agent(cluster):
+    wait_serving(cluster.agents[0])
+    yield cluster.agents[0]
+    for server in cluster.servers + cluster.agents:
+        if not server.alive():
+            server.start()
+    cluster.wait_leader()
+
+
+def test_an_agent_responds_like_a_server(cluster, agent):
+    server = cluster.servers[0]
+    register(server, "db1", "10.1.0.1")
+    register(server, "db2", "10.1.0.2", tags=["replica"])
+    register(server, "db3", "db1.node.consul", "alias", [])
+    wait_for(
+        "the agent in the catalog",
+        lambda: server.resolve(agent.name + ".node.consul") == [agent.address],
+        60,
+    )
+    for name, kind in (
+        (MASTER, "A"),
+        ("patroni.service.consul", "A"),
+        ("patroni.service.consul", "SRV"),
+        ("db2.node.consul", "ANY"),
+        ("alias.service.consul", "A"),
+        ("consul.service.consul", "A"),
+        ("nobody.service.consul", "A"),
+        ("nobody.node.consul", "A"),
+        ("consul", "NS"),
+        ("0a010001.addr.dc1.consul", "A"),
+        ("2.0.1.10.in-addr.arpa", "PTR"),
+        (agent.name + ".node.dc1.consul", "A"),
+        ("patroni.service.other.consul", "A"),
+    ):
+        # The first query fetches the entry from a server; the second uses the mirror.
+        for _ in range(2):
+            assert agent.resolve(name, kind) == server.resolve(name, kind), (name, kind)
+        own, other = agent.query(name, kind), server.query(name, kind)
+        assert own.flags == other.flags and len(own.additional) == len(other.additional), (
+            name,
+            kind,
+        )
+
+
+def test_a_failover_is_seen_within_milliseconds(cluster, agent):
+    server = cluster.servers[0]
+    register(server, "db1", "10.2.1.1")
+    wait_for("the first address", lambda: agent.resolve(MASTER) == ["10.2.1.1"], 30)
+    delays = []
+    for number in range(40):
+        address = "10.2.0.%d" % (number + 1)
+        register(server, "db1", address)
+        begin = time.monotonic()
+        while agent.resolve(MASTER) != [address]:
+            assert time.monotonic() < begin + 10
+        delays.append(time.monotonic() - begin)
+        time.sleep(0.11)  # Changes that follow each other more closely are sent together.
+    delays.sort()
+    print(
+        "ms until the new address is told: median %.1f, most %.1f"
+        % (delays[20] * 1e3, delays[-1] * 1e3)
+    )
+    assert delays[20] < 0.05
+
+
+def test_a_burst_of_new_names_is_resolved(cluster, agent):
+    """The mirror fetches 64 new names at a time. The other queries must wait their turn instead of
+    failing."""
+    names = ["burst%d" % number for number in range(100)]
+    for name in names:
+        register(cluster.servers[0], "burst", "10.6.0.1", name)
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.settimeout(30)
+        queries = [
+            dns.message.make_query(name + ".service.consul", "A").to_wire() for name in names
+        ]
+        agent.pause()  # All queries arrive together.
+        try:
+            for query in queries:
+                udp.sendto(query, (agent.address, DNS_PORT))
+        finally:
+            agent.resume()
+        codes = [dns.message.from_wire(udp.recv(4096)).rcode() for _ in names]
+    assert codes == [dns.rcode.NOERROR] * len(names)
+
+
+def test_the_mirror_follows_a_rebuilt_cluster():
+    """The new cluster's indexes are lower, so a blocking query that is resent there would wait for
+    a minute."""
+    with Site(size=1, extra=PATIENT) as small:
+        server, agent = small.servers[0], small.start_agent()
+        wait_serving(agent)
+        for number in range(50):
+            server.store("filler", str(number))
+        register(server, "db1", "10.7.0.1")
+        wait_for("the first address", lambda: agent.resolve(MASTER) == ["10.7.0.1"], 30)
+        server.kill()
+        for name in ("raft", "snapshots"):
+            shutil.rmtree(os.path.join(server.data_dir, name), ignore_errors=True)
+        server.start()
+        small.wait_leader()
+        register(server, "db2", "10.7.0.2")
+        wait_for("the new address", lambda: agent.resolve(MASTER) == ["10.7.0.2"], 30)
+
+
+def test_a_moved_agent_does_not_use_the_former_clusters_mirrors():
+    """The new cluster does not respond, so any address could only come from a saved mirror."""
+    with Site(size=1, extra=PATIENT) as small:
+        server = small.servers[0]
+        agent = small.start_agent({"performance": {"rpc_hold_timeout": "1s"}})
+        mirror = os.path.join(agent.data_dir, "dns")
+        wait_serving(agent)
+        register(server, "db1", "10.8.0.1")
+        wait_for("the address", lambda: agent.resolve(MASTER) == ["10.8.0.1"], 30)
+        members = pathlib.Path(agent.data_dir, "serf", "local.snapshot")
+        wait_for(
+            "the saved cluster ID",
+            lambda: members.exists() and "# cluster:" in members.read_text(),
+            30,
+        )
+        agent.stop()
+        server.kill()
+        shutil.copytree(mirror, mirror + ".dc2")
+        agent.start()
+        wait_serving(agent)
+        wait_for("the saved address", lambda: agent.resolve(MASTER) == ["10.8.0.1"], 30)
+        agent.kill()
+
+        agent.extra["retry_join"] = [small.network + "9"]
+        agent.start()
+        wait_serving(agent)
+        assert agent.resolve(MASTER) == "SERVFAIL"
+        assert not glob.glob(mirror + "*/*.snapshot")
+
+
+def test_dns_keeps_working_without_servers(cluster, agent):
+    """DNS keeps returning the primary while the servers are killed one by one, and after the agent
+    itself is killed and restarted."""
+    server = cluster.servers[0]
+    register(server, "db1", "10.3.0.1")
+    wait_for("the answer", lambda: agent.resolve(MASTER) == ["10.3.0.1"], 10)
+    failures, stop = [], threading.Event()
+
+    def keep_querying():
+        while not stop.is_set():
+            response = agent.resolve(MASTER, seconds=5)
+            if response != ["10.3.0.1"]:
+                failures.append(response)
+                return
+            time.sleep(0.002)
+
+    thread = threading.Thread(target=keep_querying)
+    thread.start()
+    try:
+        cluster.wait_leader().kill()
+        time.sleep(1)
+        for one in cluster.servers:
+            if one.alive():
+                one.kill()
+        time.sleep(2)
+    finally:
+        stop.set()
+        thread.join()
+    assert not failures
+    agent.kill()
+    agent.start()
+    wait_serving(agent)
+    assert agent.resolve(MASTER) == ["10.3.0.1"]
+    assert agent.resolve("never.service.consul") == "SERVFAIL"
+    # The servers return and a failover happens. DNS must return the old or the new primary
+    # throughout, never an empty response.
+    for one in cluster.servers:
+        one.start()
+    cluster.wait_leader()
+    register(server, "db1", "10.3.0.2")
+    seen = set()
+    wait_for(
+        "the new address",
+        lambda: seen.add(str(agent.resolve(MASTER))) or "['10.3.0.2']" in seen,
+        60,
+    )
+    assert seen <= {"['10.3.0.1']", "['10.3.0.2']"}
+
+
+def test_a_damaged_mirror_file_does_not_prevent_a_start(cluster, agent):
+    """Damages the files in which the agent saves its DNS mirror for a restart."""
+    directory = agent.data_dir + "/dns/"
+    register(cluster.servers[0], "db1", "10.4.0.1")
+    wait_for("the answer", lambda: agent.resolve(MASTER) == ["10.4.0.1"], 30)
+    for damage in (b"\xff" * 10000, b"\x00" * 100, b""):
+        wait_for("a file", lambda: os.listdir(directory), 30)
+        agent.kill()
+        for name in os.listdir(directory):
+            with open(directory + name, "r+b") as file:
+                file.write(damage)
+                file.truncate(max(len(damage), 200) if damage else 0)
+        agent.start()
+        wait_serving(agent)
+        wait_for("the answer", lambda: agent.resolve(MASTER) == ["10.4.0.1"], 30)
+
+
+def test_without_allow_stale_the_leader_confirms_each_response(
+    cluster, agent
+):  # pylint: disable=unused-argument
+    """With allow_stale disabled, a response reflects every write that preceded the query. Without a
+    leader, the query fails."""
+    strict = cluster.start_agent({"dns_config": {"allow_stale": False}})
+    wait_serving(strict)
+    for number in range(30):
+        address = "10.5.0.%d" % (number + 1)
+        register(cluster.servers[number % 3], "db1", address)
+        assert strict.resolve(MASTER) == [address]
+    wait_for("the other agent", lambda: agent.resolve(MASTER) == [address], 10)
+    for one in cluster.servers[1:]:
+        one.kill()
+    # The remaining server may stay leader briefly. After that, the query waits for a new leader
+    # before it fails.
+    wait_for("SERVFAIL", lambda: strict.resolve(MASTER, seconds=60) == "SERVFAIL", 60)
+    assert agent.resolve(MASTER) == [address]

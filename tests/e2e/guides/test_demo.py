@@ -1,0 +1,171 @@
+"""Runs `sh server/run.sh --demo` as a newcomer does, from a copy of its files."""
+import os
+import pathlib
+import re
+import shutil
+import signal
+import socket
+import tempfile
+import urllib.request
+
+import psutil
+import pytest
+
+from harness import BINARY, ROOT, Process, blocks, run_program, wait_for
+from harness.host import run_as_owner
+from harness.logs import LOGS
+from harness.network import free_network
+from harness.process import check_output
+
+MOVE = r"The writer moved to db-(\d) after a pause of ([\d.]+) s\. Rows lost: (\d+) of (\d+)\."
+
+
+class Demo:
+    def __init__(self, directory, network):
+        self.directory = pathlib.Path(directory)
+        self.network = network
+        self.process = None
+        (self.directory / "server/package").mkdir(parents=True)
+        for name in ("server/run.sh", "server/demo.py", "server/package/debian.sh"):
+            shutil.copy(os.path.join(ROOT, name), self.directory / name)
+        self.environment = {
+            "PATH": "/usr/bin:/bin",
+            "PROCONSUL_BINARY": shutil.copy(BINARY, directory),
+            "PROCONSUL_NETWORK": network.rstrip("."),
+        }
+
+    def start(self, **user):
+        # The demo must ignore the settings with which its user reaches a real cluster.
+        foreign = {"PGSSLMODE": "require", "PATRONI_SCOPE": "real", "http_proxy": "127.0.0.1:1"}
+        self.process = Process(
+            "the demo",
+            ["env", "--default-signal", "sh", "server/run.sh", "--demo"],
+            self.directory / "demo.log",
+            cwd=self.directory,
+            env={**self.environment, **foreign},
+            start_new_session=True,
+            **user,
+        )
+
+    def output(self):
+        return self.process.log()
+
+    def wait_output(self, text, count=1):
+        def printed():
+            assert self.process.alive(), "the demo has exited"
+            return self.output().count(text) >= count
+
+        wait_for(text, printed, 300)
+
+    def shell(self, command):
+        return run_program(["sh", "-c", command], cwd=self.directory, env=self.environment)
+
+    def try_suggestion(self, word, arguments=""):
+        """Runs the suggested command that contains `word`, and returns its output."""
+        suggestions = self.output().partition("Try these commands")[2].splitlines()[1:]
+        line = next(line for line in suggestions if word in line)
+        done = self.shell(line.partition("#")[0] + " " + arguments)
+        assert done.returncode == 0, done
+        return done.stdout
+
+    def descendants(self):
+        return psutil.Process(self.process.pid).children(recursive=True)
+
+    def check_cleanup(self, stop, status):
+        """Calls `stop`, and checks the exit status. No process, port or database may remain."""
+        processes = self.descendants()
+        commands = self.shell("ps -ww -o args= " + " ".join(str(p.pid) for p in processes))
+        databases = re.search(r"/tmp/proconsul-demo-\w+", commands.stdout)[0]
+        stop()
+        self.process.wait_exit(status)
+        assert psutil.wait_procs(processes, 30)[1] == []
+        assert self.network not in self.shell("ss -Hlntu").stdout
+        assert not os.path.exists(databases)
+
+    def press_ctrl_c(self):
+        os.killpg(self.process.pid, signal.SIGINT)
+
+
+@pytest.fixture(name="demo")
+def demo_fixture():
+    network, claim = free_network()
+    # Like /root, this directory is closed to other users.
+    with claim, tempfile.TemporaryDirectory(prefix="source tree ") as directory:
+        demo = Demo(directory, network)
+        yield demo
+        if demo.process:
+            demo.process.expect_exit(130)
+            demo.process.stop()
+        for path in demo.directory.glob("build/run/*.log"):
+            LOGS.paths.add(str(path))
+            check_output(path.name, path.read_text(errors="replace"))
+        LOGS.save(directory)
+
+
+def without_numbers(text):
+    """Also removes the units and the line breaks, which depend on the numbers."""
+    return " ".join(re.sub(r"[\d.]+ ([kM]?B|s|min)\b|\d+", "0", text).split())
+
+
+@pytest.mark.parametrize("user", ["root", pytest.param("ordinary", marks=pytest.mark.deep)])
+def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
+    demo.start(**(run_as_owner(demo.directory) if user == "ordinary" else {}))
+    demo.wait_output("Ctrl-C stops everything")
+    output = demo.output()
+    switchover, failover = re.findall(MOVE, output)
+    assert switchover[2] == failover[2] == "0" and 0 < int(switchover[3]) < int(failover[3])
+    assert float(failover[1]) > 10  # The lock of a dead primary lasts until its TTL.
+    named = re.findall(r"master\.patroni\.service\.consul\n +(\S+)", output)
+    assert named == [demo.network + "1" + number for number in ("1", switchover[0], failover[0])]
+    replicas = re.findall(r"15432 db-(\d)\.node", output)
+    assert sorted(replicas[:2] + ["1"]) == sorted(replicas[2:] + [failover[0]]) == ["1", "2", "3"]
+
+    printed = re.sub(r"CONSUL_HTTP_ADDR=\S+ '.*'", "build/release/proconsul", output)
+    for excerpt in blocks("../README.md")["demo"].split("[...]"):
+        assert without_numbers(excerpt) in without_numbers(printed)
+
+    applied = demo.shell(
+        '"$PROCONSUL_BINARY" site create -server s=10.0.0.1 && patronictl'
+        " -c build/run/patronictl.yml edit-config --force --apply site/recommended-dcs.yml"
+    )
+    assert "Not changed" in applied.stdout, applied
+
+    second = demo.shell("PROCONSUL_NETWORK=127.255.255 sh server/run.sh")
+    assert second.returncode == 1 and "another run.sh" in second.stderr
+
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    assert b"Proconsul" in opener.open(re.search(r"http://\S+/ui/", output)[0], timeout=30).read()
+    assert "Every cluster has a primary" in demo.try_suggestion(" status")
+    demo.try_suggestion("kill -9")
+    demo.wait_output("restarting it")
+    assert demo.try_suggestion("psql", "-Atc 'SELECT inet_server_addr()'").strip() == named[-1]
+    standby = re.search(r"(db-\d).*Sync Standby", demo.try_suggestion(" list"))[1]
+    demo.try_suggestion("switchover", "--force --candidate " + standby)
+    demo.wait_output("Rows lost: 0 of", count=3)
+
+    demo.check_cleanup(demo.press_ctrl_c, 130)
+    assert "Traceback" not in demo.output()
+    assert demo.output().count("restarting it") == 1  # The demo would also hide a crash.
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("event", ["ctrl-c", "script killed", "patroni killed"])
+def test_an_early_end_leaves_nothing_running(demo, event):
+    demo.start()
+    wait_for("the replicas to start", (demo.directory / "build/run/db-3-patroni.log").exists, 120)
+    if event == "ctrl-c":
+        demo.check_cleanup(demo.press_ctrl_c, 130)
+    elif event == "script killed":
+        demo.check_cleanup(demo.process.kill, -signal.SIGKILL)
+    else:
+        demo.check_cleanup(next(p for p in demo.descendants() if p.name() == "patroni").kill, 1)
+        assert "-patroni.log ends with" in demo.output()
+
+
+@pytest.mark.parametrize("host, port", [(1, 8500), (5, 8302), (12, 15432), (13, 18008), (21, 8600)])
+def test_a_busy_port_is_named_before_anything_starts(demo, host, port):
+    address = demo.network + str(host)
+    with socket.create_server((address, port)):
+        done = demo.shell("sh server/run.sh --demo")
+    assert done.returncode == 1 and "port %d of %s is in use" % (port, address) in done.stderr
+    assert not (demo.directory / "build").exists()

@@ -1,0 +1,225 @@
+"""Runs docs/how-to/standby-datacenter.md with real Patroni, on hosts that are network namespaces.
+
+The guide's 10.0.1.N is host number 100 + N. To save time, each datacenter has one server, and
+Patroni's timeouts are shorter than in the tutorial."""
+import re
+import time
+
+import pytest
+
+from harness import Site, blocks, network, run_program, wait_for
+from harness.database import pg_bin
+from harness.guides import TUTORIAL
+from harness.network import SUBNET
+from harness.systemd import BUILD, ENV
+
+pytestmark = pytest.mark.deep
+
+GUIDE = blocks("how-to/standby-datacenter.md")
+BLOCKS = {
+    **TUTORIAL,
+    "proconsul.hcl": GUIDE["proconsul.hcl"].replace("dc2", "dc1").replace("10.0.1.", "10.0.0."),
+    "server.hcl": re.sub("retry_join_wan.*", "", GUIDE["server.hcl"]),
+    "config.yml": blocks("how-to/deploy.md")["patroni.yml"] + TUTORIAL["config.yml"],
+    "dnsmasq.conf": "no-resolv\nserver=/consul/127.0.0.1#8600\n",
+    "resolv.conf": TUTORIAL["/etc/resolv.conf"],
+}
+AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups "
+SHELL = ("unshare", "--mount", "sh", "-ec")
+RESOLVER = "mount --bind resolv.conf /etc/resolv.conf\n"
+TTL, RETRY_TIMEOUT = 20, 8
+
+
+class MappedHost:
+    """A host from the guide. Its paths under /etc, /var and /run are mapped into one directory."""
+
+    def __init__(self, site, number):
+        self.standby, self.database = number > 100, number % 100 > 10
+        self.name = "%s-%d" % ("db" if self.database else "server", number % 100)
+        self.host = site.add_host("dc%d-%s" % (1 + self.standby, self.name), number)
+        self.host.descendants["postgres"] = self.other_pids
+        self.address, self.directory = self.host.address, self.host.directory
+        env = {"PATH": BUILD + ":" + ENV["PATH"], "HOME": self.directory, "PGCONNECT_TIMEOUT": "5"}
+        self.options = {"env": ENV | env, "cwd": self.directory}
+        self.start()
+
+    def other_pids(self):
+        pids = set(map(int, network.run("ip", "netns", "pids", self.host.namespace).split()))
+        return pids - self.host.pids(*self.host.programs)
+
+    def text(self, block):
+        text = (
+            GUIDE[block]
+            if block in GUIDE and (self.standby or not block.endswith(".hcl"))
+            else BLOCKS[block]
+        )
+        if block == "config.yml":
+            text = (
+                text.replace("ttl: 30", "ttl: %d" % TTL)
+                .replace("loop_wait: 3", "loop_wait: 1")
+                .replace("retry_timeout: 10", "retry_timeout: %d" % RETRY_TIMEOUT)
+            )
+            text = (
+                text.replace("  dcs:\n", "  dcs:\n" + GUIDE["standby.yml"])
+                if self.standby
+                else text + GUIDE["pg_hba.yml"]
+            )
+        text = re.sub(r'\[("10.0.\d.1)1".*\]', r'[\1"]', text)  # The only server is host 1.
+        text = re.sub(r"(bootstrap_expect|min_quorum) = 3", r"\1 = 1", text).replace(
+            "10.0.1.0/24", SUBNET + "0/24"
+        )
+        return re.sub(r"10\.0\.1\.(\d+)", lambda found: SUBNET + str(100 + int(found[1])), text)
+
+    def own(self, block):
+        text = (
+            self.text(block)
+            .replace("NAME", self.name)
+            .replace("ADDRESS", self.address)
+            .replace("10.0.0.", SUBNET)
+        )
+        text = re.sub("/var/lib(/postgresql)?|/etc/patroni|/run/postgresql", self.directory, text)
+        return text.replace("KEY", "A" * 43 + "=").replace("/usr/lib/postgresql/15/bin", pg_bin())
+
+    def sh(self, script):
+        with self.host.inside():
+            done = run_program([*SHELL, RESOLVER + script], timeout=180, **self.options)
+        return done.stdout.strip()
+
+    def output_of(self, block):
+        return self.sh(self.own(block))
+
+    def run(self, program, command, **options):
+        self.host.start(program, *SHELL, RESOLVER + "exec " + command, **self.options, **options)
+
+    def start(self):
+        for block in ("proconsul.hcl", "server.hcl", "config.yml", "dnsmasq.conf", "resolv.conf"):
+            self.host.write(block, self.own(block))
+        network.run("chown", "-R", "postgres", self.directory)
+        command = "proconsul agent -node %s -config-file proconsul.hcl" % self.name
+        if self.database:
+            self.run("dnsmasq", "dnsmasq -d -C dnsmasq.conf")
+        else:
+            command += " -config-file server.hcl"
+        self.run("agent", command, stop_statuses=[1])
+
+    def start_patroni(self):
+        self.run("patroni", AS_POSTGRES + "patroni config.yml")
+
+    def sql(self, statement):
+        return self.sh("PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atqc '%s'" % statement)
+
+    def rcode(self, name):
+        return re.search(
+            r"status: (\w+)|$", self.sh("dig -p 8600 @127.0.0.1 +time=15 +tries=1 " + name)
+        )[1]
+
+    def wait_row(self, number):
+        wait_for(
+            "row %d on %s" % (number, self.address),
+            lambda: self.sql("SELECT max(n) FROM t") == str(number),
+            180,
+        )
+
+
+@pytest.fixture(name="site")
+def build_site():
+    with Site(0, namespaces=True) as site:
+        yield site
+
+
+def set_link(site, works):
+    """Drops or passes every packet between the datacenters, including PostgreSQL's."""
+    one, two = (SUBNET + "1-" + SUBNET + "99", SUBNET + "101-" + SUBNET + "199")
+    rules = (
+        ""
+        if works
+        else "ip saddr %s ip daddr %s drop; ip saddr %s ip daddr %s drop;" % (one, two, two, one)
+    )
+    chain = "chain forward { type filter hook forward priority 0; %s }" % rules
+    with network.inside(site.namespace):
+        network.run("nft", "flush ruleset; table bridge wan { %s; }" % chain)
+
+
+def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
+    server, first, second, far_server, standby = [
+        MappedHost(site, number) for number in (1, 11, 12, 101, 111)
+    ]
+
+    first.start_patroni()
+    wait_for(
+        "both datacenters",
+        lambda: re.findall(r"server-1\.(dc\d) .*alive", far_server.output_of("look"))
+        == ["dc1", "dc2"],
+        120,
+    )
+    wait_for(
+        "the primary's name in dc2",
+        lambda: standby.output_of("remote-primary") == first.address,
+        180,
+    )
+    second.start_patroni()
+    standby.start_patroni()
+    assert "Configuration changed" in first.output_of("keep-wal")
+    first.sql("CREATE TABLE t AS SELECT 1 AS n")
+    for host in (second, standby):
+        host.wait_row(1)
+    wait_for("a standby leader", lambda: "Standby Leader" in standby.output_of("list"), 120)
+
+    # 1. The primary's host dies. The standby cluster follows the new primary.
+    wait_for(
+        "a replica that Patroni may promote",
+        lambda: re.search(r"db-12 .*Replica .*(running|streaming)", first.output_of("list")),
+        120,
+    )
+    first.host.die()
+    wait_for(
+        "the new primary's name in dc2",
+        lambda: standby.output_of("remote-primary") == second.address,
+        180,
+    )
+    wait_for("a write", lambda: second.sql("INSERT INTO t VALUES (2) RETURNING n") == "2", 60)
+    standby.wait_row(2)
+
+    # 2. The link fails for longer than a lock lasts. Both clusters keep their leaders.
+    def leaders():
+        return [
+            re.search(
+                r"Session +(\S+)", host.sh("proconsul kv get -detailed service/patroni/leader")
+            )[1]
+            for host in (second, standby)
+        ]
+
+    processes = [one for host in (second, standby) for one in host.host.programs.values()]
+    before, logs = leaders(), [len(process.log()) for process in processes]
+    set_link(site, False)
+    until, number = time.monotonic() + TTL + 2, 2
+    while time.monotonic() < until:
+        number += 1
+        assert second.sql("INSERT INTO t VALUES (%d) RETURNING n" % number) == str(number)
+        assert standby.output_of("remote-primary") == second.address
+        time.sleep(1)
+    assert standby.sql("SELECT max(n) FROM t") == "2"
+    assert standby.rcode("other.service.dc1.consul") == "SERVFAIL"
+    set_link(site, True)
+    standby.wait_row(number)
+    assert leaders() == before
+    for process, start in zip(processes, logs):
+        assert not re.search("demot|Error communicating with DCS", process.log()[start:], re.I)
+
+    # 3. dc1 is lost, and the server of dc2 restarts. The standby cluster is promoted without dc1.
+    set_link(site, False)
+    for host in (server, second, far_server):
+        host.host.die()
+    far_server.start()
+    wait_for("the promotion", lambda: "Configuration changed" in standby.output_of("promote"), 120)
+    wait_for(
+        "a primary in dc2",
+        lambda: standby.output_of("local-primary") == standby.address,
+        180,
+    )
+    assert standby.sql("INSERT INTO t SELECT max(n) + 1 FROM t RETURNING n") == str(number + 1)
+    assert far_server.rcode("other.service.dc1.consul") == "SERVFAIL"
+    far_server.output_of("forget")
+    wait_for(
+        "dc1 to be unknown", lambda: far_server.rcode("other.service.dc1.consul") == "NXDOMAIN", 30
+    )

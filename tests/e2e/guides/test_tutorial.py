@@ -1,0 +1,206 @@
+"""Follows docs/tutorial/patroni.md from its own text, with the Debian package, apt and systemd.
+
+The hosts are overlays of this system, so they already have Patroni, PostgreSQL and PgBouncer. Shell
+functions stand in for ssh and scp."""
+import contextlib
+import os
+import pathlib
+import re
+
+import pytest
+
+from harness import ROOT, Site, blocks, run_program, systemd, wait_for
+from harness.database import pg_bin
+from harness.guides import TUTORIAL, GuideSite, guide
+from harness.network import SUBNET
+from harness.recent_patroni import recent_patroni
+from harness.site_files import succeed
+from images import PAGE, STEPS, build_image
+
+FILES = re.findall(r"```(?!sh )\w+ (\S+)", STEPS)
+VERSION = pathlib.Path(pg_bin()).parent.name
+
+# The loop runs outside the hosts. It has no PATH, so a misplaced quote cannot harm this system.
+REMOTE = r"""
+tools=$PATH PATH=/nonexistent
+ssh() { eval pid=\$pid_${1##*.}; PATH=$tools nsenter -at $pid sh -c "cd /root; $2"; }
+scp() {
+    sources=
+    while [ $# -gt 1 ]; do sources="$sources $1"; shift; done
+    target=${1%:}
+    eval pid=\$pid_${target##*.}
+    /bin/cp $sources /proc/$pid/root/root/
+}
+"""
+
+
+def localize(text):
+    return re.sub(r"\b15\b", VERSION, text).replace("10.0.0.", SUBNET)
+
+
+def count_commands(script):
+    """Counts each program that a script starts, also in a pipeline or a remote command."""
+    parts = re.split(r"[\n|;&]", re.sub(r"\\\n|'.*'", "", script))
+    return sum(not re.fullmatch(r"for .*|do|done|(\w+=\S+ ?)*", part.strip()) for part in parts)
+
+
+@pytest.mark.default
+def test_the_page_counts_its_commands_and_files_correctly():
+    scripts = re.findall(r"```sh \S+\n(.*?)```", STEPS, re.S)
+    assert STEPS.count("```") == 2 * (len(scripts) + len(FILES))
+    commands = sum(map(count_commands, scripts))
+    assert commands <= 20 and len(FILES) <= 5
+    assert "write %d files and enter %d commands" % (len(FILES), commands) in PAGE
+    assert "repeats %d of those" % count_commands(TUTORIAL["databases"]) in PAGE
+
+
+@pytest.mark.default
+def test_the_only_recipe_for_pgbouncer_is_the_generated_one(tmp_path):
+    succeed(tmp_path, "create -server s=10.0.0.1 -database s -scope pg -dbname postgres -app a")
+    generated = (tmp_path / "site/hosts/a/pgbouncer.ini").read_text()
+    pages = "".join(page.read_text() for page in pathlib.Path(ROOT, "docs").rglob("*.md"))
+    ((databases, settings),) = re.findall(r"(?s)(\[databases\].*?)\[pgbouncer\]\n(.*?)```", pages)
+    assert databases in generated and generated.endswith("an hour.\n" + settings)
+
+
+@pytest.mark.default
+def test_the_guide_adds_a_second_cluster(tmp_path):
+    page = blocks("how-to/deploy.md")
+    succeed(tmp_path, page["create"].removeprefix("proconsul site").replace("\\", ""))
+    description, hosts = tmp_path / "site/description.hcl", tmp_path / "site/hosts"
+    text = description.read_text().replace("uses = [", 'uses = ["billing", ')
+    description.write_text(text + page["second-cluster.hcl"])
+    succeed(tmp_path, "generate")
+    assert {file.parent.name for file in hosts.glob("*/patroni-billing.yml")} == {"db-13", "db-14"}
+    pool = (hosts / "app-21/pgbouncer.ini").read_text()
+    assert "invoices = host=master.billing.service.consul port=5433" in pool
+
+
+def boot(site, number, mounts=None):
+    host = site.add_host("host-%d" % number, number)
+    host.boot({host.directory: "/root", **(mounts or {})})
+    run(
+        host,
+        "rm -f /usr/sbin/policy-rc.d /etc/resolv.conf; touch /etc/resolv.conf\n"
+        "install -d -o postgres /run/postgresql\n"
+        "test -d /etc/postgresql/15/main || pg_createcluster 15 main",
+    )
+    return host
+
+
+def run(host, script, check=True):
+    return host.shell("cd /root\n" + localize(script), check=check).stdout
+
+
+def write(host, name, text):
+    host.path(os.path.join("/root", name)).write_text(localize(text))
+
+
+def wait_output(host, script, pattern):
+    def matches():
+        output = run(host, script, check=False)
+        if found := re.search(pattern, output):
+            return found
+        raise ValueError(output)
+
+    return wait_for(pattern, matches, 180)
+
+
+@pytest.fixture(name="image", scope="module")
+def image_fixture(tmp_path_factory):
+    return build_image(tmp_path_factory)
+
+
+@pytest.fixture(name="site")
+def empty_site(image):
+    # The test stays in this machine's network, from which it can download Patroni.
+    with contextlib.closing(Site(0, systemd=True)) as site:
+        site.image = image
+        yield site
+
+
+def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
+    databases, app = [boot(site, number) for number in (11, 12, 13)], boot(site, 21)
+
+    def run_with_ssh(name):
+        pids = {"pid_" + db.address[-2:]: str(db.systemd.pid) for db in databases}
+        command = ["sh", "-ec", REMOTE + localize(TUTORIAL[name])]
+        run_program(command, env=systemd.ENV | pids, cwd=app.directory, check=True, timeout=600)
+
+    def wait_primary(old=None):
+        others = {host.address: host for host in databases if host is not old}
+        primary = others[wait_output(app, TUTORIAL["primary"], r"^(%s)\|" % "|".join(others))[1]]
+        for name in ("direct", "pooled"):
+            wait_output(app, "tail -n 1 %s.log" % name, "wrote on " + primary.address)
+        replicas = "".join(host.address + "\n" for host in databases if host is not primary)
+        wait_output(app, "dig +short db-replica.service.consul | sort", "^%s$" % replicas)
+        return primary
+
+    run(app, "cp /opt/proconsul_*.deb .")
+    for name in re.findall(r"```\w+ (\S+)", STEPS[: STEPS.index("\n## 4. ")]):
+        if name in FILES:
+            write(app, name, TUTORIAL[name])
+        elif name == "databases":
+            run_with_ssh(name)
+        else:
+            run(app, TUTORIAL[name])
+
+    # The second writer has no timeouts of its own, so only PgBouncer can free it from a dead host.
+    writer = blocks("how-to/applications.md")["application.py"]
+    pool = '"host=127.0.0.1 port=6432 user=postgres password=PASSWORD"'
+    write(app, "direct.py", writer)
+    write(app, "pooled.py", re.sub('(?s)""".*"""', pool, writer))
+    run(app, "for name in direct pooled; do python3 $name.py >$name.log 2>&1 & done")
+    first = wait_primary()
+    # A busy test machine may really be slow.
+    doctor = TUTORIAL["doctor"].strip() + " -ignore=disk-slow -ignore=packet-loss"
+    assert "4 hosts" in wait_output(app, doctor, "No problems found.* 1 Patroni cluster")[0]
+    run_with_ssh("recommended")
+    wait_output(app, re.sub("SELECT[^']*", "SHOW wal_sender_timeout", TUTORIAL["primary"]), "^5s$")
+    assert "use_pg_rewind" in run(first, "patronictl -c /etc/patroni/config.yml show-config")
+    wait_output(first, TUTORIAL["switchover"], "Successfully switched over")
+    second = wait_primary(first)
+    second.unplug()
+    second.power_off()
+    databases.remove(second)
+    wait_primary()
+    wait_output(app, TUTORIAL["explain"], "(?s)db-%s -> .*[(]former-primary" % second.address[-2:])
+
+
+@pytest.mark.deep
+def test_patronis_settings_are_valid_and_work_with_debians_template(site):
+    with recent_patroni() as modules:
+        host = boot(site, 11, {modules: "/opt/patroni"})
+        write(host, "config.yml", TUTORIAL["config.yml"].replace("ADDRESS", host.address))
+        run(
+            host,
+            "dpkg -i /opt/proconsul_*.deb; pg_dropcluster 15 main; ip route add default dev eth0\n"
+            "proconsul site create -server db=10.0.0.11 -database db -scope 15-Main "
+            "-namespace /postgresql-common/\n"
+            "cd site/hosts/db; cat patroni-*.yml >>/root/config.yml\n" + guide("deploy", "install"),
+        )
+        for path in ("", "/opt/patroni"):
+            assert run(host, "PYTHONPATH=%s patroni --validate-config config.yml" % path) == ""
+    run(host, "cd site/hosts/db\n" + guide("deploy", "debian", main="Main"))
+    wait_output(host, "dig +short -p 8600 @127.0.0.1 master.15-main.service.consul", host.address)
+    for token in ("operator", "monitoring"):
+        wait_output(
+            host,
+            "proconsul status 15-Main -token-file site/%s.token" % token,
+            localize("postgresql-common/15-Main "),
+        )
+
+
+@pytest.mark.deep
+def test_five_dedicated_servers_survive_the_loss_of_two_and_of_the_primary():
+    with GuideSite(dedicated=True) as site:
+        site.deploy()
+        primary = site.switch_over()
+        site.wait_healthy()
+        with site.undisturbed():
+            leader = site.leader()
+            site.lose(leader)
+            site.lose(site.of("server")[0])
+        primary.host.unplug()
+        site.lose(primary)
+        site.wait_successor(primary)

@@ -1,0 +1,170 @@
+"""Tests that expensive requests are served in bounded steps and memory, and leave room for
+Patroni."""
+import contextlib
+import gzip
+import json
+import uuid
+
+import pytest
+
+from budgets import PEER_MIB, REFUSAL, peak_mib
+from harness import Site, floods, wait_for, wire
+from harness.acl import MASTER, READ_CATALOG, grant
+from harness.floods import frame, head, padding, preface
+from harness.tls import HTTPS, CertificateAuthority
+
+# This exceeds LISTING_CHUNK_COUNT_MAX. The instances take more than HTTP_WHOLE_BYTES_MAX plus one
+# chunk, so their listing is always streamed.
+COUNT = 2400
+
+
+@pytest.fixture(name="ca", scope="module")
+def create_ca(tmp_path_factory):
+    return CertificateAuthority(tmp_path_factory.mktemp("ca"))
+
+
+@pytest.fixture(name="server", scope="module")
+def start_server(ca):
+    with Site(1, {**ca.files("server"), **HTTPS}) as cluster:
+        cluster.servers[0].session = floods.load(cluster, floods.records(COUNT))
+        yield cluster.servers[0]
+
+
+@pytest.mark.parametrize("kind", floods.FLOODS)
+def test_patroni_is_served_while_a_listener_is_flooded(server, ca, kind):
+    with floods.flood(kind, server, ca.context(), 3) as served:
+        floods.patroni_cycle(server, server.session)
+        while not served.wait(0.1):
+            floods.patroni_cycle(server, server.session)
+
+
+def test_a_prepared_query_is_executed_in_chunks(server):
+    everyone = {"n%d" % number for number in range(COUNT)}
+    code, headers, text = server.request("GET", "/v1/query/web/execute")
+    first = [one["Node"]["Node"] for one in json.loads(text)["Nodes"]]
+    assert (code, headers["Transfer-Encoding"]) == (200, "chunked")
+    assert len(first) == COUNT and set(first) == everyone
+    second = [
+        one["Node"]["Node"] for one in server.get_json("/v1/query/web/execute?limit=50")["Nodes"]
+    ]
+    assert len(second) == 50 and second != first[:50]
+    # The client's node is the last one in the store.
+    nearest = wire.Caller(server)(
+        "PreparedQuery.Execute",
+        QueryIDOrName="web",
+        Limit=1,
+        Source={"Node": "_ip", "Ip": "10.0.3.231"},
+    )
+    assert [one["Node"]["Node"] for one in nearest["Nodes"]] == ["n999"]
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_a_long_reply_equals_the_response(server, plain):
+    call = wire.Caller(server, plain)
+    sessions = server.get_json("/v1/session/list")
+    assert len({one["ID"] for one in sessions}) == len(sessions) == COUNT + 1
+    assert [(one["ID"], one["Name"]) for one in call("Session.List")["Sessions"]] == [
+        (one["ID"], one["Name"]) for one in sessions
+    ]
+    assert {one["Key"]: one["Value"] for one in call("KVS.List", Key="bulk/")["Entries"]} == {
+        "bulk/%d" % n: "%d" % n * 100 for n in range(COUNT)
+    }
+
+
+def test_a_body_with_too_many_values_is_not_parsed(server):
+    body = {"Node": "a", "Address": "b", "Other": [{}] * 100_000}
+    code, _, text = server.request("PUT", "/v1/catalog/register", body)
+    assert code == 413 and b"too many JSON values" in text
+    assert server.put("text", "{}," * 100_000) and server.get_json("/v1/catalog/node/a") is None
+
+
+H2_FLOODS = {
+    "headers": lambda stream: frame(
+        1,
+        4,
+        stream,
+        head(b"PUT", b"/v1/kv/a") + floods.field(b"content-length", b"1") + padding(stream),
+    ),
+    "responses": lambda stream: frame(1, 5, stream, head(b"GET", b"/v1/kv/large?raw")),
+}
+
+
+@pytest.mark.parametrize("kind", H2_FLOODS)
+def test_http_2_holds_bounded_memory(ca, kind):
+    with Site(1, {**ca.files("server"), **HTTPS}) as cluster, contextlib.ExitStack() as stack:
+        server = cluster.servers[0]
+        server.store("large", "x" * 60_000)
+        before = peak_mib(server)
+        for _ in range(3):
+            link = stack.enter_context(floods.connect_h2(server, ca.context()))
+            link.sendall(
+                preface(0)
+                + b"".join(map(H2_FLOODS[kind], range(1, 2000, 2)))
+                + frame(6, 0, 0, bytes(8))
+            )
+            with link.makefile("rb") as file:
+                while floods.read_frame(file)[0] != 6:
+                    pass
+        wait_for("the refusal", lambda: "HTTPS port because " + REFUSAL in server.log(), 60)
+        # HTTP/1.1 from the same address is outside that budget.
+        with ca.context().wrap_socket(floods.connect(server, floods.HTTPS_PORT)) as link:
+            link.sendall(b"GET /v1/kv/large HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert link.recv(12) == b"HTTP/1.1 200"
+        assert peak_mib(server) - before < 1.3 * PEER_MIB
+
+
+@pytest.fixture(name="guarded", scope="module")
+def start_with_acls():
+    with Site(1, {"primary_datacenter": "dc1"}, acl=True) as cluster:
+        yield cluster.servers[0]
+
+
+def test_a_large_body_is_authorized_before_it_is_parsed(guarded):
+    """The bodies are malformed, so the error shows whether the server has parsed them."""
+    reader, writer = grant(guarded, READ_CATALOG), grant(guarded, 'key "a" { policy = "write" }')
+    call, nested = wire.Caller(guarded), json.loads("[" * 40 + "]" * 40)
+    for token, refusal in (
+        ("", "Permission denied"),
+        (reader, "Permission denied"),
+        (str(uuid.uuid4()), "ACL not found"),
+    ):
+        assert guarded.request("PUT", "/v1/txn", "[" + "{}," * 5000, token=token)[::2] == (
+            403,
+            refusal.encode(),
+        )
+        with pytest.raises(wire.Refused, match=refusal):
+            call("Catalog.Register", Token=token, Padding="x" * 200_000, Other=nested)
+    assert guarded.request("PUT", "/v1/txn", "[" + "{}," * 5000, token=writer)[0] == 400
+    with pytest.raises(wire.Refused, match="wrong type"):
+        call("Catalog.Register", Token=writer, Padding="x" * 200_000, Other=nested)
+    with pytest.raises(wire.Refused, match="No path to datacenter"):
+        call("Catalog.Register", Datacenter="none", Padding="x" * 200_000, Other=nested)
+    call("KVS.Apply", Token=writer, Op="set", DirEnt={"Key": "a", "Value": "x" * 200_000})
+    assert guarded.request("GET", "/v1/kv/a?raw")[2] == b"x" * 200_000
+
+
+def test_expired_tokens_do_not_pile_up(guarded):
+    """Regression test: the leader removed at most 512 tokens a minute."""
+
+    def token(**fields):
+        return 17, {"AccessorID": str(uuid.uuid4()), "SecretID": str(uuid.uuid4()), **fields}
+
+    def stored():
+        status, _, body = guarded.request("GET", "/v1/snapshot")
+        return status == 200 and [
+            gzip.decompress(body).count(text) for text in (b"has-expired", b"is-valid")
+        ]
+
+    past = {"$time": "2020-01-01T00:00:00.000000000Z"}
+    valid = [token(Description="is-valid") for _ in range(COUNT)]
+    expired = [token(Description="has-expired", ExpirationTime=past) for _ in range(COUNT)]
+    status, _, text = guarded.request("PUT", "/v1/snapshot", wire.archive(valid + expired))
+    assert status == 200, text
+    guarded.kill()
+    guarded.start()  # A new leader searches at once.
+    wait_for("the removal", lambda: stored() == [0, COUNT], 55)
+    ids = sorted(one["AccessorID"] for _, one in valid)
+    listed = guarded.get_json("/v1/acl/tokens")
+    assert [one["AccessorID"] for one in listed if one["Description"] == "is-valid"] == ids
+    batch = wire.Caller(guarded)("ACL.TokenBatchRead", Token=MASTER, AccessorIDs=ids)
+    assert [one["AccessorID"] for one in batch["Tokens"]] == ids

@@ -1,0 +1,318 @@
+"""Tests early failover on three servers and three client agents. The tests write what Patroni
+writes, and listen on its ports. tests/unit/server/state/primary/test_patroni_early.c has the
+conditions in the keys, and test_server_early_decision.c the rules for the probes."""
+import concurrent.futures
+import json
+import ssl
+import subprocess
+import time
+
+import pytest
+
+from harness import PATIENT, Site, setting_up, wait_for
+from harness.acl import grant
+from harness.browser import Browser
+from harness.doctor import finds
+from harness.primary_name import ACL, let_anyone_read_the_catalog, wait_rule
+from patroni_api import Port
+
+pytestmark = pytest.mark.default
+
+DELAY = 3
+ON = {"synchronous_mode": True, "proconsul": {"early_failover": DELAY}}
+
+
+class Patroni:
+    """A cluster with the primary m0, the synchronous standby m1 and the replica m2, each with its
+    own agent."""
+
+    def __init__(self, cluster, scope, config=None, agents=None, api_works=True, tls=None):
+        self.agents, self.server = agents or cluster.agents[:3], cluster.servers[0]
+        self.scope, self.prefix = scope, "service/%s/" % scope
+        self.sync_state = "sync"
+        self.postgres = Port(self.agents[0].address)
+        self.api = Port(self.agents[0].address, self.respond, tls)
+        if not api_works:
+            self.api.close()
+        self.sessions = [
+            self.join(number, "replica" if number else "primary")
+            for number in range(len(self.agents))
+        ]
+        self.lead(0)
+        self.server.put(self.prefix + "sync", json.dumps({"leader": "m0", "sync_standby": "m1"}))
+        self.configure(config or ON)
+
+    def respond(self, _path):
+        return 200, {"replication": [{"application_name": "m1", "sync_state": self.sync_state}]}
+
+    def join(self, number, role):
+        agent = self.agents[number]
+        scheme = "https" if self.api.tls else "http"
+        name = "%s-m%d" % (self.scope, number)
+        session = agent.create_session(
+            Name=name, TTL="600s", Checks=[], Behavior="delete", LockDelay="0s"
+        )
+        address, port = agent.address, self.postgres.number
+        service = {"Name": self.scope, "ID": "%s/m%d" % (self.scope, number), "Tags": [role]}
+        service.update(Address=address, Port=port)
+        agent.call("PUT", "/v1/agent/service/register", service)
+        member = {
+            "conn_url": "postgres://%s:%d/postgres" % (address, port),
+            "role": role,
+            "state": "running",
+            "api_url": "%s://%s:%d/patroni" % (scheme, address, self.api.number),
+            "version": "4.0.6",
+        }
+        key = "%smembers/m%d" % (self.prefix, number)
+        assert agent.put(key, json.dumps(member), "?acquire=" + session)
+        return session
+
+    def lead(self, number):
+        assert self.server.put(
+            self.prefix + "leader", "m%d" % number, "?acquire=" + self.sessions[number]
+        )
+
+    def configure(self, config):
+        self.server.put(self.prefix + "config", json.dumps(config))
+
+    def status(self):
+        [cluster] = [
+            one
+            for one in self.server.get_json("/v1/operator/patroni")
+            if one["LeaderKey"] == self.prefix + "leader"
+        ]
+        return cluster["EarlyFailover"]
+
+    def state(self):
+        """Returns "armed", or the reason why the rule is not."""
+        return self.status()["State"]
+
+    def expect(self, state="armed"):
+        try:
+            wait_for("%s to be %s" % (self.scope, state), lambda: self.state() == state, 60)
+        finally:
+            print(self.scope, self.status())
+        return self
+
+    def die(self):
+        self.postgres.close()
+        self.api.close()
+
+    def is_locked(self):
+        return self.server.get_json("/v1/kv/%sleader" % self.prefix) is not None
+
+    def wait_end(self, meanwhile=lambda: None):
+        wait_for(
+            "the lock of %s to end" % self.scope, lambda: meanwhile() or not self.is_locked(), 60
+        )
+
+
+@pytest.fixture(name="site", scope="module")
+def start_cluster():
+    settings = {
+        **PATIENT,
+        "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True},
+    }
+    with Site(3, settings, acl=True) as cluster:
+        server = cluster.servers[0]
+        with setting_up():
+            wait_for("the management token", lambda: server.get_json("/v1/acl/tokens"))
+            for number in range(3):  # An agent's token needs no access to keys or sessions.
+                token = grant(server, 'node "agent-%d" { policy = "write" }' % (100 + number))
+                cluster.start_agent({"acl": {**ACL, "tokens": {"agent": token}}})
+            wait_rule(cluster, 1)
+            wait_for("all nodes", lambda: len(server.get_json("/v1/catalog/nodes")) == 6)
+        yield cluster
+
+
+@pytest.fixture(name="cluster")
+def use_cluster(site):
+    """Ends a test's probes afterwards, because the next test may get the same port numbers."""
+    yield site
+    assert site.servers[0].request("DELETE", "/v1/kv/service/?recurse")[0] == 200
+
+
+def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(cluster):
+    off = Patroni(cluster, "off", {"synchronous_mode": True})
+    asynchronous = Patroni(cluster, "async", {**ON, "synchronous_mode": False})
+    scopes = "dead patroni-runs postgres-runs renews writes restarted unfenced".split()
+    armed = [Patroni(cluster, scope) for scope in scopes]
+    # This comes last, so that no other primary gets the number of its closed port.
+    firewalled = Patroni(cluster, "firewalled", api_works=False)
+    dead, patroni_runs, postgres_runs, renews, writes, restarted, unfenced = (
+        one.expect() for one in armed
+    )
+    assert (off.state(), asynchronous.state(), dead.status()["DelayMillis"]) == (
+        "off",
+        "asynchronous",
+        3000,
+    )
+    unfenced.sync_state = "async"
+    unfenced.expect("not-fenced")
+    firewalled.expect("unreached")
+    finds(dead.server, "early-failover-armed early-failover-not-armed", exactly=False)
+    sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
+    assert off.postgres.connections == off.api.connections == asynchronous.postgres.connections == 0
+
+    # Only a session on the primary's own node shows that its Patroni has restarted.
+    dead.agents[2].create_session(Name="dead-m0", Checks=[])
+    restarted.die()
+    restarted.agents[0].create_session(Name="restarted-m0", Checks=[])
+    patroni_runs.postgres.close()
+    postgres_runs.api.close()
+    for one in (off, asynchronous, firewalled, renews, writes, unfenced):
+        one.die()
+
+    def renew():
+        renews.agents[0].call("PUT", "/v1/session/renew/" + renews.sessions[0])
+        writes.agents[0].put("service/writes/status", json.dumps({"optime": time.time_ns()}))
+
+    # The other primaries fail a second earlier, so their locks would end first.
+    seen = len(dead.api.paths)
+    wait_for("more probes", lambda: renew() or len(dead.api.paths) >= seen + 2, 60)
+    died = time.monotonic()
+    dead.die()
+    dead.wait_end(renew)
+    assert time.monotonic() - died >= DELAY - 0.1
+    assert [
+        one.scope for one in armed + [off, asynchronous, firewalled] if not one.is_locked()
+    ] == ["dead"]
+    assert not dead.postgres.paths and set(dead.api.paths) == {"/patroni"}
+    postgres_runs.expect("not-fenced")  # It has outlived the last observation.
+
+    # The old primary's delayed attempt to drop its standby fails.
+    after = dead.server.get_json("/v1/kv/service/dead/sync")[0]
+    assert after == {**sync, "ModifyIndex": after["ModifyIndex"]}
+    assert not dead.agents[0].put(
+        "service/dead/sync", '{"leader":"m0"}', "?cas=%d" % sync["ModifyIndex"]
+    )
+
+    [lost] = [
+        entry
+        for entry in dead.server.get_json("/v1/operator/journal?key=service/dead/leader")
+        if entry["Kind"] == "lock-lost"
+    ]
+    *servers, standby = lost["Witnesses"].split(", ")
+    assert (lost["Cause"], standby) == ("early-failover", "agent-101") and len(servers) >= 2
+    assert lost["Detail"] == "ports %d and %d of %s accepted no connection for 3 s" % (
+        dead.postgres.number,
+        dead.api.number,
+        dead.agents[0].address,
+    )
+    assert lost["Detail"] in " ".join(
+        dead.server.cli("explain", "-verbose", "service/dead/leader").stdout.split()
+    )
+
+    # The standby may still be acting on the free lock when the old primary takes it again.
+    dead.sessions[0] = dead.join(0, "primary")
+    dead.lead(0)
+    dead.expect("lock-retaken")
+
+
+def test_a_lock_counts_as_retaken_before_arming_and_after_a_restart(cluster):
+    pg = Patroni(cluster, "retaken").expect()
+    pg.server.call("PUT", "/v1/session/destroy/" + pg.sessions[0], {})
+    for _ in range(2):  # The "sync" key does not name the new primary yet.
+        pg.server.call("PUT", "/v1/session/destroy/" + pg.sessions[1], {})
+        pg.sessions[1] = pg.join(1, "primary")
+        pg.lead(1)
+        Patroni(cluster, "later-" + pg.sessions[1][:8]).expect()  # The servers have seen the lock.
+    pg.server.put(pg.prefix + "sync", '{"leader":"m1","sync_standby":"m2"}')
+    pg.expect("lock-retaken")
+    for server in cluster.servers:
+        server.stop()
+    cluster.start()
+    for agent in cluster.agents:
+        wait_for("the agent", lambda agent=agent: agent.get_json("/v1/catalog/nodes"), 60)
+    Patroni(cluster, "restarted-servers").expect()
+    assert pg.state() == "lock-retaken"
+
+
+def test_a_healthy_primary_with_tls_gets_few_connections(cluster, tmp_path):
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=db -keyout key -out cert"
+    subprocess.run(command.split(), cwd=tmp_path, capture_output=True, check=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+    pg = Patroni(cluster, "calm", tls=tls).expect()
+
+    def connections_during_two_observations():
+        before, seen = pg.postgres.connections + pg.api.connections, len(pg.api.paths)
+        wait_for("two observations", lambda: len(pg.api.paths) >= seen + 2, 60)
+        return pg.postgres.connections + pg.api.connections - before
+
+    # A pause of the leader wakes the other probers, so a busy machine may need several tries.
+    wait_for("the probers to rest", lambda: connections_during_two_observations() <= 4, 60)
+    pg.die()
+
+
+def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(cluster):
+    pg = Patroni(cluster, "strict", {**ON, "synchronous_mode_strict": True}).expect()
+    standby, replica = pg.agents[1:]
+    index = pg.server.get_json("/v1/kv/service/strict/leader")[0]["ModifyIndex"]
+    paths = [
+        "/v1/kv/service/strict/leader?wait=5m&index=%d" % index,
+        "/v1/kv/service/strict/?recurse",
+    ]
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        watches = [pool.submit(agent.get_json, paths[0], 60) for agent in (standby, replica)]
+        assert not concurrent.futures.wait(watches, 0.3).done
+        pg.server.call("PUT", "/v1/session/destroy/" + pg.sessions[0])
+        assert watches[0].result() is None
+        listing = pool.submit(replica.get_json, paths[1])
+        assert "service/strict/leader" not in [entry["Key"] for entry in standby.get_json(paths[1])]
+        pg.lead(1)
+        assert watches[1].result()[0]["Session"] == pg.sessions[1]
+        assert "service/strict/leader" in [entry["Key"] for entry in listing.result()]
+
+    # If nobody takes the lock, the replica gets the truth after the delay.
+    pg.server.call("PUT", "/v1/session/destroy/" + pg.sessions[1])
+    assert replica.get_json("/v1/kv/service/strict/leader") is None
+    pg.die()
+
+
+@pytest.mark.system
+def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
+    with Site(3, {**PATIENT, "ui": True}) as cluster:
+        # The servers share the hosts of the databases.
+        pg = Patroni(cluster, "pg", agents=cluster.servers).expect()
+        with Browser(cluster.servers[0]) as page:
+            page.sees("armed, 3 s")
+            cluster.servers[2].stop()
+            cluster.extra["allow_early_failover"] = False
+            cluster.servers[2].start()
+            page.sees("allow_early_failover is false on " + cluster.servers[2].name)
+        pg.expect("forbidden").die()
+
+
+@pytest.mark.system
+def test_a_new_leader_ends_a_lock_early_only_on_a_recent_observation():
+    with Site(3, PATIENT) as cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        hosts = sorted(cluster.servers, key=lambda server: server is not leader)
+        old, recent = (Patroni(cluster, scope, agents=hosts) for scope in ("old", "recent"))
+        old.server = recent.server = hosts[1]
+        recent.expect()
+        old.expect().die()
+        # Only the leader knows of these signs of life.
+        renewal = "/v1/session/renew/" + old.sessions[0]
+        wait_for(
+            "disarming", lambda: leader.call("PUT", renewal) and old.state() == "not-fenced", 60
+        )
+        recent.die()
+        leader.kill()
+        recent.wait_end()
+        assert old.is_locked() and old.state() == "not-fenced"
+
+
+def test_an_open_port_does_not_keep_the_name_of_a_primary_without_an_agent(cluster):
+    """Patroni restarts PostgreSQL read-only in this situation, so the port proves nothing."""
+    server, agent = cluster.servers[0], cluster.agents[0]
+    pg = Patroni(cluster, "serving", {"ttl": 30})
+    name = "primary.serving.service.consul"
+    let_anyone_read_the_catalog(server)
+    wait_for("the name", lambda: server.addresses(name), 60)
+    agent.call("PUT", "/v1/session/renew/" + pg.sessions[0])
+    agent.kill()
+    wait_for("the name to go", lambda: not server.addresses(name), 60)
+    assert pg.is_locked() and pg.postgres.connections == pg.api.connections == 0

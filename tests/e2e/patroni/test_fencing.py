@@ -1,0 +1,97 @@
+"""Tests the script and the command of docs/how-to/fencing.md. A sleeping process stands in for
+PostgreSQL. `tests/bench/application-pause --fence` runs the script with real Patroni."""
+import os
+import pathlib
+import re
+import signal
+import string
+
+import pytest
+
+from harness import BINARY, HTTP_PORT, PATIENT, ROOT, Process, Site, run_program, wait_for
+from patroni_api import Port
+
+GUIDES = pathlib.Path(ROOT, "docs", "how-to")
+SCRIPT = str(GUIDES / "fence-primary.sh")
+
+
+@pytest.fixture(name="server", scope="module")
+def start_server():
+    with Site(size=1, extra=PATIENT) as cluster:
+        yield cluster.wait_leader()
+
+
+class FakePrimary:
+    """The primary db1. It has no lock, and its Patroni reports a failure."""
+
+    def __init__(self, server, data):
+        self.server, self.data, self.liveness = server, data, 503
+        self.api = Port("127.0.0.1", lambda _: (self.liveness, None))
+        command = ["env", "--default-signal", "sleep", "120"]
+        self.postgres = Process("postgres", command, data / "postgres.log", cwd=data)
+        (data / "PG_VERSION").write_text("15\n")
+        (data / "postmaster.pid").write_text("%d\nready   \n" % self.postgres.pid)
+        self.arguments = {
+            "PREFIX": "service/" + data.name,
+            "MEMBER": "db1",
+            "DATA": str(data),
+            "PATRONI": "http://127.0.0.1:%d" % self.api.number,
+        }
+        self.environment = os.environ | {"CONSUL_HTTP_ADDR": "%s:%d" % (server.address, HTTP_PORT)}
+        self.put("config", '{"ttl": 30}')
+
+    def put(self, key, value):
+        assert self.server.put(self.arguments["PREFIX"] + "/" + key, value)
+
+
+@pytest.fixture(name="member")
+def start_member(server, tmp_path):
+    member = FakePrimary(server, tmp_path)
+    yield member
+    member.api.close()
+    member.postgres.kill()
+
+
+# Each case has a change, whether PostgreSQL is then stopped, and the script's exit status.
+CASES = {
+    "free lock": (lambda member: None, True, 0),
+    "other holder": (lambda member: member.put("leader", "db10"), True, 0),
+    "dead Patroni": (lambda member: member.api.close(), True, 0),
+    "resumed": (lambda member: member.put("config", '{"pause":false}'), True, 0),
+    "own lock": (lambda member: member.put("leader", "db1"), False, 0),
+    "working Patroni": (lambda member: setattr(member, "liveness", 200), False, 0),
+    "paused": (lambda member: member.put("config", '{"pause":true}'), False, 0),
+    "replica": (lambda member: (member.data / "standby.signal").touch(), False, 0),
+    "wrong URL": (lambda member: setattr(member, "liveness", 404), False, 1),
+    "wrong prefix": (lambda member: member.arguments.update(PREFIX="service/other"), False, 1),
+    "no agent": (
+        lambda member: member.environment.update(CONSUL_HTTP_ADDR="127.0.0.1:1"),
+        False,
+        1,
+    ),
+}
+
+
+@pytest.mark.parametrize("change, stops, status", CASES.values(), ids=CASES)
+def test_only_a_primary_without_a_lock_and_a_patroni_is_stopped(member, change, stops, status):
+    change(member)
+    command = [SCRIPT, *member.arguments.values()]
+    assert run_program(command, env=member.environment).returncode == status
+    if stops:
+        member.postgres.expect_exit(-signal.SIGQUIT)
+    else:
+        member.postgres.send_signal(signal.SIGSTOP)  # An earlier SIGQUIT would be delivered first.
+    state = os.waitid(os.P_PID, member.postgres.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
+    assert state.si_status == (signal.SIGQUIT if stops else signal.SIGSTOP)
+
+
+def test_the_command_of_the_unit_follows_the_lock(member):
+    line = re.search("ExecStart=/usr/bin/proconsul (.*)", (GUIDES / "fencing.md").read_text())[1]
+    line = string.Template(line).substitute(member.arguments).replace("/usr/local/bin", str(GUIDES))
+    member.put("leader", "db1")
+    command = [BINARY, *line.split()]
+    with Process("watch", command, member.data / "watch.log", env=member.environment) as watch:
+        wait_for("the first run of the script", lambda: member.api.paths, 60)
+        member.put("leader", "db2")
+        member.postgres.wait_exit(-signal.SIGQUIT)
+        watch.stop()

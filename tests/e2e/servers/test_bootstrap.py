@@ -1,0 +1,124 @@
+"""Tests cluster bootstrap with servers that start late, restart or are misconfigured."""
+import contextlib
+import shutil
+import time
+
+from harness import Site, wait_for
+from harness.doctor import findings, finds
+from harness.raft import voters
+
+
+def test_servers_that_start_late_or_restart_form_one_cluster():
+    with contextlib.closing(Site(size=3)) as cluster:
+        first, second, third = cluster.servers
+        first.start()
+        time.sleep(2)
+        second.start()
+        time.sleep(1)
+        first.kill()  # It is still bootstrapping, and knows one other server by now.
+        first.start()
+        time.sleep(3)
+        wait_for("an answer", lambda: first.leader() is not None, 60)
+        assert first.leader() == ""
+        third.start()
+        cluster.wait_leader()
+        first.store("k", "v")
+
+        def peers_known():
+            peers = {
+                tuple(sorted(server.get_json("/v1/status/peers"))) for server in cluster.servers
+            }
+            return len(peers) == 1 and len(peers.pop()) == 3
+
+        wait_for("one configuration with all", peers_known, 60)
+
+
+def test_a_server_of_another_datacenter_is_logged_once():
+    with Site(size=3) as cluster:
+        outsider = cluster.servers[2]
+        outsider.kill()
+        cluster.extra = {"datacenter": "dc2"}
+        outsider.start()
+
+        def lines():
+            return [
+                line
+                for line in outsider.log().split("---- started")[-1].splitlines()
+                if "is in datacenter 'dc2'" in line
+            ]
+
+        wait_for("the complaint", lines, 60)
+        time.sleep(6)
+        # Expect at most one line per joined address, and one for the server port.
+        assert len(lines()) <= 3
+        cluster.servers[0].store("k", "v")
+
+
+def test_servers_that_expect_different_numbers_form_no_cluster():
+    with contextlib.closing(Site(size=3)) as cluster:
+        for number, server in enumerate(cluster.servers):
+            cluster.extra = {"bootstrap_expect": 2 if number == 0 else 3}
+            server.start()
+        wait_for(
+            "the complaint",
+            lambda: all("different bootstrap_expect" in server.log() for server in cluster.servers),
+        )
+        time.sleep(3)
+        for server in cluster.servers:
+            assert server.leader() == ""
+            assert server.log().count("different bootstrap_expect") == 1
+
+
+def test_servers_in_bootstrap_mode_form_one_cluster_and_never_a_second():
+    with Site(
+        3, {"bootstrap_expect": 1, "autopilot": {"server_stabilization_time": "1s"}}
+    ) as cluster:
+        first, *others = cluster.servers
+        wait_for("all voters", lambda: len(voters(first)) == 3, 60)
+        first.store("k", "v")
+        assert len(finds(first, "bootstrap-set")["bootstrap-set"]["Nodes"]) == 3
+        for server in cluster.servers:
+            server.kill()
+        shutil.rmtree(first.data_dir)
+        first.start()
+        wait_for("the wait", lambda: "agreed=1 of=3" in first.log().split("---- started")[-1], 60)
+        assert first.leader() == ""
+        for server in others:
+            server.start()
+        wait_for("the old data", lambda: first.request("GET", "/v1/kv/k?raw")[2] == b"v", 60)
+        assert sum(one.log().count("bootstrapping the cluster") for one in cluster.servers) == 1
+
+
+def test_a_bootstrap_needs_more_than_half_of_the_join_addresses():
+    with contextlib.closing(Site(4)) as cluster:
+        first, second, third, _ = cluster.servers
+        # The first server counts although it is not listed, and the second counts only once.
+        addresses = [server.address for server in [second] + cluster.servers[1:]]
+        cluster.extra = {"bootstrap_expect": 0}
+        second.start()
+        wait_for("a response", lambda: second.leader() == "", 60)
+        cluster.extra = {"bootstrap_expect": 1, "retry_join": addresses}
+        first.start()
+        wait_for("the wait", lambda: "agreed=2 of=4" in first.log(), 60)
+        assert first.leader() == ""
+        cluster.extra = {"bootstrap_expect": 0}
+        third.start()
+        assert cluster.wait_leader() is first
+
+
+def test_two_clusters_that_meet_both_report_it_and_keep_their_data():
+    with Site(3) as cluster:
+        first, second, _ = cluster.servers
+        second.store("k", "old")
+        cluster.wait_equal()
+        first.kill()
+        shutil.rmtree(first.data_dir)
+        cluster.extra = {"bootstrap_expect": 1, "retry_join": []}
+        first.start()
+        first.store("k", "new")
+        for server, value in ((first, b"new"), (second, b"old")):
+            found = finds(server, "second-cluster", exactly=False)
+            assert found["second-cluster"]["Severity"] == "critical"
+            assert server.request("GET", "/v1/kv/k?raw")[2] == value
+        first.kill()
+        wait_for("its end", lambda: "second-cluster" not in findings(second), 60)

@@ -1,0 +1,196 @@
+"""Tests membership changes under load: servers join, leave, die and are replaced, and leadership is
+transferred. Also tests recovery with peers.json after three of five servers are lost. No
+acknowledged write may be lost, and reads must stay linearizable."""
+import json
+import os
+import shutil
+import threading
+
+from harness import PATIENT, SERVER_PORT, Site, wait_for
+from harness.raft import raft_stat
+from linearizable import check
+from workloads import (
+    GROWING,
+    Client,
+    Writer,
+    acknowledged,
+    check_acknowledged,
+    configuration,
+    histories_of,
+    stop_all,
+    wait_voters,
+    writes_never_fail,
+)
+
+
+def assert_linearizable(clients):
+    histories = histories_of(clients)
+    assert sum(len(operations) for operations in histories.values()) > 100
+    for key, operations in histories.items():
+        assert check(operations) is not False, "%s: %r" % (key, operations)
+
+
+def test_servers_come_and_go_under_load():
+    with Site(3, GROWING) as cluster:
+        ending = threading.Event()
+        clients = [Client(cluster, number, ending) for number in range(3)]
+        writers = [Writer(cluster, "w%d" % number) for number in range(2)]
+        for thread in clients + writers:
+            thread.start()
+        for _ in range(2):
+            cluster.add_server().start()
+        wait_voters(cluster, cluster.servers)
+
+        leader = cluster.wait_leader()
+        left = cluster.others(leader)[0]
+        left.leave()
+        staying = cluster.others(left)
+        wait_voters(cluster, staying)
+
+        lost = next(server for server in staying if server is not leader)
+        old_id = lost.node_id()
+        lost.replace()
+        wait_for("the new one's id", lambda: lost.node_id() not in ("", old_id), 60)
+        new_id = lost.node_id()
+        wait_voters(cluster, staying)
+        wait_for(
+            "only the new id",
+            lambda: {one["ID"] for one in configuration(cluster).values()}
+            == {server.node_id() for server in staying},
+        )
+        assert new_id in {one["ID"] for one in configuration(cluster).values()}
+
+        leader = cluster.wait_leader()
+        leader.leave()
+        staying.remove(leader)
+        cluster.wait_leader()
+        wait_voters(cluster, staying)
+
+        left.start()  # It rejoins with its old data.
+        wait_voters(cluster, staying + [left])
+        stop_all(clients + writers)
+        cluster.wait_leader()
+        assert_linearizable(clients)
+        for server in cluster.live():
+            check_acknowledged(server, writers)
+        cluster.wait_equal()
+
+
+def test_a_dead_server_is_removed_and_causes_no_disruption_when_it_returns():
+    with Site(5, GROWING | PATIENT) as cluster:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        dead = cluster.others(leader)[0]
+        others = cluster.others(dead)
+        dead.kill()
+        wait_voters(cluster, others)
+        wait_for(
+            "its node out of the catalog",
+            lambda: leader.get_json("/v1/catalog/node/" + dead.name) is None,
+        )
+        term = raft_stat(leader, "term")
+        dead.start()
+        wait_voters(cluster, cluster.servers)
+        cluster.wait_members()
+        assert cluster.wait_leader() is leader
+        assert raft_stat(leader, "term") == term
+        wait_for(
+            "a healthy state", lambda: leader.get_json("/v1/operator/autopilot/state")["Healthy"]
+        )
+        wait_for("health", lambda: leader.get_json("/v1/operator/autopilot/health")["Healthy"], 60)
+
+
+def test_leadership_is_handed_over_under_load():
+    with Site(3, GROWING | PATIENT) as cluster:
+        with writes_never_fail(cluster.servers) as wait_writes:
+            for iteration in range(6):
+                leader = cluster.wait_leader()
+                others = cluster.others(leader)
+                target = others[iteration % 2]
+                contacted = cluster.servers[iteration % 3]
+                status, _, body = contacted.request(
+                    "POST", "/v1/operator/raft/transfer-leader?id=" + target.node_id()
+                )
+                assert (status, body.strip()) == (200, b'{"Success":true}')
+                assert cluster.wait_leader() is target
+                wait_writes(10)
+        status, _, body = cluster.servers[0].request(
+            "PUT", "/v1/operator/raft/transfer-leader?id=nobody"
+        )
+        assert (status, body) == (500, b'id "nobody" was not found in the Raft configuration')
+
+
+def test_two_of_five_servers_recover_with_peers_json():
+    with Site(5, GROWING) as cluster:
+        writers = [Writer(cluster, "w%d" % number) for number in range(2)]
+        for writer in writers:
+            writer.start()
+        wait_for("writes", lambda: acknowledged(writers) > 50, 60)
+        lost, left = cluster.servers[:3], cluster.servers[3:]
+        stop_all(writers)
+        # Let all servers catch up, because entries that only the lost servers have cannot be
+        # recovered.
+        cluster.wait_equal()
+        for server in lost:
+            server.kill()
+            shutil.rmtree(server.data_dir)
+        for server in left:
+            server.kill()
+        peers = [
+            {
+                "id": server.node_id(),
+                "address": "%s:%d" % (server.address, SERVER_PORT),
+                "non_voter": False,
+            }
+            for server in left
+        ]
+        for server in left:
+            with open(
+                os.path.join(server.data_dir, "raft", "peers.json"), "w", encoding="utf-8"
+            ) as file:
+                json.dump(peers, file)
+            server.start()
+        cluster.wait_leader()
+        wait_voters(cluster, left)
+        for server in left:
+            assert not os.path.exists(os.path.join(server.data_dir, "raft", "peers.json"))
+            check_acknowledged(server, writers)
+        left[0].store("after", "1")
+        # The recovered configuration is now in the log. It survives a restart, and other servers
+        # can join again.
+        for server in left:
+            server.kill()
+            server.start()
+        cluster.wait_leader()
+        lost[0].start()
+        wait_voters(cluster, left + [lost[0]])
+        cluster.wait_equal()
+
+
+def test_an_invalid_peers_json_is_refused():
+    with Site(1, GROWING) as cluster:
+        server = cluster.servers[0]
+        assert server.put("k", "v") is True
+        path = os.path.join(server.data_dir, "raft", "peers.json")
+        address = "%s:%d" % (server.address, SERVER_PORT)
+        for peers, text in (
+            ("[]", "list of 1 to"),
+            ("{", "peers.json"),
+            ('["%s"]' % address, '"id" of a server'),
+            ('[{"id": "x", "address": "%s"}]' % address, '"id" of a server'),
+            (
+                '[{"id": "11111111-1111-1111-1111-111111111111", "address": "%s"}]' % address,
+                "does not list this server's own id",
+            ),
+        ):
+            server.kill()
+            with open(path, "w", encoding="utf-8") as file:
+                file.write(peers)
+            server.start()
+            server.process.wait_exit(1)
+            assert text in server.log().rpartition("---- started")[2]
+            assert os.path.exists(path)
+        os.remove(path)
+        server.start()
+        cluster.wait_leader()
+        assert server.get_json("/v1/kv/k")[0]["Value"] == "dg=="

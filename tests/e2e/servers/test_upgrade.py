@@ -1,0 +1,509 @@
+"""Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
+release in one cluster. Both have the same feature level, so the tests of a rising level use the
+last release of the level before."""
+import pathlib
+import re
+import shutil
+import uuid
+
+import dns.exception
+import pytest
+
+from harness import BINARY, SERVER_PORT, Site, wait_for
+from harness.patroni_records import MemberRecords
+from harness.raft import DELEGATES, RETURNS, take_snapshot
+from harness.releases import NEW_LEVEL, OLD_LEVEL, build_release, data_format, former
+from harness.storage import TEXT, flip_in_memory
+
+pytestmark = pytest.mark.deep
+
+OLD_LEVEL_RELEASE = "74df645ad672edcf7b140d8810b35d85a9f67549"  # 0.5.0
+CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
+# Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
+AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
+SHORT_LOG = {
+    "raft_snapshot_threshold": 20,
+    "raft_snapshot_interval": "100ms",
+    "raft_trailing_logs": 5,
+}
+
+
+@pytest.fixture(name="older", scope="module")
+def build_old_level_release():
+    return build_release(OLD_LEVEL_RELEASE)
+
+
+def restart(server, binary, **settings):
+    """Restarts an agent with another program, and waits until it can write. `settings` apply only
+    to this start."""
+    if server.alive():
+        server.stop()
+    server.binary, server.extra = binary, settings
+    server.start()
+    server.extra = {}
+    server.store("through", server.name)
+    wait_for(
+        "the end of relaying", lambda: DELEGATES not in recent_log(server).rpartition(RETURNS)[2]
+    )
+
+
+def refusal(server, binary):
+    """Starts a server that must exit with an error, and returns its log."""
+    server.binary = binary
+    server.start()
+    server.process.wait_exit(1)
+    return recent_log(server)
+
+
+def erase(server):
+    """Deletes the log and the state of a stopped server. It keeps its node ID."""
+    for name in ("raft", "snapshots", "state"):
+        shutil.rmtree(pathlib.Path(server.data_dir, name), ignore_errors=True)
+
+
+def recent_log(server):
+    return server.log().rpartition("---- started")[2]
+
+
+def level(server):
+    return server.gauge("server.feature_level")
+
+
+def move_leadership_from(cluster, server):
+    wait_for(
+        "another leader",
+        lambda: cluster.wait_leader() is not server
+        or server.request("POST", "/v1/operator/raft/transfer-leader") is None,
+    )
+
+
+def wait_held(cluster, reason):
+    """Waits until the leader's latest reason for keeping the old level starts with `reason`."""
+    prefix = "the cluster stays at feature level %d: " % OLD_LEVEL
+    wait_for(
+        reason,
+        lambda: recent_log(cluster.wait_leader()).rpartition(prefix)[2].startswith(reason),
+        90,
+    )
+    assert {data_format(server) for server in cluster.servers} == {OLD_LEVEL}
+
+
+def wait_raised(servers):
+    wait_for(
+        "the new level",
+        lambda: all(data_format(server) == level(server) == NEW_LEVEL for server in servers),
+    )
+
+
+def voters(server):
+    return {
+        each["Node"]
+        for each in server.get_json("/v1/operator/raft/configuration")["Servers"]
+        if each["Voter"]
+    }
+
+
+def accepts_unusual_writes(server):
+    """Tries writes with optional fields, which both versions must be able to apply."""
+    node = {"Node": "n", "Address": "192.0.2.1"}
+    writes = (
+        ("PUT", "txn", [{"KV": {"Verb": "set", "Key": "large"}}] * 65),
+        ("POST", "query", {"Name": "q" + uuid.uuid4().hex, "Service": {"Service": "pg"}}),
+        ("PUT", "catalog/register", {**node, "Locality": {"Zone": "a"}}),
+        (
+            "PUT",
+            "catalog/register",
+            {**node, "Check": {"Name": "c", "Type": "session", "Definition": {"SessionName": "s"}}},
+        ),
+    )
+    return all(
+        server.request(method, "/v1/" + path, body)[0] == 200 for method, path, body in writes
+    )
+
+
+def lock(server, key="leader"):
+    session = server.create_session(Name="pg-a", TTL="600s", Checks=[])
+    assert server.put(key, "me", "?acquire=" + session)
+    return session
+
+
+def test_every_server_can_return_to_the_last_release_with_its_data():
+    with Site(3, CALM, binary=former()) as cluster:
+        wait_raised(cluster.servers)
+        one, two, three = cluster.servers
+        session = lock(one)
+
+        def install(binary):
+            for server in cluster.servers:
+                if server is two:
+                    server.kill()
+                restart(server, binary, **(SHORT_LOG if server is one else {}))
+                for each in cluster.servers:
+                    wait_for("all kinds of write", lambda: accepts_unusual_writes(each), 60)
+                    assert each.request("PUT", "/v1/session/renew/" + session)[0] == 200
+                cluster.wait_equal()
+
+        install(BINARY)
+        take_snapshot(one)
+        backup = one.request("GET", "/v1/snapshot")[2]
+        install(former())
+        assert "loading the state" in recent_log(one)
+        assert not any("differ" in server.log() for server in cluster.servers)
+        assert three.request("PUT", "/v1/snapshot", backup)[0] == 200
+        assert three.get_json("/v1/kv/leader")[0]["Session"] == session
+
+
+def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(older):
+    with Site(3, CALM, binary=older) as cluster:
+        cluster.wait_members()
+        one, two, three = cluster.servers
+        session = lock(one)
+
+        def switch(server, binary, **settings):
+            restart(server, binary, **settings)
+            for each in cluster.servers:
+                wait_for(
+                    "the lock", lambda: each.get_json("/v1/kv/leader")[0]["Session"] == session
+                )
+                wait_for(
+                    "a renewal",
+                    lambda: each.request("PUT", "/v1/session/renew/" + session)[0] == 200,
+                )
+                wait_for("all kinds of write", lambda: accepts_unusual_writes(each), 60)
+
+        switch(one, BINARY, feature_level_max=OLD_LEVEL)
+        switch(two, BINARY)
+        switch(three, BINARY)
+        wait_held(cluster, "server server-1 has feature_level_max set")
+        for server in reversed(cluster.servers):
+            switch(server, older)
+        cluster.wait_equal()
+
+        for server in cluster.servers:
+            switch(server, BINARY)
+        wait_raised(cluster.servers)
+        cluster.wait_equal()
+        backup = one.request("GET", "/v1/snapshot")[2]
+
+        # The level never falls, and the older release now refuses the directory.
+        switch(one, BINARY, feature_level_max=OLD_LEVEL)
+        assert level(one) == NEW_LEVEL and "which never falls" in recent_log(one)
+        one.stop()
+        assert "written by a later version" in refusal(one, older)
+    with Site(1, binary=older) as cluster:
+        wait_for(
+            "a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200
+        )
+        assert cluster.servers[0].get_json("/v1/kv/leader")[0]["Session"] == session
+
+
+def test_all_writes_are_accepted_while_a_server_is_down():
+    with Site(3, {**CALM, "primary_follows_lock": False}) as cluster:
+        cluster.wait_leader().kill()
+        cluster.wait_leader()
+        for server in cluster.live():
+            wait_for("all kinds of write", lambda: accepts_unusual_writes(server), 30)
+
+
+def test_the_last_old_server_can_return_after_autopilot_has_removed_it(older):
+    with Site(3, AUTOPILOT, binary=older) as cluster:
+        cluster.wait_members()
+        *others, last = cluster.servers
+
+        def upgrade_the_others():
+            for server in others:
+                restart(server, BINARY)
+
+        upgrade_the_others()
+        last.kill()
+        wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
+        upgrade_the_others()
+        wait_held(cluster, "server server-3 was removed recently")
+        restart(last, older)
+        wait_for("its vote", lambda: last.name in voters(others[0]), 90)
+        restart(last, BINARY)
+        wait_raised(cluster.servers)
+
+
+def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(older):
+    """Its log starts at level 4. The last server returns empty, and receives that log."""
+    with Site(3, CALM, binary=older) as cluster:
+        cluster.wait_members()
+        *others, last = cluster.servers
+        session = lock(last)
+        for server in others:
+            server.stop()
+            restart(server, BINARY)
+            cluster.wait_equal()
+        last.stop()
+        erase(last)
+        restart(last, BINARY)
+        wait_raised(cluster.servers)
+        cluster.wait_equal()
+        assert last.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+        assert not any("snapshot taken" in server.log() for server in cluster.servers)
+
+
+def test_an_older_release_can_join_a_cluster_that_this_version_has_started(older):
+    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}) as cluster:
+        cluster.wait_members()
+        one, _, last = cluster.servers
+        # A new port changes the check's index at level 5, but not at level 4.
+        for port in (1, 2):
+            node = {
+                "Node": "n",
+                "Address": "192.0.2.1",
+                "Service": {"Service": "web", "Port": port},
+                "Check": {"Name": "c", "ServiceID": "web"},
+            }
+            one.call("PUT", "/v1/catalog/register", node)
+        last.stop()
+        erase(last)
+        restart(last, older)
+        cluster.wait_equal()
+
+
+def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(older):
+    with Site(1, {"feature_level_max": 4}, binary=older) as cluster:
+        cluster.wait_members()
+        cluster.extra = {}
+        server = cluster.servers[0]
+        session = lock(server)
+        # These entries make a snapshot due later.
+        for number in range(30):
+            server.store("filler", str(number))
+        server.stop()
+        assert "has not reached feature level 5" in refusal(server, BINARY)
+
+        restart(server, older)
+        wait_for("level 5", lambda: data_format(server) == OLD_LEVEL, 60)
+        server.stop()
+        assert "was written at feature level 4" in refusal(server, BINARY)
+
+        restart(server, older)
+        joiner = cluster.add_server({"bootstrap_expect": 0})
+        assert "was written at feature level 4" in refusal(joiner, BINARY)
+
+        restart(server, older, **SHORT_LOG)
+        wait_for("a snapshot", lambda: "snapshot taken" in recent_log(server), 60)
+        erase(joiner)
+        restart(joiner, BINARY, bootstrap_expect=0)
+        restart(server, BINARY)
+        wait_raised(cluster.servers)
+        cluster.wait_equal()
+        assert joiner.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+
+
+@pytest.mark.parametrize(
+    "command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"]
+)
+def test_an_old_server_that_an_operator_has_removed_does_not_count(older, command):
+    with Site(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=older) as cluster:
+        cluster.wait_members()
+        *others, last = cluster.servers
+        for server in others:
+            restart(server, BINARY)
+        last.kill()
+        wait_held(
+            cluster,
+            "server server-3 "
+            + ("was removed recently" if command.endswith("autopilot") else "has not reported"),
+        )
+        follower = next(server for server in others if server is not cluster.wait_leader())
+        if command.startswith("force-leave"):
+            wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
+            result = follower.cli(*command.split(), last.name)
+        else:
+            result = follower.cli(
+                "operator", "raft", "remove-peer", "-address=%s:%d" % (last.address, SERVER_PORT)
+            )
+        assert result.returncode == 0, result.stderr
+        wait_raised(others)
+
+        # The server cannot return without an upgrade, and its own log says so.
+        last.start()
+        wait_for(
+            "the refusal", lambda: "server server-3 is too old for the cluster" in recent_log(last)
+        )
+        restart(last, BINARY)
+        wait_raised(cluster.servers)
+
+
+def test_a_client_agent_can_be_upgraded_before_or_after_the_servers():
+    with Site(1, CALM, binary=former()) as cluster:
+        server, early, late = cluster.servers[0], cluster.start_agent(), cluster.start_agent()
+        for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
+            service = {"ID": "pg/" + name, "Service": "pg", "Port": 5432, "Tags": ["master"]}
+            node = {
+                "Node": name,
+                "Address": address,
+                "Locality": {"Zone": name},
+                "Service": service,
+            }
+            server.call("PUT", "/v1/catalog/register", node)
+            session = server.create_session(Name="pg-" + name, Node=name, Checks=[])
+            assert server.put(
+                "service/pg/members/" + name,
+                '{"conn_url": "postgres://%s:5432/postgres"}' % address,
+                "?acquire=" + session,
+            )
+        assert server.put("service/pg/leader", "b", "?acquire=" + session)
+
+        def named(agent, name):
+            try:
+                return agent.addresses(name + ".service.consul", 2)
+            except dns.exception.Timeout:
+                return None
+
+        def check_agents(step):
+            """Each agent registers a new service, which the other one must resolve."""
+            for agent, other in ((early, late), (late, early)):
+                name = "%s-%s" % (step, agent.name)
+                registration = "PUT", "/v1/agent/service/register", {"Name": name}
+                wait_for("the agent", lambda: agent.request(*registration)[0] == 200)
+                wait_for("the new service", lambda: named(other, name) == [agent.address], 60)
+                wait_for("the holder alone", lambda: named(agent, "master.pg") == ["10.0.0.2"], 60)
+
+        restart(early, BINARY)
+        check_agents("before")
+        restart(server, BINARY)
+        wait_raised([server])
+        restart(late, former())  # The mirror must now be read from the upgraded server.
+        check_agents("after")
+
+        # The upgraded agent keeps what the old one saved, so the session that depends on its check
+        # survives.
+        late.call("PUT", "/v1/agent/service/register", {"Name": "web", "Check": {"TTL": "10m"}})
+        assert late.request("PUT", "/v1/agent/check/pass/service:web")[0] == 200
+        wait_for("the passing service", lambda: server.get_json("/v1/health/service/web?passing"))
+        session = late.create_session(Checks=["service:web"])
+        restart(late, BINARY)
+        assert late.get_json("/v1/agent/checks")["service:web"]["Status"] == "passing"
+        check_agents("last")
+        assert late.request("PUT", "/v1/session/renew/" + session)[0] == 200
+
+
+def test_each_version_installs_the_snapshots_of_the_other():
+    """A server that is down during its upgrade, or during that of the others, may need a snapshot
+    to catch up."""
+    with Site(3, {**CALM, **SHORT_LOG}, binary=former()) as cluster:
+        cluster.wait_members()
+        first, second, last = cluster.servers
+        session = lock(first)
+
+        def return_late(server, binary):
+            server.stop()
+            others = cluster.others(server)
+            taken = {each: each.log().count("snapshot taken") for each in others}
+
+            def log_is_trimmed():
+                for _ in range(20):
+                    others[0].store("filler", "x" * 1000)
+                return all(each.log().count("snapshot taken") >= taken[each] + 3 for each in others)
+
+            wait_for("snapshots on the other servers", log_is_trimmed, 60)
+            others[0].store("missed", server.name)
+            restart(server, binary)
+            assert "snapshot installed" in recent_log(server)
+            assert server.request("GET", "/v1/kv/missed?stale&raw")[2] == server.name.encode()
+            assert server.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+
+        return_late(first, BINARY)
+        restart(second, BINARY)
+        return_late(last, former())
+
+
+@pytest.mark.deep
+def test_servers_that_rebuild_in_different_ways_have_the_same_hash():
+    """One server loads a snapshot of the last release, and two replay the whole log. The damage at
+    the end is repaired only if the hashes of the first two servers are equal."""
+    often = {"raft_snapshot_interval": "100ms"}
+    with Site(3, {**CALM, **often}, binary=former()) as cluster:
+        cluster.wait_members()
+        first, second, last = cluster.servers
+        restart(first, former(), raft_snapshot_threshold=20)
+        MemberRecords(first, "pg", 1, "primary").lead()
+        assert accepts_unusual_writes(first)
+        first.store("key", TEXT)
+        take_snapshot(first)
+        for server in cluster.servers:
+            restart(server, BINARY)
+        wait_raised(cluster.servers)
+        assert "loading the state" in recent_log(first) and "loading the state" not in second.log()
+        assert "differ" not in last.log()
+        flip_in_memory(last)
+        wait_for("the repair", lambda: "snapshot installed" in recent_log(last), 60)
+        assert not re.search("differ|malformed", first.log() + second.log())
+
+
+def test_a_backup_with_ties_can_be_restored_beside_an_older_server(older):
+    with Site(1) as cluster:
+        server = cluster.servers[0]
+        for name in "ab":
+            meta = {"patroni-leader-key": "service/pg/leader", "patroni-member": name}
+            service = {
+                "Node": name,
+                "Address": "10.0.0.1",
+                "Service": {"Service": "pg", "Meta": meta},
+            }
+            wait_for("a registration", lambda: server.call("PUT", "/v1/catalog/register", service))
+        session = server.create_session(Name="pg-b", Node="b", Checks=[])
+        assert server.put("service/pg/leader", "b", "?acquire=" + session)
+        wait_for(
+            "an omitted instance",
+            lambda: b"primary-omitted" in server.request("GET", "/v1/operator/journal")[2],
+        )
+        assert accepts_unusual_writes(server)
+        backup = server.request("GET", "/v1/snapshot")[2]
+    with Site(3, {**CALM, "primary_follows_lock": False}, binary=older) as cluster:
+        cluster.wait_members()
+        *upgraded, last = cluster.servers
+        for server in upgraded:
+            restart(server, BINARY)
+        move_leadership_from(cluster, last)
+        wait_held(cluster, "server server-3 runs an older version")
+        wait_for("a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", backup)[0] == 200)
+        for server in cluster.servers:
+            wait_for(
+                "the restored lock",
+                lambda: server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200,
+            )
+        cluster.wait_equal()
+
+
+def test_a_backup_of_version_0_3_can_be_restored():
+    backup = pathlib.Path(__file__).with_name("backup-0.3.0.snap").read_bytes()
+    with Site(1) as cluster:
+        server = cluster.servers[0]
+        wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
+        session = server.get_json("/v1/kv/service/pg/leader")[0]["Session"]
+        assert server.get_json("/v1/session/info/" + session)[0]["Name"] == "pg-a"
+        assert server.get_json("/v1/health/service/pg")[0]["Service"]["Tags"] == ["master"]
+
+
+@pytest.mark.parametrize(
+    "content, message",
+    [
+        ("99\n", "written by a later version"),
+        ("4\n", "has not reached feature level 5"),
+        (None, "has not reached feature level 5"),
+    ],
+)
+def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(content, message):
+    with Site(1) as cluster:
+        server = cluster.servers[0]
+        wait_raised([server])
+        server.stop()
+        directory = pathlib.Path(server.data_dir)
+        (directory / "format").unlink()
+        if content is not None:
+            (directory / "format").write_text(content)
+        before = {
+            path: path.stat().st_mtime_ns
+            for path in [*directory.glob("*/*"), *directory.glob("format")]
+        }
+        assert message in refusal(server, BINARY)
+        assert before == {
+            path: path.stat().st_mtime_ns
+            for path in [*directory.glob("*/*"), *directory.glob("format")]
+        }

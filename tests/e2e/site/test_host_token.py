@@ -1,0 +1,111 @@
+"""Tests what root can do on a host of a generated site, with only the files of that host."""
+import concurrent.futures
+import json
+import socket
+import subprocess
+
+import pytest
+
+from generated import generated_site
+from harness import BINARY, run_program, setting_up, wait_for
+from harness.patroni_records import MemberRecords
+
+pytestmark = pytest.mark.default
+
+
+def run(host, words, status=0, directory=None):
+    env = {"CONSUL_HTTP_ADDR": "%s:%d" % host.endpoint()}
+    env["PROCONSUL_CONFIG_DIR"] = directory or host.config_dir
+    done = run_program([BINARY, *words.split()], env=env, stderr=subprocess.STDOUT)
+    assert done.returncode == status, done.stdout
+    return " ".join(done.stdout.split())
+
+
+@pytest.fixture(name="site")
+def build_site():
+    with generated_site() as site:
+        for agent in site.agents:
+            agent.start()
+        with setting_up():
+            for agent in site.agents:
+                wait_for("a node", lambda: site.server.get_json("/v1/health/node/" + agent.name))
+                wait_for("a server", agent.leader)
+        site.primary = MemberRecords(site.server, "shop", 1, "primary")
+        site.primary.lead()
+        yield site
+
+
+def test_the_everyday_commands_need_no_options(site):
+    for host in site.agents[0], site.server:
+        assert "shop ok pg1" in run(host, "status")
+        assert "pg1" in run(host, "explain shop")
+        assert "1 Patroni cluster" in run(host, "doctor")
+        run(host, "reload")
+    run(site.agents[0], "leave")
+    site.agents[0].process.wait_exit(0)
+
+
+def test_an_agent_without_servers_accepts_its_own_token(site):
+    site.server.kill()
+    assert "Servers in gossip: server-1 is" in run(site.agents[0], "status", 3)
+    run(site.agents[0], "reload")
+    assert "403" in run(site.agents[0], "reload -token=" + site.secret("db2"), 1)
+
+
+def test_a_revoked_token_does_not_control_its_agent(site):
+    site.run("acl token delete -force -id " + site.accessor(site.secret("db1")))
+    assert "ACL not found" in run(site.agents[0], "reload", 1)
+
+
+def test_the_token_gains_nothing_else(site):
+    own, other = site.agents
+    token, session = site.secret(own.name), site.primary.session
+    assert site.server.put("app/leader", "secret", "?acquire=" + session)
+    for host, method, path in (
+        (own, "GET", "kv/service/shop/leader"),
+        (own, "GET", "operator/explain/key/app/leader"),
+        (own, "GET", "operator/explain/key/service/shop/members/pg1"),
+        (own, "GET", "operator/raft/configuration"),
+        (own, "GET", "agent/self"),
+        (own, "PUT", "agent/token/default"),
+        (own, "PUT", "operator/patroni/dismiss?key=service/shop/leader&no-replica"),
+        (other, "PUT", "agent/reload"),
+        (other, "PUT", "agent/leave"),
+        (site.server, "PUT", "agent/leave"),
+    ):
+        assert host.request(method, "/v1/" + path, token=token)[0] == 403, path
+    for path in (
+        "explain/key/service/shop/leader",
+        "explain/node/shop-1",
+        "journal",
+        "patroni",
+        "status",
+    ):
+        status, _, body = own.request("GET", "/v1/operator/" + path, token=token)
+        assert status == 200 and b"shop" in body
+        assert session.encode() not in body and b"Accessor" not in body and b"app/" not in body
+    assert own.request("PUT", "/v1/agent/leave", token=site.secret(own.name, "pg"))[0] == 403
+    own.call("PUT", "/v1/agent/token/default", {"Token": token})
+    assert "403" in run(own, "leave", 1, "/nonexistent")
+
+
+def test_doctor_only_counts_the_reports_of_other_hosts(site):
+    (site.path / "hosts/db2/broken.hcl").write_text("{{")
+    run(site.agents[1], "reload", 1)
+    for host, code in zip(site.agents, ("hidden", "reload-failed")):
+        findings = json.loads(run(host, "doctor -format=json", 1))["Findings"]
+        assert [finding["Code"] for finding in findings] == [code]
+
+
+def test_the_token_needs_a_readable_file_and_the_local_agent(site, tmp_path):
+    host = site.agents[0]
+    assert "monitoring.token" in run(host, "doctor", 3, tmp_path)
+    (tmp_path / "host.hcl").write_text('acl { tokens { agent = "%s" } }' % site.cluster.token)
+    assert "operator.token" in run(host, "reload", 1, tmp_path)
+    assert "management.token" in run(host, "acl token list", 1)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            done = pool.submit(run, host, "reload -http-addr=%s:%d" % listener.getsockname(), 1)
+            with listener.accept()[0] as connection:
+                assert b"Token" not in connection.recv(4096)
+            done.result()

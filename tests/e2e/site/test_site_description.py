@@ -1,0 +1,297 @@
+"""Tests that all files of a site follow from its description. No test here starts an agent."""
+import concurrent.futures
+import json
+import pathlib
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from harness import blocks
+from harness.site_files import SERVERS, site, succeed, tree
+
+pytestmark = pytest.mark.default
+
+HERE = pathlib.Path(__file__).parent
+EXAMPLE = blocks("reference/site.md")["description.hcl"]
+
+
+class Directory:
+    def __init__(self, parent):
+        self.path = parent / "site"
+
+    def run(self, arguments):
+        return succeed(self.path.parent, arguments)
+
+    def refuse(self, arguments):
+        """Returns the error of a command that must change nothing."""
+        before = tree(self.path)
+        done = site(self.path.parent, *arguments.split())
+        assert done.returncode == 1 and tree(self.path) == before
+        return done.stderr
+
+    def read(self, name):
+        return (self.path / name).read_text()
+
+    def write(self, name, text):
+        (self.path / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.path / name).write_text(text)
+
+    def edit(self, old, new, name="description.hcl"):
+        assert old in self.read(name)
+        self.write(name, self.read(name).replace(old, new, 1))
+
+    def tokens(self):
+        paths = [*self.path.glob("hosts/*/*"), *self.path.glob("*.token")]
+        return set(re.findall(r'site:[^"\s]+', "".join(path.read_text() for path in paths)))
+
+    def routes(self, host):
+        entry = r"(?m)^(\S+) = host=master\.(\S+)\.service\.consul port=(\d+) dbname=(\S+)$"
+        return set(re.findall(entry, self.read(f"hosts/{host}/pgbouncer.ini")))
+
+
+def actions(output):
+    return dict(re.findall(r"==> (\S+): install these files; (.*)", output))
+
+
+@pytest.fixture(name="example")
+def create_example(tmp_path):
+    directory = Directory(tmp_path)
+    directory.write("description.hcl", EXAMPLE)
+    assert "Restore the missing file" in directory.refuse("generate")
+    directory.run("create")
+    return directory
+
+
+@pytest.fixture(name="old")
+def unpack_old_site(tmp_path):
+    """Version 0.6.0 wrote the archive with these commands. Its PEM files are placeholders.
+
+    create -server s1=10.0.0.1 -database s1 -scope shop -service b,a -namespace /pg/prod/
+           -app app,gone
+    add -server s2=10.0.0.2,s3=10.0.0.3
+    add -replace s1 -database s1,db -scope billing
+    remove -offline gone
+    """
+    subprocess.run(["tar", "xf", HERE / "site-0.6.0.tar.gz"], cwd=tmp_path, check=True)
+    return Directory(tmp_path)
+
+
+def test_all_files_follow_from_the_sources(example):
+    def times():
+        return {path: path.stat().st_mtime_ns for path in example.path.rglob("*")}
+
+    before, written = tree(example.path), times()
+    assert example.run("generate") == "==> No host has changed files.\n" and times() == written
+    shutil.rmtree(example.path / "hosts")
+    for path in example.path.iterdir():
+        if path.name not in ("description.hcl", "secrets.json", "ca.pem", "ca-key.pem"):
+            path.unlink()
+    example.run("generate")
+    assert tree(example.path) == before and example.read("description.hcl") == EXAMPLE
+
+
+@pytest.mark.parametrize(
+    "verb, rest",
+    [("add", "-server s=10.0.0.2"), ("rotate", "tokens"), ("remove", "-offline db-12")],
+)
+def test_a_dry_run_predicts_the_real_one(example, verb, rest):
+    before = tree(example.path)
+    predicted = actions(example.run(f"{verb} -dry-run {rest}"))
+    assert tree(example.path) == before
+    assert predicted and predicted == actions(example.run(f"{verb} {rest}"))
+
+
+@pytest.mark.parametrize(
+    "old, new, line, message",
+    [
+        ("server = true", "server = yes", 3, "must be quoted"),
+        ("server = true", "sever = true", 3, "not valid here"),
+        ("server = true", "server = false", 1, "needs 1 to"),
+        ("10.0.0.11", "10.0.0", 2, "Invalid address"),
+        ('host "db-12"', 'host "db-11"', 6, "described twice"),
+        ('host "db-12"', "host", 6, "not valid here"),
+        ("{}", '{ address = "10.0.0.11" }', 6, "same address"),
+        ('host "app-21"', 'host "../a"', 7, "Invalid host name"),
+        ('"shop", "billing"', '"shop", "bills"', 7, "no cluster"),
+        ('["db-12"]', '["db-13"]', 15, "no host"),
+        ('["db-12"]', '["db-12", 1]', 15, "quoted names"),
+        ("5433", '"5433"', 16, "such as 5432"),
+        ("5433", "5433\nport = 5434", 17, "set twice"),
+        ("5433", "5432", 11, "different ports"),
+        ("billing_postgres=", "", 17, "both shop and billing"),
+        ("invoices", "pgbouncer", 17, "console"),
+        ("invoices", "a=b host=c", 17, "Invalid database name"),
+        ("{}", '{}\nnamespace = "other"', 7, "second primary"),
+        ("{}", '{}\ndata_dir = "/other"', 7, "second primary"),
+    ],
+)
+def test_an_error_names_its_line(example, old, new, line, message):
+    example.edit(old, new)
+    error = example.refuse("generate")
+    assert error.startswith(f"site/description.hcl:{line}:") and message in error
+
+
+@pytest.mark.parametrize(
+    "old, new", [("{", ""), ("site:host", "x"), ('"site_key"', '"x"'), ('d": {}', 'd": {"a": ""}')]
+)
+def test_damaged_secrets_are_not_replaced(example, old, new):
+    example.edit(old, new, "secrets.json")
+    assert "secrets.json" in example.refuse("generate")
+    (example.path / "secrets.json").unlink()
+    assert "secrets.json" in example.refuse("generate") and example.refuse("create")
+
+
+def test_no_file_outside_the_site_is_deleted(example):
+    example.write("../other", "mine")
+    example.edit("{", '{"../other": "",', "checksums.json")
+    assert "outside the site" in example.refuse("generate -overwrite")
+
+
+def test_commands_keep_the_comments_of_the_description(example):
+    example.edit("5433", "5433 # See ticket 12. }")
+    before = example.read("description.hcl")
+    example.run("add -database db-13 -scope billing")
+    assert '["db-12", "db-13"]\n  port = 5433 # See' in example.read("description.hcl")
+    example.run("remove -offline db-13")
+    assert example.read("description.hcl").strip() == before.strip()
+
+
+def test_a_token_changes_only_with_its_role_and_is_never_forgotten(example):
+    before = example.tokens()
+    example.edit('["db-12"]', '["db-11"]')
+    example.edit("{}", '{ address = "10.0.0.12" }')
+    example.run("generate")
+    (dropped,), (added,) = before - example.tokens(), example.tokens() - before
+    assert "db-12:billing" in dropped and "db-11:billing" in added
+    assert not (example.path / "hosts/db-12/patroni-billing.yml").exists()
+    for _ in range(2):
+        before |= example.tokens()
+        example.run("rotate tokens db-12")
+    example.edit('host "app-21"', "#")
+    example.run("generate")
+    output = example.run("generate")
+    unused = {token.split(":")[4] for token in before - example.tokens()}
+    assert len(unused) == 6 and set(re.findall(r"517e\S+", output)) == unused
+    assert "revoked_tokens" not in example.read("server.hcl")
+    for verb, rest in re.findall(r"proconsul site (\w+) (.*)", output):
+        example.run(f"{verb} -offline {rest}")
+    assert all(accessor in example.read("hosts/db-11/server.hcl") for accessor in unused)
+    assert "517e" not in example.run("generate")
+
+
+def test_the_report_distinguishes_a_reload_from_a_restart(example):
+    assert actions(example.run("rotate tokens app-21")) == {"app-21": "reload the agent"}
+    assert actions(example.run("revoke -offline -unused")) == {"db-11": "reload the agent"}
+    example.edit("5433", "5434")
+    example.edit("{}", '{ address = "10.0.0.12" }')
+    expected = {"app-21": "reload PgBouncer", "db-12": "restart the agent"}
+    assert actions(example.run("generate")) == expected
+    assert actions(example.run("add -replace db-12=10.0.0.13"))["db-12"].count("the agent") == 1
+    assert "gossip key" in actions(example.run("rotate gossip-key"))["db-12"]
+    assert json.loads(example.read("secrets.json"))["gossip_key"] in example.read("site.hcl")
+
+
+def test_an_edited_file_is_never_lost(example):
+    name = "hosts/db-12/host.hcl"
+    for number in (1, 2):
+        example.edit("node_name", f"# Edit {number}\nnode_name", name)
+        for command in ("generate", "add -app a", "remove -offline db-12"):
+            assert name + " has been edited" in example.refuse(command)
+        assert f"saved/{number}/{name}" in example.run("generate -overwrite")
+    assert "Edit 1" in example.read("saved/1/" + name) and "Edit" not in example.read(name)
+
+
+def test_local_settings_reach_their_hosts(example):
+    for name in ("all", "servers", "hosts/db-12"):
+        example.write(f"local/{name}.hcl", 'domain = "%s"' % name[:3])
+    example.write("local/pgbouncer.ini", "pool_mode = session\n")
+    example.run("generate")
+    for host, domain in (("app-21", "all"), ("db-11", "ser"), ("db-12", "hos")):
+        assert max(example.path.glob(f"hosts/{host}/*.hcl")).read_text() == f'domain = "{domain}"'
+    assert example.read("hosts/app-21/pgbouncer.ini").endswith("session\n")
+    example.write("local/all.hcl", "{")
+    assert "local/all.hcl:1:" in example.refuse("generate")
+
+
+def test_a_new_cluster_changes_no_route_and_gets_no_guessed_port(example):
+    routes = {
+        ("shop", "shop", "5432", "shop"),
+        ("postgres", "shop", "5432", "postgres"),
+        ("invoices", "billing", "5433", "invoices"),
+        ("billing_postgres", "billing", "5433", "postgres"),
+    }
+    add = "add -replace db-11,app-21 -app app-21 -database db-11 -scope New_1"
+    assert "omits the cluster New_1" in example.run(add) and example.routes("app-21") == routes
+    example.run(add + " -port 5433")
+    assert example.routes("app-21") == routes | {("New_1", "new-1", "5433", "New_1")}
+
+
+def test_the_files_of_servers_never_invite_a_second_cluster(example):
+    def settings(host, key):
+        text = "".join(path.read_text() for path in example.path.glob(f"hosts/{host}/*.hcl"))
+        return set(re.findall(r"[\d.]+", " ".join(re.findall(key + " = (.*)", text))))
+
+    example.run("add -replace db-11=10.0.0.4")
+    assert settings("db-11", "retry_join") == {"10.0.0.4", "10.0.0.11"}
+    example.run("add -server " + SERVERS)
+    example.run("revoke -offline db-11")
+    present = {f"10.0.0.{n}" for n in (1, 2, 3, 4)}
+    assert settings("db-11", "bootstrap_expect") == settings("s1", "bootstrap_expect") == {"4"}
+    assert settings("db-11", "retry_join") == settings("app-21", "retry_join") == present
+    assert set(re.findall(r'"(\S+):8501', example.read("prometheus.yml"))) == present
+
+
+def test_an_interrupted_command_can_be_completed(example):
+    obstacle = example.path / "hosts/db-12/host.hcl.tmp"
+    obstacle.mkdir()
+    assert "Cannot write" in site(example.path.parent, "rotate", "tokens").stderr
+    written = example.read("hosts/db-11/host.hcl")
+    obstacle.rmdir()
+    assert set(actions(example.run("generate"))) == {"db-11", "db-12", "app-21"}
+    assert example.read("hosts/db-11/host.hcl") == written
+
+
+def test_concurrent_commands_lose_no_host(example):
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        list(pool.map(example.run, [f"add -app new-{n}" for n in range(8)]))
+    assert example.read("description.hcl").count("new-") == 8
+
+
+def test_a_conversion_keeps_tokens_and_revocations(old):
+    before, tokens = tree(old.path), old.tokens()
+    old.run("generate -dry-run")
+    assert tree(old.path) == before
+    output = old.run("generate")
+    after = tree(old.path)
+    assert old.tokens() == tokens and "edited" not in output
+    for name, text in before.items():
+        assert text in (after.get(name), after.get("saved/1/" + name)), name
+    assert re.findall(r"517e\S+", output) == before["replaced/s1/token-ids"].split()
+    for secret in re.findall(r'"[\w+/=-]{36,}"', before["server.hcl"] + before["site.hcl"]):
+        assert secret in after["hosts/s2/server.hcl"] + after["hosts/s2/site.hcl"]
+    assert "bootstrap_expect = 1" not in str(tree(old.path / "hosts"))
+    assert not old.routes("app") and "pgbouncer-billing.ini" not in after
+    old.edit('["b", "a"]', '["a", "b"]')
+    assert not actions(old.run("generate"))
+
+
+def test_a_conversion_reports_edited_files(old):
+    edits = {
+        "hosts/db/host.hcl": ("node_name", 'log_level = "debug"\nnode_name'),
+        "hosts/db/patroni-billing.yml": ("2s", "5s"),
+        "server.hcl": ("48", "96"),
+        "hosts/s2/server.hcl": ("min_quorum = 1", "min_quorum = 1, cleanup_dead_servers = false"),
+        "pgbouncer-billing.ini": ("5432", "5433"),
+    }
+    for name, edit in edits.items():
+        old.edit(*edit, name)
+    old.edit('"10.0.0.1"', '"10.0.0.1", "10.0.0.9"', "site.hcl")
+    old.write("hosts/db/mine.hcl", "# Mine")
+    before = tree(old.path)
+    assert set(re.findall(r"site/(\S+) has been edited", old.refuse("add -app a"))) == set(edits)
+    assert "10.0.0.9" in old.run("generate -overwrite")
+    assert all(old.read("saved/1/" + name) == before[name] for name in edits)
+    assert old.read("hosts/db/mine.hcl") == "# Mine"
+    assert {route[1:3] for route in old.routes("app")} == {("shop", "5432"), ("billing", "5433")}

@@ -1,0 +1,207 @@
+"""Tests saving the state as a snapshot archive and restoring it, including when a server dies
+during the restore."""
+import base64
+import gzip
+import hashlib
+import io
+import json
+import os
+import tarfile
+import threading
+
+import pytest
+
+from harness import Site, wait_for
+from harness.raft import raft_stat
+from harness.storage import slow_syncs
+
+pytestmark = pytest.mark.default
+
+KEYS = 300
+
+
+def keys_of(server):
+    entries = server.get_json("/v1/kv/k/?recurse", timeout=30) or []
+    return {entry["Key"]: base64.b64decode(entry["Value"] or b"") for entry in entries}
+
+
+def fill(server):
+    for number in range(KEYS):
+        # Large enough that a restore needs several log entries.
+        value = base64.b64encode(os.urandom(9000))
+        server.store("k/%03d" % number, value)
+    # With a long TTL and no checks, the session survives both a killed server and a slow test.
+    session = server.create_session(TTL="600s", Checks=[])
+    assert server.put("k/lock", b"held", "?acquire=" + session) is True
+    node = {"Node": "ext", "Address": "10.1.1.1", "Service": {"Service": "db", "Port": 1}}
+    server.call("PUT", "/v1/catalog/register", node)
+    return session
+
+
+def change(server):
+    server.request("DELETE", "/v1/kv/k/1?recurse")
+    for number in range(200, 240):
+        server.store("k/%03d" % number, b"changed")
+    server.store("k/new", b"new")
+    server.request("PUT", "/v1/catalog/deregister", '{"Node": "ext"}')
+    server.request("PUT", "/v1/catalog/register", '{"Node": "other", "Address": "10.1.1.2"}')
+
+
+def check_archive(data):
+    with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
+        files = {name: archive.extractfile(name).read() for name in archive.getnames()}
+    assert list(files) == ["meta.json", "state.bin", "SHA256SUMS"]
+    for line in files["SHA256SUMS"].decode().splitlines():
+        digest, name = line.split("  ")
+        assert hashlib.sha256(files[name]).hexdigest() == digest
+    meta = json.loads(files["meta.json"])
+    assert meta["Version"] == 2  # Version 1 is Consul's format, which differs.
+    assert meta["Size"] == len(files["state.bin"])
+    assert len(meta["Configuration"]["Servers"]) == 5
+    return meta
+
+
+def background(function):
+    """Runs `function` in a thread. Returns the thread and a list that will receive the result."""
+    result = []
+    thread = threading.Thread(target=lambda: result.append(function()))
+    thread.start()
+    return thread, result
+
+
+def test_a_restore_completes_on_all_servers_although_the_leader_dies():
+    # Let the restore wait for a new leader for longer than an election takes on a busy machine.
+    with Site(
+        size=5, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
+    ) as cluster:
+        leader = cluster.wait_leader()
+        cluster.wait_members()
+        session = fill(leader)
+        saved = keys_of(leader)
+        follower = cluster.others(leader)[0]
+        status, headers, data = follower.request("GET", "/v1/snapshot", timeout=30)
+        assert status == 200 and headers["Content-Type"] == "application/x-gzip"
+        assert check_archive(data)["Index"] == int(headers["X-Consul-Index"])
+        assert leader.request("GET", "/v1/snapshot?stale", timeout=30)[0] == 200
+
+        change(leader)
+        cluster.wait_equal()
+        index = int(follower.request("GET", "/v1/kv/k/?recurse")[1]["X-Consul-Index"])
+        thread, woken = background(
+            lambda: follower.request("GET", "/v1/kv/k/205?index=%d&wait=60s" % index, timeout=70)
+        )
+        restoring, restored = background(
+            lambda: follower.request("PUT", "/v1/snapshot", data, timeout=90)
+        )
+        wait_for("the restore's begin", lambda: "restoring a snapshot" in follower.log(), 60)
+        leader.kill()
+        restoring.join(100)
+        assert restored and restored[0][0] == 200, restored
+        thread.join(70)
+        assert woken and woken[0][0] == 200 and int(woken[0][1]["X-Consul-Index"]) > index
+
+        cluster.wait_leader()
+        leader.start()
+        cluster.wait_leader()
+        cluster.wait_equal()
+        for server in cluster.servers:
+            assert keys_of(server) == saved
+            assert server.get_json("/v1/catalog/service/db")[0]["Node"] == "ext"
+            nodes = [node["Node"] for node in server.get_json("/v1/catalog/nodes")]
+            assert "other" not in nodes
+        assert int(follower.request("GET", "/v1/kv/k/?recurse")[1]["X-Consul-Index"]) > index
+        # The session still exists and still holds its lock.
+        assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
+        assert follower.get_json("/v1/kv/k/lock")[0]["Session"] == session
+        assert follower.put("k/lock", b"", "?release=" + session) is True
+
+
+def test_an_incomplete_archive_changes_nothing():
+    with Site(size=1) as cluster:
+        server = cluster.wait_leader()
+        assert server.put("k/a", b"1") is True
+        data = server.request("GET", "/v1/snapshot")[2]
+        assert server.put("k/a", b"2") is True
+        flipped = bytearray(gzip.decompress(data))
+        # Corrupt a byte of state.bin, which follows two tar headers and meta.json.
+        flipped[3 * 512 + 100] ^= 1
+        for body in (b"", b"garbage", data[:-200], gzip.compress(bytes(flipped))):
+            status, _, text = server.request("PUT", "/v1/snapshot", body)
+            assert status == 500 and text.startswith(b"failed to "), text
+        assert keys_of(server) == {"k/a": b"2"}
+        # A valid restore brings back the saved state, and that state survives a restart.
+        assert server.request("PUT", "/v1/snapshot", data)[0] == 200
+        server.kill()
+        server.start()
+        cluster.wait_leader()
+        assert keys_of(server) == {"k/a": b"1"}
+
+
+def with_version(data, version):
+    """Returns a copy of the archive with a different Version in meta.json."""
+    files, packed = {}, io.BytesIO()
+    with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
+        for name in archive.getnames():
+            files[name] = archive.extractfile(name).read()
+    meta = json.loads(files["meta.json"])
+    files["meta.json"] = json.dumps({**meta, "Version": version}).encode()
+    files["SHA256SUMS"] = "".join(
+        "%s  %s\n" % (hashlib.sha256(files[name]).hexdigest(), name)
+        for name in ("meta.json", "state.bin")
+    ).encode()
+    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+        for name, content in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            archive.addfile(member, io.BytesIO(content))
+    return packed.getvalue()
+
+
+def test_archives_of_the_previous_format_can_be_restored():
+    with Site(size=1) as cluster:
+        server = cluster.wait_leader()
+        assert server.put("k/a", b"1") is True
+        data = server.request("GET", "/v1/snapshot")[2]
+        assert server.put("k/a", b"2") is True
+        assert server.request("PUT", "/v1/snapshot", with_version(data, 1))[0] == 200
+        assert keys_of(server) == {"k/a": b"1"}
+
+
+@pytest.mark.system
+@pytest.mark.unsanitized  # LeakSanitizer fails in a process that exits under strace.
+@pytest.mark.parametrize("fault", ["leader-dies", "server-stops", "other-restore"])
+def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
+    with Site(size=3) as cluster:
+        leader = cluster.wait_leader()
+        cluster.wait_members()
+        follower, other = cluster.others(leader)
+        empty = leader.request("GET", "/v1/snapshot", timeout=60)[2]
+        for number in range(60):
+            leader.store("k/%d" % number, bytes([number]) * 500_000)
+        saved, data = keys_of(leader), leader.request("GET", "/v1/snapshot", timeout=60)[2]
+        leader.request("DELETE", "/v1/kv/k/?recurse", timeout=60)
+        with slow_syncs(follower.process.pid, 0.2), slow_syncs(other.process.pid, 0.2):
+            before = raft_stat(leader, "last_log_index")
+            restoring, restored = background(
+                lambda: follower.request("PUT", "/v1/snapshot", data, timeout=90)
+            )
+            wait_for(
+                "the first chunks", lambda: raft_stat(leader, "last_log_index") > before + 4, 60
+            )
+            if fault == "leader-dies":
+                leader.kill()
+            elif fault == "server-stops":
+                follower.process.terminate()
+            else:
+                assert other.request("PUT", "/v1/snapshot", empty, timeout=90)[0] == 200
+        restoring.join(100)
+        status, _, body = restored[0]
+        if fault == "leader-dies":
+            assert status == 200 and keys_of(other) == saved
+            return
+        assert status == 500 and keys_of(other) == {}
+        if fault == "server-stops":
+            assert b"shutting down" in body
+            follower.process.wait_exit(1)
+        else:
+            assert b"another restore has started" in body

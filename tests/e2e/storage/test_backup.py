@@ -1,0 +1,142 @@
+"""Tests scheduled backups: the schedule, the files, and backup disks that are full or frozen."""
+import json
+import os
+import pathlib
+
+import pytest
+
+from harness import BINARY, run_program, wait_for
+from harness.backups import backups, change, scheduled, status, wait_backups
+from harness.storage import SmallDisk, frozen, mounted
+
+
+def test_backups_are_rotated_and_restore_a_rebuilt_cluster(tmp_path):
+    directory = tmp_path / "backups"
+    with scheduled(directory, 2) as cluster:
+        one, two = cluster.servers
+        one.store("k", "v")
+        wait_backups(one, 3)
+        wait_for("the removal of the oldest", lambda: len(backups(directory, one)) == 2, 60)
+        one.kill()
+        kept = backups(directory, one)
+        assert backups(directory, two) and kept[0].stat().st_mode & 0o777 == 0o600
+    with scheduled(directory, retain=1) as rebuilt:
+        server = rebuilt.servers[0]
+        wait_backups(server, 2)
+        assert server.cli("snapshot", "restore", str(kept[-1])).returncode == 0
+        assert server.request("GET", "/v1/kv/k?raw")[2] == b"v" and all(
+            path.exists() for path in kept
+        )
+
+
+def test_a_restart_continues_the_schedule_and_removes_a_partial_file(tmp_path):
+    with scheduled(tmp_path, interval="1h") as cluster:
+        server = cluster.servers[0]
+        last = wait_for("the first backup", lambda: status(server)["Last"], 60)
+        server.kill()
+        (first,) = backups(tmp_path, server)
+        first.with_suffix(".snap.partial").write_text("interrupted")
+        server.start()
+        assert wait_for("the list", lambda: status(server)["Last"], 60)[:19] == last[:19]
+        server.store("k", "v")
+        assert list(tmp_path.iterdir()) == [first]
+
+
+def test_a_full_disk_keeps_the_old_backups_and_the_servers_reserve():
+    cluster = scheduled("")
+    server = cluster.servers[0]
+    data, other = SmallDisk(server, ".", 64), SmallDisk(server, "other", 1)
+    with cluster:
+        change(server, directory=other.path)
+        wait_backups(server)
+        other.fill()
+        wait_for("the error", lambda: "no space left" in status(server)["Error"], 60)
+        kept = backups(other.path, server)
+        assert kept and server.put("k", "v")
+        other.clear()
+        wait_for("a new backup", lambda: not status(server)["Error"], 60)
+
+        data.fill(12 * 1024)
+        wait_for("the error", lambda: "needs the remaining space" in status(server)["Error"], 60)
+        assert server.put("k", "v")
+
+
+def test_a_frozen_disk_affects_neither_requests_nor_a_restart(tmp_path):
+    def helpers():
+        threads = pathlib.Path("/proc/%d/task" % server.process.pid)
+        return [pid for path in threads.glob("*/children") for pid in path.read_text().split()]
+
+    def is_stuck():
+        return any(
+            "\nState:\tD" in pathlib.Path("/proc/%s/status" % pid).read_text() for pid in helpers()
+        )
+
+    with mounted(tmp_path, size="16m") as volume, scheduled(volume) as cluster:
+        server = cluster.servers[0]
+        wait_backups(server)
+        with frozen(volume):
+            wait_for("the helper to block", is_stuck, 60)
+            wait_for(
+                "two intervals", lambda: server.put("k", "v") and status(server)["AgeSeconds"] > 2
+            )
+            assert len(helpers()) == 1 and server.request("GET", "/v1/snapshot")[0] == 200
+            server.stop()
+            assert "did not close" not in server.log()
+            server.start()
+            server.store("k", "w")
+        wait_backups(server)
+
+
+def helper(directory, *arguments, wrapper=""):
+    command = [*wrapper.split(), BINARY, "--backup-helper", directory, "a-1", *map(str, arguments)]
+    # LeakSanitizer does not work under strace.
+    env = {**os.environ, "ASAN_OPTIONS": "detect_leaks=0"} if wrapper else None
+    with open(BINARY, "rb") as archive:
+        return run_program(command, stdin=archive, env=env)
+
+
+def test_the_index_and_not_the_clock_decides_which_backups_are_kept(tmp_path):
+    others = [
+        "20200101T000000Z-a-1-1.snap.keep",
+        "20200101T000000Z-a-1-1-1.snap",
+        "20200101T000000Z-a-2-1.snap",
+        "notes",
+    ]
+    for name in ["20990101T000000Z-a-1-9.snap", "20200101T000000Z-a-1-10.snap", *others]:
+        (tmp_path / name).touch()
+    assert helper(tmp_path, 2, 5000, 11, 0).stdout == "newest=5000\n"
+    assert sorted(os.listdir(tmp_path)) == sorted(
+        ["19700101T000005Z-a-1-11.snap", "20200101T000000Z-a-1-10.snap", *others]
+    )
+
+
+def test_a_copy_that_differs_is_not_kept(tmp_path):
+    (tmp_path / "20200101T000000Z-a-1-1.snap").touch()
+    lose_a_write = "strace -qq -o /dev/null -e trace=pwritev -e inject=pwritev:retval=65536:when=1"
+    assert "does not read back" in helper(tmp_path, 1, 5000, 2, 0, wrapper=lose_a_write).stdout
+    assert os.listdir(tmp_path) == ["20200101T000000Z-a-1-1.snap"]
+
+
+def test_backups_on_the_data_volume_leave_the_reserve(tmp_path):
+    (tmp_path / "archive").write_text("data")
+    command = [BINARY, "--backup-helper", tmp_path, "a-1", "1", "5000", "2", str(1 << 60)]
+    with open(tmp_path / "archive", "rb") as archive:
+        result = run_program(command, stdin=archive)
+    assert "shares its file system" in result.stdout and os.listdir(tmp_path) == ["archive"]
+
+
+@pytest.mark.parametrize(
+    "settings, error",
+    [
+        ({"server": False, "backup": {"directory": "/a"}}, "only be used on a server"),
+        ({"backup": {"directory": "/a", "retain": 0}}, "backup.retain"),
+        ({"backup": {"directory": "/a", "interval": "0s"}}, "at least 1s"),
+        ({"backup": {"directory": "/a" * 600}}, "must be shorter"),
+    ],
+)
+def test_bad_settings_are_rejected(tmp_path, settings, error):
+    (tmp_path / "a.json").write_text(
+        json.dumps({"server": True, "data_dir": "data", "bind_addr": "127.0.0.1", **settings})
+    )
+    result = run_program([BINARY, "validate", "a.json"], cwd=tmp_path)
+    assert result.returncode == 1 and error in result.stdout + result.stderr

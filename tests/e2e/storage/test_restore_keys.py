@@ -1,0 +1,91 @@
+"""Tests what a restore does to the records of Patroni clusters. test_restore_patroni.py follows the
+guides with the real program."""
+import json
+import uuid
+
+import pytest
+
+from harness import Site, setting_up
+from harness.doctor import pair
+from harness.patroni_records import MemberRecords, wait_ties
+
+SYSTEM_ID = "7300000000000000001"
+
+
+@pytest.fixture(name="server")
+def start_server():
+    with Site(1, parent_dir="/dev/shm") as cluster:
+        with setting_up():
+            wait_ties(cluster.servers[0])
+        yield cluster.servers[0]
+
+
+def raw(server, key):
+    return server.request("GET", "/v1/kv/%s?raw" % key)[2].decode()
+
+
+def snapshot(server, *arguments):
+    done = server.cli("snapshot", *arguments, "backup.snap")
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@pytest.mark.parametrize("options", [[], ["-format=consul"]])
+def test_known_clusters_keep_their_records_while_other_keys_go_back(server, options):
+    old, standby = pair(server, "pg")
+    node_id = str(uuid.uuid4())
+    old.write("catalog/register", Node="renamed", ID=node_id, Address="10.0.0.3")
+    others = ["app/initialize", "app/config", "service/pg/notes", "service/pg2/sync"]
+    for key in others + ["service/pg/config", "service/pg/sync", "service/pg/failover"]:
+        server.put(key, "1")
+    server.put("service/pg/initialize", SYSTEM_ID)
+    snapshot(server, "save", *options)
+
+    old.report("replica")
+    old.register("replica")
+    old.expire()
+    standby.write("catalog/deregister", Node=standby.node)
+    old.write("catalog/register", Node="pg-3", ID=node_id, Address="10.0.0.3")
+    MemberRecords(server, "pg", 3, "primary").lead()
+    MemberRecords(server, "citus", 4, "primary", namespace="other", group=1).lead()
+    server.put("other/citus/1/initialize", SYSTEM_ID)
+    server.request("DELETE", "/v1/kv/service/pg/failover")
+    for key in others + ["service/pg/config", "service/pg/sync"]:
+        server.put(key, "2")
+
+    def state():
+        keys = [one for one in server.get_json("/v1/kv/?recurse") if one["Key"] not in others]
+        return keys, server.get_json("/v1/operator/patroni")
+
+    before = state()
+    output = snapshot(server, "restore", "-dry-run")
+    assert output.count("keeps its current keys") == 2 and "No lock would change" in output
+    for _ in range(2):
+        assert "failover" in snapshot(server, "restore")
+        assert state() == before and {raw(server, key) for key in others} == {"1"}
+        assert server.addresses("primary.pg.service.consul") == ["10.0.0.3"]
+    # The result is consistent, so it can be restored in turn.
+    snapshot(server, "save")
+    snapshot(server, "restore")
+
+
+def test_a_cluster_that_only_the_backup_has_is_paused_and_has_no_primary(server):
+    configs = ["{}", '{"ttl":20} ', '{"pause": "off","a":{"pause":0}}', '{"pause":null}']
+    for number, config in enumerate(configs):
+        primary, _ = pair(server, "pg%d" % number)
+        server.put(primary.prefix + "/initialize", SYSTEM_ID)
+        for name in ("config", "sync", "failover", "failsafe", "history", "optime/leader"):
+            server.put(primary.prefix + "/" + name, config)
+    with Site(1, parent_dir="/dev/shm") as cluster:
+        new = cluster.servers[0]
+        wait_ties(new)
+        assert (
+            new.request("PUT", "/v1/snapshot", server.request("GET", "/v1/snapshot")[2])[0] == 200
+        )
+        for number, config in enumerate(configs):
+            prefix = "service/pg%d/" % number
+            assert json.loads(raw(new, prefix + "config")) == {**json.loads(config), "pause": True}
+            assert new.get_json("/v1/kv/%s?keys" % prefix) == [
+                prefix + name for name in ("config", "history", "initialize", "status")
+            ]
+            assert new.addresses("primary.pg%d.service.consul" % number) == []

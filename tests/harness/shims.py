@@ -1,0 +1,50 @@
+"""Fakes an agent's disk or wall clock with the libraries disk_shim.c and clock_shim.c.
+
+Pass preload_disk or preload_clock to a Site as `prepare`. The fault can then change at any time."""
+import atexit
+import functools
+import os
+import pathlib
+import shutil
+import struct
+import subprocess
+import tempfile
+
+from .agent import Agent
+
+DAY = 86400
+
+
+@functools.cache
+def build(name: str) -> str:
+    """Compiles the C file `name` in this directory, and returns the path of the library."""
+    directory = tempfile.mkdtemp(prefix="proconsul-shim-")
+    atexit.register(shutil.rmtree, directory)
+    library, source = directory + "/shim.so", pathlib.Path(__file__).with_name(name)
+    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"], check=True)
+    return library
+
+
+def preload_disk(agent: Agent) -> None:
+    agent.preload(build("disk_shim.c"), DISK_SHIM_FILE=agent.host.write("disk", ""))
+
+
+def set_disk(agent: Agent, fault: str | None) -> None:
+    """Selects one of the faults that disk_shim.c lists. None ends the fault."""
+    os.rename(agent.host.write("disk.new", fault or ""), agent.host.directory + "/disk")
+
+
+def preload_clock(agent: Agent) -> None:
+    agent.preload(build("clock_shim.c"), CLOCK_SHIM_FILE=agent.host.write("clock", ""))
+    set_clock(agent, 0)
+
+
+def set_clock(agent: Agent, days: float) -> None:
+    """Sets the agent's wall clock to `days` after the real time."""
+    # The library has mapped the file, so it must not be truncated.
+    with open(agent.host.directory + "/clock", "r+b") as file:
+        file.write(struct.pack("q", int(days * DAY)))
+
+
+def clock_days(agent: Agent) -> float:
+    return struct.unpack("q", pathlib.Path(agent.host.directory, "clock").read_bytes())[0] / DAY

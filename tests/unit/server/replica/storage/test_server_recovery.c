@@ -1,5 +1,5 @@
-/* Tests recovery from data loss. A wiped server must not vote until it has caught up, and a
- * peers.json file must be applied only once. */
+/* Tests recovery from data loss. A wiped or damaged server must not vote until it has caught up,
+ * and a peers.json file must be applied only once. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -10,6 +10,7 @@
 
 #include <signal.h>
 
+#include "kv/util/macros.h"
 #include "tests/unit/support/replica_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -124,14 +125,20 @@ static bool target_may_not_vote(struct cluster *cluster)
     return !target_may_vote(cluster);
 }
 
-/* Restarts the target, and meanwhile runs a shell command with its data directory in $d. */
+/* Runs a shell command, with the data directory of server `which` in $d. */
+static void run_in_data_dir(struct cluster *cluster, int which, const char *script)
+{
+    char command[512];
+
+    (void)snprintf(command, sizeof(command), "d=%s; %s", cluster->dirs[which], script);
+    assert_int_equal(system(command), 0);
+}
+
+/* Restarts the target, and meanwhile passes `script` to run_in_data_dir. */
 static void restart_target(struct cluster *cluster, const char *script)
 {
-    char command[256];
-
     cluster_stop(cluster, cluster->target);
-    (void)snprintf(command, sizeof(command), "d=%s; %s", cluster->dirs[cluster->target], script);
-    assert_int_equal(system(command), 0);
+    run_in_data_dir(cluster, cluster->target, script);
     cluster_start(cluster, cluster->target);
 }
 
@@ -389,6 +396,165 @@ static void a_server_in_peers_json_votes_before_it_has_caught_up(void **state)
     cluster_free(cluster);
 }
 
+/* Expects server `which` to refuse to open with an error that contains `expected`. */
+static void expect_refusal(struct cluster *cluster, int which, const char *expected)
+{
+    struct errmsg err = {{0}};
+    struct replica *replica;
+
+    assert_int_not_equal(replica_open(&cluster->servers[which].options, &replica, &err), 0);
+    if (strstr(err.text, expected) == NULL) {
+        fail_msg("\"%s\" lacks \"%s\"", err.text, expected);
+    }
+}
+
+static void a_mistake_in_peers_json_changes_nothing(void **state)
+{
+#define PEER(id, more) "{\"id\": \"" id "\", \"address\": \"127.0.0.1:1\"" more "}"
+#define OTHER_ID "11111111-1111-1111-1111-111111111111"
+    static const char *const cases[][2] = {
+        {"[" PEER(OTHER_ID, ""), "failed to parse"},
+        {"[]", "1 to 16 peers"},
+        {"[" PEER("server-0", "") "]", "needs the \"id\""},
+        {"[{\"id\": \"" OTHER_ID "\"}]", "needs an \"address\""},
+        {"[" PEER(OTHER_ID, ", \"non_voter\": 1") "]", "true or false"},
+        {"[" PEER(OTHER_ID, "") "," PEER(OTHER_ID, "") "]", "same id or address"},
+        {"[" PEER(OTHER_ID, ", \"non_voter\": true") "]", "no voter"},
+        {"[" PEER(OTHER_ID, "") "]", "own id"},
+    };
+    struct cluster *cluster = cluster_new(1);
+    const raft_index index = replica_peers_index(cluster->servers[0].replica);
+    char script[256];
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_stop(cluster, 0);
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        (void)snprintf(script, sizeof(script), "echo '%s' >$d/raft/peers.json", cases[i][0]);
+        run_in_data_dir(cluster, 0, script);
+        expect_refusal(cluster, 0, cases[i][1]);
+    }
+    run_in_data_dir(cluster, 0, "rm $d/raft/peers.json");
+    cluster_start(cluster, 0);
+    assert_int_equal(replica_peers_index(cluster->servers[0].replica), index);
+    cluster_free(cluster);
+}
+
+/* --- unusable files --- */
+
+#define FIRST_SEGMENT "0000000000000001.wal"
+#define DAMAGE_LOG                                                                                 \
+    "printf damage | dd of=$d/raft/" FIRST_SEGMENT " bs=1 seek=16 conv=notrunc status=none"
+
+static void expect_key(struct cluster *cluster, int which, const char *key)
+{
+    struct store_txn txn;
+    struct kv_entry entry;
+
+    assert_int_equal(store_read_begin(cluster->servers[which].store, &txn), 0);
+    assert_int_equal(kv_get(&txn, slice_from_text(key), &entry), 0);
+    store_read_end(&txn);
+}
+
+static bool target_has_usable_files(struct cluster *cluster)
+{
+    return !replica_has_unusable_files(cluster->servers[cluster->target].replica);
+}
+
+/* The server has forgotten its votes, so it must not return as a voter. */
+static void a_server_with_unusable_files_rejoins_as_a_non_voter(void **state)
+{
+    static const struct {
+        const char *damage, *check;
+    } cases[] = {
+        {DAMAGE_LOG, "grep -q damage $d/raft/damaged/" FIRST_SEGMENT},
+        {"rm $d/raft/*.wal && touch $d/raft/cluster-id", "true"},
+        {"touch $d/replacing-files", "test ! -e $d/replacing-files"},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct cluster *cluster = cluster_new_as(
+            (struct cluster_plan){.servers = 3, .stable_ms = CLUSTER_NEVER_STABLE_MS});
+
+        cluster_fill(cluster);
+        cluster_wait(cluster, all_have_caught_up);
+        cluster->target = 0;
+        restart_target(cluster, cases[i].damage);
+        assert_false(target_has_usable_files(cluster));
+        cluster_wait(cluster, target_has_usable_files);
+        assert_false(configured_server(cluster, cluster_leader(cluster), 0)->voter);
+        cluster_wait(cluster, all_stores_equal);
+        restart_target(cluster, cases[i].check);
+        assert_true(target_has_usable_files(cluster));
+        cluster_free(cluster);
+    }
+}
+
+/* Only the damaged server and the leader have the write, so the third server must not be elected.
+ */
+static void a_server_with_unusable_files_waits_for_a_leader_of_the_others(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_wait(cluster, all_have_caught_up);
+    cluster_stop(cluster, 2);
+    cluster_put(cluster, 0, "acknowledged", "1");
+    cluster_written(cluster);
+    cluster_stop_all(cluster);
+    run_in_data_dir(cluster, 0, DAMAGE_LOG);
+    write_peers(cluster, 0, 1);
+    expect_refusal(cluster, 0, "cannot recover the site");
+    run_in_data_dir(cluster, 0, "rm $d/raft/peers.json");
+    cluster_start(cluster, 0);
+    cluster_start(cluster, 2);
+    cluster_run(cluster, 2500);
+    cluster->target = 0;
+    assert_int_equal(leader_of(cluster), -1);
+    assert_false(target_has_usable_files(cluster));
+    run_in_data_dir(cluster, 0, "grep -q damage $d/raft/" FIRST_SEGMENT);
+    cluster_start(cluster, 1);
+    cluster_wait(cluster, target_has_usable_files);
+    cluster_wait(cluster, all_stores_equal);
+    expect_key(cluster, 0, "acknowledged");
+    cluster_free(cluster);
+}
+
+static bool first_segment_is_gone(struct cluster *cluster)
+{
+    char path[128];
+
+    (void)snprintf(path, sizeof(path), "%s/raft/" FIRST_SEGMENT, cluster->dirs[0]);
+    return access(path, F_OK) != 0;
+}
+
+static bool target_has_state(struct cluster *cluster)
+{
+    return replica_has_state(cluster->servers[cluster->target].replica);
+}
+
+/* No other server has the data, so the next start would lose it. */
+static void a_running_server_replaces_a_damaged_log_with_a_snapshot(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    struct replica_limits limits = cluster->servers[0].options.limits;
+
+    (void)state;
+    cluster_fill(cluster);
+    run_in_data_dir(cluster, 0, DAMAGE_LOG);
+    limits.check_interval_ms = 100;
+    replica_set_limits(cluster->servers[0].replica, &limits);
+    cluster_wait(cluster, first_segment_is_gone);
+    assert_true(replica_state_report(cluster->servers[0].replica).damage);
+    restart_target(cluster, "true");
+    assert_true(target_has_usable_files(cluster));
+    cluster_wait(cluster, target_has_state);
+    expect_key(cluster, 0, "fill-99");
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -401,6 +567,10 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_interrupted_recovery_is_not_applied_twice),
         cmocka_unit_test(a_recovered_server_gives_up_a_configuration_that_only_it_has),
         cmocka_unit_test(a_server_in_peers_json_votes_before_it_has_caught_up),
+        cmocka_unit_test(a_mistake_in_peers_json_changes_nothing),
+        cmocka_unit_test(a_server_with_unusable_files_rejoins_as_a_non_voter),
+        cmocka_unit_test(a_server_with_unusable_files_waits_for_a_leader_of_the_others),
+        cmocka_unit_test(a_running_server_replaces_a_damaged_log_with_a_snapshot),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -533,6 +533,66 @@ static void test_an_entry_damaged_on_disk_is_not_returned(void **state)
     test_image_free(&image);
 }
 
+static void test_verification_finds_a_flip_and_names_the_first_intact_entry(void **state)
+{
+    (void)state;
+    struct test_image image = make_large();
+    const struct layout layout = layout_of(&image.files[1]);
+    const uint64_t offsets[] = {16, WAL_FIRST_OFFSET + 17, layout.ends[layout.count - 1] - 17};
+    for (size_t i = 0; i < 3; i++) {
+        struct test_log log;
+        char name[WAL_NAME_BYTES_MAX];
+        test_image_put(&image);
+        init(&log);
+        test_log_open_ok(&log);
+        assert_true(wal_verify(log.wal, log.message));
+        assert_int_equal(wal_first_intact(log.wal), 0);
+        image.files[1].data[offsets[i]] ^= 1;
+        test_file_write(2, image.files[1].data, image.files[1].size);
+        image.files[1].data[offsets[i]] ^= 1;
+        assert_false(wal_verify(log.wal, log.message));
+        wal_segment_name(2, name);
+        assert_non_null(strstr(log.message, name));
+        assert_int_equal(wal_first_intact(log.wal), layout.last[layout.count - 1] + 1);
+        test_log_close(&log);
+    }
+    test_image_free(&image);
+}
+
+static int reads_until_error; /* The read that brings this number to 0 fails. */
+static int read_error;
+
+static ssize_t failing_pread(void *context, int file, void *out, size_t bytes, uint64_t offset)
+{
+    (void)context;
+    return --reads_until_error == 0 ? -read_error : pread(file, out, bytes, (off_t)offset);
+}
+
+/* The server replaces its files after WAL_EIO, but a lack of memory says nothing about them. */
+static void test_a_failed_read_is_not_taken_for_the_end_of_the_log(void **state)
+{
+    static const int errors[][2] = {{EIO, WAL_EIO}, {ENOMEM, WAL_EAGAIN}, {EINTR, WAL_OK}};
+    (void)state;
+    struct test_image image = make_large();
+    test_files.pread = failing_pread;
+    for (size_t i = 0; i < 3; i++) {
+        for (int read = 1; read <= (int)image.last_id; read++) {
+            struct test_log log;
+            test_image_put(&image);
+            init(&log);
+            reads_until_error = read;
+            read_error = errors[i][0];
+            assert_int_equal(test_log_open(&log), errors[i][1]);
+            assert_true(reads_until_error <= 0);
+            if (errors[i][1] == WAL_OK) {
+                test_log_close(&log);
+            }
+            check_recovers("a failed read", (size_t)read, 120);
+        }
+    }
+    test_image_free(&image);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -556,6 +616,8 @@ int main(int argc, char **argv)
         TEST(test_recovery_finishes_an_interrupted_roll),
         TEST(test_a_newer_format_is_refused),
         TEST(test_an_entry_damaged_on_disk_is_not_returned),
+        TEST(test_verification_finds_a_flip_and_names_the_first_intact_entry),
+        TEST(test_a_failed_read_is_not_taken_for_the_end_of_the_log),
 #undef TEST
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -450,6 +450,77 @@ static void json_is_nested_to_a_limit(void **state)
     }
 }
 
+static void the_status_ignores_a_record_about_another_primary(void **state)
+{
+    static const struct {
+        enum early_phase phase;
+        enum early_reason same, other;
+    } phases[] = {
+        {EARLY_PHASE_ARMED, EARLY_READY, EARLY_PENDING},
+        {EARLY_PHASE_SILENT, EARLY_NO_RESPONSE, EARLY_PENDING},
+        {EARLY_PHASE_UNREACHED, EARLY_UNREACHED, EARLY_PENDING},
+        {EARLY_PHASE_UNFENCED, EARLY_UNFENCED, EARLY_PENDING},
+        {EARLY_PHASE_ASKING, EARLY_NO_RESPONSE, EARLY_NO_RESPONSE},
+        {EARLY_PHASE_NONE, EARLY_PENDING, EARLY_PENDING},
+    };
+    struct early_status status;
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    const uint64_t id = run_inspect(&run, LEADER_KEY).target.id;
+
+    for (size_t i = 0; i < ARRAY_COUNT(phases); i++) {
+        run_record(&run, phases[i].phase, id);
+        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY, &status), 0);
+        assert_int_equal(status.reason, phases[i].same);
+        run_record(&run, phases[i].phase, id + 1);
+        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY, &status), 0);
+        assert_int_equal(status.reason, phases[i].other);
+    }
+    run_record(&run, EARLY_PHASE_ARMED, id);
+    run_put(&run, "config", CONFIG(",'pause':true"), 0);
+    assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY, &status), 0);
+    assert_int_equal(status.reason, EARLY_PAUSED);
+    run_end(&run);
+}
+
+/* Behind a load balancer, a server's probes say nothing about what the standby can reach. */
+static void a_server_probes_for_a_standby_only_on_the_same_host(void **state)
+{
+    static const struct {
+        const char *address, *member;
+        enum early_reason reason;
+    } standbys[] = {
+        {"b", REPLICA("b", ""), EARLY_READY},
+        {"b.example", REPLICA("b.example", ""), EARLY_READY},
+        {"10.0.0.1", REPLICA("10.0.0.1", ""), EARLY_READY},
+        {"10.0.0.2", REPLICA("10.0.0.2", ""), EARLY_NO_AGENT},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(standbys); i++) {
+        struct catalog_registration registration = {
+            .node = {.name = text("b"), .address = text("10.0.0.1")},
+            .has_service = true,
+            .service = {.id = text(CATALOG_CONSUL_SERVICE_ID), .name = text("consul")}};
+        struct run run;
+
+        run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+        command_encode_register(&run.command, &registration);
+        assert_true(run_apply(&run));
+        registration.service = (struct catalog_service){.id = text("pg/b"),
+                                                        .name = text("pg"),
+                                                        .address = text(standbys[i].address),
+                                                        .port = 5432};
+        command_encode_register(&run.command, &registration);
+        assert_true(run_apply(&run));
+        run_put(&run, "members/b", standbys[i].member, 'b');
+        assert_int_equal(run_inspect(&run, LEADER_KEY).reason, standbys[i].reason);
+        run_end(&run);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -462,6 +533,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_citus_group_waits_for_the_ttl),
         cmocka_unit_test(only_a_replica_that_cannot_lead_waits_for_the_next_holder),
         cmocka_unit_test(json_is_nested_to_a_limit),
+        cmocka_unit_test(the_status_ignores_a_record_about_another_primary),
+        cmocka_unit_test(a_server_probes_for_a_standby_only_on_the_same_host),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

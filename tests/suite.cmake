@@ -224,7 +224,7 @@ string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|expl
 # CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The deep
 # tests repeat the other end-to-end tests, except those in NOT_UNDER_ASAN.
 string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"
-              "agent|client_agent|restart|snapshots|archive)[.]py$")
+              "agent|client_agent|restart|archive)[.]py$")
 # These files measure memory or depend on the speed of the program, or do not run the built one.
 string(CONCAT NOT_UNDER_ASAN "^e2e/(packaging|guides)/|"
               "/test_(budget|fleet|lossy|prediction_live|soak|spool|trickle)[.]py$")

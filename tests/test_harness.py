@@ -129,7 +129,7 @@ def test_a_benchmark_fails_if_its_agent_has_crashed(tmp_path):
     script = MADE_UP % "crash(server)" + "with contextlib.suppress(Exception): test_made_up()"
     with Process("script", [sys.executable, "-c", script], tmp_path / "log", cwd=TESTS) as process:
         process.wait_exit(1)
-    assert "error: agent on server-1 has ended with SIGSEGV" in process.log()
+    assert "FAIL agent on server-1 has ended with SIGSEGV" in process.log()
     shutil.rmtree(re.findall(r"The complete logs are in (.*)\.", process.log())[0])
 
 

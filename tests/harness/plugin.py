@@ -1,4 +1,5 @@
-"""Makes pytest fail each test during which a process has failed, and keep that test's logs."""
+"""Makes pytest fail each test during which a process or a thread has failed, and keep its logs."""
+import threading
 from collections.abc import Generator
 from typing import Any
 
@@ -9,6 +10,16 @@ from .process import FAILURES, check_processes
 from .waiting import SetupError
 
 REPORTED = pytest.StashKey[int]()  # the number of FAILURES that have been reported
+
+
+def record_thread_error(failure: threading.ExceptHookArgs) -> None:
+    threading.__excepthook__(failure)  # type: ignore[attr-defined]
+    FAILURES.append("a thread of the test has raised %r" % failure.exc_value)
+
+
+def pytest_sessionstart(session: Any) -> None:
+    session.config.pluginmanager.set_blocked("threadexception")  # It would only warn.
+    threading.excepthook = record_thread_error
 
 
 def pytest_runtest_logstart(nodeid: str) -> None:

@@ -77,10 +77,12 @@ def run_program(command: Command, **options: Any) -> "subprocess.CompletedProces
     check = options.pop("check", False)
     done = subprocess.run(command, check=False, **options)
     name = " ".join(map(str, command))[:200]
-    if done.returncode == SANITIZER_STATUS or -done.returncode in CRASH_SIGNALS:
+    # A shell reports the signal that has ended its command as 128 plus the signal's number.
+    number = -done.returncode if done.returncode < 0 else done.returncode - 128
+    if done.returncode == SANITIZER_STATUS or number in CRASH_SIGNALS:
         FAILURES.append("%s has ended with %s" % (name, describe(done.returncode)))
-    output = done.stderr or done.stdout or ""
-    check_output(name, output if options["text"] else os.fsdecode(output))
+    for output in (done.stdout, done.stderr):
+        check_output(name, os.fsdecode(output or ""))
     if check and done.returncode != 0:
         result = (command, describe(done.returncode), done.stdout, done.stderr or "")
         raise AssertionError("%s has ended with %s:\n%s%s" % result)
@@ -244,6 +246,6 @@ def finish() -> None:
         LOGS.failed = True
         LOGS.save()
         sys.stdout.flush()
-        print(*("error: " + failure for failure in FAILURES), sep="\n", file=sys.stderr, flush=True)
+        print(*("FAIL " + failure for failure in FAILURES), sep="\n", file=sys.stderr, flush=True)
         os._exit(1)
     LOGS.finish()

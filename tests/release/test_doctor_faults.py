@@ -8,7 +8,7 @@ import pathlib
 import re
 import time
 
-from harness import BINARY, CONSUL, HTTP_PORT, Site, lossy, run_program, wait_for
+from harness import BINARY, CONSUL, HTTP_PORT, Site, lossy, run_program, setting_up, wait_for
 from harness.doctor import audit, findings, finds, pair
 from harness.patroni_records import wait_ties
 from harness.peers import needs_consul
@@ -105,6 +105,8 @@ def test_hosts_that_hang_fail_or_are_removed():
 def test_an_agent_that_has_lost_the_servers_serves_old_data(tmp_path):
     with Site(1) as cluster:
         server, agent = cluster.servers[0], cluster.start_agent()
+        with setting_up():  # A DNS query is lost if the agent has yet to open its port.
+            wait_for("the agent", agent.leader)
         wait_ties(server)
         primary, _ = pair(server, "main")
         wait_for(

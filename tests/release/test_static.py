@@ -151,7 +151,7 @@ def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):
     )
     write(server, "etc/group", "postgres:x:26:\n")
     with cluster:
-        assert (server.root / "http.sock").stat().st_gid == 26
+        assert pathlib.Path(server.data_dir, "http.sock").stat().st_gid == 26
         wait_passing(
             server,
             {

@@ -2,7 +2,7 @@
 correct values.
 
 tests/conformance/metrics.tsv lists Consul's metrics. To record it again (the last column is kept):
-    PROCONSUL_BINARY=/path/to/consul python3 tests/e2e/test_metrics.py"""
+    PYTHONPATH=tests PROCONSUL_BINARY=CONSUL /usr/bin/python3 tests/e2e/daemon/test_metrics.py"""
 import json
 import os
 import re

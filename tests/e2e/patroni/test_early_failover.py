@@ -164,7 +164,7 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
         one.die()
 
     def renew():
-        renews.agents[0].call("PUT", "/v1/session/renew/" + renews.sessions[0])
+        assert renews.agents[0].request("PUT", "/v1/session/renew/" + renews.sessions[0])[0] == 200
         writes.agents[0].put("service/writes/status", json.dumps({"optime": time.time_ns()}))
 
     # The other primaries fail a second earlier, so their locks would end first.

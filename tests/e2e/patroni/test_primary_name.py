@@ -112,7 +112,7 @@ def test_a_failed_holder_is_named_only_while_it_renews(cluster):
     pg = Patroni(cluster, "gossip", ttl="5s")
 
     def renew():
-        pg.server.call("PUT", "/v1/session/renew/" + pg.sessions[1])
+        assert pg.server.request("PUT", "/v1/session/renew/" + pg.sessions[1])[0] == 200
 
     pg.lead(1)
     renew()

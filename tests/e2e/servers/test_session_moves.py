@@ -14,7 +14,7 @@ def there(server, session):
 
 
 def renew(server, session):
-    server.call("PUT", "/v1/session/renew/" + session)
+    assert server.request("PUT", "/v1/session/renew/" + session)[0] == 200
 
 
 def acquire(server, key, session):

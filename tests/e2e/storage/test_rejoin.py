@@ -61,7 +61,10 @@ def remove_log(server):
 
 
 def remove_snapshots(server):
-    shutil.rmtree(os.path.join(server.data_dir, "snapshots"))
+    # A running server may add a file while rmtree is at work, so the directory is moved first.
+    removed = os.path.join(server.site.dir, "removed")
+    os.rename(os.path.join(server.data_dir, "snapshots"), removed)
+    shutil.rmtree(removed)
 
 
 def test_each_kind_of_damage_is_repaired_from_the_other_servers():

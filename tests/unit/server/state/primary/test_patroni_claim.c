@@ -1,5 +1,5 @@
 /* Tests the record of Patroni members that may be accepting writes, and what the journal says about
- * them. tests/e2e/test_patroni_status.py tests how they are reported. */
+ * them. tests/e2e/diagnostics/test_patroni_status.py tests how they are reported. */
 
 #include "tests/unit/support/state_fixture.h"
 

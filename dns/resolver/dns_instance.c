@@ -2,6 +2,7 @@
  * 5). */
 
 #include <assert.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
@@ -186,9 +187,22 @@ static enum dns_check_state check_state(const struct catalog_check *check)
     return catalog_check_is_critical(check) ? DNS_CHECK_CRITICAL : DNS_CHECK_ODD;
 }
 
+/* Returns false, and changes nothing, if memory runs out. */
+static bool bad_checks_grow(struct dns_resolver *r)
+{
+    const size_t capacity = 2 * r->bad_check_capacity + 16;
+    struct dns_bad_check *checks = reallocarray(r->bad_checks, capacity, sizeof(*checks));
+
+    if (checks == NULL) {
+        return false;
+    }
+    r->bad_checks = checks;
+    r->bad_check_capacity = capacity;
+    return true;
+}
+
 /* Returns the worst state among a node's own health checks. The node's service checks that are not
- * passing are stored in r->bad_checks. If that array is full, the remaining ones count as checks of
- * the node.
+ * passing are stored in r->bad_checks. Sets r->failed if memory runs out.
  *
  * `flags` is the result of primary_flags for a Patroni instance, and 0 otherwise. The flags can
  * exempt an instance from some checks (kv/catalog/primary.h). */
@@ -201,6 +215,7 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
     int rc = catalog_checks_begin(&scan, r->txn, node);
 
     r->bad_check_count = 0;
+    r->bad_checks_sorted = false;
     if (!dns_store_read_ok(r, rc)) {
         return DNS_CHECK_CRITICAL;
     }
@@ -210,9 +225,13 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
         if (state == DNS_CHECK_PASSING || primary_ignores_check(flags, &check)) {
             continue;
         }
-        if (check.service_id.size == 0 || r->bad_check_count == DNS_NODE_CHECKS_MAX) {
+        if (check.service_id.size == 0) {
             worst = state > worst ? state : worst;
             continue;
+        }
+        if (r->bad_check_count == r->bad_check_capacity && !bad_checks_grow(r)) {
+            r->failed = true;
+            break;
         }
         r->bad_checks[r->bad_check_count++] =
             (struct dns_bad_check){.service_id = check.service_id, .state = state};
@@ -222,16 +241,59 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
     return worst;
 }
 
-static enum dns_check_state instance_state(const struct dns_resolver *r, struct slice service_id,
-                                           enum dns_check_state node_state)
+static int bad_check_compare(const void *left, const void *right)
 {
+    const struct dns_bad_check *a = left;
+    const struct dns_bad_check *b = right;
+
+    return slice_compare_nocase(a->service_id, b->service_id);
+}
+
+/* Returns the position of the first of the sorted checks whose service ID is not below `id`. */
+static size_t bad_checks_find(const struct dns_bad_check *checks, size_t count, struct slice id)
+{
+    size_t low = 0;
+    size_t high = count;
+
+    while (low < high) {
+        const size_t middle = low + (high - low) / 2;
+
+        if (slice_compare_nocase(checks[middle].service_id, id) < 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
+}
+
+/* Returns the worst of `node_state` and the states of the instance's own checks.
+ *
+ * Most nodes have one instance of a service, and one pass over the checks is then fastest. A pass
+ * for each of many instances would take quadratic time, so the second instance sorts the checks. */
+static enum dns_check_state instance_state(struct dns_resolver *r, struct slice service_id,
+                                           enum dns_check_state node_state, bool first_on_node)
+{
+    struct dns_bad_check *checks = r->bad_checks;
+    const size_t count = r->bad_check_count;
     enum dns_check_state worst = node_state;
+    size_t at = 0;
 
-    for (size_t i = 0; i < r->bad_check_count; i++) {
-        const struct dns_bad_check *check = &r->bad_checks[i];
+    if (!first_on_node && count > 0) {
+        if (!r->bad_checks_sorted) {
+            qsort(checks, count, sizeof(*checks), bad_check_compare);
+            r->bad_checks_sorted = true;
+        }
+        at = bad_checks_find(checks, count, service_id);
+    }
+    for (; at < count; at++) {
+        const bool own = slice_equal_nocase(checks[at].service_id, service_id);
 
-        if (check->state > worst && slice_equal_nocase(check->service_id, service_id)) {
-            worst = check->state;
+        if (!own && r->bad_checks_sorted) {
+            break;
+        }
+        if (own && checks[at].state > worst) {
+            worst = checks[at].state;
         }
     }
     return worst;
@@ -292,15 +354,20 @@ int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct
     if (rc != 0 || (rc = primary_flags(r->txn, &service, &flags)) != 0) {
         return rc;
     }
-    if (!slice_equal(node.name, reading->node_name)) {
+    const bool first_on_node = !slice_equal(node.name, reading->node_name);
+
+    if (first_on_node) {
         reading->node_name = node.name;
         reading->node_state = node_read_checks(r, node.name, 0);
         reading->node_count++;
     }
     const enum dns_check_state node_state =
         (flags & PRIMARY_KEPT) != 0 ? node_read_checks(r, node.name, flags) : reading->node_state;
-    const enum dns_check_state state =
-        primary_adds_check(flags) ? DNS_CHECK_CRITICAL : instance_state(r, service.id, node_state);
+    enum dns_check_state state = instance_state(r, service.id, node_state, first_on_node);
+
+    if (primary_adds_check(flags)) {
+        state = DNS_CHECK_CRITICAL;
+    }
 
     *out = (struct dns_instance){
         .node_index = reading->node_count,

@@ -17,6 +17,7 @@ void dns_resolver_free(struct dns_resolver *resolver)
 {
     if (resolver != NULL) {
         buffer_deinit(&resolver->prepared.result);
+        free(resolver->bad_checks);
     }
     free(resolver);
 }

@@ -148,9 +148,6 @@ enum {
     /* Maximum number of additional records with node metadata or addresses of name servers. Records
      * for SRV targets are not counted. */
     DNS_ADDITIONAL_MAX = 1024,
-    /* Maximum number of non-passing service checks that are tracked for one node. Any further such
-     * check affects every service on the node, like a node-level check. */
-    DNS_NODE_CHECKS_MAX = 1024,
     DNS_ARENA_BYTES = 1 << 20, /* Memory for the names of one response. */
     DNS_NAME_SLOTS = 1 << 14,  /* Size of the `names` and `seen` hash tables; a power of two. */
     DNS_CHAIN_STEPS_MAX = 3,   /* Maximum number of host names followed in one CNAME chain. */
@@ -435,7 +432,11 @@ struct dns_resolver {
      * list is numbered, so that duplicates are removed only within a list. */
     uint32_t list_count;
     size_t arena_used;
-    size_t bad_check_count;
+    /* The service checks of the current node that are not passing. The array is owned, and grows
+     * to fit the node that has the most. */
+    struct dns_bad_check *bad_checks;
+    size_t bad_check_count, bad_check_capacity;
+    bool bad_checks_sorted;
     /* True if the response lists a service's instances, so that Consul's rules for shortening it
      * apply. */
     bool service_response;
@@ -452,7 +453,6 @@ struct dns_resolver {
      * order. */
     struct dns_instance *list[DNS_INSTANCES_MAX];
     struct dns_instance instances[DNS_INSTANCES_MAX];
-    struct dns_bad_check bad_checks[DNS_NODE_CHECKS_MAX];
     struct dns_slot names[DNS_NAME_SLOTS];
     struct dns_slot seen[DNS_NAME_SLOTS];
     struct dns_prepared prepared;
@@ -465,11 +465,12 @@ struct dns_resolver *dns_resolver_new(void);
 /* Frees a resolver, but not its cache. Accepts NULL. */
 void dns_resolver_free(struct dns_resolver *resolver);
 
-/* Answers one query without allocating. Writes the response to `out` and returns its size, or 0 if
- * there is no response. `now_s` is the Unix time for the SOA serial, and `*random` is the state of
- * the generator that shuffles the records. The response may be provisional. Afterwards, `forward`
- * in the resolver says whether the query should go to a recursor, `wanted` lists external names to
- * resolve, and `view.missing` says whether a mirror entry must be fetched. */
+/* Answers one query, and allocates only if a buffer in `resolver` must grow. Writes the response to
+ * `out` and returns its size, or 0 if there is no response. `now_s` is the Unix time for the SOA
+ * serial, and `*random` is the state of the generator that shuffles the records. The response may
+ * be provisional. Afterwards, `forward` in the resolver says whether the query should go to a
+ * recursor, `wanted` lists external names to resolve, and `view.missing` says whether a mirror
+ * entry must be fetched. */
 size_t dns_resolver_respond(struct dns_resolver *resolver, struct dns_zone *zone,
                             struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                             uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);

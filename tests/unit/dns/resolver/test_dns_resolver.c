@@ -537,6 +537,40 @@ static void every_instance_is_eventually_returned(void **state)
     assert_int_equal(seen_count, 200);
 }
 
+/* Regression test: each failing check beyond 1024 on a node counted against all of its services. */
+static void the_checks_of_other_instances_have_no_effect(void **state)
+{
+    struct dns_fixture_entry entry = {.node = "crowded", .address = "10.7.0.1", .port = 1};
+    char id[32], address[32];
+
+    (void)state;
+    dns_fixture_begin(&fixture);
+    for (unsigned i = 0; i < 3000; i++) {
+        /* The mixed case and the numbers without padding test the order of the search. */
+        (void)snprintf(id, sizeof(id), i % 2 == 0 ? "dead-%u" : "DEAD-%u", i);
+        (void)snprintf(address, sizeof(address), "10.8.%u.%u", i / 256, i % 256);
+        entry.service = "dead";
+        entry.id = id;
+        entry.service_address = address;
+        entry.check = i == 2000 ? "passing" : "critical";
+        dns_fixture_put(&fixture, &entry);
+    }
+    entry.service_address = NULL;
+    entry.service = entry.id = "well";
+    entry.check = "passing";
+    dns_fixture_put(&fixture, &entry);
+    entry.service = entry.id = "unwell";
+    entry.check = "critical";
+    dns_fixture_put(&fixture, &entry);
+    dns_fixture_commit(&fixture);
+
+    assert_string_equal(resolve("well.service.consul A"),
+                        "NOERROR aa rd|an well.service.consul 0 A 10.7.0.1");
+    assert_string_equal(resolve("unwell.service.consul A"), UNKNOWN);
+    assert_string_equal(resolve("dead.service.consul A"),
+                        "NOERROR aa rd|an dead.service.consul 0 A 10.8.7.208");
+}
+
 static void without_compression_names_are_written_out(void **state)
 {
     struct dns_config config = fixture.config;
@@ -661,6 +695,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(responses_are_truncated_to_the_size_that_the_client_accepts),
         cmocka_unit_test(metadata_is_dropped_before_answer_records),
         cmocka_unit_test(every_instance_is_eventually_returned),
+        cmocka_unit_test(the_checks_of_other_instances_have_no_effect),
         cmocka_unit_test(without_compression_names_are_written_out),
         cmocka_unit_test(labels_with_special_bytes_match_nothing),
         cmocka_unit_test(queries_fail_without_a_store),

@@ -22,9 +22,10 @@
 #include "server/state/tables/check_schedule.h"
 
 enum {
-    /* Maximum number of services registered with one agent. */
+    /* Maximum number of services registered with one agent. The essential services and the others
+     * are counted separately (agent_service.essential). */
     AGENT_SERVICES_MAX = 4096,
-    /* Maximum number of checks registered with one agent. */
+    /* The same for checks. */
     AGENT_CHECKS_MAX = 16384,
     /* Maximum length of a service id, service name or check id. It equals the catalog's
      * CATALOG_NAME_BYTES_MAX. */
@@ -129,6 +130,9 @@ struct agent_service {
     struct buffer encoded;         /* encoded catalog record, with zero Raft indexes */
     struct catalog_service record; /* points into `encoded` */
     bool from_config;
+    /* The service comes from the configuration, or looks like that of a Patroni member. Other
+     * services can neither take its slot in the agent nor delay its writes to the catalog. */
+    bool essential;
     /* Set at the start of a reload, and cleared if the new configuration still defines the
      * service. */
     bool stale;
@@ -181,6 +185,7 @@ struct agent_check {
     enum probe_status status;
     struct buffer output;
     bool from_config;
+    bool essential; /* The check comes from the configuration, or its service is essential. */
     /* Set at the start of a reload, and cleared if the new configuration still defines the
      * check. */
     bool stale;
@@ -365,6 +370,10 @@ struct agent_check *agent_check_find_any(const struct agent *agent, struct slice
  * They return NULL if memory runs out. */
 struct agent_service *agent_service_obtain(struct agent *agent, struct slice id);
 struct agent_check *agent_check_obtain(struct agent *agent, struct slice id);
+/* These functions count the essential services or checks, or the others. They include those that
+ * have yet to be removed from the catalog. */
+size_t agent_count_services(const struct agent *agent, bool essential);
+size_t agent_count_checks(const struct agent *agent, bool essential);
 /* These functions remove a service or check from the agent's list and free it. A check is freed
  * only after libuv has closed its timer. */
 void agent_service_drop(struct agent *agent, struct agent_service *service);
@@ -495,6 +504,9 @@ void agent_reap(struct agent *agent);
 
 /* --- agent_primary.c --- */
 
+/* Returns whether a service declares a leader key, or has an ID and a last tag like those that
+ * Patroni registers. The servers may not have tied it yet, and any client can imitate it. */
+bool agent_primary_resembles(const struct catalog_service *service);
 /* Call this after a service has been registered together with its checks. It records the service's
  * last tag, which is where Patroni puts the member's role. If the service belongs to a Patroni
  * cluster, its checks run at short intervals until they pass, unless they pass already in the same

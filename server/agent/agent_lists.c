@@ -180,6 +180,30 @@ void agent_check_drop(struct agent *agent, struct agent_check *check)
     uv_close((uv_handle_t *)&check->timer, agent_check_on_closed);
 }
 
+size_t agent_count_services(const struct agent *agent, bool essential)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < agent->service_count; i++) {
+        if (agent->services[i]->essential == essential) {
+            count++;
+        }
+    }
+    return count;
+}
+
+size_t agent_count_checks(const struct agent *agent, bool essential)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < agent->check_count; i++) {
+        if (agent->checks[i]->essential == essential) {
+            count++;
+        }
+    }
+    return count;
+}
+
 const char *agent_first_rejected(const struct agent *agent, struct slice *service)
 {
     struct catalog_check record;

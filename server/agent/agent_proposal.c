@@ -483,23 +483,44 @@ static bool agent_check_may_go(const struct agent *agent, const struct agent_che
             (service->sync.state == AGENT_SYNC_UNKNOWN && service->sync.rejected));
 }
 
-/* Sends the changed records that were registered with this agent or, if `foreign` is set, the
- * removal of those that were not. */
-static void agent_send_records(struct agent *agent, bool foreign)
+/* The order in which changed records are sent. Other clients can change thousands of records at
+ * once, and can add any number to this node in the catalog. Neither may delay a primary's name. */
+enum agent_rank {
+    AGENT_RANK_ESSENTIAL,
+    AGENT_RANK_OTHER,
+    AGENT_RANK_FOREIGN, /* The record is not registered with this agent, and is to be removed. */
+};
+
+static enum agent_rank agent_rank_of(const json_t *definition, bool essential)
+{
+    if (definition == NULL) {
+        return AGENT_RANK_FOREIGN;
+    }
+    if (essential) {
+        return AGENT_RANK_ESSENTIAL;
+    }
+    return AGENT_RANK_OTHER;
+}
+
+/* Sends the changed records of one rank. */
+static void agent_send_records(struct agent *agent, enum agent_rank rank)
 {
     for (size_t i = 0; i < agent->service_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
          i++) {
-        if ((agent->services[i]->definition == NULL) == foreign &&
-            !agent->services[i]->sync.in_flight &&
-            agent->services[i]->sync.state == AGENT_SYNC_DIRTY) {
-            agent_send_service(agent, agent->services[i]);
+        struct agent_service *service = agent->services[i];
+
+        if (agent_rank_of(service->definition, service->essential) == rank &&
+            !service->sync.in_flight && service->sync.state == AGENT_SYNC_DIRTY) {
+            agent_send_service(agent, service);
         }
     }
     for (size_t i = 0; i < agent->check_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
          i++) {
-        if ((agent->checks[i]->definition == NULL) == foreign &&
-            agent_check_may_go(agent, agent->checks[i])) {
-            agent_send_check(agent, agent->checks[i]);
+        struct agent_check *check = agent->checks[i];
+
+        if (agent_rank_of(check->definition, check->essential) == rank &&
+            agent_check_may_go(agent, check)) {
+            agent_send_check(agent, check);
         }
     }
 }
@@ -512,10 +533,9 @@ void agent_send_changes(struct agent *agent)
         }
         return; /* Send services and checks only after the catalog has the node's record. */
     }
-    /* Others can add any number of records to this node. Removing those must not delay the agent's
-     * own changes. */
-    agent_send_records(agent, false);
-    agent_send_records(agent, true);
+    agent_send_records(agent, AGENT_RANK_ESSENTIAL);
+    agent_send_records(agent, AGENT_RANK_OTHER);
+    agent_send_records(agent, AGENT_RANK_FOREIGN);
 }
 
 void agent_proposals_abandon(struct agent *agent)

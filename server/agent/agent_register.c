@@ -85,6 +85,18 @@ static bool agent_id_is_storable(struct slice id)
            (id.size == 0 || memchr(id.data, '\0', id.size) == NULL);
 }
 
+/* Returns whether the limit allows a check with this id. A replacement takes no further slot. */
+static bool agent_check_fits(const struct agent *agent, struct slice id, bool essential)
+{
+    const struct agent_check *replaced = agent_check_find_any(agent, id);
+
+    if (replaced != NULL && replaced->essential == essential) {
+        return true;
+    }
+    return agent->check_count < AGENT_CHECKS_MAX ||
+           agent_count_checks(agent, essential) < AGENT_CHECKS_MAX;
+}
+
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err)
 {
     struct agent_check_definition spec;
@@ -100,7 +112,10 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: " AGENT_SERF_CHECK_RESERVED);
     }
     const bool found = agent_check_find_any(agent, input->id) != NULL;
-    if (!found && agent->check_count >= AGENT_CHECKS_MAX) {
+    const struct agent_service *service = agent_service_find(agent, input->service_id);
+    const bool essential = input->from_config || (service != NULL && service->essential);
+
+    if (!agent_check_fits(agent, input->id, essential)) {
         return errmsg_set(err, AGENT_EINTERNAL, "too many checks on this agent (limit: %d)",
                           AGENT_CHECKS_MAX);
     }
@@ -129,6 +144,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     (void)check_schedule_format(spec.interval_ns, spec.timeout_ns, check->schedule);
     check->type = input->type;
     check->from_config = input->from_config;
+    check->essential = essential;
     check->stale = false;
     check->deleted = false;
     check->output_deferred = false;
@@ -291,17 +307,40 @@ static void agent_service_remove_other_checks(const struct agent_service_input *
     }
 }
 
+/* Like agent_check_fits, for a service. */
+static bool agent_service_fits(const struct agent *agent, struct slice id, bool essential)
+{
+    const struct agent_service *replaced = agent_service_find_any(agent, id);
+
+    if (replaced != NULL && replaced->essential == essential) {
+        return true;
+    }
+    return agent->service_count < AGENT_SERVICES_MAX ||
+           agent_count_services(agent, essential) < AGENT_SERVICES_MAX;
+}
+
 static int agent_service_store(struct agent_service_input *input, const json_t *json)
 {
     static const char *const own[] = {"ID", "Check", "Checks", "Token", NULL};
     struct agent *agent = input->agent;
     struct buffer encoded = {0};
+    struct catalog_service record;
     json_t *definition = agent_definition_copy_without(json, own);
 
     agent_definition_encode_service(&encoded, &input->spec);
-    if (definition == NULL || encoded.failed || !agent_keep_token(definition, input->token) ||
+    if (definition == NULL || encoded.failed ||
+        !catalog_service_decode(buffer_slice(&encoded), &record) ||
+        !agent_keep_token(definition, input->token) ||
         json_object_set_new(definition, "ID", json_stringn(input->id.data, input->id.size)) != 0) {
         goto fail;
+    }
+    const bool essential = input->from_config || agent_primary_resembles(&record);
+
+    if (!agent_service_fits(agent, input->id, essential)) {
+        json_decref(definition);
+        buffer_deinit(&encoded);
+        return errmsg_set(input->err, AGENT_EINTERNAL,
+                          "too many services on this agent (limit: %d)", AGENT_SERVICES_MAX);
     }
     struct agent_service *service = agent_service_obtain(agent, input->id);
     if (service == NULL) {
@@ -312,6 +351,7 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     json_decref(service->definition);
     service->definition = definition;
     service->from_config = input->from_config;
+    service->essential = essential;
     service->stale = false;
     service->deleted = false;
     service->inherited = false;
@@ -365,11 +405,6 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
         return errmsg_set(input->err, AGENT_EINVAL,
                           "Invalid service: the ID " CATALOG_CONSUL_SERVICE_ID
                           " is reserved for the servers");
-    }
-    if (agent_service_find_any(input->agent, input->id) == NULL &&
-        input->agent->service_count >= AGENT_SERVICES_MAX) {
-        return errmsg_set(input->err, AGENT_EINTERNAL,
-                          "too many services on this agent (limit: %d)", AGENT_SERVICES_MAX);
     }
     input->token = agent_token_given(input->client, json);
     rc = agent_service_authorize(input);

@@ -94,6 +94,22 @@ static void service_follow_lock(struct agent *agent, struct agent_service *servi
     }
 }
 
+bool agent_primary_resembles(const struct catalog_service *service)
+{
+    struct reader it = strings_begin(service->tags);
+    struct slice leader_key, member, tag;
+    struct slice role = SLICE_EMPTY;
+
+    if (primary_declared(service, &leader_key, &member)) {
+        return true;
+    }
+    while (strings_next(&it, &tag)) {
+        role = tag;
+    }
+    return primary_concerns(service) &&
+           (primary_is_leader_tag(role) || slice_equal(role, SLICE_LITERAL("replica")));
+}
+
 void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client)
 {
     struct reader it = strings_begin(service->record.tags);

@@ -172,6 +172,60 @@ static void a_patroni_service_is_registered_and_deregistered(void **state)
     assert_int_equal(fixture->agent->check_count, 0);
 }
 
+/* Registers a service with four checks, so that both limits of the agent are reached together. */
+static int register_leftover(struct fixture *fixture, unsigned number, struct errmsg *err)
+{
+    char text[256];
+
+    (void)snprintf(text, sizeof(text),
+                   "{\"name\":\"app\",\"id\":\"app/%u\",\"checks\":[{\"ttl\":\"1h\"},"
+                   "{\"ttl\":\"1h\"},{\"ttl\":\"1h\"},{\"ttl\":\"1h\"}]}",
+                   number);
+    return register_service(fixture, text, err);
+}
+
+/* Regression test: Patroni deregisters while PostgreSQL is stopped, and could not register again
+ * once another client had taken the last slot. */
+static void other_services_cannot_take_the_slot_of_patroni(void **state)
+{
+    struct fixture *fixture = *state;
+    struct errmsg err;
+
+    agent_shut(fixture);
+    fixture->http.config.data_dir = NULL; /* Saving 20,000 files would take too long. */
+    agent_open(fixture);
+    for (unsigned i = 0; i < AGENT_SERVICES_MAX; i++) {
+        assert_int_equal(register_leftover(fixture, i, &err), AGENT_OK);
+    }
+    must_register_service(fixture, PATRONI);
+    assert_non_null(agent_check_find(fixture->agent, SLICE_LITERAL("service:batman/postgres-0")));
+
+    assert_int_equal(register_leftover(fixture, 0, &err), AGENT_OK);
+    assert_int_equal(register_leftover(fixture, AGENT_SERVICES_MAX, &err), AGENT_EINTERNAL);
+    assert_string_equal(err.text, "too many services on this agent (limit: 4096)");
+    assert_int_equal(register_check(fixture, "{\"name\":\"c\",\"ttl\":\"1h\"}", &err),
+                     AGENT_EINTERNAL);
+    assert_string_equal(err.text, "too many checks on this agent (limit: 16384)");
+    /* A replacement must not move a service into the full class. */
+    assert_int_equal(register_service(fixture, "{\"name\":\"batman/postgres-0\"}", &err),
+                     AGENT_EINTERNAL);
+}
+
+static void patroni_does_not_wait_for_the_writes_of_other_services(void **state)
+{
+    struct fixture *fixture = *state;
+    struct errmsg err;
+
+    wait_idle(fixture);
+    for (unsigned i = 0; i < 3 * AGENT_PROPOSALS_MAX; i++) {
+        assert_int_equal(register_leftover(fixture, i, &err), AGENT_OK);
+    }
+    must_register_service(fixture, PATRONI);
+    agent_send_changes(fixture->agent);
+    assert_true(
+        agent_service_find(fixture->agent, SLICE_LITERAL("batman/postgres-0"))->sync.in_flight);
+}
+
 static void definitions_are_refused_with_consuls_messages(void **state)
 {
     static const struct {
@@ -1211,6 +1265,8 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(a_patroni_service_is_registered_and_deregistered),
+        TEST(other_services_cannot_take_the_slot_of_patroni),
+        TEST(patroni_does_not_wait_for_the_writes_of_other_services),
         TEST(definitions_are_refused_with_consuls_messages),
         TEST(checks_of_a_service_are_numbered_from_its_id),
         TEST(a_check_registered_again_keeps_its_status),

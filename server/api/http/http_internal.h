@@ -217,7 +217,8 @@ enum http_share {
     HTTP_SHARE_NONE,
     HTTP_SHARE_QUEUED, /* The connection waits for a slot in the general share. */
     HTTP_SHARE_GENERAL,
-    HTTP_SHARE_WATCH, /* The connection has carried a blocking query, or is an HTTP/2 stream. */
+    HTTP_SHARE_WATCH,   /* The connection has carried a blocking query, or is an HTTP/2 stream. */
+    HTTP_SHARE_PATRONI, /* Patroni's connection has found no slot in the other shares. */
     HTTP_SHARES,
 };
 
@@ -236,6 +237,11 @@ struct http_client {
     struct budget *h2_budget; /* A reference, or NULL before the first HTTP/2 connection. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
+};
+
+/* Token buckets that enforce the request rates in struct http_limits. */
+struct http_buckets {
+    struct rate_bucket requests, reads, writes;
 };
 
 #define HTTP_CONN_MAGIC 0x48434f4eU
@@ -425,8 +431,8 @@ struct http_server {
     /* Hashes of recent ?cached requests, which decide between HIT and MISS in the X-Cache
      * header. */
     uint64_t cached[HTTP_CACHED_MAX];
-    /* Token buckets that enforce the request rate limits in options.limits. */
-    struct rate_bucket requests, reads, writes;
+    /* Patroni's requests count separately, so that other clients cannot use up its rate. */
+    struct http_buckets buckets, patroni_buckets;
     /* Hash table of the latency metrics, one per endpoint and method (http_timing.c). Owned, and
      * NULL until first used. */
     struct http_timing *timings;
@@ -644,6 +650,9 @@ void http_acl_close(struct http_server *http);
 bool http_is_local(struct slice path);
 /* Empties the token cache. */
 void http_acl_forget_tokens(struct http_server *http);
+/* Returns true if the request's User-Agent is Patroni's. Any client can claim that, so it must
+ * never grant more than a limited allowance. */
+bool http_is_from_patroni(const struct http_request *request);
 /* Returns the status with which to refuse a request because of overload. That is `usual`, 429 or
  * 503, except for the endpoints of keys and sessions. They get 500, which is the only status that
  * Patroni retries. Any other one demotes a primary at once. */

@@ -17,6 +17,21 @@ bool http_is_local(struct slice path)
            slice_equal(path, SLICE_LITERAL("/v1/event/list"));
 }
 
+bool http_is_from_patroni(const struct http_request *request)
+{
+    return slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL("Patroni/"));
+}
+
+static struct http_buckets *limit_buckets(const struct http_request *request)
+{
+    struct http_server *http = request->conn->http;
+
+    if (http_is_from_patroni(request)) {
+        return &http->patroni_buckets;
+    }
+    return &http->buckets;
+}
+
 static bool limit_may_serve_locks(struct slice path)
 {
     return slice_starts_with(path, SLICE_LITERAL("/v1/kv/")) ||
@@ -37,14 +52,14 @@ static void limit_refuse_for_retry(struct http_request *request)
 }
 
 /* Applies limits.request_limits. Returns false if it has rejected the request. */
-static bool limit_check_kind(struct http_request *request)
+static bool limit_check_kind(struct http_request *request, struct http_buckets *buckets)
 {
     struct http_server *http = request->conn->http;
     const struct http_limits *limits = &http->options.limits;
     const bool reads = request->method == HTTP_METHOD_GET || request->method == HTTP_METHOD_HEAD;
 
-    if (reads ? rate_take(&http->reads, &limits->reads, uv_hrtime())
-              : rate_take(&http->writes, &limits->writes, uv_hrtime())) {
+    if (reads ? rate_take(&buckets->reads, &limits->reads, uv_hrtime())
+              : rate_take(&buckets->writes, &limits->writes, uv_hrtime())) {
         return true;
     }
     metrics_count(http->options.metrics, METRIC_RPC_RATE_LIMIT_EXCEEDED, 1);
@@ -85,10 +100,12 @@ bool http_limit_check(struct http_request *request)
     if (http_is_local(request->path)) {
         return true;
     }
+    struct http_buckets *buckets = limit_buckets(request);
+
     /* Forwarded requests are exempt, because the client agent has already applied its own
      * limits.rpc_rate. */
     if (request->conn->agent == NULL &&
-        !rate_take(&http->requests, &http->options.limits.requests, uv_hrtime())) {
+        !rate_take(&buckets->requests, &http->options.limits.requests, uv_hrtime())) {
         metrics_count(http->options.metrics, METRIC_CLIENT_RPC_EXCEEDED, 1);
         if (limit_may_serve_locks(request->path)) {
             limit_refuse_for_retry(request);
@@ -98,17 +115,20 @@ bool http_limit_check(struct http_request *request)
         return false;
     }
     request->private->counted = true;
-    return limit_spares(request) || limit_check_kind(request);
+    return limit_spares(request) || limit_check_kind(request, buckets);
 }
 
 void http_limit_refund(struct http_request *request)
 {
-    struct http_server *http = request->conn->http;
-
-    if (request->private->counted && request->conn->agent == NULL) {
-        rate_refund(&http->requests);
+    if (!request->private->counted) {
+        return;
     }
-    if (request->private->counted && !limit_spares(request)) {
-        rate_refund(request->method == HTTP_METHOD_GET ? &http->reads : &http->writes);
+    struct http_buckets *buckets = limit_buckets(request);
+
+    if (request->conn->agent == NULL) {
+        rate_refund(&buckets->requests);
+    }
+    if (!limit_spares(request)) {
+        rate_refund(request->method == HTTP_METHOD_GET ? &buckets->reads : &buckets->writes);
     }
 }

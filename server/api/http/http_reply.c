@@ -279,7 +279,7 @@ static void reply_note_denial(const struct http_request *request)
     enum { REMEMBERED_MS = 30 * 1000 }; /* Three times Patroni's default loop_wait. */
     struct http_server *http = request->conn->http;
 
-    if (slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL("Patroni/")) &&
+    if (http_is_from_patroni(request) &&
         slice_copy_text(http_evidence(request).text[JOURNAL_AGENT], http->denied_node,
                         sizeof(http->denied_node))) {
         http->denied_until_ms = uv_now(http->options.loop) + REMEMBERED_MS;

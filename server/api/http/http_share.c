@@ -10,6 +10,9 @@
  * A request for another datacenter waits for seconds when the link fails, so it counts as a
  * blocking query.
  *
+ * If Patroni finds no slot, it uses a small share of its own. Any client can pose as Patroni, but
+ * can fill only that share by doing so.
+ *
  * With ACLs, a connection that has a token takes the slot of another one if its share is full. */
 
 #include <string.h>
@@ -35,7 +38,10 @@ enum {
     /* Maximum number of channels to the server that a client agent keeps free of blocking queries.
      */
     HTTP_CHANNELS_RESERVED = 1024,
-    /* The search for a token covers this much of a queued connection's request. */
+    /* Size of a client address's share for Patroni. One member needs about three connections. */
+    HTTP_PATRONI_CONNS_MAX = 64,
+    /* The search for a token or for Patroni's name covers this much of a queued connection's
+       request. */
     HTTP_PEEK_BYTES = 2048,
 };
 
@@ -73,6 +79,9 @@ static bool share_has_capacity(const struct http_conn *conn, enum http_share sha
 
     if (share == HTTP_SHARE_GENERAL) {
         return used < share_limit(http);
+    }
+    if (share == HTTP_SHARE_PATRONI) {
+        return used < HTTP_PATRONI_CONNS_MAX;
     }
     return used < share_limit(http) * HTTP_WATCH_SHARE_FACTOR && !share_takes_reserve(conn, 2) &&
            (http->options.upstream == NULL ||
@@ -152,16 +161,6 @@ static bool share_displace(struct http_conn *conn, enum http_share share)
     return conn->share == share;
 }
 
-/* Returns true if the unread request of a queued connection appears to have a token. */
-static bool share_peek_token(const struct http_conn *conn)
-{
-    char head[HTTP_PEEK_BYTES] = "";
-
-    return recv(stream_descriptor(&conn->stream), head, sizeof(head) - 1, MSG_PEEK | MSG_DONTWAIT) >
-               0 &&
-           (conn->https || strcasestr(head, "token") != NULL || strcasestr(head, "bearer") != NULL);
-}
-
 void http_share_note_response(struct http_conn *conn, int status)
 {
     const struct http_request *request = &conn->request;
@@ -197,8 +196,18 @@ static void share_reject(struct http_conn *conn, int status)
 
 void http_share_end_wait(struct http_conn *conn)
 {
-    conn->has_token = share_peek_token(conn);
-    if (share_displace(conn, HTTP_SHARE_GENERAL)) {
+    char head[HTTP_PEEK_BYTES] = "";
+
+    /* Look at the unread request. The bytes of an HTTPS connection say nothing about it. */
+    if (recv(stream_descriptor(&conn->stream), head, sizeof(head) - 1, MSG_PEEK | MSG_DONTWAIT) >
+        0) {
+        conn->has_token =
+            conn->https || strcasestr(head, "token") != NULL || strcasestr(head, "bearer") != NULL;
+    }
+    const bool is_patroni = !conn->https && strcasestr(head, "\nUser-Agent: Patroni/") != NULL;
+
+    if ((is_patroni && share_enter(conn, HTTP_SHARE_PATRONI)) ||
+        share_displace(conn, HTTP_SHARE_GENERAL)) {
         http_conn_start(conn);
         return;
     }
@@ -270,6 +279,7 @@ static bool share_fits_request(struct http_conn *conn)
     return share_enter(conn, HTTP_SHARE_WATCH) ||
            (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) && half_free &&
             share_enter(conn, HTTP_SHARE_GENERAL)) ||
+           (http_is_from_patroni(request) && share_enter(conn, HTTP_SHARE_PATRONI)) ||
            share_displace(conn, HTTP_SHARE_WATCH);
 }
 

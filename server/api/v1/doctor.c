@@ -75,7 +75,10 @@ static void doctor_wait(struct http_request *request, uint64_t settle_ms)
         http_reply_failure(request, 0, "out of memory");
         return;
     }
-    *pending = (struct doctor_request){{.done = doctor_on_done, .settle_ms = settle_ms}, request};
+    *pending = (struct doctor_request){.waiter = {.done = doctor_on_done,
+                                                  .settle_ms = settle_ms,
+                                                  .from_host = caller_is_host(&request->caller)},
+                                       .request = request};
     if (!audit_wait(v1_of(request)->audit, &pending->waiter)) {
         free(pending);
         http_reply_error(request, 429,

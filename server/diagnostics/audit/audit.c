@@ -295,11 +295,22 @@ static void audit_on_timer(uv_timer_t *timer)
 
 bool audit_wait(struct audit *audit, struct audit_waiter *waiter)
 {
-    if (audit->waiter_count == AUDIT_WAITERS_MAX) {
+    struct audit_waiter *first_host = TAILQ_FIRST(&audit->waiters);
+
+    if (audit->waiter_count == AUDIT_WAITERS_MAX ||
+        (waiter->from_host && audit->waiter_count >= AUDIT_HOST_WAITERS_MAX)) {
         return false;
     }
+    while (first_host != NULL && !first_host->from_host) {
+        first_host = TAILQ_NEXT(first_host, entry);
+    }
     waiter->served = false;
-    TAILQ_INSERT_TAIL(&audit->waiters, waiter, entry);
+    /* Each value of settle_ms needs its own audit, so a host could delay an operator by minutes. */
+    if (!waiter->from_host && first_host != NULL) {
+        TAILQ_INSERT_BEFORE(first_host, waiter, entry);
+    } else {
+        TAILQ_INSERT_TAIL(&audit->waiters, waiter, entry);
+    }
     audit->waiter_count++;
     if (audit->phase == PHASE_IDLE) {
         audit_schedule(audit, 0);

@@ -20,6 +20,7 @@
 enum {
     AUDIT_REPORT_BYTES_MAX = 32 * 1024, /* maximum size of a host's report */
     AUDIT_WAITERS_MAX = 64,             /* maximum number of requests that wait for an audit */
+    AUDIT_HOST_WAITERS_MAX = 32,        /* A host's token is refused once this many are waiting. */
 };
 
 #define AUDIT_CHECK_PATH "/v1/operator/doctor/check"
@@ -56,6 +57,7 @@ struct audit_waiter {
      * stopping. */
     void (*done)(struct audit_waiter *waiter, bool finished);
     uint64_t settle_ms; /* No finding has to last longer than this. */
+    bool from_host;     /* The request has a host's token, and yields to those of operators. */
     /* The remaining fields are private. */
     TAILQ_ENTRY(audit_waiter) entry;
     bool served; /* The running audit began after the request. */

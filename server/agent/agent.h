@@ -147,6 +147,10 @@ size_t agent_unreported_checks(const struct agent *agent);
  * none. Sets `*service` to the name of its service, which is empty for a check of the node. Both
  * are valid until the agent next changes. */
 const char *agent_first_rejected(const struct agent *agent, struct slice *service);
+/* These functions return the used fraction of the limit on services or on checks. It is 1 if a
+ * further registration would fail. */
+double agent_services_used(const struct agent *agent);
+double agent_checks_used(const struct agent *agent);
 /* Schedules a comparison of all local records with the catalog, because a new leader may lack
  * writes that were sent to the previous leader. A random delay keeps the agents from all comparing
  * at once. */

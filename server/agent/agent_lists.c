@@ -3,6 +3,7 @@
 #include "server/agent/agent.h"
 
 #include <assert.h>
+#include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -202,6 +203,20 @@ size_t agent_count_checks(const struct agent *agent, bool essential)
         }
     }
     return count;
+}
+
+double agent_services_used(const struct agent *agent)
+{
+    const double essential = (double)agent_count_services(agent, true);
+
+    return fmax(essential, (double)agent->service_count - essential) / AGENT_SERVICES_MAX;
+}
+
+double agent_checks_used(const struct agent *agent)
+{
+    const double essential = (double)agent_count_checks(agent, true);
+
+    return fmax(essential, (double)agent->check_count - essential) / AGENT_CHECKS_MAX;
 }
 
 const char *agent_first_rejected(const struct agent *agent, struct slice *service)

@@ -4,23 +4,34 @@
 
 #include "kv/util/units.h"
 
-bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns)
+static double rate_tokens(const struct rate_bucket *bucket, const struct rate *rate,
+                          uint64_t now_ns)
 {
     const double burst = (double)rate->burst;
+    const double gained = (double)(now_ns - bucket->at_ns) / NS_PER_S * rate->per_second;
 
+    if (bucket->at_ns == 0 || bucket->tokens + gained > burst) {
+        return burst;
+    }
+    return bucket->tokens + gained;
+}
+
+double rate_used(const struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns)
+{
+    if (!rate->limited || rate->burst == 0) {
+        return 0;
+    }
+    return 1 - rate_tokens(bucket, rate, now_ns) / rate->burst;
+}
+
+bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns)
+{
     if (!rate->limited) {
         bucket->at_ns = 0; /* The bucket starts full if a limit is set later. */
         return true;
     }
-    if (bucket->at_ns == 0) {
-        bucket->tokens = burst;
-    } else {
-        bucket->tokens += (double)(now_ns - bucket->at_ns) / NS_PER_S * rate->per_second;
-    }
+    bucket->tokens = rate_tokens(bucket, rate, now_ns);
     bucket->at_ns = now_ns;
-    if (bucket->tokens > burst) {
-        bucket->tokens = burst;
-    }
     if (bucket->tokens < 1) {
         return false;
     }

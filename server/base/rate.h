@@ -23,6 +23,10 @@ struct rate_bucket {
  * that the event exceeds the rate. Always succeeds if `rate->limited` is false. */
 bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns);
 
+/* Returns the fraction of the burst that is used up at the monotonic time `now_ns`, from 0 to 1. It
+ * is 0 if `rate->limited` is false or the bucket is unused. */
+double rate_used(const struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns);
+
 /* Puts a token back into the bucket. Call it if the event for which the token was taken did not
  * happen. */
 static inline void rate_refund(struct rate_bucket *bucket)

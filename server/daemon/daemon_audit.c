@@ -8,6 +8,7 @@
 #include "kv/util/macros.h"
 #include "server/api/consul/migrate/takeover_settings.h"
 #include "server/base/duration.h"
+#include "server/base/usage.h"
 #include "server/base/wall.h"
 #include "server/cluster/backup/backup_status.h"
 #include "server/daemon/daemon_internal.h"
@@ -16,6 +17,7 @@
 enum {
     AUDIT_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
     AUDIT_STALLS_MIN = 5,      /* A shorter series of stalls is not reported. */
+    AUDIT_LIMIT_PERCENT = 80,  /* A limit is reported once this much of it is used. */
     DAY_S = 24 * 3600,
 };
 
@@ -137,6 +139,33 @@ static void inspect_machine(const struct daemon *daemon, struct audit_findings *
     }
 }
 
+/* `used` is the fraction of the limit that is in use. */
+static void inspect_limit(struct audit_findings *findings, const char *name, double used)
+{
+    if (used * 100 >= AUDIT_LIMIT_PERCENT) {
+        audit_add(findings, AUDIT_LIMIT_NEAR, host, "%s", name);
+    }
+}
+
+static void inspect_limits(const struct daemon *daemon, struct audit_findings *findings)
+{
+    struct usage usage;
+
+    if (daemon->agent != NULL) {
+        inspect_limit(findings, "services", agent_services_used(daemon->agent));
+        inspect_limit(findings, "checks", agent_checks_used(daemon->agent));
+    }
+    if (daemon->http != NULL) {
+        inspect_limit(findings, "connections", http_server_conns_used(daemon->http));
+        inspect_limit(findings, "request rates", http_server_rates_used(daemon->http));
+    }
+    usage_read(&usage);
+    if (usage.max_fds > 0) {
+        /* HTTP clients may be refused as soon as three quarters are open (http_share.c). */
+        inspect_limit(findings, "open files", usage.open_fds / (usage.max_fds * 3 / 4));
+    }
+}
+
 /* A host whose address has changed receives no call for a report, but it still connects to a
  * server. A live member is exempt, because its host may have several addresses. */
 static void inspect_clients(const struct daemon *daemon, struct audit_findings *findings)
@@ -194,6 +223,7 @@ static void audit_inspect(void *context, struct audit_findings *findings)
     }
     inspect_mirror(daemon->metrics, findings);
     inspect_machine(daemon, findings);
+    inspect_limits(daemon, findings);
     inspect_gossip(daemon, findings);
     inspect_loss(daemon, findings);
 }

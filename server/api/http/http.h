@@ -269,6 +269,10 @@ bool http_server_agent_address(const struct http_server *http, const char *node,
 /* If a request of Patroni has got status 403 in the last 30 seconds, returns the node to which the
  * last such request was sent, and otherwise NULL. The string is valid until the next response. */
 const char *http_server_denied_patroni(const struct http_server *http);
+/* Returns the highest fraction of a limit on connections that any client address now uses. */
+double http_server_conns_used(const struct http_server *http);
+/* Returns the highest rate_used of the enforced limits on request rates. */
+double http_server_rates_used(const struct http_server *http);
 
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
  * this agent's own HTTP port. The string is valid until the response is sent. */

@@ -5,6 +5,8 @@
  * exempt. Requests under /v1/operator/ are exempt from request_limits, because an operator may need
  * them to repair the cluster. */
 
+#include <math.h>
+
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 
@@ -131,4 +133,23 @@ void http_limit_refund(struct http_request *request)
     if (!limit_spares(request)) {
         rate_refund(request->method == HTTP_METHOD_GET ? &buckets->reads : &buckets->writes);
     }
+}
+
+static double limit_buckets_used(const struct http_buckets *buckets,
+                                 const struct http_limits *limits)
+{
+    const uint64_t now_ns = uv_hrtime();
+    double used = rate_used(&buckets->requests, &limits->requests, now_ns);
+
+    if (limits->enforced) {
+        used = fmax(used, rate_used(&buckets->reads, &limits->reads, now_ns));
+        used = fmax(used, rate_used(&buckets->writes, &limits->writes, now_ns));
+    }
+    return used;
+}
+
+double http_server_rates_used(const struct http_server *http)
+{
+    return fmax(limit_buckets_used(&http->buckets, &http->options.limits),
+                limit_buckets_used(&http->patroni_buckets, &http->options.limits));
 }

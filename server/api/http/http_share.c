@@ -15,10 +15,12 @@
  *
  * With ACLs, a connection that has a token takes the slot of another one if its share is full. */
 
+#include <math.h>
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 
+#include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 
@@ -159,6 +161,20 @@ static bool share_displace(struct http_conn *conn, enum http_share share)
         http_conn_close(victim);
     }
     return conn->share == share;
+}
+
+double http_server_conns_used(const struct http_server *http)
+{
+    const double limit = (double)share_limit(http);
+    double used = 0;
+
+    for (size_t i = 0; i < ARRAY_COUNT(http->clients); i++) {
+        for (const struct http_client *it = http->clients[i]; it != NULL; it = it->next) {
+            used = fmax(used, it->shares[HTTP_SHARE_GENERAL] / limit);
+            used = fmax(used, it->shares[HTTP_SHARE_WATCH] / (limit * HTTP_WATCH_SHARE_FACTOR));
+        }
+    }
+    return used;
 }
 
 void http_share_note_response(struct http_conn *conn, int status)

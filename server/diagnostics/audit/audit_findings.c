@@ -147,6 +147,10 @@ static const struct kind {
     [AUDIT_HOST_FILE] = {"host-file", WARNING, REPORTED | VARYING,
                          "The agent on %n cannot read or write a file in data_dir.",
                          "Repair the disk or the file before you restart the agent. %s"},
+    [AUDIT_LIMIT_NEAR] = {"limit-near", WARNING, REPORTED,
+                          "The agent on %n is near its limit on %s.",
+                          "Find the program that uses it up, or raise the limit. See "
+                          "docs/reference/limits.md#limits-that-patroni-shares."},
     [AUDIT_CLOCK_DIFFERS] = {"clock-differs", WARNING, 0,
                              "The clock of %n differs from that of %s.",
                              "Certificates, tokens that expire and the journal depend on the time. "

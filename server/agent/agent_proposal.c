@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/util/macros.h"
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
@@ -51,23 +50,58 @@ static struct slice agent_node_name(const struct agent *agent)
     return slice_from_text(agent->config->node_name);
 }
 
+/* Appends the tagged address `name`, unless `address` is NULL. Returns how many strings it has
+ * appended. */
+static uint32_t agent_tag_address(struct buffer *tagged, const char *name, const char *address)
+{
+    if (address == NULL) {
+        return 0;
+    }
+    strings_pack_add(tagged, slice_from_text(name));
+    strings_pack_add(tagged, slice_from_text(address));
+    return 2;
+}
+
+/* Returns `families`, with `address` in place of a missing address of its IP version. */
+static struct config_families agent_families(struct config_families families, char *address)
+{
+    const bool is_ipv6 = strchr(address, ':') != NULL;
+
+    if (is_ipv6 && families.ipv6 == NULL) {
+        families.ipv6 = address;
+    }
+    if (!is_ipv6 && families.ipv4 == NULL) {
+        families.ipv4 = address;
+    }
+    return families;
+}
+
+/* Returns the node's tagged addresses, which borrow from `tagged`. The rules are Consul's. */
+static struct strings agent_tagged_addresses(const struct config *config, struct buffer *tagged)
+{
+    char *lan = config->advertise_addr;
+    char *wan = config->wan.advertise_addr != NULL ? config->wan.advertise_addr : lan;
+    const struct config_families lans = agent_families(config->advertise, lan);
+    const struct config_families wans = agent_families(config->wan.advertise, wan);
+    uint32_t count = 0;
+
+    buffer_clear(tagged);
+    count += agent_tag_address(tagged, "lan", lan);
+    count += agent_tag_address(tagged, "lan_ipv4", lans.ipv4);
+    count += agent_tag_address(tagged, "lan_ipv6", lans.ipv6);
+    count += agent_tag_address(tagged, "wan", wan);
+    count += agent_tag_address(tagged, "wan_ipv4", wans.ipv4);
+    count += agent_tag_address(tagged, "wan_ipv6", wans.ipv6);
+    return strings_from_packed(buffer_slice(tagged), count);
+}
+
 void agent_sync_node(const struct agent *agent, struct catalog_node *node, struct buffer *tagged,
                      struct buffer *meta)
 {
     const struct config *config = agent->config;
-    const char *address = config->advertise_addr;
-    const char *wan = config->wan.advertise_addr != NULL ? config->wan.advertise_addr : address;
-    const char *const tags[] = {
-        "lan", address, strchr(address, ':') != NULL ? "lan_ipv6" : "lan_ipv4", address,
-        "wan", wan,     strchr(wan, ':') != NULL ? "wan_ipv6" : "wan_ipv4",     wan};
     /* Add consul-network-segment and consul-version to the configured node_meta. The keys end up
      * sorted, as in Consul's output. */
     json_t *pairs = config->node_meta == NULL ? json_object() : json_deep_copy(config->node_meta);
-
-    buffer_clear(tagged);
-    for (size_t i = 0; i < ARRAY_COUNT(tags); i++) {
-        strings_pack_add(tagged, slice_from_text(tags[i]));
-    }
     const bool whole =
         json_object_set_new(pairs, "consul-network-segment", json_string("")) == 0 &&
         json_object_set_new(pairs, "consul-version", json_string(PROCONSUL_CONSUL_VERSION)) == 0;
@@ -75,9 +109,9 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
     *node = (struct catalog_node){
         .id = slice_from_text(agent->node_id),
         .name = agent_node_name(agent),
-        .address = slice_from_text(address),
+        .address = slice_from_text(config->advertise_addr),
         .datacenter = slice_from_text(config->datacenter),
-        .tagged_addresses = strings_from_packed(buffer_slice(tagged), 8),
+        .tagged_addresses = agent_tagged_addresses(config, tagged),
         .meta = catalog_json_pack_map(meta, pairs),
     };
     meta->failed = meta->failed || !whole;

@@ -385,12 +385,16 @@ void config_free(struct config *config)
     free(config->bind_addr);
     free(config->client_addr);
     free(config->advertise_addr);
+    free(config->advertise.ipv4);
+    free(config->advertise.ipv6);
     config_free_strings(config->retry_join, config->retry_join_count);
     config_free_strings(config->revoked_tokens, config->revoked_token_count);
     free(config->serf_lan);
     config_free_strings(config->serf_lan_allowed, config->serf_lan_allowed_count);
     free(config->wan.bind_addr);
     free(config->wan.advertise_addr);
+    free(config->wan.advertise.ipv4);
+    free(config->wan.advertise.ipv6);
     config_free_strings(config->wan.join, config->wan.join_count);
     free(config->http_address);
     free(config->dns_address);

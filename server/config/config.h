@@ -95,11 +95,18 @@ struct config_gossip {
     uint32_t retransmit_mult; /* scales how often a gossip message is retransmitted; default 4 */
 };
 
+/* The addresses that a node publishes for each IP version. A member is NULL if it is not set. The
+ * advertised address then stands in for it, if that has the same version. */
+struct config_families {
+    char *ipv4, *ipv6;
+};
+
 /* The settings of the WAN gossip pool, in which the servers of all datacenters meet. */
 struct config_wan {
-    char *bind_addr;      /* serf_wan; defaults to bind_addr */
-    char *advertise_addr; /* advertise_addr_wan; defaults to advertise_addr */
-    char **join;          /* from retry_join_wan and start_join_wan */
+    char *bind_addr;                  /* serf_wan; defaults to bind_addr */
+    char *advertise_addr;             /* advertise_addr_wan; defaults to advertise_addr */
+    struct config_families advertise; /* advertise_addr_wan_ipv4 and advertise_addr_wan_ipv6 */
+    char **join;                      /* from retry_join_wan and start_join_wan */
     size_t join_count;
     uint32_t retry_interval_ms;   /* retry_interval_wan; default 30 s */
     uint32_t retry_max;           /* retry_max_wan; 0 means no limit */
@@ -148,6 +155,7 @@ struct config {
     /* The address that other agents use to reach this one. It defaults to bind_addr or, if that is
      * a wildcard, to the machine's private IPv4 address. */
     char *advertise_addr;
+    struct config_families advertise; /* advertise_addr_ipv4 and advertise_addr_ipv6 */
     char **retry_join; /* addresses to join at startup, from retry_join, start_join and -join */
     size_t retry_join_count;
     uint32_t retry_interval_ms; /* time between join attempts; default 30 s */

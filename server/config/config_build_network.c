@@ -125,20 +125,58 @@ static char *build_one_address(struct config_builder *builder, const char *path,
     return address;
 }
 
+/* Returns an owned copy of a setting such as advertise_addr_ipv6, or NULL if it is unset. */
+static char *build_family_address(struct config_builder *builder, const char *path, bool ipv6)
+{
+    if (builder_text(builder, path, "")[0] == '\0') {
+        return NULL;
+    }
+    char *address = build_one_address(builder, path, NULL);
+
+    if (address == NULL || !config_is_ip(address)) {
+        return address;
+    }
+    if (config_is_any_ip(address)) {
+        builder_fail(builder, "%s cannot be 0.0.0.0, :: or [::]", path);
+    } else if ((strchr(address, ':') != NULL) != ipv6) {
+        builder_fail(builder, "%s must be an %s address", path, ipv6 ? "ipv6" : "ipv4");
+    }
+    return address;
+}
+
+/* Returns an owned copy of the address in `families` that stands in for a missing advertise_addr,
+ * or NULL. Other agents must be able to reach a listener on `bind_addr` with its IP version. */
+static char *build_family_default(struct config_builder *builder,
+                                  const struct config_families *families, const char *bind_addr)
+{
+    const bool takes_ipv6 = strchr(bind_addr, ':') != NULL;
+    const bool takes_ipv4 = !takes_ipv6 || config_is_any_ip(bind_addr);
+
+    if (takes_ipv4 && families->ipv4 != NULL) {
+        return builder_copy(builder, families->ipv4);
+    }
+    if (takes_ipv6 && families->ipv6 != NULL) {
+        return builder_copy(builder, families->ipv6);
+    }
+    return NULL;
+}
+
 static void build_advertise(struct config_builder *builder)
 {
-    static const char *const paths[] = {"advertise_addr", "advertise_addr_ipv4",
-                                        "advertise_addr_ipv6"};
     struct config *config = builder->config;
     struct errmsg reason = {""};
 
-    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
-        if (config->advertise_addr == NULL && builder_text(builder, paths[i], "")[0] != '\0') {
-            config->advertise_addr = build_address(builder, paths[i], NULL);
-        }
+    config->advertise.ipv4 = build_family_address(builder, "advertise_addr_ipv4", false);
+    config->advertise.ipv6 = build_family_address(builder, "advertise_addr_ipv6", true);
+    if (builder_text(builder, "advertise_addr", "")[0] != '\0') {
+        config->advertise_addr = build_address(builder, "advertise_addr", NULL);
     }
     if (builder->failed) {
         return;
+    }
+    if (config->advertise_addr == NULL) {
+        config->advertise_addr =
+            build_family_default(builder, &config->advertise, config->serf_lan);
     }
     if (config->advertise_addr == NULL && !config_is_any_ip(config->bind_addr)) {
         config->advertise_addr = builder_copy(builder, config->bind_addr);
@@ -292,17 +330,18 @@ static void build_gossip(struct config_builder *builder)
 
 static void build_wan_advertise(struct config_builder *builder)
 {
-    static const char *const paths[] = {"advertise_addr_wan", "advertise_addr_wan_ipv4",
-                                        "advertise_addr_wan_ipv6"};
     struct config_wan *wan = &builder->config->wan;
 
-    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
-        if (wan->advertise_addr == NULL && builder_text(builder, paths[i], "")[0] != '\0') {
-            wan->advertise_addr = build_one_address(builder, paths[i], NULL);
-        }
+    wan->advertise.ipv4 = build_family_address(builder, "advertise_addr_wan_ipv4", false);
+    wan->advertise.ipv6 = build_family_address(builder, "advertise_addr_wan_ipv6", true);
+    if (builder_text(builder, "advertise_addr_wan", "")[0] != '\0') {
+        wan->advertise_addr = build_one_address(builder, "advertise_addr_wan", NULL);
     }
     if (builder->failed) {
         return;
+    }
+    if (wan->advertise_addr == NULL) {
+        wan->advertise_addr = build_family_default(builder, &wan->advertise, wan->bind_addr);
     }
     if (wan->advertise_addr == NULL) {
         wan->advertise_addr = builder_copy(builder, builder->config->advertise_addr);

@@ -398,6 +398,43 @@ static void build_unix_sockets(struct config_builder *builder)
     config->unix_socket_mode = mode[0] == '\0' ? -1 : (int)(bits & 0777);
 }
 
+/* Returns whether a string or a list is set and is not empty. */
+static bool build_is_given(const struct config_builder *builder, const char *path)
+{
+    const json_t *value = builder_get(builder, path);
+
+    return json_string_length(value) > 0 || json_array_size(value) > 0;
+}
+
+/* Warns about each address for which this agent opens no port. */
+static void build_warn_unused(const struct config_builder *builder)
+{
+    const struct config *config = builder->config;
+    const bool has_wan = config->server && config->serf_wan_port > 0;
+    const struct {
+        const char *path;
+        bool used;
+        const char *needs;
+    } settings[] = {
+        {"addresses.http", config->http_port > 0, "ports.http"},
+        {"addresses.https", config->https_port > 0, "ports.https"},
+        {"addresses.dns", config->dns_port > 0, "ports.dns"},
+        {"rpc_allowed_cidrs", config->server, "a server"},
+        {"consul_agent_cidrs", config->server, "a server"},
+        {"retry_join_wan", config->server, "a server"},
+        {"start_join_wan", config->server, "a server"},
+        {"serf_wan", has_wan, "a server with ports.serf_wan"},
+        {"serf_wan_allowed_cidrs", has_wan, "a server with ports.serf_wan"},
+    };
+
+    for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
+        if (!settings[i].used && build_is_given(builder, settings[i].path)) {
+            log_write(LOG_WARN, "agent", "%s has no effect, because it needs %s", settings[i].path,
+                      settings[i].needs);
+        }
+    }
+}
+
 void config_build_network(struct config_builder *builder)
 {
     struct config *config = builder->config;
@@ -422,4 +459,7 @@ void config_build_network(struct config_builder *builder)
     build_join(builder);
     build_gossip(builder);
     build_wan(builder);
+    if (!builder->failed && !builder->settings->quiet) {
+        build_warn_unused(builder);
+    }
 }

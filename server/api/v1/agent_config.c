@@ -89,7 +89,7 @@ static json_t *debug_network(const struct config *config)
         "RPCAdvertiseAddr", debug_address("tcp", config->advertise_addr, config->server_port),
         "RPCBindAddr", debug_address("tcp", config->bind_addr, config->server_port),
         "SerfAdvertiseAddrLAN", debug_address("tcp", config->advertise_addr, config->serf_lan_port),
-        "SerfBindAddrLAN", debug_address("tcp", config->bind_addr, config->serf_lan_port),
+        "SerfBindAddrLAN", debug_address("tcp", config->serf_lan, config->serf_lan_port),
         "RetryJoinLAN", joins);
 }
 

@@ -2,6 +2,7 @@
 
 #include "server/config/config.h"
 
+#include <assert.h>
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -309,9 +310,49 @@ json_t *config_read_services(const char *path, struct errmsg *err)
     return services;
 }
 
+int config_set_bind_addr(struct config *config, const char *ip, struct errmsg *err)
+{
+    const struct {
+        char **address;
+        bool follows;
+    } uses[] = {
+        {&config->wan.bind_addr, strcmp(config->wan.bind_addr, config->bind_addr) == 0},
+        {&config->wan.advertise_addr, strcmp(config->wan.advertise_addr, config->bind_addr) == 0},
+        {&config->serf_lan, true},
+        {&config->advertise_addr, true},
+        {&config->bind_addr, true},
+    };
+
+    assert(config->chooses_address);
+    for (size_t i = 0; i < ARRAY_COUNT(uses); i++) {
+        if (!uses[i].follows) {
+            continue;
+        }
+        char *copy = strdup(ip);
+
+        if (copy == NULL) {
+            return errmsg_set(err, -1, "out of memory");
+        }
+        free(*uses[i].address);
+        *uses[i].address = copy;
+    }
+    return 0;
+}
+
 int config_reload(const struct config *old, struct config **out, struct errmsg *err)
 {
-    return config_load(old->sources->argc, old->sources->argv, out, err);
+    struct config *config;
+
+    if (config_load(old->sources->argc, old->sources->argv, &config, err) != 0) {
+        return -1;
+    }
+    /* A server's new certificate must name the address that is in use. */
+    if (config->chooses_address && config_set_bind_addr(config, old->advertise_addr, err) != 0) {
+        config_free(config);
+        return -1;
+    }
+    *out = config;
+    return 0;
 }
 
 void config_list_files(const struct config *config, struct buffer *out)

@@ -95,6 +95,10 @@ struct config_gossip {
     uint32_t retransmit_mult; /* scales how often a gossip message is retransmitted; default 4 */
 };
 
+/* If bind_addr begins with this comment, the agent chooses its own address. A template follows as
+ * a last resort. Version 0.7.0 skips the comment, so it can use the same files. */
+#define CONFIG_AUTOMATIC_ADDRESS "{{/* automatic */}}"
+
 /* The addresses that a node publishes for each IP version. A member is NULL if it is not set. The
  * advertised address then stands in for it, if that has the same version. */
 struct config_families {
@@ -151,6 +155,9 @@ struct config {
     json_t *node_meta; /* object of strings, or NULL */
     char *data_dir;    /* NULL with -dev */
     char *bind_addr;   /* default "0.0.0.0" */
+    /* The agent must call config_set_bind_addr before it listens (CONFIG_AUTOMATIC_ADDRESS). Until
+     * then, bind_addr has the result of the template, or "0.0.0.0" if there is none. */
+    bool chooses_address;
     char *client_addr; /* one or more addresses separated by spaces; default "127.0.0.1" */
     /* The address that other agents use to reach this one. It defaults to bind_addr or, if that is
      * a wildcard, to the machine's private IPv4 address. */
@@ -301,6 +308,9 @@ json_t *config_read_services(const char *path, struct errmsg *err);
 /* Loads a new configuration from the same arguments as `old`, which is not modified. This
  * implements SIGHUP. Ownership and errors are as in config_load. */
 int config_reload(const struct config *old, struct config **out, struct errmsg *err);
+/* Stores a copy of `ip` as bind_addr, and as the addresses that default to it. Call it only if
+ * `chooses_address` is set. Returns 0, or -1 with a message in `err` if memory runs out. */
+int config_set_bind_addr(struct config *config, const char *ip, struct errmsg *err);
 /* Appends the path of each key that differs between `running` and `reloaded` and that a reload
  * does not apply. Each path is preceded by a space. Sets out->failed if memory runs out. */
 void config_list_unapplied(const struct config *running, const struct config *reloaded,

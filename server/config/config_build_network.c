@@ -40,6 +40,12 @@ static void build_check_addresses(struct config_builder *builder, const char *ke
     }
 }
 
+static bool build_is_automatic(const struct config_builder *builder)
+{
+    return slice_starts_with(slice_from_text(builder_text(builder, "bind_addr", "")),
+                             SLICE_LITERAL(CONFIG_AUTOMATIC_ADDRESS));
+}
+
 /* Returns an owned copy of an address setting with its templates expanded, or NULL if it is unset
  * or invalid. */
 static char *build_address(struct config_builder *builder, const char *path, const char *otherwise)
@@ -57,6 +63,9 @@ static char *build_address(struct config_builder *builder, const char *path, con
     }
     if (address[0] == '\0' && text[0] != '\0') {
         free(address);
+        if (strcmp(path, "bind_addr") == 0 && build_is_automatic(builder)) {
+            return builder_copy(builder, "0.0.0.0");
+        }
         if (strcmp(path, "bind_addr") == 0 || strcmp(path, "client_addr") == 0) {
             builder_fail(builder, "%s: %.200s found no address", path, text);
             return NULL;
@@ -178,7 +187,11 @@ static void build_advertise(struct config_builder *builder)
         config->advertise_addr =
             build_family_default(builder, &config->advertise, config->serf_lan);
     }
-    if (config->advertise_addr == NULL && !config_is_any_ip(config->bind_addr)) {
+    /* An operator who sets one of the other addresses relies on the template for this one. */
+    config->chooses_address = build_is_automatic(builder) && config->advertise_addr == NULL &&
+                              builder_get(builder, "serf_lan") == NULL;
+    if (config->advertise_addr == NULL &&
+        (config->chooses_address || !config_is_any_ip(config->bind_addr))) {
         config->advertise_addr = builder_copy(builder, config->bind_addr);
     } else if (config->advertise_addr == NULL) {
         config->advertise_addr =

@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <ifaddrs.h>
+#include <linux/if_addr.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -124,6 +125,38 @@ static void read_interface(const struct ifaddrs *entries, const char *name, bool
     }
 }
 
+/* Sets `is_temporary` for the addresses in `list`. getifaddrs does not report their flags. */
+static void read_ipv6_flags(struct interfaces *list)
+{
+    FILE *file = fopen("/proc/self/net/if_inet6", "re");
+    char line[256], digits[33];
+    unsigned bits;
+
+    if (file == NULL) {
+        return; /* The kernel has no IPv6. */
+    }
+    while (fgets(line, sizeof(line), file) != NULL) {
+        uint8_t ip[16];
+
+        if (sscanf(line, "%32[0-9a-f] %*x %*x %*x %x", digits, &bits) != 2 ||
+            strlen(digits) != 2 * sizeof(ip) ||
+            (bits & (IFA_F_TEMPORARY | IFA_F_DEPRECATED)) == 0) {
+            continue;
+        }
+        for (size_t i = 0; i < sizeof(ip); i++) {
+            ip[i] = (uint8_t)(slice_hex(digits[2 * i]) * 16 + slice_hex(digits[2 * i + 1]));
+        }
+        for (size_t i = 0; i < list->count; i++) {
+            const struct cidr *address = &list->items[i].address;
+
+            if (address->ip_size == sizeof(ip) && memcmp(address->ip, ip, sizeof(ip)) == 0) {
+                list->items[i].is_temporary = true;
+            }
+        }
+    }
+    (void)fclose(file); /* The file was only read. */
+}
+
 int interfaces_read(struct interfaces *out, struct errmsg *err)
 {
     struct if_nameindex *names = if_nameindex();
@@ -147,6 +180,7 @@ int interfaces_read(struct interfaces *out, struct errmsg *err)
     freeifaddrs(entries);
     if_freenameindex(names);
     *out = (struct interfaces){(void *)items.data, items.size / sizeof(struct interface)};
+    read_ipv6_flags(out);
     return items.failed ? errmsg_set(err, -1, "out of memory") : 0;
 }
 
@@ -243,6 +277,69 @@ static void address_format(const struct cidr *address, bool sized, char out[INTE
 
         (void)snprintf(out + size, INTERFACES_WORD_BYTES - size, "/%u", address->bits);
     }
+}
+
+/* --- an agent's own address --- */
+
+const struct interface *interfaces_find(const struct interfaces *list, const char *ip)
+{
+    struct cidr wanted;
+
+    if (!network_parse(ip, &wanted)) {
+        return NULL;
+    }
+    for (size_t i = 0; i < list->count; i++) {
+        const struct cidr *address = &list->items[i].address;
+
+        if (address->ip_size == wanted.ip_size &&
+            memcmp(address->ip, wanted.ip, wanted.ip_size) == 0) {
+            return &list->items[i];
+        }
+    }
+    return NULL;
+}
+
+bool interface_is_global(const struct interface *item)
+{
+    return (item->flags & IFF_UP) != 0 && !is_in(NETWORKS_LOOPBACK "|" NETWORKS_LINK_LOCAL, item);
+}
+
+bool interface_is_stable(const struct interface *item)
+{
+    return !item->is_temporary && item->address.bits != 128 && !is_in(NETWORKS_LINK_LOCAL, item);
+}
+
+static size_t count_common_bytes(const struct cidr *a, const struct cidr *b)
+{
+    size_t count = 0;
+
+    while (count < a->ip_size && a->ip[count] == b->ip[count]) {
+        count++;
+    }
+    return count;
+}
+
+const struct interface *interfaces_prefer_stable(const struct interfaces *list,
+                                                 const struct interface *item)
+{
+    const struct interface *best = item;
+
+    if (interface_is_stable(item)) {
+        return item;
+    }
+    for (size_t i = 0; i < list->count; i++) {
+        const struct interface *other = &list->items[i];
+
+        if (!interface_is_stable(other) || other->address.ip_size != item->address.ip_size ||
+            strcmp(other->name, item->name) != 0) {
+            continue;
+        }
+        if (best == item || count_common_bytes(&other->address, &item->address) >
+                                count_common_bytes(&best->address, &item->address)) {
+            best = other;
+        }
+    }
+    return best;
 }
 
 /* --- filters --- */

@@ -23,6 +23,7 @@ struct interface {
     struct cidr address; /* The address with its host bits, and the size of its network. */
     unsigned flags;      /* IFF_UP and the like. */
     bool is_default;     /* The interface has the default route. */
+    bool is_temporary;   /* The kernel marks this IPv6 address as temporary or deprecated. */
     /* A filter has selected this address by its value, so it may be used even if it is link-local.
      */
     bool is_wanted;
@@ -35,6 +36,18 @@ struct interfaces {
 
 /* Reads this machine's addresses into `*out`, ordered by interface and with IPv4 first. */
 int interfaces_read(struct interfaces *out, struct errmsg *err);
+
+/* Returns the item of `list` with the IP address `ip`, or NULL. */
+const struct interface *interfaces_find(const struct interfaces *list, const char *ip);
+/* Returns whether the interface is up, and the address is neither loopback nor link-local. */
+bool interface_is_global(const struct interface *item);
+/* Returns false for an address that the host may soon lose: one that is link-local, temporary
+ * (RFC 8981) or deprecated, or a single IPv6 address, which is how a floating one is added. */
+bool interface_is_stable(const struct interface *item);
+/* Returns `item` if it is stable. Otherwise returns the most similar stable address of the same
+ * interface and IP version in `list`, or `item` if there is none. */
+const struct interface *interfaces_prefer_stable(const struct interfaces *list,
+                                                 const struct interface *item);
 
 /* Keeps the addresses that match, or if `include` is false, the others. `selector` is address,
  * flags, name, network, rfc, size or type. */

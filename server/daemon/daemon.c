@@ -451,6 +451,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
     if (!daemon->stopping) {
         daemon->role->tick(daemon->context, now_ms + life->watchdog_ms - life->watchdog_due_ms);
+        daemon_address_tick(daemon);
         daemon_loss_tick(daemon, now_ms);
         daemon_auto_encrypt_tick(daemon);
         daemon_metrics_tick(daemon, now_ms);
@@ -596,7 +597,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
 
     if (activation_begin(err) != 0 || daemon_prepare(life, err) != 0 ||
         daemon_files_start(daemon, err) != 0 || daemon_open_handles(life, err) != 0 ||
-        daemon_open_reload_socket(life, err) != 0) {
+        daemon_choose_address(daemon, err) != 0 || daemon_open_reload_socket(life, err) != 0) {
         return -1;
     }
     daemon_note_cluster_ports(config);

@@ -146,6 +146,9 @@ struct daemon {
     uint64_t certificates_due_ms; /* when to log certificate problems again */
     struct v1 v1; /* the state and the borrowed components that the /v1/ HTTP endpoints use */
     bool stopping;
+    /* The previous address, if the host lacked it at the start. It is empty once the agent has
+     * joined with another. */
+    char lost_address[INET6_ADDRSTRLEN];
     bool behind_nat; /* advertise_addr was no address of this host at the start */
     bool leaving;    /* the node is leaving the cluster permanently */
 };

@@ -7,6 +7,16 @@
 
 #define DAEMON_TLS_LOG "agent.tls"
 
+/* --- daemon_address.c --- */
+
+/* Sets bind_addr if the configuration leaves it to the agent. Call it before any port is opened. It
+ * can wait for the servers, as previous_address.h describes. Returns 0, or -1 with `err` set. */
+int daemon_choose_address(struct daemon *daemon, struct errmsg *err);
+/* Ends the event loop if the host has regained the agent's previous address, and the agent has not
+ * joined with its present one. The service manager then restarts it. Call it about once a second.
+ */
+void daemon_address_tick(struct daemon *daemon);
+
 /* --- daemon_http.c --- */
 
 /* Applies the reloaded limits and TLS settings, and the host names of `config`, to the HTTP

@@ -54,6 +54,7 @@ void membership_save_members(struct membership *membership)
         for (size_t i = 0; i < membership->peer_count; i++) {
             remember_server(&text, SERF_PEER_PREFIX, &membership->peers[i]);
         }
+        buffer_printf(&text, SERF_SELF_PREFIX "%s\n", membership->identity.address);
         binding_save(&membership->client.binding, &text);
         buffer_printf(&text, "event-clock: %llu\n",
                       (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);

@@ -71,6 +71,9 @@ static struct serf_record parse_line(struct slice line)
         return uuid_parse(line, &id) ? (struct serf_record){.kind = SERF_RECORD_NEIGHBOR, .id = id}
                                      : (struct serf_record){.kind = SERF_RECORD_OTHER};
     }
+    if (slice_take_prefix(&line, SLICE_LITERAL(SERF_SELF_PREFIX))) {
+        return (struct serf_record){.kind = SERF_RECORD_SELF, .address = line};
+    }
     if (slice_take_prefix(&line, SLICE_LITERAL("not-alive: "))) {
         return (struct serf_record){.kind = SERF_RECORD_NOT_ALIVE, .name = line};
     }

@@ -15,6 +15,7 @@
 #define SERF_PEER_PREFIX "# peer: "
 #define SERF_CLUSTER_PREFIX "# cluster: "
 #define SERF_NEIGHBOR_PREFIX "# neighbor: "
+#define SERF_SELF_PREFIX "# self: "
 
 enum serf_record_kind {
     SERF_RECORD_OTHER,       /* An unknown or invalid line. */
@@ -27,6 +28,7 @@ enum serf_record_kind {
     /* "# cluster: ID HASH": a client agent's cluster, and a hash of its join addresses. */
     SERF_RECORD_CLUSTER,
     SERF_RECORD_NEIGHBOR, /* "# neighbor: ID": another cluster that a client agent has met. */
+    SERF_RECORD_SELF,     /* "# self: IP": the address under which this node has met the others. */
 };
 
 /* One line. The slices borrow from the text, and are not validated. */

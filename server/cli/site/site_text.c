@@ -4,6 +4,7 @@
 
 #include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
+#include "server/config/config.h"
 #include "server/state/patroni/patroni.h"
 
 #define HTTPS_PORT "8501"
@@ -133,10 +134,12 @@ static void put_server(struct buffer *out, struct site *site)
 }
 
 #define FIRST_ADDRESS_IN(network)                                                                  \
+    CONFIG_AUTOMATIC_ADDRESS                                                                       \
     "{{ GetAllInterfaces | include `flags` `up` | include `network` `" network                     \
     "` | attr `address` }}"
 
-/* A host without a given address chooses one of the same kind as the first server's. */
+/* A host without a given address chooses its own. The templates must stay those of version 0.7.0,
+ * because they show which address that version has chosen. */
 static const char *host_address(const struct site *site, const json_t *host)
 {
     const char *server = json_object_iter_key(json_object_iter(site->servers));
@@ -150,7 +153,7 @@ static const char *host_address(const struct site *site, const json_t *host)
     if (is_ipv6(server)) {
         return FIRST_ADDRESS_IN("2000::/3");
     }
-    return "{{ GetPrivateIP }}";
+    return CONFIG_AUTOMATIC_ADDRESS "{{ GetPrivateIP }}";
 }
 
 static void put_host(struct buffer *out, struct site *site, const char *name, const char *token)

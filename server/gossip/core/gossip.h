@@ -249,6 +249,11 @@ void gossip_peek(struct gossip *gossip, bool brief, struct buffer *request);
  * response has omitted the client agents. */
 bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response, bool *brief,
                    struct errmsg *err);
+/* Finds this member's name in the response to gossip_peek(), also if the pool lists it as failed or
+ * left. Sets `*out` to that address, or to none. Returns false if the response is an error or is
+ * malformed. Calls no callback. */
+bool gossip_peeked_self(const struct gossip *gossip, struct slice response,
+                        struct gossip_address *out);
 /* Processes the response to a request sent over TCP. Returns false and fills `err` if either side
  * refused the other or the response is malformed. */
 bool gossip_receive_response(struct gossip *gossip, uint64_t now_us, struct slice response,

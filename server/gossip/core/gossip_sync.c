@@ -507,6 +507,38 @@ bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response
     return take_response(gossip, now_us, response, brief, err);
 }
 
+static bool sync_find_self(const struct gossip *gossip, struct slice sync,
+                           struct gossip_address *out)
+{
+    struct reader reader = reader_from(sync);
+    struct message head, node;
+
+    if (reader_u8(&reader) != MESSAGE_PUSH_PULL || !message_read(&reader, &head)) {
+        return false;
+    }
+    for (uint32_t i = 0; i < head.nodes; i++) {
+        if (!message_read(&reader, &node)) {
+            return false;
+        }
+        if (slice_equal(node.name, gossip->self->shown.name)) {
+            return gossip_address_from(node.addr, node.port, out);
+        }
+    }
+    *out = (struct gossip_address){.ip_size = 0};
+    return true;
+}
+
+bool gossip_peeked_self(const struct gossip *gossip, struct slice response,
+                        struct gossip_address *out)
+{
+    struct stream stream = {0};
+    const bool valid = stream_read(gossip, response, &stream) == NULL &&
+                       sync_find_self(gossip, stream.message, out);
+
+    stream_deinit(&stream);
+    return valid;
+}
+
 /* --- scheduling --- */
 
 void gossip_sync_soon(struct gossip *gossip, uint32_t within_ms)

@@ -72,6 +72,11 @@ static void check_evaluate(struct audit_round *round, const struct catalog_check
         check_reflects_role(round, check) || !slice_copy_text(check->node, node, sizeof(node))) {
         return;
     }
+    /* The leftovers of one application must not displace the hosts' findings, which come later. */
+    if (json_object_size(round->findings.map) >= AUDIT_FINDINGS_MAX / 2) {
+        round->findings.overflowed = true;
+        return;
+    }
     json_t *needs = json_array();
 
     if (check->service_name.size > 0) {

@@ -188,3 +188,16 @@ def test_doctor_warns_before_a_limit_is_reached():
         resource.prlimit(agent.process.pid, resource.RLIMIT_NOFILE, (90, 90))
         warnings = ("request rates", "connections", "open files")
         wait_for("the warnings", lambda: all(map(near_limits(server).count, warnings)))
+
+
+def test_critical_checks_do_not_displace_the_findings_of_hosts():
+    with Site(1) as site:
+        server = site.servers[0]
+        agent = site.start_agent({"limits": {"rpc_rate": 0.001, "rpc_max_burst": 1}})
+        site.wait_members()
+        agent.request("GET", "/v1/kv/absent")
+        for node in range(33):  # An audit holds 8192 findings.
+            checks = [{"Name": "dead-%d" % number, "Status": "critical"} for number in range(250)]
+            registration = {"Node": "app-%d" % node, "Address": "192.0.2.1", "Checks": checks}
+            server.call("PUT", "/v1/catalog/register", registration)
+        wait_for("the warning", lambda: "request rates" in near_limits(server))

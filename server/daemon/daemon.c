@@ -176,6 +176,8 @@ struct gossip_timing daemon_gossip_timing(const struct config_gossip *settings)
                                   .retransmit_mult = settings->retransmit_mult};
 }
 
+static_assert((int)CONFIG_ADDRESSES_MAX <= (int)MEMBERSHIP_JOINS_MAX, "gossip takes every entry");
+
 int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id,
                             struct errmsg *err)
 {

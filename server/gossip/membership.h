@@ -20,6 +20,8 @@
 struct membership;
 struct pool;
 
+enum { MEMBERSHIP_JOINS_MAX = 64 }; /* Maximum of membership_options.join_count. */
+
 enum member_status {
     MEMBER_ALIVE = 1,
     MEMBER_LEAVING = 2,
@@ -270,11 +272,15 @@ void membership_takeover(struct membership *membership, const struct membership_
 int64_t membership_expelled_age_s(const struct membership *membership);
 /* Returns true if no join address, saved member or current member points to another server. */
 bool membership_is_only_server(const struct membership *membership);
-/* Returns whether this empty server may found a cluster by itself now. That requires that no server
- * with data is known, and that more than half of the join addresses, including this server, have
- * said so. Consul has no such rule. Call it several times a second, because it also sends the
- * requests and logs what the server waits for. */
+/* Returns whether this empty server may help to found a cluster now. That requires that no server
+ * with data is known or has ever responded, and that more than half of the join addresses,
+ * including this server, know none. Consul has no such rule; see
+ * docs/reference/cluster.md#founding-a-site. Call it several times a second, because it also sends
+ * the requests and logs the obstacle. */
 bool membership_may_bootstrap(struct membership *membership);
+/* Returns sentences that say what membership_may_bootstrap has found and what the operator can do,
+ * or "" if it has found no obstacle. The membership owns the result. */
+const char *membership_bootstrap_obstacle(const struct membership *membership);
 /* Returns the "ip:port" of a running server that has this datacenter's name but another cluster ID,
  * or "" if the last scan has found none. The membership owns the result. */
 const char *membership_foreign_server(const struct membership *membership);

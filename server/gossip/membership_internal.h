@@ -20,8 +20,8 @@ enum {
     NETWORKS_MAX = 64,
     /* Maximum number of servers that are read from serf/local.snapshot. */
     SAVED_SERVERS_MAX = 16,
-    /* Maximum number of join addresses whose responses count towards a bootstrap. */
-    SCAN_RESPONDERS_MAX = 64,
+    /* The size of the text that says why a server does not bootstrap. */
+    OBSTACLE_BYTES_MAX = 600,
 };
 
 /* Only membership_client.c changes this part. A server does not use it. */
@@ -56,29 +56,58 @@ struct scan_response {
     bool objects;     /* It lists a server that keeps this one from bootstrapping. */
 };
 
-/* The sum of the responses to one scan. */
-struct scan_tally {
-    uint64_t empty[SCAN_RESPONDERS_MAX]; /* the responders that know no server with data */
-    size_t empty_count;
-    size_t other_count; /* all other addresses, including the silent ones */
-    bool objects;
-    char foreign[96]; /* the "ip:port" of a foreign responder, or empty */
-};
-
 /* The state of membership_server.c. A client agent does not use it. */
 struct membership_server {
     bool joins_others; /* A join address is not literally this server's own. */
-    bool found_data;   /* A server with data has responded since this one started. */
     bool scanning;
     struct pool_scan scan;
     struct scan_response peeked, response; /* the one that is being read, and the last whole one */
-    struct scan_tally tally;
-    uint64_t scan_ms; /* the earliest time for the next scan */
-    uint64_t log_ms;  /* the earliest time to log `logged_reason` again */
-    const char *logged_reason;
+    char found[96];    /* the "ip:port" of a foreign responder to the current scan, or empty */
+    uint64_t scan_ms;  /* the earliest time for the next scan */
     char contact[256]; /* See membership_server_contact. */
     uint64_t contact_until_ms;
     char foreign[96]; /* See membership_foreign_server. */
+};
+
+/* The addresses of one family to which an entry of retry_join resolves. */
+struct join_family {
+    size_t addresses;
+    size_t agreed; /* those that know no server with data */
+};
+
+/* What a scan has found behind one entry of retry_join. */
+struct join_entry {
+    struct pool_scan scan;
+    struct membership *membership;
+    const char *text; /* The pool owns it. */
+    struct join_family ipv4, ipv6;
+    bool includes_self;   /* One of the addresses reaches this server. */
+    bool leads_elsewhere; /* One of them may belong to another member. */
+};
+
+/* One round of requests by an empty server. */
+struct bootstrap_scan {
+    bool running;
+    size_t server_count; /* membership_server_count() at the start */
+    bool objects;        /* A response lists a server that keeps this one from bootstrapping. */
+    struct join_entry entries[MEMBERSHIP_JOINS_MAX];
+    size_t entry_count;
+    struct pool_scan at_members; /* the saved and the failed servers */
+    /* Hashes of the names of the members that know no server with data, including this one. */
+    uint64_t responders[MEMBERSHIP_JOINS_MAX + 1];
+    size_t responder_count;
+};
+
+/* The state of membership_bootstrap.c. A client agent does not use it. */
+struct membership_bootstrap {
+    struct bootstrap_scan scan;
+    uint64_t scan_ms; /* the earliest time for the next scan */
+    bool agreed;      /* The last complete scan allows a bootstrap. */
+    /* The "ip:port" of a server with data that has responded since this one started, or empty. */
+    char data_address[96];
+    char obstacle[OBSTACLE_BYTES_MAX]; /* See membership_bootstrap_obstacle. */
+    uint64_t logged_hash;              /* of the obstacle that was logged last */
+    uint64_t logged_ms;                /* when that was, or when this server started */
 };
 
 struct membership {
@@ -122,6 +151,7 @@ struct membership {
     uint64_t peers_hash; /* of the text that they came from */
     struct membership_client client;
     struct membership_server server;
+    struct membership_bootstrap bootstrap;
     /* A timer that delivers member changes to on_change after the gossip core has returned.
      * on_change may call the core, which must not be called from inside its own callbacks. */
     uv_timer_t timer;
@@ -182,6 +212,9 @@ void membership_client_learn(struct membership *membership);
 /* --- membership_server.c --- */
 void membership_server_init(struct membership *membership,
                             const struct membership_options *options);
+/* Returns true if this server must leave the cluster to `member`, which is so if that has data. Of
+ * several empty servers in bootstrap mode, the one with the lowest node ID founds the cluster. */
+bool membership_server_precedes(const struct membership *membership, const struct member *member);
 /* Adds a GOSSIP_EVENT_PEEKED to membership_server.peeked. */
 void membership_server_observe(struct membership *membership, const struct gossip_event *event);
 /* Includes `address`, which is copied, in the next scans for another cluster. A refused join alone

@@ -124,6 +124,9 @@ void pool_peek(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
 /* The receiver of the results of pool_scan(). */
 struct pool_scan {
+    /* Called for each IP address of the host, before it is contacted. `own` says that it is the
+     * address that this member advertises. May be NULL. */
+    void (*on_address)(struct pool_scan *scan, const struct gossip_address *address, bool own);
     /* Called once for each IP address other than this member's own, or once if the lookup fails.
      * `address` is "ip:port" and follows the GOSSIP_EVENT_PEEKED events of the response. It is NULL
      * if there was no valid response. */
@@ -136,6 +139,8 @@ struct pool_scan {
 void pool_scan(struct pool *pool, const char *address, struct pool_scan *scan);
 /* Calls pool_scan() for each address of pool_options.join. */
 void pool_scan_joins(struct pool *pool, struct pool_scan *scan);
+/* Returns the element `index` of pool_options.join, or NULL if there is none. The pool owns it. */
+const char *pool_join_address(const struct pool *pool, size_t index);
 /* Joins again at once, as if this member had just started. If `known` is not NULL, that "ip:port"
  * replaces pool_options.known. */
 void pool_rejoin(struct pool *pool, const char *known);

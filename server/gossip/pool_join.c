@@ -179,6 +179,9 @@ static void join_on_resolved(void *context, int status, const struct resolve_res
         const struct gossip_address address = pool_address_from(&result->addresses[i].any);
         const bool own = gossip_address_equal(&gossip_self(pool->gossip)->address, &address);
 
+        if (join->scan != NULL && join->scan->on_address != NULL) {
+            join->scan->on_address(join->scan, &address, own);
+        }
         if (own && pool->opens_if_listed) {
             gossip_set_closed(pool->gossip, false);
         }
@@ -267,6 +270,14 @@ void pool_scan_joins(struct pool *pool, struct pool_scan *scan)
     for (size_t i = 0; i < pool->join.count; i++) {
         pool_scan(pool, pool->join.texts[i], scan);
     }
+}
+
+const char *pool_join_address(const struct pool *pool, size_t index)
+{
+    if (index >= pool->join.count) {
+        return NULL;
+    }
+    return pool->join.texts[index];
 }
 
 void pool_rejoin(struct pool *pool, const char *known)

@@ -3,6 +3,8 @@
 #include "server/net/address.h"
 
 #include <errno.h>
+#include <ifaddrs.h>
+#include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -80,4 +82,43 @@ bool address_is_foreign(const char *ip)
 
     (void)close(fd);
     return foreign;
+}
+
+bool address_is_loopback(const uint8_t *ip, size_t ip_size)
+{
+    if (ip_size == sizeof(struct in_addr)) {
+        return ip[0] == IN_LOOPBACKNET;
+    }
+    return memcmp(ip, &in6addr_loopback, sizeof(in6addr_loopback)) == 0;
+}
+
+static bool address_has_ip(const struct sockaddr *address, const uint8_t *ip, size_t ip_size)
+{
+    const void *any = address;
+
+    if (address->sa_family == AF_INET && ip_size == sizeof(struct in_addr)) {
+        return memcmp(&((const struct sockaddr_in *)any)->sin_addr, ip, ip_size) == 0;
+    }
+    if (address->sa_family == AF_INET6 && ip_size == sizeof(struct in6_addr)) {
+        return memcmp(&((const struct sockaddr_in6 *)any)->sin6_addr, ip, ip_size) == 0;
+    }
+    return false;
+}
+
+bool address_is_local(const uint8_t *ip, size_t ip_size)
+{
+    struct ifaddrs *interfaces;
+    bool found = false;
+
+    if (address_is_loopback(ip, ip_size)) {
+        return true;
+    }
+    if (getifaddrs(&interfaces) != 0) {
+        return false;
+    }
+    for (const struct ifaddrs *at = interfaces; at != NULL && !found; at = at->ifa_next) {
+        found = at->ifa_addr != NULL && address_has_ip(at->ifa_addr, ip, ip_size);
+    }
+    freeifaddrs(interfaces);
+    return found;
 }

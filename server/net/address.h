@@ -24,4 +24,10 @@ bool address_parse(const char *text, uint16_t default_port, char *host, size_t h
 /* Returns true if `ip` is no address of this host. Returns false after an error. */
 bool address_is_foreign(const char *ip);
 
+/* Returns true if `ip`, which is 4 or 16 bytes in network byte order, is a loopback address. */
+bool address_is_loopback(const uint8_t *ip, size_t ip_size);
+/* Returns true if `ip` is a loopback address or belongs to an interface of this host. Returns false
+ * after an error. Unlike address_is_foreign, it does not depend on the sysctl ip_nonlocal_bind. */
+bool address_is_local(const uint8_t *ip, size_t ip_size);
+
 #endif

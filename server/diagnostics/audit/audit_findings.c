@@ -40,10 +40,8 @@ static const struct kind {
          "The server at %s belongs to a second set of servers for this datacenter.",
          "Each set can grant the same leader lock. Stop the servers that were set up by mistake, "
          "and follow docs/how-to/recovery.md#two-sets-of-servers."},
-    [AUDIT_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF,
-                          "The servers have not bootstrapped yet.",
-                          "Start the number of servers set in bootstrap_expect, and check their "
-                          "retry_join."},
+    [AUDIT_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
+                          "The servers have not bootstrapped yet.", "%s"},
     [AUDIT_NO_LEADER] =
         {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The servers have no leader.",
          "All writes fail, and Patroni will demote its primaries. Make sure that "

@@ -92,6 +92,16 @@ int audit_spare_servers(const struct replica_vitals *servers, size_t count)
     return working - (voters / 2 + 1);
 }
 
+static void add_no_cluster(const struct membership *membership, struct audit_findings *findings)
+{
+    const char *advice = membership_bootstrap_obstacle(membership);
+
+    if (advice[0] == '\0') {
+        advice = "Start the number of servers set in bootstrap_expect, and check their retry_join.";
+    }
+    audit_add(findings, AUDIT_NO_CLUSTER, site, "%s", advice);
+}
+
 static void check_quorum(const struct audit_options *options, struct audit_findings *findings,
                          const struct replica_vitals *servers, size_t count)
 {
@@ -106,8 +116,10 @@ static void check_quorum(const struct audit_options *options, struct audit_findi
         /* This server takes no part in Raft, so it cannot know whether there is a leader. */
         audit_add(findings, AUDIT_FILES_UNUSABLE,
                   (struct audit_subject){.node = options->config->node_name}, "%s", "");
+    } else if (count == 0) {
+        add_no_cluster(options->membership, findings);
     } else if (!led) {
-        audit_add(findings, count == 0 ? AUDIT_NO_CLUSTER : AUDIT_NO_LEADER, site, "%s", "");
+        audit_add(findings, AUDIT_NO_LEADER, site, "%s", "");
     } else if (voters > 1 && audit_spare_servers(servers, count) <= 0) {
         /* A cluster with a single server has no tolerance by design. */
         audit_add(findings, AUDIT_NO_TOLERANCE, site, "%s", "");

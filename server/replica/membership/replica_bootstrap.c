@@ -8,7 +8,8 @@
  * This guarantees a single first configuration, even if more than N servers start or some discover
  * each other late. A server that has Raft state never bootstraps again.
  *
- * With N = 1, membership_may_bootstrap first makes sure that no cluster exists. */
+ * For every N, a server takes part only while membership_may_bootstrap finds no sign of an existing
+ * cluster. */
 
 #include "server/replica/membership/replica_bootstrap.h"
 
@@ -215,11 +216,15 @@ void replica_bootstrap_consider(struct replica *replica)
         membership_bootstrapped(replica->membership);
         return;
     }
+    if (expect == 0) {
+        return;
+    }
     /* A server without a data_dir always forms its own cluster. */
-    if (expect == 1 &&
-        (replica->options.data_dir == NULL || membership_may_bootstrap(replica->membership))) {
+    if (replica->options.data_dir != NULL && !membership_may_bootstrap(replica->membership)) {
+        replica_choose(replica, 0);
+    } else if (expect == 1) {
         bootstrap_alone(replica);
-    } else if (expect > 1) {
+    } else {
         bootstrap_expected(replica, expect);
     }
 }

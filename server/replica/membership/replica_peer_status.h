@@ -65,7 +65,7 @@ bool replica_peer_status_is_recent(const struct replica *replica,
                                    const struct replica_peer_status *peer_status);
 /* Announces to the other servers that this server chooses server `id` to bootstrap a new cluster.
  * If a different server is currently chosen, the call only withdraws that choice. A later call can
- * make the new choice once REPLICA_CHOICE_MS has passed. */
+ * make the new choice once REPLICA_CHOICE_MS has passed. An `id` of 0 withdraws any choice. */
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);

@@ -81,7 +81,7 @@ def test_servers_in_bootstrap_mode_form_one_cluster_and_never_a_second():
             server.kill()
         shutil.rmtree(first.data_dir)
         first.start()
-        wait_for("the wait", lambda: "agreed=1 of=3" in first.log().split("---- started")[-1], 60)
+        wait_for("the wait", lambda: "may exist" in first.log().split("---- started")[-1], 60)
         assert first.leader() == ""
         for server in others:
             server.start()
@@ -99,7 +99,8 @@ def test_a_bootstrap_needs_more_than_half_of_the_join_addresses():
         wait_for("a response", lambda: second.leader() == "", 60)
         cluster.extra = {"bootstrap_expect": 1, "retry_join": addresses}
         first.start()
-        wait_for("the wait", lambda: "agreed=2 of=4" in first.log(), 60)
+        silent = "belong to one: %s. " % ", ".join(addresses[2:])
+        wait_for("the wait", lambda: silent in first.log(), 60)
         assert first.leader() == ""
         cluster.extra = {"bootstrap_expect": 0}
         third.start()

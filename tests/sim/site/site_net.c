@@ -16,6 +16,7 @@
 #include <sys/timerfd.h>
 
 #include "kv/util/buffer.h"
+#include "server/net/address.h"
 #include "server/net/resolve.h"
 #include "server/net/tcp.h"
 #include "tests/sim/site/site_os.h"
@@ -230,6 +231,12 @@ WRAP(struct resolve *, resolve_start,
 
     return REAL(resolve_start)(loop, inet_pton(AF_INET, host, &ip) == 1 ? host : "", port, done,
                                context);
+}
+
+/* The interfaces of this machine must not influence a run. */
+WRAP(bool, address_is_local, (const uint8_t *ip, size_t ip_size))
+{
+    return address_is_loopback(ip, ip_size);
 }
 
 /* --- TCP --- */

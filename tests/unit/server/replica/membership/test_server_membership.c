@@ -72,6 +72,11 @@ static void one_server_too_many_does_not_make_a_second_cluster(void **state)
     cluster_free(cluster);
 }
 
+static bool first_may_bootstrap(struct cluster *cluster)
+{
+    return membership_may_bootstrap(cluster->servers[0].membership);
+}
+
 static bool other_has_heard_choice_8(struct cluster *cluster)
 {
     const struct replica_peer_status *peer_status =
@@ -90,6 +95,7 @@ static void a_withdrawn_bootstrap_choice_delays_the_next_one(void **state)
     struct replica *replica = cluster->servers[0].replica;
 
     (void)state;
+    cluster_wait(cluster, first_may_bootstrap);
     replica_choose(replica, 7);
     assert_int_equal(replica->peer_statuses.choice, 7);
     for (int i = 0; i < 2; i++) {

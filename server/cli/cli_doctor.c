@@ -83,8 +83,15 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
 {
     const char *advice = "Check that the agent is running and can reach a server. If the servers "
                          "are lost, see docs/how-to/recovery.md.";
+    json_t *obstacle = NULL;
 
-    if (status == 404) {
+    if (status == 403) {
+        obstacle = cli_fetch_bootstrap_obstacle(call);
+    }
+    if (obstacle != NULL) {
+        reason = "the servers have not bootstrapped yet";
+        advice = json_string_value(obstacle);
+    } else if (status == 404) {
         reason = "the agent or server that responded runs Consul or an older version";
         advice = "Use -http-addr to ask a server that has been upgraded.";
     } else if (status == 403) {
@@ -102,6 +109,7 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         buffer_deinit(&json);
     }
     (void)cli_fail("Error %s: %s\n%s", action, reason, advice);
+    json_decref(obstacle);
     return DOCTOR_UNKNOWN;
 }
 

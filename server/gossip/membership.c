@@ -524,6 +524,7 @@ void membership_bootstrapped(struct membership *membership)
     const bool changes =
         self->bootstrap_expect != 0 || uuid_is_zero(&membership->identity.cluster_id);
 
+    membership->bootstrap.obstacle[0] = '\0';
     if (!membership->bootstrapped && changes) {
         membership->bootstrapped = true;
         self->bootstrap_expect = 0;

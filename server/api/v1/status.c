@@ -1,6 +1,7 @@
-/* Implements /v1/status/leader and /v1/status/peers. */
+/* Implements /v1/status/leader, /v1/status/peers and /v1/status/bootstrap. */
 
 #include "server/api/v1/v1.h"
+#include "server/gossip/membership.h"
 
 /* The maximum number of servers that /v1/status/peers lists. */
 enum { STATUS_PEERS_MAX = 64 };
@@ -38,9 +39,22 @@ static void status_peers(struct http_request *request)
     http_reply_json_take(request, &json);
 }
 
+/* Says why this server has not founded a site, or "". It needs no token, because a server without
+ * data can verify none. */
+static void status_bootstrap(struct http_request *request)
+{
+    struct buffer json = {0};
+
+    json_put_string(&json,
+                    slice_from_text(membership_bootstrap_obstacle(v1_of(request)->membership)));
+    http_reply_json_take(request, &json);
+}
+
 const struct http_route v1_routes_status[] = {
     {"/v1/status/leader", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
      .handler = status_leader},
     {"/v1/status/peers", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC, .handler = status_peers},
+    {"/v1/status/bootstrap", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
+     .handler = status_bootstrap},
     {.path = NULL},
 };

@@ -240,6 +240,20 @@ static const char *client_token_for(const struct cli_request *request)
                : "operator.token";
 }
 
+json_t *cli_fetch_bootstrap_obstacle(const struct cli_call *call)
+{
+    const char *needed_token = client_needed_token;
+    struct errmsg ignored;
+    json_t *obstacle = cli_fetch(call, "/v1/status/bootstrap", &ignored);
+
+    if (json_string_length(obstacle) > 0) {
+        return obstacle;
+    }
+    json_decref(obstacle);
+    client_needed_token = needed_token; /* The earlier request has failed because of its token. */
+    return NULL;
+}
+
 void cli_suggest_token(void)
 {
     if (client_needed_token != NULL) {

@@ -86,6 +86,10 @@ json_t *cli_read(const struct cli_call *call, struct buffer *path, unsigned sile
 /* Like cli_fetch_next() with the default timeout. Returns a value to release with json_decref(), or
  * NULL with a message in `err`. */
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);
+/* Returns a string that says why the server has not bootstrapped, to release with json_decref().
+ * Returns NULL if the server names no reason or the request fails. Call it after a status of 403,
+ * because such a server rejects every token. */
+json_t *cli_fetch_bootstrap_obstacle(const struct cli_call *call);
 
 /* Reads the data that a command-line argument refers to, and appends it to `out`. "@FILE" reads a
  * file, and "-" reads standard input. Any other argument is the data itself. Prints an error and

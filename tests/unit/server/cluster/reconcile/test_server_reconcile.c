@@ -83,6 +83,12 @@ int64_t membership_expelled_age_s(const struct membership *membership)
     return -1;
 }
 
+const char *membership_bootstrap_obstacle(const struct membership *membership)
+{
+    (void)membership;
+    abort();
+}
+
 struct pool *membership_pool(struct membership *membership)
 {
     (void)membership;

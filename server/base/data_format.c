@@ -8,11 +8,15 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/log.h"
 
 #define FORMAT_FILE "format"
+/* Consul 0.5 kept its log under this name, and later servers refuse a data_dir that has it. */
+#define GUARD_FILE "mdb"
 
 enum { FORMAT_BYTES_MAX = 32 };
 
@@ -93,20 +97,59 @@ static int format_read(const char *data_dir, long *format, struct errmsg *err)
     return 0;
 }
 
+/* Refuses a directory in which a Consul server has run. Patroni's current keys may be in Consul's
+ * files, so only the operator can decide which data counts. */
+static int format_check_consul(const char *data_dir, struct errmsg *err)
+{
+    if (!format_dir_has(data_dir, "raft/raft.db") &&
+        !format_dir_has(data_dir, "raft/wal/wal-meta.db")) {
+        return 0;
+    }
+    if (data_format_content(data_dir) == DATA_NONE) {
+        return errmsg_set(err, -1,
+                          "%.200s is the data_dir of a Consul server. Keep it, set data_dir to a "
+                          "new directory, and import the data with `proconsul migrate`, or with "
+                          "`consul snapshot save` and `proconsul snapshot restore`; see "
+                          "docs/how-to/migration.md",
+                          data_dir);
+    }
+    return errmsg_set(err, -1,
+                      "Consul has run in %.120s. Proconsul's Raft files are still there, so do "
+                      "not empty the directory. Consul may have granted locks meanwhile, so first "
+                      "stop Patroni as in docs/how-to/recovery.md#consul-has-run-in-a-servers-"
+                      "directory. Then move whichever of raft/raft.db, raft/wal, raft/snapshots "
+                      "and raft/peers.info exist elsewhere",
+                      data_dir);
+}
+
+/* Keeps a Consul server from forming an empty site beside the log, for example after configuration
+ * management has put that program back. A full or read-only volume must not stop the start. */
+static void format_keep_consul_out(const char *data_dir)
+{
+    static const char text[] =
+        "This directory holds the data of a Proconsul server, which Consul cannot read.\n"
+        "This file keeps Consul from starting an empty site here. Do not remove it.\n"
+        "Install Proconsul again, or see \"Go back to Consul\" in its manual.\n";
+
+    if (format_dir_has(data_dir, GUARD_FILE)) {
+        return;
+    }
+    const int error = file_replace(data_dir, GUARD_FILE, slice_from_text(text), true);
+
+    if (error != 0) {
+        log_write(LOG_WARN, "agent",
+                  "cannot write %s/" GUARD_FILE ", which keeps Consul out of this directory; check "
+                  "the volume, and the next start tries again: %s",
+                  data_dir, strerror(error));
+    }
+}
+
 int data_format_check(const char *data_dir, struct errmsg *err)
 {
     long format;
 
-    /* Refuse a Consul data directory. Otherwise we would start an empty cluster beside Consul's
-     * files, and Patroni would find all its keys missing. */
-    if (format_dir_has(data_dir, "raft/raft.db") ||
-        format_dir_has(data_dir, "raft/wal/wal-meta.db")) {
-        return errmsg_set(
-            err, -1,
-            "%.200s is the data_dir of a Consul server. Use an empty directory, and import the "
-            "data with `proconsul migrate`, or with `consul snapshot save` and `proconsul "
-            "snapshot restore`; see docs/how-to/migration.md",
-            data_dir);
+    if (format_check_consul(data_dir, err) != 0) {
+        return -1;
     }
     if (format_read(data_dir, &format, err) != 0) {
         return -1;
@@ -117,14 +160,17 @@ int data_format_check(const char *data_dir, struct errmsg *err)
                           "uses %d): run the later version; see docs/reference/changes.md",
                           data_dir, format, FEATURE_LEVEL_MAX);
     }
-    if (data_format_content(data_dir) == DATA_NONE) {
-        return format == FEATURE_LEVEL_MIN ? 0 : format_write(data_dir, FEATURE_LEVEL_MIN, err);
-    }
-    if (format < FEATURE_LEVEL_MIN) {
+    const enum data_content content = data_format_content(data_dir);
+
+    if (content != DATA_NONE && format < FEATURE_LEVEL_MIN) {
         return errmsg_set(err, -1,
                           "%.200s has not reached feature level 5: run 0.5.0 without "
                           "feature_level_max on all servers first; see docs/how-to/upgrade.md",
                           data_dir);
+    }
+    format_keep_consul_out(data_dir);
+    if (content == DATA_NONE && format != FEATURE_LEVEL_MIN) {
+        return format_write(data_dir, FEATURE_LEVEL_MIN, err);
     }
     return 0;
 }

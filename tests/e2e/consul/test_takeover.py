@@ -267,6 +267,8 @@ def test_later_records_are_counted_and_dangerous_ones_refused():
         ] == [("10.0.0.1", 5432)]
         restore(server, saved("acl"), "?without-acls")
         server.kill()
+        server.data_dir += ".consul"
+        pathlib.Path(server.data_dir, "raft").mkdir(parents=True)
         pathlib.Path(server.data_dir, "raft", "raft.db").touch()
         server.start()
         server.process.wait_exit(1)

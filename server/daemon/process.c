@@ -235,7 +235,9 @@ static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg 
         size--; /* A file written by Consul or edited by hand may end in whitespace. */
     }
     if (!uuid_parse(slice_from(text, size), id)) {
-        return errmsg_set(err, -1, "%.300s does not contain a node ID; restore or remove the file",
+        return errmsg_set(err, -1,
+                          "%.300s does not contain a node ID; restore the file, or for a server "
+                          "see docs/how-to/recovery.md#recover-a-server-that-lost-its-data",
                           file);
     }
     return 0;

@@ -83,8 +83,8 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     uuid_format(&self->cluster_id, own_id);
     uuid_format(&peer->cluster_id, peer_id);
     (void)snprintf(reason, reason_bytes,
-                   "server %s belongs to cluster %s, but server %s belongs to cluster %s; to move "
-                   "a server to the other cluster, stop it, empty its data_dir and restart it",
+                   "server %s belongs to cluster %s, but server %s belongs to cluster %s; see "
+                   "docs/how-to/recovery.md#two-sets-of-servers",
                    peer->name, peer_id, self->name, own_id);
     return false;
 }

@@ -353,7 +353,7 @@ bool migration_check_empty(struct migration *migration, bool resumes)
             migration_object(migration, lists[i].kind,
                              "the Consul cluster at -from is not empty, and its %s would be "
                              "erased: it has %zu, such as \"%.128s\". Check the address, or "
-                             "start the Consul servers with empty data directories",
+                             "start the Consul servers with new data directories",
                              lists[i].what, count, example);
         }
         json_decref(found);

@@ -135,7 +135,7 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
         backup_fail(backup, slice_from_text(err.text));
     } else if (saved && archive->bytes > ARCHIVE_BYTES_MAX) {
         backup_fail(backup, SLICE_LITERAL("the backup was saved, but is too large for `snapshot "
-                                          "restore`; delete data that is not needed"));
+                                          "restore`; delete unused keys"));
     } else {
         backup->status.error[0] = '\0';
     }

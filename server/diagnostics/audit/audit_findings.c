@@ -82,7 +82,8 @@ static const struct kind {
                             "Disk writes on %n are stalled.",
                             "Check the kernel log and the storage of data_dir."},
     [AUDIT_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC, "%s is running out of space.",
-                          "Free disk space, delete keys, or increase limits.state_max_size."},
+                          "Free disk space, but delete no files in data_dir. If the state is too "
+                          "large, delete unused keys or increase limits.state_max_size."},
     [AUDIT_DISK_DAMAGE] =
         {"disk-damage", WARNING, QUICK | PUBLIC,
          "A snapshot or the Raft log on %n was damaged within the last hour.",

@@ -317,8 +317,7 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
         duration_since_ms(replica->admission.foreign_logged_ms, now_ms) >= MEMBERSHIP_REPEAT_MS) {
         log_write(LOG_ERROR, MEMBERSHIP_LOG,
                   "refusing to add a server that has a leader of its own: it belongs to another "
-                  "cluster; to move it to this cluster, stop it, empty its data_dir and restart it "
-                  "without bootstrap mode: name=%s address=%s",
+                  "cluster; see docs/how-to/recovery.md#two-sets-of-servers: name=%s address=%s",
                   member->name, member->address);
         /* This rate-limits the log line. The condition above also accepts foreign_logged_ms ==
          * now_ms, so that one pass over the members logs every server of another cluster, not only

@@ -215,7 +215,7 @@ static void rejoin_job_done(struct file_job *file_job)
         replica_open_resume(replica, job->wal, &job->state, job->snapshots);
         log_write(LOG_WARN, REPLICA_LOG,
                   "replaced the unusable files, and rejoining as a non-voter; check the disk, and "
-                  "then remove %s/*/" REJOIN_ASIDE ": term=%" PRIu64,
+                  "keep %s/*/" REJOIN_ASIDE " until this server votes again: term=%" PRIu64,
                   replica->options.data_dir, job->term);
     } else if (strcmp(rejoin->cause.text, job->err.text) != 0) {
         rejoin->cause = job->err;

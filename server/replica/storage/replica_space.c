@@ -123,12 +123,13 @@ void replica_space_read_state(struct replica *replica)
     const bool large = state.bytes > usable - usable / SPACE_LARGE_DIVISOR;
 
     if (large != space->state_large) {
-        log_write(large ? LOG_WARN : LOG_INFO, REPLICA_LOG,
-                  large
-                      ? "the state is close to its size limit, at which writes that add data are "
-                        "refused; delete data or raise limits.state_max_size: size=%llu limit=%llu"
-                      : "the state is well below its size limit again: size=%llu limit=%llu",
-                  (unsigned long long)state.bytes, (unsigned long long)state.limit_bytes);
+        log_write(
+            large ? LOG_WARN : LOG_INFO, REPLICA_LOG,
+            large
+                ? "the state is close to its size limit, at which writes that add data are "
+                  "refused; delete unused keys or raise limits.state_max_size: size=%llu limit=%llu"
+                : "the state is well below its size limit again: size=%llu limit=%llu",
+            (unsigned long long)state.bytes, (unsigned long long)state.limit_bytes);
     }
     space->state = state;
     /* The logical size omits the journal, which the last snapshot includes. */

@@ -40,7 +40,7 @@ enum {
 };
 
 #define STATE_LIMIT_MESSAGE                                                                        \
-    "no space left for the state: delete data or raise limits.state_max_size"
+    "no space left for the state: delete unused keys or raise limits.state_max_size"
 
 struct state_size {
     uint64_t bytes;       /* The logical size, or 0 if no limit is stored. */

@@ -45,13 +45,13 @@ def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_di
         stray.start()
         wait_for(
             "a refusal in the server's log",
-            lambda: "belongs to cluster " + own in stray.log() and "data_dir" in stray.log(),
+            lambda: "belongs to cluster " + own in stray.log() and "#two-sets" in stray.log(),
         )
         for server in ours.servers:
             wait_for(
                 "a refusal in the log of " + server.name,
                 lambda log=server.log: "belongs to cluster " + other in log()
-                and "data_dir" in log(),
+                and "#two-sets" in log(),
             )
         assert len(configuration(ours)) == 3
         assert stray.name not in {

@@ -63,7 +63,7 @@ static void a_hello_is_refused_only_if_both_ids_are_set_and_differ(void **state)
     assert_false(hello_fits(&self, &peer, reason, sizeof(reason)));
     assert_non_null(strstr(reason, "07080000-0000-0000-0000-000000000000"));
     assert_non_null(strstr(reason, "00000000-0000-0000-0000-000000000001"));
-    assert_non_null(strstr(reason, "empty its data_dir"));
+    assert_non_null(strstr(reason, "recovery.md#two-sets-of-servers"));
     peer = self;
     (void)strcpy(peer.datacenter, "dc2");
     assert_false(hello_fits(&self, &peer, reason, sizeof(reason)));

@@ -41,14 +41,6 @@ static int inspect_sync(void *context, int handle)
     return 0;
 }
 
-static int inspect_allocate(void *context, int file, uint64_t bytes)
-{
-    (void)context;
-    (void)file;
-    (void)bytes;
-    return 0;
-}
-
 static int inspect_rename(void *context, int dir, const char *from, const char *to)
 {
     (void)context;
@@ -74,7 +66,6 @@ static struct wal_files inspect_files(void)
     files.dir_open = wal_open_existing_dir;
     files.pwritev = inspect_pwritev;
     files.fdatasync = inspect_sync;
-    files.allocate = inspect_allocate;
     files.dir_sync = inspect_sync;
     files.rename = inspect_rename;
     files.unlink = inspect_unlink;

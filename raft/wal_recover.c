@@ -424,6 +424,12 @@ static int wal_scan_header(struct wal_scan *scan, uint64_t id)
         return wal_scan_corrupt(scan, scan->header.bytes,
                                 "the file is longer than the segment header specifies");
     }
+    /* A segment gets its name only after its size has been synced, so no crash leaves a short
+     * file. The missing part may have held acknowledged entries. */
+    if (scan->size < scan->header.bytes) {
+        return wal_scan_corrupt(scan, scan->size,
+                                "the file is shorter than the segment header specifies");
+    }
     if (scan->header.next > wal_index_max || scan->header.prev_term > wal_term_max ||
         scan->header.term > wal_term_max) {
         return wal_scan_corrupt(scan, 32, "the segment header has an invalid index or term");
@@ -484,7 +490,7 @@ static int wal_scan_batches(struct wal_scan *scan)
 }
 
 /* Zeroes the segment after its last complete batch, so that remnants of a torn batch can never be
- * mistaken for part of a later one. Also restores the file's preallocated size. */
+ * mistaken for part of a later one. */
 static int wal_scan_cut(struct wal_scan *scan)
 {
     const struct wal_files *files = scan->wal->files;
@@ -506,10 +512,6 @@ static int wal_scan_cut(struct wal_scan *scan)
         memset(scan->bytes + at, 0, size);
         struct iovec iov = {.iov_base = scan->bytes + at, .iov_len = size};
         error = wal_write_all(files, scan->fd, &iov, 1, at);
-        changed = true;
-    }
-    if (error == 0 && scan->size < scan->header.bytes) {
-        error = files->allocate(files->context, scan->fd, scan->header.bytes);
         changed = true;
     }
     if (error == 0 && changed) {

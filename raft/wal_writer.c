@@ -140,28 +140,17 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
     const struct wal_files *files = wal->files;
 
     *error = 0;
-    if (writer->spare_fd < 0) {
-        return wal_writer_spare_make(wal, bytes, message, error);
-    }
-    if (writer->spare_bytes >= bytes) {
+    if (writer->spare_fd >= 0 && writer->spare_bytes >= bytes) {
         return WAL_OK;
     }
-    /* Extend the preallocated file, because this write is larger than a normal segment. */
-    *error = wal_writer_awaits_trim(wal, bytes - writer->spare_bytes, wal_writer_allowance(wal))
-                 ? -ENOSPC
-                 : files->allocate(files->context, writer->spare_fd, bytes);
-    if (*error == 0) {
-        *error = files->fdatasync(files->context, writer->spare_fd);
+    /* A spare that is too small is replaced, not extended. After a failed sync of an extension,
+     * the file's size on disk would be unknown, and recovery refuses a segment of another size. */
+    if (writer->spare_fd >= 0) {
+        files->close(files->context, writer->spare_fd);
+        writer->spare_fd = -1;
+        atomic_fetch_sub(&wal->shared.disk_bytes, writer->spare_bytes);
     }
-    if (*error != 0) {
-        return wal_error(message, WAL_EIO,
-                         "%s/%s: failed to extend the file to %" PRIu64 " bytes: %s",
-                         wal->options.dir, wal_spare_name, bytes, strerror(-*error));
-    }
-    atomic_fetch_add(&wal->shared.disk_bytes, bytes - writer->spare_bytes);
-    writer->spare_bytes = bytes;
-    writer->awaits_trim = false;
-    return WAL_OK;
+    return wal_writer_spare_make(wal, bytes, message, error);
 }
 
 int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64_t end,

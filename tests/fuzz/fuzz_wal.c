@@ -30,20 +30,11 @@ static void fuzz_remove(void)
     (void)rmdir(fuzz_dir);
 }
 
-/* Syncs and disk space allocations are skipped. This is faster, and it keeps a fuzzed header from
- * creating a huge file. */
+/* Syncs are skipped, because that is faster. */
 static int fuzz_sync(void *context, int fd)
 {
     (void)context;
     (void)fd;
-    return 0;
-}
-
-static int fuzz_allocate(void *context, int fd, uint64_t bytes)
-{
-    (void)context;
-    (void)fd;
-    (void)bytes;
     return 0;
 }
 
@@ -91,7 +82,6 @@ static struct wal *fuzz_open(struct raft_state *state)
     files = wal_files_default;
     files.fdatasync = fuzz_sync;
     files.dir_sync = fuzz_sync;
-    files.allocate = fuzz_allocate;
     int rc = wal_open(&options, &wal, state, message);
     assert((rc == WAL_OK) == (wal != NULL));
     assert(rc == WAL_OK || message[0] != '\0');
@@ -164,6 +154,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     int fd = open(path, O_WRONLY | O_TRUNC | O_CLOEXEC);
     assert(fd >= 0);
     assert(write(fd, bytes, size - 1) == (ssize_t)(size - 1));
+    /* Recovery refuses a short file, so pad it to the size in its header. */
+    if (size > WAL_HEADER_BYTES && wal_get_u64(bytes + 24) >= size &&
+        wal_get_u64(bytes + 24) <= FUZZ_BYTES_MAX) {
+        assert(ftruncate(fd, (off_t)wal_get_u64(bytes + 24)) == 0);
+    }
     (void)close(fd);
     free(bytes);
 

@@ -123,7 +123,9 @@ static struct test_image make_small(void)
     return image;
 }
 
-static void test_a_file_cut_at_any_byte_keeps_every_whole_batch(void **state)
+/* Regression test: a short file was taken for a torn write, so a server voted although it had lost
+ * acknowledged entries. */
+static void test_a_file_cut_at_any_byte_is_refused(void **state)
 {
     (void)state;
     struct test_image image = make_small();
@@ -131,8 +133,10 @@ static void test_a_file_cut_at_any_byte_keeps_every_whole_batch(void **state)
     for (size_t cut = layout.ends[2]; cut <= layout.ends[4]; cut++) {
         test_image_put(&image);
         test_file_write(1, image.files[0].data, cut);
-        check_recovers("cut", cut, last_at(&layout, cut));
+        check_refused("cut", cut, 1);
     }
+    test_file_write(1, image.files[0].data, image.files[0].size - 1);
+    check_refused("cut", image.files[0].size - 1, 1);
     test_image_free(&image);
 }
 
@@ -597,7 +601,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
 #define TEST(name) wal_unit_test(name, setup)
-        TEST(test_a_file_cut_at_any_byte_keeps_every_whole_batch),
+        TEST(test_a_file_cut_at_any_byte_is_refused),
         TEST(test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch),
         TEST(test_a_batch_with_any_hole_was_never_acknowledged),
         TEST(test_a_flip_in_the_last_batch_cuts_that_batch_alone),

@@ -288,6 +288,34 @@ static void test_a_full_disk_is_tried_again_when_due(void **state)
     test_log_close(&log);
 }
 
+/* A write that exceeds a segment needs a larger spare. If the sync of its size fails, a second sync
+ * reports success although nothing was stored. A power failure could then leave a short segment,
+ * which recovery refuses. The file must therefore never be used. */
+static void test_a_spare_whose_size_was_not_synced_is_discarded(void **state)
+{
+    (void)state;
+    struct test_log log;
+    char spare[TEST_PATH_BYTES_MAX + sizeof("/spare")];
+    (void)snprintf(spare, sizeof(spare), "%s/spare", test_dir);
+    init(&log);
+    test_log_open_ok(&log);
+    (void)run(&log);
+    assert_int_equal(access(spare, F_OK), 0);
+    assert_int_equal(test_log_write(&log, 0, 1, 200, 1), WAL_OK);
+    world.sync_error = ENOSPC;
+    (void)run(&log);
+    assert_int_equal(access(spare, F_OK), -1);
+    assert_int_equal(wal_disk_bytes(log.wal), WAL_SEGMENT_BYTES_MIN);
+    world.sync_error = 0;
+    world.now_us = wal_step_due_us(log.wal);
+    (void)run(&log);
+    assert_int_equal(log.durable, 1);
+    test_log_close(&log);
+    test_log_open_ok(&log);
+    test_log_check_range(&log, 1, 200, 1);
+    test_log_close(&log);
+}
+
 /* When a sync fails, wal_step reports the failure through on_failed, and the log rejects all
  * further writes. */
 static void test_a_failed_sync_ends_the_steps(void **state)
@@ -543,6 +571,7 @@ int main(int argc, char **argv)
         TEST(test_a_log_that_may_not_grow_waits_for_a_trim),
         TEST(test_writes_alternate_with_the_deletions_of_a_trim),
         TEST(test_the_wait_for_a_trim_ends),
+        TEST(test_a_spare_whose_size_was_not_synced_is_discarded),
         TEST(test_a_failed_sync_ends_the_steps),
         TEST(test_an_abandoned_log_keeps_what_was_durable),
         TEST(test_syncs_and_batches_are_counted),

@@ -92,7 +92,7 @@ struct wal_options {
     uint32_t full_retry_ms; /* retry interval while the disk is full; 0 selects 500 */
     /* Once the log has been idle for this long, the writer appends a record which shows that the
      * last batch was synced. Recovery can then tell later corruption of that batch from a write
-     * torn by a crash. 0 selects 100. */
+     * torn by a crash. A busy log records how far it is synced at this interval. 0 selects 100. */
     uint32_t idle_ms;
 };
 

@@ -8,7 +8,9 @@
 
 static const uint8_t wal_magic[8] = {'P', 'C', 'R', 'A', 'F', 'T', 'L', 'G'};
 
-static_assert(WAL_HEADER_BYTES <= WAL_FIRST_OFFSET, "the header fits before the first record");
+static_assert(WAL_HEADER_BYTES <= WAL_SYNCED_OFFSET, "the header fits before the synced length");
+static_assert(WAL_SYNCED_OFFSET + WAL_SYNCED_BYTES <= WAL_FIRST_OFFSET,
+              "the synced length fits before the first record");
 static_assert(WAL_FIRST_OFFSET % WAL_ALIGN_BYTES == 0, "records are aligned");
 static_assert(WAL_RECORD_BYTES % WAL_ALIGN_BYTES == 0, "records are aligned");
 static_assert(WAL_FIRST_OFFSET + 4 * WAL_RECORD_BYTES < WAL_SEGMENT_BYTES_MIN,
@@ -68,6 +70,22 @@ int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t 
     }
     *out = header;
     return WAL_OK;
+}
+
+void wal_synced_encode(const struct crc32c *crc32c, uint32_t salt, uint64_t end,
+                       uint8_t out[WAL_SYNCED_BYTES])
+{
+    wal_put_u64(out, end);
+    wal_put_u32(out + 8, crc32c_update(crc32c, salt, out, 8));
+}
+
+uint64_t wal_synced_decode(const struct crc32c *crc32c, uint32_t salt,
+                           const uint8_t bytes[WAL_SYNCED_BYTES])
+{
+    if (wal_get_u32(bytes + 8) != crc32c_update(crc32c, salt, bytes, 8)) {
+        return 0;
+    }
+    return wal_get_u64(bytes);
 }
 
 void wal_record_encode(const struct wal_record *record, uint8_t out[WAL_RECORD_BYTES])

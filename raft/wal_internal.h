@@ -20,8 +20,11 @@
 enum {
     WAL_FORMAT_VERSION = 1,
     WAL_HEADER_BYTES = 96,
-    /* Offset of the first record in a segment. The segment header has the first page to itself, so
-     * that appends never rewrite it. */
+    /* Offset and size of the "synced length", which says how much of the segment has been synced.
+     * It is overwritten, so it does not share a sector of 512 bytes with the header. */
+    WAL_SYNCED_OFFSET = 512,
+    WAL_SYNCED_BYTES = 12,
+    /* Offset of the first record in a segment. Appends never rewrite the page before it. */
     WAL_FIRST_OFFSET = 4096,
     WAL_RECORD_BYTES = 32,
     WAL_ALIGN_BYTES = 8,
@@ -117,6 +120,14 @@ void wal_header_encode(const struct crc32c *crc32c, const struct wal_header *hea
 /* Decodes an untrusted segment header. Returns WAL_ECORRUPT or WAL_EFORMAT on failure. */
 int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t size,
                       struct wal_header *out);
+
+/* Encodes the synced length of a segment, which is `end` bytes. */
+void wal_synced_encode(const struct crc32c *crc32c, uint32_t salt, uint64_t end,
+                       uint8_t out[WAL_SYNCED_BYTES]);
+/* Decodes an untrusted synced length. Returns 0 if a crash has torn it, or if it was never written,
+ * as in the segments of version 0.7.0. */
+uint64_t wal_synced_decode(const struct crc32c *crc32c, uint32_t salt,
+                           const uint8_t bytes[WAL_SYNCED_BYTES]);
 
 /* Writes all fields of a record header except the batch number and checksum. The event loop calls
  * this function when it queues a record. The writer thread later fills in the two remaining fields
@@ -322,6 +333,8 @@ struct wal_writer {
     bool mark_due;
     /* When to call wal_writer_mark if the log stays idle, or 0 if that is not scheduled. */
     uint64_t mark_at_us;
+    /* When a busy log updates its synced length, or 0 if that length covers all batches. */
+    uint64_t synced_at_us;
     uint64_t sync_us; /* duration of the last batch sync */
     char message[WAL_ERROR_BYTES_MAX];
 };

@@ -1,8 +1,9 @@
 /* Recovers the log by reading all segments, oldest first, and rebuilding the index and the state.
  *
  * Damage in the last batch of the last segment is treated as a torn write, provided that no record
- * of a later batch follows. The damaged batch is then discarded. Any other damage affects
- * acknowledged entries, so recovery fails with WAL_ECORRUPT and reports the file and offset. */
+ * of a later batch follows, and that the segment's synced length does not include it. The damaged
+ * batch is then discarded. Any other damage affects acknowledged entries, so recovery fails with
+ * WAL_ECORRUPT and reports the file and offset. */
 
 #include <assert.h>
 #include <errno.h>
@@ -534,6 +535,10 @@ static int wal_scan_resume(struct wal_scan *scan)
     }
     if (wal_scan_proof(scan)) {
         return wal_scan_corrupt(scan, scan->damage, "corrupt record before the end of the log");
+    }
+    if (scan->end <
+        wal_synced_decode(&scan->wal->crc32c, scan->header.salt, scan->bytes + WAL_SYNCED_OFFSET)) {
+        return wal_scan_corrupt(scan, scan->damage, "records that were synced are missing");
     }
     if (scan->end + WAL_RECORD_BYTES > scan->header.bytes) {
         return wal_scan_corrupt(scan, scan->end,

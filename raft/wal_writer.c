@@ -588,6 +588,45 @@ static void wal_writer_count(struct wal *wal, const struct wal_batch *batch)
     }
 }
 
+/* Records in the segment's first page that the segment is synced up to its current end. Recovery
+ * can then tell that the end has been lost, even if nothing but zeros remains of it. The length
+ * becomes durable with the next sync. It needs none of its own, because an older length is true as
+ * well. For the same reason, a full disk is no error. */
+static int wal_writer_put_synced(struct wal *wal)
+{
+    struct wal_writer *writer = &wal->writer;
+    uint8_t bytes[WAL_SYNCED_BYTES];
+    char name[WAL_NAME_BYTES_MAX];
+    struct iovec iov = {.iov_base = bytes, .iov_len = sizeof(bytes)};
+
+    assert(writer->mark_due); /* Nothing has been appended since the last sync. */
+    writer->synced_at_us = 0;
+    wal_synced_encode(&wal->crc32c, writer->segment->salt, writer->end, bytes);
+    const int error = wal_write_all(wal->files, writer->fd, &iov, 1, WAL_SYNCED_OFFSET);
+    if (error != 0 && !wal_is_full(error)) {
+        wal_segment_name(writer->segment->id, name);
+        return wal_error(writer->message, WAL_EIO, "%s/%s: write failed at offset %d: %s",
+                         wal->options.dir, name, WAL_SYNCED_OFFSET, strerror(-error));
+    }
+    return WAL_OK;
+}
+
+/* Updates the synced length of a log that is never idle. Doing so after every batch would add a
+ * page to every sync. */
+static int wal_writer_put_synced_if_due(struct wal *wal)
+{
+    struct wal_writer *writer = &wal->writer;
+    const uint64_t now_us = wal_now_us(wal);
+
+    if (writer->synced_at_us == 0) {
+        writer->synced_at_us = now_us + (uint64_t)wal->options.idle_ms * 1000;
+    }
+    if (now_us < writer->synced_at_us) {
+        return WAL_OK;
+    }
+    return wal_writer_put_synced(wal);
+}
+
 /* Writes and syncs a batch. After WAL_FULL, it may be called again for the same batch. */
 static int wal_writer_store(struct wal *wal, struct wal_batch *batch)
 {
@@ -628,7 +667,7 @@ static int wal_writer_store(struct wal *wal, struct wal_batch *batch)
     writer->batch++;
     writer->mark_due = true;
     writer->mark_at_us = 0;
-    return WAL_OK;
+    return wal_writer_put_synced_if_due(wal);
 }
 
 /* Stores the batch, returns its chunks to the event loop and calls on_durable. */
@@ -666,7 +705,10 @@ static int wal_writer_mark(struct wal *wal)
     struct wal_batch empty = {0};
     uint8_t mark[WAL_RECORD_BYTES];
 
-    assert(writer->mark_due);
+    int rc = wal_writer_put_synced(wal);
+    if (rc != WAL_OK) {
+        return rc;
+    }
     writer->mark_due = false;
     if (writer->end + (uint64_t)2 * WAL_RECORD_BYTES > writer->segment->bytes) {
         /* Skip the mark, because the remaining space is needed for the seal record that ends the
@@ -674,7 +716,7 @@ static int wal_writer_mark(struct wal *wal)
         return WAL_OK;
     }
     wal_writer_mark_encode(wal, 0, mark);
-    int rc = wal_writer_put(wal, &empty, mark);
+    rc = wal_writer_put(wal, &empty, mark);
     if (rc == WAL_OK) {
         writer->end += WAL_RECORD_BYTES;
     }

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "raft/wal_internal.h"
 #include "tests/sim/sim_full.h"
 
 enum { SIM_HANDLE_DIR = SIM_HANDLES_MAX, SIM_HANDLE_LOCK };
@@ -419,6 +420,9 @@ static int disk_fdatasync(void *context, int handle)
     for (size_t i = 0; i < file->pending_count; i++) {
         const struct sim_extent *extent = &file->pending[i];
         file_sync_extent(file, extent, extent->bytes);
+        if (extent->offset == WAL_SYNCED_OFFSET) {
+            continue; /* The synced length is no batch. */
+        }
         if (!extent->zeros && extent->offset < last) {
             last = extent->offset;
         }

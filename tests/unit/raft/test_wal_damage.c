@@ -298,6 +298,22 @@ static void test_a_marked_last_batch_is_not_taken_for_torn(void **state)
     test_image_free(&image);
 }
 
+/* A power failure can tear the synced length on all servers at once, so that must not matter. */
+static void test_a_damaged_synced_length_is_ignored(void **state)
+{
+    (void)state;
+    struct test_log log;
+    init(&log);
+    test_log_open_ok(&log);
+    test_log_batch(&log, 1, 2, 1);
+    test_log_close(&log);
+    struct test_image image = test_image_take();
+    assert_int_equal(wal_get_u64(image.files[0].data + WAL_SYNCED_OFFSET),
+                     layout_of(&image.files[0]).ends[0]);
+    flip_all(&image, 1, WAL_SYNCED_OFFSET, WAL_SYNCED_OFFSET + WAL_SYNCED_BYTES, 2, false);
+    test_image_free(&image);
+}
+
 static void test_the_idle_mark_is_written_after_a_quiet_period(void **state)
 {
     (void)state;
@@ -609,6 +625,7 @@ int main(int argc, char **argv)
         TEST(test_two_swapped_blocks_are_refused),
         TEST(test_a_flip_in_a_header_is_refused),
         TEST(test_a_marked_last_batch_is_not_taken_for_torn),
+        TEST(test_a_damaged_synced_length_is_ignored),
         TEST(test_the_idle_mark_is_written_after_a_quiet_period),
         TEST(test_a_lost_mark_before_a_torn_batch_is_no_damage),
         TEST(test_an_untouched_image_recovers),

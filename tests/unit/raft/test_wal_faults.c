@@ -510,14 +510,14 @@ static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **st
     test_log_close(&log);
     /* The six strings below stand for these steps, in order: write a batch; turn the spare into the
      * next segment (write and sync its header, rename it, sync the directory); write the seal that
-     * closes the old segment; write the next batch; create a new spare; write the empty batch that
-     * marks a clean close. */
+     * closes the old segment; write the next batch; create a new spare; write the synced length
+     * and the empty batch that marks a clean close. */
     assert_string_equal(traced(trace), "WS"
                                        "WSRD"
                                        "WS"
                                        "WS"
                                        "UAS"
-                                       "WS");
+                                       "WWS");
     test_log_open_ok(&log);
     test_log_batch(&log, 27, 60, 1);
     test_log_batch(&log, 87, 1, 1);

@@ -186,6 +186,57 @@ static void test_the_idle_mark_is_due_after_a_quiet_period(void **state)
     test_log_close(&log);
 }
 
+/* Kills the process, and zeroes the segment from its second page of records on. */
+static int open_with_zeroed_tail(struct test_log *log)
+{
+    const size_t from = WAL_FIRST_OFFSET + 4096;
+
+    wal_abandon(log->wal);
+    log->wal = NULL;
+    struct test_bytes file = test_file_read(1);
+    memset(file.data + from, 0, file.size - from);
+    test_file_write(1, file.data, file.size);
+    free(file.data);
+    return test_log_open(log);
+}
+
+/* Regression test: a log that was zeroed from some page on looked as if it ended there. */
+static void test_an_idle_log_with_a_zeroed_tail_is_refused(void **state)
+{
+    (void)state;
+    struct test_log log;
+    init(&log);
+    log.options.segment_bytes = WAL_AHEAD_BYTES;
+    test_log_open_ok(&log);
+    assert_int_equal(test_log_write(&log, 0, 1, 100, 1), WAL_OK);
+    (void)run(&log);
+    const unsigned syncs = world.syncs;
+    world.now_us = wal_step_due_us(log.wal);
+    (void)run(&log);
+    assert_int_equal(world.syncs, syncs);
+    assert_int_equal(open_with_zeroed_tail(&log), WAL_ECORRUPT);
+    assert_non_null(strstr(log.message, "synced are missing"));
+}
+
+static void test_a_busy_log_with_a_zeroed_tail_is_refused(void **state)
+{
+    (void)state;
+    struct test_log log;
+    init(&log);
+    log.options.segment_bytes = WAL_AHEAD_BYTES;
+    test_log_open_ok(&log);
+    (void)run(&log);
+    const unsigned syncs = world.syncs;
+    world.sync_us = 10 * 1000;
+    for (raft_index i = 0; i < 20; i++) {
+        assert_int_equal(test_log_write(&log, 0, 1 + 10 * i, 10, 1), WAL_OK);
+        assert_true(wal_step(log.wal));
+    }
+    assert_int_equal(world.syncs, syncs + 20);
+    assert_int_equal(open_with_zeroed_tail(&log), WAL_ECORRUPT);
+    assert_non_null(strstr(log.message, "synced are missing"));
+}
+
 /* After a period without writes, the log appends an idle mark (an empty batch). That mark must be
  * synced before the next segment is put in place, because the new segment's header records where
  * the previous segment ends, including the mark. If a power failure lost the mark but kept the
@@ -564,6 +615,8 @@ int main(int argc, char **argv)
         TEST(test_nothing_is_durable_before_its_step),
         TEST(test_a_batch_writes_zeros_ahead_for_those_that_follow),
         TEST(test_the_idle_mark_is_due_after_a_quiet_period),
+        TEST(test_an_idle_log_with_a_zeroed_tail_is_refused),
+        TEST(test_a_busy_log_with_a_zeroed_tail_is_refused),
         TEST(test_the_mark_is_synced_before_a_segment_follows_it),
         TEST(test_file_names_are_synced_before_the_log_continues),
         TEST(test_a_seal_is_synced_before_the_log_continues),

@@ -40,6 +40,9 @@ struct wal_scan {
     uint64_t end;     /* offset after the last complete batch */
     uint32_t batch;   /* number of the next batch */
     uint64_t batches; /* count of complete batches */
+    /* A later batch proves that the segment was synced up to this offset. The sync of the rest may
+     * have failed. */
+    uint64_t proven;
     bool sealed;
     /* The offset at which the scan stopped, because it found no valid record of the batch that it
      * was reading. */
@@ -157,9 +160,9 @@ static int wal_scan_read(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Opens the segment and reads all of it. If `sync` is true, syncs the file first. That is needed if
- * the previous process may have left unsynced data in it. */
-static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
+/* Opens the segment and reads all of it. The data may come from the page cache, and need not be on
+ * the disk; see wal_scan_rewrite. */
+static int wal_scan_load(struct wal_scan *scan, uint64_t id)
 {
     const struct wal_files *files = scan->wal->files;
 
@@ -175,16 +178,6 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
     }
     if (scan->size > (uint64_t)WAL_SEGMENT_BYTES_MAX + WAL_WRITE_BYTES_MAX) {
         return wal_scan_corrupt(scan, 0, "the file exceeds the maximum segment size");
-    }
-    if (sync && !scan->wal->read_only) {
-        /* A killed process may have left unsynced data. Sync that data before the server relies on
-         * it. If an earlier sync failed, the page cache may differ from the disk, so also drop the
-         * cached pages before reading. */
-        error = files->fdatasync(files->context, scan->fd);
-        if (error != 0) {
-            return wal_scan_errno(scan, -error, "sync");
-        }
-        files->forget(files->context, scan->fd);
     }
     scan->bytes = calloc(1, scan->size == 0 ? 1 : scan->size);
     if (scan->bytes == NULL) {
@@ -468,8 +461,10 @@ static int wal_scan_join(struct wal_scan *scan, bool first, const struct wal_sca
 static int wal_scan_batches(struct wal_scan *scan)
 {
     uint64_t end;
+    uint64_t last_sync = WAL_FIRST_OFFSET;
 
     scan->end = WAL_FIRST_OFFSET;
+    scan->proven = WAL_FIRST_OFFSET;
     scan->batch = 1;
     scan->batches = 0;
     scan->sealed = false;
@@ -478,11 +473,13 @@ static int wal_scan_batches(struct wal_scan *scan)
         if (rc != WAL_OK) {
             return rc;
         }
+        scan->proven = last_sync;
         /* Advance the expected batch number, unless this batch consists of only a commit record.
          * The writer appends such an empty batch when it is idle, and gives the next batch the same
          * number (wal_writer_mark). */
         if (end - scan->end > WAL_RECORD_BYTES) {
             scan->batch++;
+            last_sync = end;
         }
         scan->end = end;
         scan->batches++;
@@ -521,6 +518,33 @@ static int wal_scan_cut(struct wal_scan *scan)
     return error == 0 ? WAL_OK : wal_scan_errno(scan, -error, "discard an incomplete write");
 }
 
+/* Writes the last batch and the zeros after it again, and syncs them. The previous process may have
+ * been killed before its sync, or that sync may have failed. Linux then keeps the data readable but
+ * never writes it, and later syncs succeed.
+ *
+ * Dropping the cached pages is no remedy. That call is only advisory, and ext4 may be unable to
+ * read preallocated blocks whose first write has failed, until they are written again. */
+static int wal_scan_rewrite(struct wal_scan *scan)
+{
+    const struct wal_files *files = scan->wal->files;
+    uint64_t end = scan->end + WAL_AHEAD_BYTES;
+
+    if (end > scan->size) {
+        end = scan->size;
+    }
+    assert(scan->proven < end);
+    struct iovec iov = {.iov_base = scan->bytes + scan->proven,
+                        .iov_len = (size_t)(end - scan->proven)};
+    int error = wal_write_all(files, scan->fd, &iov, 1, scan->proven);
+    if (error == 0) {
+        error = files->fdatasync(files->context, scan->fd);
+    }
+    if (error != 0) {
+        return wal_scan_errno(scan, -error, "write the last batch again");
+    }
+    return WAL_OK;
+}
+
 /* Prepares the last segment for appending and passes its file descriptor to the writer. */
 static int wal_scan_resume(struct wal_scan *scan)
 {
@@ -545,6 +569,9 @@ static int wal_scan_resume(struct wal_scan *scan)
                                 "the segment has no space left for its seal record");
     }
     int rc = wal_scan_cut(scan);
+    if (rc == WAL_OK) {
+        rc = wal_scan_rewrite(scan);
+    }
     if (rc != WAL_OK) {
         return rc;
     }
@@ -584,9 +611,7 @@ static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint
                             size_t position, size_t count)
 {
     bool last = position + 1 == count;
-    /* Sync the last two segments. The second-to-last segment may end in an unsynced seal record,
-     * because that record is written after the last segment is created. */
-    int rc = wal_scan_load(scan, id, position + 2 >= count);
+    int rc = wal_scan_load(scan, id);
 
     if (rc == WAL_OK) {
         rc = wal_scan_header(scan, id);
@@ -613,6 +638,10 @@ static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint
     atomic_fetch_add(&scan->wal->shared.disk_bytes, scan->header.bytes);
     if (position > 0 && !before->sealed) {
         rc = wal_scan_seal_before(scan, before);
+    } else if (position > 0 && last && scan->batches == 0) {
+        /* No batch proves that the seal has been synced; see wal_scan_rewrite. */
+        rc = wal_writer_seal(scan->wal, before->fd, before->segment, before->end, before->batch,
+                             scan->message);
     }
     if (rc == WAL_OK && !last && !scan->sealed && position + 2 < count) {
         rc = wal_scan_corrupt(scan, scan->damage, "corrupt record before the end of the log");

@@ -413,6 +413,9 @@ static int disk_fdatasync(void *context, int handle)
         /* As on Linux, a failed sync marks the pages clean even though some were not written. */
         files->sync_fails = false;
         file_sync_some(files, file);
+        if (sim_chance(files->sim, 5000)) {
+            file_reread(file); /* The kernel evicts the pages. */
+        }
         return -EIO;
     }
     uint64_t last = UINT64_MAX;

@@ -19,6 +19,11 @@ static struct {
     bool named_early;     /* a segment was renamed while some file had unsynced writes */
     uint64_t reported_us; /* last duration reported to on_synced */
     size_t reported_entries;
+    uint64_t offset; /* file offset of the last write */
+    /* A file offset, and the size of the last write to it. */
+    uint64_t watched_offset;
+    size_t watched_bytes;
+    unsigned good_syncs; /* number of syncs that still succeed despite sync_error */
 } world;
 
 static uint64_t world_now_us(void *context)
@@ -42,9 +47,13 @@ static int world_allocate(void *context, int file, uint64_t bytes)
 static ssize_t world_pwritev(void *context, int file, const struct iovec *iov, int count,
                              uint64_t offset)
 {
+    world.offset = offset;
     world.written = 0;
     for (int i = 0; i < count; i++) {
         world.written += iov[i].iov_len;
+    }
+    if (offset == world.watched_offset) {
+        world.watched_bytes = world.written;
     }
     assert_in_range(file, 0, 1023);
     world.dirty[file] = true;
@@ -70,9 +79,13 @@ static int world_dir_sync(void *context, int directory)
 static int world_fdatasync(void *context, int file)
 {
     (void)context;
-    world.dirty[file] = world.sync_error != 0 && world.dirty[file];
+    world.dirty[file] = false; /* As on Linux, a failed sync is not repeated. */
     world.syncs++;
     world.now_us += world.sync_us;
+    if (world.good_syncs > 0) {
+        world.good_syncs--;
+        return 0;
+    }
     return -world.sync_error;
 }
 
@@ -279,28 +292,6 @@ static void test_file_names_are_synced_before_the_log_continues(void **state)
     test_log_close(&log);
 }
 
-/* Regression test: an undamaged log failed to open. A process was killed after it had written a
- * seal (the record that closes a segment) but before it had synced the seal. The next process
- * continued the log, and then a power failure lost the seal. */
-static void test_a_seal_is_synced_before_the_log_continues(void **state)
-{
-    (void)state;
-    struct test_log log;
-    init(&log);
-    test_log_open_ok(&log);
-    for (unsigned i = 0; i < 3; i++) {
-        assert_int_equal(test_log_write(&log, 0, 1 + 100 * i, 100, 1), WAL_OK);
-        (void)run(&log); /* Each write goes into a segment of its own. */
-    }
-    wal_abandon(log.wal);
-    log.wal = NULL;
-    world.syncs = 0;
-    test_log_open_ok(&log);
-    /* Opening must have synced two files: the last segment, and the previous one with its seal. */
-    assert_int_equal(world.syncs, 2);
-    test_log_close(&log);
-}
-
 static void test_a_full_disk_is_tried_again_when_due(void **state)
 {
     (void)state;
@@ -387,6 +378,51 @@ static void test_a_failed_sync_ends_the_steps(void **state)
     assert_false(wal_step(log.wal));
     test_log_check(&log, 1, 1); /* Entries can still be read after the failure. */
     wal_abandon(log.wal);
+}
+
+/* Lets the sync after `good_syncs` others fail, while the log stores `count` entries. Then restarts
+ * the process, and checks that it repeats and syncs the write whose sync has failed. */
+static void check_failed_sync_is_written_again(size_t count, unsigned good_syncs, raft_index last)
+{
+    struct test_log log;
+    init(&log);
+    test_log_open_ok(&log);
+    assert_int_equal(test_log_write(&log, 0, 1, 20, 1), WAL_OK);
+    (void)run(&log);
+    assert_int_equal(test_log_write(&log, 0, 21, count, 1), WAL_OK);
+    world.sync_error = EIO;
+    world.good_syncs = good_syncs;
+    (void)run(&log);
+    assert_true(log.failed);
+    const uint64_t offset = world.offset;
+    const size_t written = world.written;
+    wal_abandon(log.wal);
+
+    world.sync_error = 0;
+    world.watched_offset = offset;
+    init(&log);
+    test_log_open_ok(&log);
+    assert_int_equal(log.state.last_index, last);
+    assert_true(world.watched_bytes >= written);
+    for (size_t i = 0; i < sizeof(world.dirty) / sizeof(world.dirty[0]); i++) {
+        assert_false(world.dirty[i]);
+    }
+    test_log_close(&log);
+}
+
+/* Data whose sync has failed can still be read from the page cache, but is not on the disk. */
+static void test_a_batch_whose_sync_failed_is_written_again(void **state)
+{
+    (void)state;
+    check_failed_sync_is_written_again(1, 0, 21);
+}
+
+/* Otherwise a power failure could lose the seal after the log has continued in the next segment. */
+static void test_a_seal_whose_sync_failed_is_written_again(void **state)
+{
+    (void)state;
+    /* The write needs a new segment, whose header is synced before the seal. */
+    check_failed_sync_is_written_again(15, 1, 20);
 }
 
 /* When the process is killed, durable entries survive and entries that were only queued are
@@ -619,13 +655,14 @@ int main(int argc, char **argv)
         TEST(test_a_busy_log_with_a_zeroed_tail_is_refused),
         TEST(test_the_mark_is_synced_before_a_segment_follows_it),
         TEST(test_file_names_are_synced_before_the_log_continues),
-        TEST(test_a_seal_is_synced_before_the_log_continues),
         TEST(test_a_full_disk_is_tried_again_when_due),
         TEST(test_a_log_that_may_not_grow_waits_for_a_trim),
         TEST(test_writes_alternate_with_the_deletions_of_a_trim),
         TEST(test_the_wait_for_a_trim_ends),
         TEST(test_a_spare_whose_size_was_not_synced_is_discarded),
         TEST(test_a_failed_sync_ends_the_steps),
+        TEST(test_a_batch_whose_sync_failed_is_written_again),
+        TEST(test_a_seal_whose_sync_failed_is_written_again),
         TEST(test_an_abandoned_log_keeps_what_was_durable),
         TEST(test_syncs_and_batches_are_counted),
         TEST(test_the_oldest_write_ages_until_it_is_durable),

@@ -243,7 +243,8 @@ static void test_a_rename_is_atomic(void **state)
 }
 
 /* When a sync fails, Linux marks the pages as clean although it has not written them, so the next
- * sync succeeds without making them durable. The simulated disk must behave in the same way. */
+ * sync succeeds without making them durable. They stay readable until the kernel evicts them. The
+ * simulated disk must behave in the same way. */
 static void test_a_later_sync_does_not_repair_a_failed_one(void **state)
 {
     size_t lost = 0;
@@ -257,12 +258,12 @@ static void test_a_later_sync_does_not_repair_a_failed_one(void **state)
         sim->full->files[0].sync_fails = true;
         assert_int_equal(sync_file(file), -EIO);
         assert_int_equal(sync_file(file), 0);
-        assert_int_equal(count("a", 0, 'x'), BYTES); /* The data is still in the page cache. */
+        const bool cached = count("a", 0, 'x') == BYTES;
         disk->forget(disk->context, file);
         const size_t left = count("a", 0, 'x');
         crash(file, true);
         assert_int_equal(count("a", 0, 'x'), left);
-        lost += left < BYTES ? 1 : 0;
+        lost += cached && left < BYTES ? 1 : 0;
         end();
     }
     assert_in_range(lost, SEEDS / 10, SEEDS);

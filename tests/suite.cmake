@@ -110,6 +110,7 @@ proconsul_test(sim_replay system COMMAND sh tests/sim/test_replay.sh $<TARGET_FI
 proconsul_simulation(sim_site_short default site_sim --seeds 4)
 proconsul_simulation(sim_site system site_sim --first 5 --seeds 20)
 proconsul_simulation(sim_site_damage system site_sim --fault damage --seeds 8)
+proconsul_simulation(sim_site_errors system site_sim --fault errors --seeds 3)
 proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)

@@ -162,7 +162,7 @@ void replica_free(struct replica *replica)
     assert(replica->snapshots.work == NULL);
     file_queue_free(replica->files);
     raft_free(replica->raft);
-    replica_snapshot_set_dir(replica, NULL);
+    replica_snapshot_deinit(replica);
     store_close(replica->store);
     replica_session_deinit(replica);
     replica_succession_deinit(replica);

@@ -62,8 +62,8 @@ static const struct kind {
     [AUDIT_FILES_UNUSABLE] =
         {"files-unusable", CRITICAL, QUICK | PUBLIC,
          "The Raft log or the snapshots on %n are damaged or cannot be written.",
-         "The server does not vote. It replaces the files once the other servers have a leader and "
-         "its data_dir is writable. Check its log and its disk, and see "
+         "The server does not vote. It keeps trying the files, and replaces damaged ones once the "
+         "other servers have a leader. Check its log and its disk, and see "
          "docs/how-to/recovery.md#unusable-files."},
     [AUDIT_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
                             "One more server failure would lose quorum.",

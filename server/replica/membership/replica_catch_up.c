@@ -130,9 +130,9 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
          * with. */
         return 0;
     }
+    replica->catch_up.active = replica->rejoin.active;
     if (replica->rejoin.active) {
-        replica->catch_up.active = true; /* The file is written when the others are replaced. */
-        return 0;
+        return 0; /* The file is written if the others are replaced. */
     }
     replica_path(replica, CATCH_UP_FILE, path);
     if (access(path, F_OK) == 0) {

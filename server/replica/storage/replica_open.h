@@ -28,17 +28,41 @@ enum {
 static_assert(REPLICA_APPEND_BYTES_MAX * REPLICA_INFLIGHT_MAX <= (int)LINK_QUEUE_BYTES_MAX / 2,
               "what is in flight to a follower fits its link");
 
+/* The result of a step that has found the files damaged, incomplete or on failing storage. */
+enum { REPLICA_EUNUSABLE = -700 };
+
+/* A log and its snapshots that are open, but that the replica does not use yet. */
+struct replica_files {
+    struct wal *wal;
+    struct raft_state state;
+    struct snapshot_dir *snapshots; /* NULL if the log is in memory */
+    struct snapshot_meta newest;    /* its index is 0 if there is no snapshot */
+    /* The last entry of the snapshot that has been loaded into the store, or 0. */
+    raft_index loaded_index;
+    raft_term loaded_term;
+};
+
 /* Opens the store, the log and the snapshots, and creates the Raft core. Unusable files are no
  * failure; see replica_rejoin.c. Returns 0, or an error code with `err` set. After a failure,
  * replica_free cleans up. */
 int replica_open_parts(struct replica *replica, struct errmsg *err);
-/* Resets the closed log as wal_reset_closed does, and opens it. The caller owns `*out`, which must
- * be NULL before. Returns 0, or an error code with `err` set. It may run on a worker thread. */
+
+/* The next three functions block, and may run on a worker thread. */
+
+/* Opens the existing log and snapshots into the zeroed `files`, and fills the empty store from a
+ * snapshot. Nothing else may write to the store meanwhile. The caller owns `files`. Returns 0,
+ * REPLICA_EUNUSABLE, or another code if the files are not to blame. After a failure, `err` is set,
+ * nothing is open, and the store is empty. */
+int replica_open_files(struct replica *replica, struct replica_files *files, struct errmsg *err);
+/* Resets the closed log as wal_reset_closed does, and opens it into `files`, which must have no
+ * log. Returns 0, or an error code with `err` set. */
 int replica_open_reset_log(struct replica *replica, raft_index index, raft_term term,
-                           struct wal **out, struct raft_state *state, struct errmsg *err);
-/* Restarts the Raft core of a server that has replaced its unusable files. Takes `wal` and the
- * empty directory `snapshots`. Ends the process if memory runs out. */
-void replica_open_resume(struct replica *replica, struct wal *wal, const struct raft_state *state,
-                         struct snapshot_dir *snapshots);
+                           struct replica_files *files, struct errmsg *err);
+/* Closes whatever is open in `files`. Cannot fail. */
+void replica_open_close_files(struct replica *replica, struct replica_files *files);
+
+/* Restarts the Raft core of a server that has run without files, and takes ownership of the content
+ * of `files`. Ends the process after an error that would also fail a start. */
+void replica_open_resume(struct replica *replica, struct replica_files *files);
 
 #endif

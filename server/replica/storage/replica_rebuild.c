@@ -18,6 +18,7 @@
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
+#include "server/replica/storage/replica_open.h"
 #include "server/replica/storage/replica_volume.h"
 
 /* Version 0.6.0 writes this file at a clean stop. If it finds the file at its next start, it serves
@@ -48,24 +49,25 @@ int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *e
 
 /* --- startup --- */
 
-/* Loads the newest readable snapshot that the log continues. */
-static int rebuild_load_snapshot(struct replica *replica, const struct raft_state *state,
-                                 struct errmsg *err)
+int replica_rebuild_load(const struct replica *replica, struct replica_files *files,
+                         struct errmsg *err)
 {
+    const struct raft_state *state = &files->state;
     struct snapshot_meta *list = calloc(SNAPSHOT_LIST_MAX, sizeof(*list));
     size_t count = 0;
 
     if (list == NULL) {
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
-    int rc = snapshot_list(replica->snapshots.dir, list, SNAPSHOT_LIST_MAX, &count, err);
+    int rc = snapshot_list(files->snapshots, list, SNAPSHOT_LIST_MAX, &count, err);
 
     for (size_t i = 0; i < count && list[i].index + 1 >= state->first_index; i++) {
         log_write(LOG_INFO, REPLICA_LOG, "loading the state from a snapshot: index=%" PRIu64,
                   list[i].index);
-        rc = snapshot_load(replica->snapshots.dir, &list[i], replica->store, NULL, err);
+        rc = snapshot_load(files->snapshots, &list[i], replica->store, NULL, err);
         if (rc == SNAPSHOT_OK) {
-            replica_apply_advance(replica, list[i].index, list[i].term);
+            files->loaded_index = list[i].index;
+            files->loaded_term = list[i].term;
         }
         if (rc != SNAPSHOT_ECORRUPT) {
             break;
@@ -82,18 +84,15 @@ static int rebuild_load_snapshot(struct replica *replica, const struct raft_stat
     return rc == SNAPSHOT_ECORRUPT && state->first_index == 1 ? 0 : rc;
 }
 
-int replica_rebuild_open(struct replica *replica, const struct raft_state *state,
-                         struct errmsg *err)
+void replica_rebuild_begin(struct replica *replica, const struct replica_files *files)
 {
+    const struct raft_state *state = &files->state;
+
     if (replica->options.data_dir == NULL) {
         replica->rebuild.phase = REBUILD_DONE;
-        return 0;
+        return;
     }
-    const int rc = rebuild_load_snapshot(replica, state, err);
-
-    if (rc != 0) {
-        return rc;
-    }
+    replica_apply_advance(replica, files->loaded_index, files->loaded_term);
     replica->rebuild.last_index = state->last_index;
     if (state->last_index > 0) {
         log_write(LOG_INFO, REPLICA_LOG,
@@ -101,7 +100,6 @@ int replica_rebuild_open(struct replica *replica, const struct raft_state *state
                   "leader: applied_index=%" PRIu64 " last_index=%" PRIu64,
                   replica->apply.index, state->last_index);
     }
-    return 0;
 }
 
 /* --- catching up --- */

@@ -19,11 +19,15 @@ struct replica_rebuild {
     raft_index last_index; /* The end of the log at startup. */
 };
 
-/* Fills the empty store from the newest usable snapshot that the log, which `state` describes,
- * continues. Returns 0, or an error code with `err` set. A snapshot that does not fit in memory is
- * an error, and changes no file. */
-int replica_rebuild_open(struct replica *replica, const struct raft_state *state,
+struct replica_files;
+
+/* Fills the empty store from the newest usable snapshot that the log continues, and records that in
+ * `files`. Returns 0, or an error code with `err` set. A snapshot that does not fit in memory is an
+ * error, and changes no file. It may run on a worker thread. */
+int replica_rebuild_load(const struct replica *replica, struct replica_files *files,
                          struct errmsg *err);
+/* Lets the rebuild continue with the log of `files`, after the loaded snapshot. Cannot fail. */
+void replica_rebuild_begin(struct replica *replica, const struct replica_files *files);
 /* Removes the files of earlier versions, which would trust them after a downgrade. Call it before
  * an entry is applied. Returns 0, or STORE_EIO with `err` set. */
 int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err);

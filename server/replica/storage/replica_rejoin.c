@@ -1,7 +1,12 @@
 /* Brings a server whose Raft log or snapshots are unusable back into its cluster.
  *
- * Such a server has forgotten its votes and the entries that it acknowledged, so it must not return
- * as a voter (dissertation 3.8). It starts without its files, and relays the requests of its host.
+ * Such a server starts without its files, and relays the requests of its host. The error may pass,
+ * and may have hit a majority, so the server keeps trying the files. It resumes with them as soon
+ * as they work, just as after a restart.
+ *
+ * The files count as damaged only if they fail although the storage can be written. The server has
+ * then forgotten its votes and the entries that it acknowledged, so it must not return as a voter
+ * (dissertation 3.8):
  *
  * 1. The server asks all others for permission to replace its files.
  * 2. The leader confirms its leadership with a quorum, and makes the server a non-voter. Once that
@@ -10,10 +15,12 @@
  * 4. The server records that it is catching up, moves its files aside, and starts a new log with
  *    that term. It therefore rejects former leaders, for which it still counts as a voter.
  *
- * The file REJOIN_FILE exists during the last step. After a crash, the server starts again at the
- * first step, and never uses a log that has been moved in part. */
+ * A server that has begun the last step never returns to its files. REJOIN_FILE exists during that
+ * step. After a crash, the server starts again at the first step, and never uses a log that has
+ * been moved in part. */
 
 #include "server/replica/storage/replica_rejoin.h"
+#include "server/base/duration.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -23,6 +30,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -33,6 +41,7 @@
 #include "server/replica/membership/replica_catch_up.h"
 #include "server/replica/membership/replica_membership.h"
 #include "server/replica/membership/replica_peer_status.h"
+#include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/storage/replica_open.h"
 #include "server/replica/storage/replica_rebuild.h"
@@ -41,11 +50,20 @@
 /* The subdirectory for the old files. The log and the snapshots each have one, because they may be
  * on different volumes. */
 #define REJOIN_ASIDE "damaged"
+#define REJOIN_TEST_FILE "write-test"
 
 enum {
-    REJOIN_REQUEST_MS = 500,    /* The interval between requests to replace unusable files. */
-    REJOIN_RETRY_MS = 5 * 1000, /* The delay after a failure to replace them. */
-    REJOIN_LOG_MS = 60 * 1000,  /* The interval between log messages about unusable files. */
+    REJOIN_REQUEST_MS = 500,   /* The interval between requests to replace unusable files. */
+    REJOIN_LOG_MS = 60 * 1000, /* The interval between log messages about unusable files. */
+    /* Requests are sent for this long after an attempt has found damage. The files may work by the
+     * time that a leader appears, so an older result must not cost the vote. */
+    REJOIN_EVIDENCE_MS = 2 * REJOIN_REQUEST_MS,
+    /* The delay before the files are tried again is a fraction of the time that they have been
+     * unusable, within these limits. */
+    REJOIN_RETRY_FRACTION = 16,
+    REJOIN_RETRY_MS_MIN = 500,
+    REJOIN_RETRY_MS_MAX = 5 * 1000,
+    REJOIN_TEST_BYTES = 4096, /* A smaller test file may be stored in its inode. */
     /* The old files are kept only if this multiple of their size is free. */
     REJOIN_FREE_FACTOR = 4,
 };
@@ -57,25 +75,85 @@ static const struct rejoin_directory {
     {"snapshots", "snapshots/" REJOIN_ASIDE, "*.snapshot"},
 };
 
-bool replica_rejoin_was_interrupted(const struct replica *replica)
-{
-    char path[PATH_MAX];
-
-    return access(replica_path(replica, REJOIN_FILE, path), F_OK) == 0;
-}
-
-/* --- replacing the files, on a worker thread --- */
-
 struct rejoin_job {
     struct file_job job;
     struct replica *replica;
-    raft_term term;
-    struct wal *wal;
-    struct raft_state state;
-    struct snapshot_dir *snapshots;
-    int rc;
+    raft_term term; /* of the permission, if the job replaces the files */
+    bool granted;   /* as in struct replica_rejoin */
+    enum {
+        REJOIN_OPENED,  /* `files` is open. */
+        REJOIN_FAILING, /* Nothing shows that the files are to blame. */
+        REJOIN_DAMAGED, /* The files are unusable, although the storage can be written. */
+        REJOIN_FATAL,   /* The store has been loaded, but the server cannot continue with it. */
+    } result;
+    struct replica_files files;
     struct errmsg err;
 };
+
+int replica_rejoin_check_marker(const struct replica *replica, struct errmsg *err)
+{
+    char path[PATH_MAX];
+
+    if (access(replica_path(replica, REJOIN_FILE, path), F_OK) == 0) {
+        return errmsg_set(err, REPLICA_EUNUSABLE, "the replacement of the files was interrupted");
+    }
+    if (errno != ENOENT) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot access %.300s", path);
+    }
+    return 0;
+}
+
+/* --- trying the files again, on a worker thread --- */
+
+/* Writes and syncs a file in each directory that a replacement changes. They may be on different
+ * volumes. Returns false with `err` set if that fails. */
+static bool rejoin_test_storage(const struct replica *replica, struct errmsg *err)
+{
+    static const char *const names[] = {REJOIN_TEST_FILE, "raft/" REJOIN_TEST_FILE,
+                                        "snapshots/" REJOIN_TEST_FILE};
+    char content[REJOIN_TEST_BYTES];
+    char path[PATH_MAX];
+
+    memset(content, 'x', sizeof(content)); /* Thin volumes need no space for zeros. */
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
+        replica_path(replica, names[i], path);
+        const int error = file_write_synced(path, slice_from(content, sizeof(content)));
+
+        (void)unlink(path); /* A leftover file does no harm. */
+        /* A missing directory is damage, which the replacement repairs. */
+        if (error != 0 && error != ENOENT) {
+            errno = error;
+            (void)errmsg_set_errno(err, -1, "cannot write %.300s", path);
+            return false;
+        }
+    }
+    return true;
+}
+
+static void rejoin_try_run(struct file_job *file_job)
+{
+    struct rejoin_job *job = (struct rejoin_job *)file_job;
+    struct replica *replica = job->replica;
+    const bool was_writable = rejoin_test_storage(replica, &job->err);
+    int rc = REPLICA_EUNUSABLE;
+
+    if (!job->granted) {
+        rc = replica_open_files(replica, &job->files, &job->err);
+    }
+    /* The storage is tested both before and after the files, because an error of the storage that
+     * ends or begins in between must not be blamed on them. */
+    if (rc == REPLICA_EUNUSABLE && was_writable && rejoin_test_storage(replica, &job->err)) {
+        job->result = REJOIN_DAMAGED;
+    } else if (rc != 0) {
+        job->result = REJOIN_FAILING;
+    } else if (replica_rebuild_remove_files(replica, &job->err) != 0) {
+        job->result = REJOIN_FATAL;
+    } else {
+        job->result = REJOIN_OPENED;
+    }
+}
+
+/* --- replacing the files, on a worker thread --- */
 
 /* Removes the files that were moved aside. Errors are ignored, because the files only take space.
  */
@@ -146,8 +224,9 @@ static int rejoin_move_aside(const struct replica *replica, const struct rejoin_
 static int rejoin_mark(const struct replica *replica, raft_term term)
 {
     char text[128];
+    struct errmsg ignored;
 
-    if (!replica_rejoin_was_interrupted(replica)) {
+    if (replica_rejoin_check_marker(replica, &ignored) == 0) {
         for (size_t i = 0; i < ARRAY_COUNT(rejoin_directories); i++) {
             rejoin_discard(replica, &rejoin_directories[i]);
         }
@@ -177,8 +256,9 @@ static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
             return -1;
         }
     }
-    if (replica_open_reset_log(replica, 0, job->term, &job->wal, &job->state, err) != 0 ||
-        snapshot_dir_open(replica_path(replica, "snapshots", path), &job->snapshots, err) != 0 ||
+    if (replica_open_reset_log(replica, 0, job->term, &job->files, err) != 0 ||
+        snapshot_dir_open(replica_path(replica, "snapshots", path), &job->files.snapshots, err) !=
+            0 ||
         replica_rebuild_remove_files(replica, err) != 0) {
         return -1;
     }
@@ -189,18 +269,63 @@ static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
     return 0;
 }
 
-static void rejoin_job_run(struct file_job *file_job)
+static void rejoin_replace_run(struct file_job *file_job)
 {
     struct rejoin_job *job = (struct rejoin_job *)file_job;
 
-    job->rc = rejoin_replace(job, &job->err);
-    if (job->rc != 0) {
-        wal_close(job->wal);
-        snapshot_dir_close(job->snapshots);
+    if (rejoin_replace(job, &job->err) == 0) {
+        job->result = REJOIN_OPENED;
+    } else {
+        job->result = REJOIN_FAILING;
+        replica_open_close_files(job->replica, &job->files);
     }
 }
 
 /* --- the server with the unusable files --- */
+
+static void rejoin_end(struct replica *replica, struct rejoin_job *job)
+{
+    struct replica_rejoin *rejoin = &replica->rejoin;
+
+    rejoin->active = false;
+    replica_open_resume(replica, &job->files);
+    /* The leader may still hold a request, and must learn that it is void before this server helps
+     * to confirm it. Otherwise the leader could demote a server that its quorum needs. */
+    replica_peer_status_announce_to(replica, 0);
+    if (!job->granted) {
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "the files are usable again, so this server resumes with them; check the disk of "
+                  "%s: last_index=%" PRIu64 " term=%" PRIu64,
+                  replica->options.data_dir, job->files.state.last_index, job->files.state.term);
+        return;
+    }
+    rejoin->alarm_until_ms = replica_now_ms(replica) + REPLICA_ALARM_MS;
+    log_write(LOG_WARN, REPLICA_LOG,
+              "replaced the unusable files, and rejoining as a non-voter; check the disk, and "
+              "keep %s/*/" REJOIN_ASIDE " until this server votes again: term=%" PRIu64,
+              replica->options.data_dir, job->term);
+}
+
+/* Each attempt may read all files, so the attempts become rarer during a long outage. */
+static void rejoin_retry_later(struct replica *replica, const struct errmsg *cause)
+{
+    struct replica_rejoin *rejoin = &replica->rejoin;
+    const uint64_t now_ms = replica_now_ms(replica);
+    uint64_t delay_ms = duration_since_ms(rejoin->since_ms, now_ms) / REJOIN_RETRY_FRACTION;
+
+    if (delay_ms < REJOIN_RETRY_MS_MIN) {
+        delay_ms = REJOIN_RETRY_MS_MIN;
+    }
+    if (delay_ms > REJOIN_RETRY_MS_MAX) {
+        delay_ms = REJOIN_RETRY_MS_MAX;
+    }
+    rejoin->tried_ms = now_ms;
+    rejoin->retry_ms = now_ms + delay_ms;
+    if (strcmp(rejoin->cause.text, cause->text) != 0) {
+        rejoin->cause = *cause;
+        rejoin->log_ms = 0;
+    }
+}
 
 static void rejoin_job_done(struct file_job *file_job)
 {
@@ -208,40 +333,51 @@ static void rejoin_job_done(struct file_job *file_job)
     struct replica *replica = job->replica;
     struct replica_rejoin *rejoin = &replica->rejoin;
 
-    rejoin->replacing = false;
-    if (job->rc == 0) {
-        rejoin->active = false;
-        rejoin->alarm_until_ms = replica_now_ms(replica) + REPLICA_ALARM_MS;
-        replica_open_resume(replica, job->wal, &job->state, job->snapshots);
-        log_write(LOG_WARN, REPLICA_LOG,
-                  "replaced the unusable files, and rejoining as a non-voter; check the disk, and "
-                  "keep %s/*/" REJOIN_ASIDE " until this server votes again: term=%" PRIu64,
-                  replica->options.data_dir, job->term);
-    } else if (strcmp(rejoin->cause.text, job->err.text) != 0) {
-        rejoin->cause = job->err;
-        rejoin->log_ms = 0;
+    replica_apply_hold(replica, false);
+    rejoin->damaged = job->result == REJOIN_DAMAGED;
+    if (!rejoin->damaged) {
+        rejoin->permission_term = 0;
     }
-    rejoin->request_ms = replica_now_ms(replica) + REJOIN_RETRY_MS;
+    if (replica->stopping) {
+        replica_open_close_files(replica, &job->files);
+    } else if (job->result == REJOIN_OPENED) {
+        rejoin_end(replica, job);
+    } else if (job->result == REJOIN_FATAL) {
+        replica_fatal("%s", job->err.text);
+    } else {
+        rejoin_retry_later(replica, &job->err);
+    }
     free(job);
 }
 
-static void rejoin_job_start(struct replica *replica, raft_term term)
+/* Replaces the files if the leader has permitted that, and otherwise tries them again. */
+static void rejoin_job_start(struct replica *replica)
 {
+    struct replica_rejoin *rejoin = &replica->rejoin;
     struct rejoin_job *job = calloc(1, sizeof(*job));
 
     if (job == NULL) {
-        return; /* The leader repeats its permission after the next request. */
+        return; /* The next sweep tries again. */
     }
-    job->job = (struct file_job){.run = rejoin_job_run, .done = rejoin_job_done};
+    job->job = (struct file_job){.run = rejoin_try_run, .done = rejoin_job_done};
+    if (rejoin->permission_term != 0) {
+        assert(rejoin->damaged);
+        job->job.run = rejoin_replace_run;
+        job->term = rejoin->permission_term;
+        rejoin->granted = true;
+        rejoin->damaged = false; /* No further permission is needed, unless the job fails. */
+    }
     job->replica = replica;
-    job->term = term;
-    replica->rejoin.replacing = true;
+    job->granted = rejoin->granted;
+    job->err = rejoin->cause;
+    replica_apply_hold(replica, true); /* The job may write to the store. */
     file_queue_submit(replica->files, &job->job);
 }
 
 void replica_rejoin_begin(struct replica *replica, const struct errmsg *cause)
 {
     replica->rejoin.active = true;
+    replica->rejoin.since_ms = replica_now_ms(replica);
     replica->rejoin.cause = *cause;
     replica->rejoin.request = replica_next_request(replica);
 }
@@ -251,20 +387,7 @@ bool replica_has_unusable_files(const struct replica *replica)
     return replica->rejoin.active;
 }
 
-/* After an error, ext4 can refuse all writes although the mount's flags still permit them. */
-static bool rejoin_is_read_only(const struct replica *replica)
-{
-    char path[PATH_MAX];
-    const int fd = open(replica_path(replica, "raft/lock", path), O_WRONLY | O_CLOEXEC);
-
-    if (fd < 0) {
-        return errno == EROFS;
-    }
-    (void)close(fd); /* Nothing was written. */
-    return false;
-}
-
-static void rejoin_request(struct replica *replica, uint64_t now_ms)
+static void rejoin_advance(struct replica *replica, uint64_t now_ms)
 {
     struct replica_rejoin *rejoin = &replica->rejoin;
 
@@ -272,15 +395,20 @@ static void rejoin_request(struct replica *replica, uint64_t now_ms)
         rejoin->log_ms = now_ms + REJOIN_LOG_MS;
         log_write(LOG_ERROR, REPLICA_LOG,
                   "this server cannot use its files, so it takes no part in Raft and relays its "
-                  "requests. It replaces the files once the other servers have a leader and "
-                  "data_dir is writable. Start the other servers and check the disk; see "
-                  "docs/how-to/recovery.md#unusable-files: error=\"%s\"",
+                  "requests. It keeps trying them, and replaces damaged files once the other "
+                  "servers have a leader and data_dir is writable. Start the other servers and "
+                  "check the disk; see docs/how-to/recovery.md#unusable-files: error=\"%s\"",
                   rejoin->cause.text);
     }
-    rejoin->request_ms = now_ms + REJOIN_REQUEST_MS;
-    /* The files on a read-only volume may be intact. The server remains a voter, so that it can
-     * still complete a quorum after a repair and a restart. */
-    if (!rejoin_is_read_only(replica)) {
+    /* The store is held while a job is running. */
+    if (!replica->apply.held && (rejoin->permission_term != 0 || now_ms >= rejoin->retry_ms)) {
+        rejoin_job_start(replica);
+    }
+    /* The files on failing storage may be intact. The server therefore remains a voter, so that it
+     * can complete a quorum once the storage works. */
+    if (rejoin->damaged && now_ms < rejoin->tried_ms + REJOIN_EVIDENCE_MS &&
+        now_ms >= rejoin->request_ms) {
+        rejoin->request_ms = now_ms + REJOIN_REQUEST_MS;
         buffer_clear(&replica->scratch);
         message_put_rejoin(&replica->scratch, rejoin->request, 0);
         peers_send_all(replica->peers, MESSAGE_REJOIN, buffer_slice(&replica->scratch));
@@ -307,7 +435,7 @@ static void rejoin_respond(struct replica *replica)
     struct replica_rejoin *rejoin = &replica->rejoin;
     const struct replica_peer_status *status = replica_peer_status_of(replica, rejoin->peer.id);
 
-    /* The server may have restarted with repaired files, and be part of the quorum by now. */
+    /* The server may have resumed with its files, and be part of the quorum by now. */
     if (status != NULL && status->state.unusable &&
         replica_membership_demote(replica, rejoin->peer.id)) {
         buffer_clear(&replica->scratch);
@@ -329,8 +457,8 @@ void replica_on_rejoin(struct replica *replica, raft_id from, struct slice paylo
 
     if (!message_get_rejoin(payload, &request, &term)) {
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed message about unusable files");
-    } else if (term != 0 && rejoin->active && !rejoin->replacing && request == rejoin->request) {
-        rejoin_job_start(replica, term);
+    } else if (term != 0 && rejoin->damaged && request == rejoin->request) {
+        rejoin->permission_term = term;
     } else if (term == 0 && replica->role == RAFT_LEADER && rejoin->peer.id == 0) {
         /* A deposed leader may not know that the server has become a voter. A leader without a
          * quorum would leave behind a change that can keep the others from electing a new one. */
@@ -344,8 +472,8 @@ void replica_rejoin_sweep(struct replica *replica, uint64_t now_ms)
 {
     const struct replica_rejoin *rejoin = &replica->rejoin;
 
-    if (rejoin->active && !rejoin->replacing && now_ms >= rejoin->request_ms) {
-        rejoin_request(replica, now_ms);
+    if (rejoin->active) {
+        rejoin_advance(replica, now_ms);
     }
     if (rejoin->peer.confirmed) {
         rejoin_respond(replica);

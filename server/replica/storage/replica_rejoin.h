@@ -10,12 +10,17 @@ struct replica_rejoin {
     /* This server's files are unusable. It has an empty log in memory, and takes no part in Raft.
      */
     bool active;
-    bool replacing;          /* A worker thread is replacing the files. */
-    struct errmsg cause;     /* why the files are unusable, or why they could not be replaced */
-    uint64_t request;        /* matches the leader's permission to this run of the server */
-    uint64_t request_ms;     /* when to repeat the request */
-    uint64_t log_ms;         /* when to repeat the log message */
-    uint64_t alarm_until_ms; /* until when the replaced files are reported as damage */
+    bool damaged; /* At the last attempt, the files failed although the storage was writable. */
+    bool granted; /* A replacement has begun, so the old files are never tried again. */
+    raft_term permission_term; /* of the leader's permission to replace them, or 0 */
+    uint64_t since_ms;         /* when the files were found unusable */
+    uint64_t tried_ms;         /* when the last attempt ended */
+    uint64_t retry_ms;         /* when to try them again */
+    struct errmsg cause;       /* why the files are unusable, or why they could not be replaced */
+    uint64_t request;          /* matches the leader's permission to this run of the server */
+    uint64_t request_ms;       /* when to repeat the request */
+    uint64_t log_ms;           /* when to repeat the log message */
+    uint64_t alarm_until_ms;   /* until when the replaced files are reported as damage */
     /* The request of another server that this leader is handling. */
     struct {
         raft_id id; /* 0 if there is none */
@@ -25,13 +30,15 @@ struct replica_rejoin {
     } peer;
 };
 
-/* Returns true if an earlier run began to replace the files, and did not finish. */
-bool replica_rejoin_was_interrupted(const struct replica *replica);
+/* Returns REPLICA_EUNUSABLE if a replacement of the files has begun and not finished, STORE_EIO if
+ * that is unknown, and otherwise 0. Sets `err` unless it returns 0. It may run on any thread. */
+int replica_rejoin_check_marker(const struct replica *replica, struct errmsg *err);
 /* Takes this server out of Raft. Call it during replica_open. `cause` is copied. */
 void replica_rejoin_begin(struct replica *replica, const struct errmsg *cause);
 /* Handles a MESSAGE_REJOIN from server `from`. Borrows `payload`, and drops a malformed one. */
 void replica_on_rejoin(struct replica *replica, raft_id from, struct slice payload);
-/* Repeats this server's request. On the leader, acts on the request of another server. */
+/* Tries this server's unusable files again, or has them replaced. On the leader, acts on the
+ * request of another server. */
 void replica_rejoin_sweep(struct replica *replica, uint64_t now_ms);
 
 #endif

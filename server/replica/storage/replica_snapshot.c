@@ -18,9 +18,9 @@
 #include "server/replica/replica_session.h"
 #include "server/replica/replica_write.h"
 #include "server/replica/storage/replica_compare.h"
+#include "server/replica/storage/replica_open.h"
 #include "server/replica/storage/replica_snapshot_send.h"
 #include "server/replica/storage/replica_volume.h"
-#include "server/state/snapshot/archive.h"
 
 enum snapshot_step {
     SNAPSHOT_TAKE,
@@ -818,36 +818,36 @@ void replica_snapshot_stop(struct replica *replica)
     }
 }
 
-int replica_snapshot_open(struct replica *replica, struct errmsg *err)
+int replica_snapshot_open(const struct replica *replica, struct replica_files *files,
+                          struct errmsg *err)
 {
-    const char *data_dir = replica->options.data_dir;
-    char path[4096];
+    char path[PATH_MAX];
+    int rc = snapshot_dir_open(replica_path(replica, "snapshots", path), &files->snapshots, err);
 
-    if (data_dir == NULL) {
-        return 0;
-    }
-    replica->snapshots.verified_ms = replica_now_ms(replica);
-    archive_clean(data_dir);
-    (void)snprintf(path, sizeof(path), "%s/snapshots", data_dir);
-    int rc = snapshot_dir_open(path, &replica->snapshots.dir, err);
     if (rc == SNAPSHOT_OK) {
-        rc = snapshot_prune(replica->snapshots.dir, SNAPSHOT_LIST_MAX,
-                            err); /* Remove files left behind by a crash. */
+        /* Remove files left behind by a crash. */
+        rc = snapshot_prune(files->snapshots, SNAPSHOT_LIST_MAX, err);
     }
     if (rc == SNAPSHOT_OK) {
-        rc = snapshot_latest(replica->snapshots.dir, &replica->snapshots.newest, err);
+        rc = snapshot_latest(files->snapshots, &files->newest, err);
         if (rc == SNAPSHOT_ENOTFOUND) {
-            memset(&replica->snapshots.newest, 0, sizeof(replica->snapshots.newest));
+            files->newest = (struct snapshot_meta){0};
             return 0;
         }
     }
     return rc;
 }
 
-void replica_snapshot_set_dir(struct replica *replica, struct snapshot_dir *dir)
+void replica_snapshot_set_files(struct replica *replica, const struct replica_files *files)
+{
+    assert(replica->snapshots.dir == NULL);
+    replica->snapshots.dir = files->snapshots;
+    replica->snapshots.newest = files->newest;
+    replica->snapshots.verified_ms = replica_now_ms(replica);
+}
+
+void replica_snapshot_deinit(struct replica *replica)
 {
     replica_snapshot_send_deinit(replica);
     snapshot_dir_close(replica->snapshots.dir);
-    replica->snapshots.dir = dir;
-    replica->snapshots.newest = (struct snapshot_meta){0};
 }

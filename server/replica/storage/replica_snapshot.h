@@ -66,10 +66,16 @@ struct replica_snapshots {
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
 };
 
-/* Closes the snapshot directory, and takes `dir` instead, which is empty or NULL. */
-void replica_snapshot_set_dir(struct replica *replica, struct snapshot_dir *dir);
-/* Opens the snapshot directory and finds the newest snapshot. Returns 0 or a snapshot error. */
-int replica_snapshot_open(struct replica *replica, struct errmsg *err);
+struct replica_files;
+
+/* Opens the snapshot directory into `files`, which the caller closes even after a failure, and
+ * finds the newest snapshot. Returns 0 or a snapshot error. It may run on a worker thread. */
+int replica_snapshot_open(const struct replica *replica, struct replica_files *files,
+                          struct errmsg *err);
+/* Takes ownership of the snapshot directory of `files`. The replica must have none. */
+void replica_snapshot_set_files(struct replica *replica, const struct replica_files *files);
+/* Closes the snapshot directory, if there is one. */
+void replica_snapshot_deinit(struct replica *replica);
 void replica_snapshot_tick(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);

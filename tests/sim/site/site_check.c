@@ -914,7 +914,7 @@ void check_step(const struct process *process)
     unsigned response;
     uint16_t name;
 
-    if (process->dead && node->wanted && !node->host->disk_full &&
+    if (process->dead && node->wanted && !node->host->disk_full && !node->host->disk_fails &&
         disk_delay(node->host) != NEVER && !node->terminated && check_exceeds(CHECK_EXIT, 1)) {
         fail("exit: %s has exited without a reason", node->host->name);
         site.finished = true; /* With --summary, the agent might exit again and again. */

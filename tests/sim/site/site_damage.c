@@ -1,4 +1,5 @@
-/* Damages the Raft logs of servers, and crashes those servers while they replace their files. */
+/* Damages the Raft logs of servers, and crashes those servers while they replace their files. Also
+ * lets their storage fail for a while, which must cost no file. */
 
 #include <fcntl.h>
 #include <glob.h>
@@ -12,6 +13,7 @@ enum { CRASHES_MAX = 4, HEADER_ID_OFFSET = 16 };
 
 #define REPLACEMENT_TIME_MAX (40 * MS) /* All steps of a replacement fall within this time. */
 #define REJOIN_TIME_MAX (90 * SECOND)
+#define ERRORS_TIME_MAX (10 * SECOND)
 
 /* Changes a bit in the header of the first segment. A second call repairs the file. */
 static void flip_log(const struct node *server)
@@ -74,6 +76,36 @@ static void crash_during_replacements(void)
     }
 }
 
+static void repair_logs(unsigned servers)
+{
+    if (one_in(2)) {
+        restart_with_flipped_logs(servers);
+        return;
+    }
+    for (const struct node *node = site.nodes; node < site.clients; node++) {
+        if (servers & node_bit(node)) {
+            flip_log(node);
+        }
+    }
+}
+
+static void put_key(char target[TEXT_BYTES])
+{
+    (void)snprintf(target, TEXT_BYTES, "/v1/kv/before/%llu", (unsigned long long)now);
+    operate("PUT", target, SLICE_EMPTY, NULL);
+}
+
+/* Checks that all servers vote, and have the key that put_key has written. */
+static void check_recovered(const char *target)
+{
+    for (const struct node *node = site.nodes; node < site.clients; node++) {
+        if (!await_voter(node, true, REJOIN_TIME_MAX) && check_exceeds(CHECK_VOTER, 1)) {
+            fail("voter: %s does not vote again after the damage", node->host->name);
+        }
+        check_read(node, target + sizeof("/v1/kv/") - 1);
+    }
+}
+
 void fault_damage(void)
 {
     const unsigned all = (1U << site.server_count) - 1;
@@ -81,8 +113,7 @@ void fault_damage(void)
     unsigned repaired = 0;
     char target[TEXT_BYTES];
 
-    (void)snprintf(target, sizeof(target), "/v1/kv/before/%llu", (unsigned long long)now);
-    operate("PUT", target, SLICE_EMPTY, NULL);
+    put_key(target);
     restart_with_flipped_logs(damaged);
     /* Without a quorum, all files must stay as they are. An operator then repairs just enough. */
     while ((size_t)__builtin_popcount(damaged) > site.server_count / 2) {
@@ -90,15 +121,44 @@ void fault_damage(void)
         damaged &= ~repaired;
     }
     if (repaired != 0) {
-        thread_sleep(pick(SECOND, 15 * SECOND));
-        restart_with_flipped_logs(repaired);
+        /* After an early repair, the leader still holds a request that it could not confirm. */
+        thread_sleep(pick(SECOND / 2, one_in(2) ? 2 * SECOND : 15 * SECOND));
+        repair_logs(repaired);
     }
     crash_during_replacements();
     endure(pick(5 * SECOND, 10 * SECOND));
-    for (const struct node *node = site.nodes; node < site.clients; node++) {
-        if (!await_voter(node, true, REJOIN_TIME_MAX) && check_exceeds(CHECK_VOTER, 1)) {
-            fail("voter: %s does not vote again after the damage", node->host->name);
+    check_recovered(target);
+}
+
+static void let_syncs_fail(void *context)
+{
+    const struct node *server = context;
+
+    trace("the syncs of %s fail", server->host->name);
+    server->host->disk_fails = true;
+    thread_sleep(pick(SECOND, ERRORS_TIME_MAX));
+    trace("the syncs of %s work again", server->host->name);
+    server->host->disk_fails = false;
+}
+
+void fault_errors(void)
+{
+    const unsigned failing = (unsigned)pick(1, (1U << site.server_count) - 1);
+    char target[TEXT_BYTES];
+    char path[TEXT_BYTES];
+
+    put_key(target);
+    for (struct node *node = site.nodes; node < site.clients; node++) {
+        if (failing & node_bit(node)) {
+            (void)thread_start(let_syncs_fail, node);
         }
-        check_read(node, target + sizeof("/v1/kv/") - 1);
+    }
+    endure(ERRORS_TIME_MAX + 5 * SECOND);
+    check_recovered(target);
+    for (const struct node *node = site.nodes; node < site.clients; node++) {
+        (void)snprintf(path, sizeof(path), "%s/raft/damaged", node->host->directory);
+        if (access(path, F_OK) == 0 && check_exceeds(CHECK_VOTER, 1)) {
+            fail("voter: %s has replaced intact files", node->host->name);
+        }
     }
 }

@@ -216,6 +216,10 @@ static int disk_sync(int fd)
     while (disk_delay(host) == NEVER || (host->sync_time != 0 && now + 50 * MS <= slow_until)) {
         thread_sleep(50 * MS);
     }
+    if (host->disk_fails) {
+        errno = EIO;
+        return -1;
+    }
     power_synced(fd);
     return 0;
 }

@@ -646,7 +646,7 @@ static struct fault server_faults[] = {
     {"replace", fault_replace, KIND_ALONE}, {"fence", fault_fence, KIND_ALONE},
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
     {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
-    {"damage", fault_damage, KIND_ALONE},
+    {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */
@@ -716,7 +716,8 @@ void fault_prepare(void)
     site.starved = fault != NULL && fault->inject == fault_starve;
     site.snapshots =
         fault != NULL && (fault->inject == fault_commit || fault->inject == fault_power ||
-                          (fault->inject == fault_damage && site.seed % 3 != 0));
+                          (fault->inject == fault_damage && site.seed % 3 != 0) ||
+                          (fault->inject == fault_errors && site.seed % 3 != 0));
     if (fault != NULL && fault->inject == fault_small) {
         site.disk_bytes = (uint64_t)64 * MIB << (site.seed + 2) % 3; /* Seed 1 is the quickest. */
     }

@@ -60,5 +60,7 @@ void fault_isolate(void);
 
 /* Restarts any set of servers with damaged logs, and returns when all of them vote again. */
 void fault_damage(void);
+/* Lets the syncs of any set of servers fail for a while, and returns when all servers vote. */
+void fault_errors(void);
 
 #endif

@@ -38,6 +38,7 @@ struct host {
     bool off; /* The host has no power, so it does not even reset connections. */
     bool disk_full;
     bool disk_hangs;          /* Syncs block. */
+    bool disk_fails;          /* Syncs fail with EIO. */
     bool disk_frozen;         /* Syncs and all other writes block. */
     uint64_t sync_time;       /* If not 0, each sync takes up to this long. */
     uint64_t disk_bytes;      /* If not 0, the size of a small volume that holds `directory`. */

@@ -151,14 +151,18 @@ struct sim_clock {
 struct sim_rejoin {
     enum {
         REJOIN_NONE,
+        REJOIN_TRYING,
         REJOIN_REQUESTING,
         REJOIN_CONFIRMED,
         REJOIN_PERMITTED,
         REJOIN_REPLACED
     } phase;
-    size_t leader;       /* the server that has received the request */
-    uint64_t read_token; /* the read with which it confirms its leadership */
-    raft_term term;      /* the term of its permission */
+    bool damaged;              /* The files fail until they are repaired or replaced. */
+    uint64_t failing_until_ms; /* The storage fails until then. */
+    bool granted;              /* A replacement has begun, and has not finished. */
+    size_t leader;             /* the server that has received the request */
+    uint64_t read_token;       /* the read with which it confirms its leadership */
+    raft_term term;            /* the term of its permission */
     bool catching_up;
     raft_term goal_term;
     raft_index goal_index;
@@ -312,6 +316,7 @@ struct sim_stats {
     uint64_t splits;
     uint64_t retired;
     uint64_t replaced; /* unusable files that were replaced */
+    uint64_t resumed;  /* unusable files that worked again */
     uint64_t compactions;
     uint64_t installed;
     uint64_t stale_snapshots;
@@ -698,6 +703,9 @@ void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read);
 
 /* Handles SIM_DAMAGE: damages servers at random, and takes the next step for the damaged ones. */
 void sim_damage(struct sim *sim);
+/* Checks after the faults have stopped that the servers recover by themselves, once a majority of
+ * the current voters has intact files on working storage. Each stage may take `limit_ms`. */
+void sim_damage_demand_recovery(struct sim *sim, uint64_t limit_ms);
 /* Reports that a read has succeeded. */
 void sim_damage_confirmed(struct sim *sim, uint64_t read_token);
 /* Returns false while the server has unusable files or is catching up. */

@@ -1,6 +1,8 @@
-/* Makes the files of servers unusable, and models how server/replica/storage/replica_rejoin.c
- * replaces them. Any number of servers can be affected, and each can crash between any two steps.
- * The usual checks then show that forgetting votes and entries in this way is safe. */
+/* Makes the files of servers unusable, by lasting damage or by a passing error of the storage. It
+ * models how server/replica/storage/replica_rejoin.c resumes with the files or replaces them. Any
+ * number of servers can be affected, and each can crash between any two steps. The usual checks
+ * then show that forgetting votes and entries in this way is safe, and sim_damage_demand_recovery
+ * shows that no operator is needed. */
 
 #include <inttypes.h>
 
@@ -13,8 +15,23 @@ static void damage_begin(struct sim *sim, size_t node)
 
     sim_trace(sim, node, "unusable", "in phase %d", (int)rejoin->phase);
     sim_node_crash(sim, node, sim_chance(sim, 5000));
-    rejoin->phase = REJOIN_REQUESTING;
+    rejoin->phase = REJOIN_TRYING;
     rejoin->read_token = UINT64_MAX;
+}
+
+/* Resumes with the files if they work. Returns false if they are damaged or given up. */
+static bool damage_try_files(struct sim *sim, size_t node)
+{
+    struct sim_rejoin *rejoin = &sim->nodes[node].rejoin;
+
+    if (rejoin->damaged || rejoin->granted) {
+        return false;
+    }
+    sim_trace(sim, node, "resumes", "with its own files");
+    rejoin->phase = REJOIN_NONE;
+    sim_node_start(sim, node);
+    sim->stats.resumed++;
+    return true;
 }
 
 /* Sends the request to a server that takes itself for the leader, rightly or not. */
@@ -97,7 +114,8 @@ static void damage_replace(struct sim *sim, size_t node)
     server->disk.log.count = server->log.count = 0;
     server->disk.first_index = 1;
     server->disk.snapshot_index = server->applied_index = 0;
-    server->rejoin = (struct sim_rejoin){.phase = REJOIN_REPLACED, .catching_up = true};
+    server->rejoin =
+        (struct sim_rejoin){.phase = REJOIN_REPLACED, .granted = true, .catching_up = true};
     sim->stats.replaced++;
 }
 
@@ -108,8 +126,12 @@ static void damage_step(struct sim *sim, size_t node)
     switch (rejoin->phase) {
     case REJOIN_NONE:
         break;
+    case REJOIN_TRYING:
     case REJOIN_REQUESTING:
-        damage_request(sim, node);
+        if (sim->now_ms >= rejoin->failing_until_ms && !damage_try_files(sim, node)) {
+            rejoin->phase = REJOIN_REQUESTING;
+            damage_request(sim, node);
+        }
         break;
     case REJOIN_CONFIRMED:
         damage_respond(sim, node);
@@ -121,6 +143,7 @@ static void damage_step(struct sim *sim, size_t node)
         break;
     case REJOIN_REPLACED:
         rejoin->phase = REJOIN_NONE;
+        rejoin->granted = false;
         sim_node_start(sim, node);
         break;
     }
@@ -143,30 +166,186 @@ static void damage_promote(struct sim *sim)
     }
 }
 
+/* Damages files, or lets the storage fail for a while, on any number of servers. */
+static void damage_strike(struct sim *sim)
+{
+    /* Passing errors leave little time for replacements, so half of the runs have none. */
+    const bool passes = sim->options.seed % 2 == 0 && sim_chance(sim, 5000);
+
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        struct sim_rejoin *rejoin = &sim->nodes[i].rejoin;
+
+        if (passes && sim_chance(sim, 5000)) {
+            rejoin->failing_until_ms =
+                sim->now_ms + sim_between(sim, 1, 8 * (uint64_t)sim->parameters.election_ms);
+            damage_begin(sim, i);
+        } else if (!passes && sim_chance(sim, 2500)) {
+            rejoin->damaged = true;
+            damage_begin(sim, i);
+        }
+    }
+}
+
+static void damage_inject(struct sim *sim)
+{
+    if (sim->committed_count > 0 && sim_chance(sim, 600)) {
+        damage_strike(sim);
+    }
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        struct sim_rejoin *rejoin = &sim->nodes[i].rejoin;
+
+        if (rejoin->phase != REJOIN_NONE && sim_chance(sim, 500)) {
+            damage_begin(sim, i);
+        } else if (rejoin->damaged && sim_chance(sim, 300)) {
+            rejoin->damaged = false; /* An operator has repaired the files. */
+        }
+    }
+}
+
 void sim_damage(struct sim *sim)
 {
-    if (sim->healed) {
-        return;
-    }
     sim_schedule(sim,
                  &(struct sim_event){.at_ms = sim->now_ms +
                                               sim_between(sim, 1, sim->parameters.election_ms / 2),
                                      .type = SIM_DAMAGE});
-    const bool strikes = sim->committed_count > 0 && sim_chance(sim, 400);
-
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
-        struct sim_rejoin *rejoin = &sim->nodes[i].rejoin;
-        const bool crashes = rejoin->phase != REJOIN_NONE && sim_chance(sim, 500);
+        damage_step(sim, i);
+    }
+    if (!sim->healed) {
+        damage_inject(sim);
+        damage_promote(sim);
+    }
+}
 
-        if (crashes || (strikes && sim_chance(sim, 2500))) {
-            damage_begin(sim, i);
-        } else if (rejoin->phase == REJOIN_REQUESTING && sim_chance(sim, 300)) {
-            rejoin->phase = REJOIN_REPLACED; /* An operator has repaired the disk. */
-        } else {
-            damage_step(sim, i);
+/* --- recovery without an operator --- */
+
+/* Returns true if the server has intact files on working storage. */
+static bool damage_spares(const struct sim *sim, size_t node)
+{
+    const struct sim_rejoin *rejoin = &sim->nodes[node].rejoin;
+
+    return !sim->nodes[node].retired && !rejoin->damaged && sim->now_ms >= rejoin->failing_until_ms;
+}
+
+/* Returns true if that holds for a majority of the voters in `log`. While a change of the voters is
+ * not committed, the servers that vote both before and after it must be a majority of both sets. A
+ * server whose promotion is not committed may refuse its vote, and yet be unable to campaign. */
+static bool damage_spares_voters(const struct sim *sim, const struct sim_log *log)
+{
+    struct raft_configuration committed = sim->configurations[0].configuration;
+    struct raft_configuration latest = committed;
+    size_t spared = 0;
+
+    (void)sim_node_configuration(sim, log, sim->committed_count, &committed);
+    (void)sim_node_configuration(sim, log, log->count, &latest);
+    for (size_t i = 0; i < committed.count; i++) {
+        const struct raft_server *before = &committed.servers[i];
+        const struct raft_server *after = raft_configuration_find(&latest, before->id);
+
+        if (before->voter && after != NULL && after->voter && damage_spares(sim, before->id - 1)) {
+            spared++;
         }
     }
-    damage_promote(sim);
+    return spared > sim_voters(&committed) / 2 && spared > sim_voters(&latest) / 2;
+}
+
+/* Returns true if a majority of the current voters has intact files on working storage. */
+static bool damage_spares_majority(const struct sim *sim)
+{
+    const raft_index index = sim->committed_count;
+    bool found = false;
+
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        const struct sim_log *log = &sim->nodes[i].log;
+
+        if (!damage_spares(sim, i) || log->count < index ||
+            log->entries[index - 1].term != sim->committed[index - 1].entry.term) {
+            continue; /* This server cannot be elected. */
+        }
+        if (!damage_spares_voters(sim, log)) {
+            return false;
+        }
+        found = true;
+    }
+    return found;
+}
+
+/* Repairs the files and the storage of one server, but does not restart it. Returns false if no
+ * server needs that. */
+static bool damage_repair_one(struct sim *sim)
+{
+    const size_t first = sim_between(sim, 0, sim->parameters.node_count - 1);
+
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        const size_t node = (first + i) % sim->parameters.node_count;
+
+        if (!sim->nodes[node].retired && !damage_spares(sim, node)) {
+            sim_trace(sim, node, "repaired", "because no majority is left");
+            sim->nodes[node].rejoin.damaged = false;
+            sim->nodes[node].rejoin.failing_until_ms = 0;
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool damage_commits_again(const struct sim *sim)
+{
+    const struct sim_entry *last = &sim->committed[sim->committed_count - 1].entry;
+
+    return last->type == RAFT_ENTRY_COMMAND && last->value >= sim->healed_value;
+}
+
+static bool damage_is_over(const struct sim *sim)
+{
+    const size_t leader = sim_leader_now(sim);
+
+    if (leader == SIM_NODES_MAX) {
+        return false;
+    }
+    const struct raft_configuration *configuration = raft_configuration(sim->nodes[leader].raft);
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        if (sim->nodes[configuration->servers[i].id - 1].rejoin.phase != REJOIN_NONE) {
+            return false;
+        }
+    }
+    return configuration->index <= sim->nodes[leader].commit_index;
+}
+
+/* Requires `goal` within `limit_ms` of the last repair. Repairs only what a majority needs. */
+static void damage_demand(struct sim *sim, bool (*goal)(const struct sim *sim), uint64_t limit_ms,
+                          const char *failure)
+{
+    uint64_t until_ms = sim->now_ms + limit_ms;
+
+    while (!goal(sim)) {
+        while (!damage_spares_majority(sim) && damage_repair_one(sim)) {
+            until_ms = sim->now_ms + limit_ms;
+        }
+        sim_require(sim, sim->now_ms < until_ms, "%s", failure);
+        sim_advance(sim, sim->now_ms + sim->parameters.election_ms / 2);
+    }
+}
+
+void sim_damage_demand_recovery(struct sim *sim, uint64_t limit_ms)
+{
+    if (sim->committed_count == 0) {
+        return; /* Nothing has been damaged. */
+    }
+    /* The majority must not depend on the errors of the other servers passing. */
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        if (sim->now_ms < sim->nodes[i].rejoin.failing_until_ms) {
+            sim->nodes[i].rejoin.failing_until_ms = UINT64_MAX;
+        }
+    }
+    damage_demand(sim, damage_commits_again, limit_ms,
+                  "no recovery although a majority has intact files on working storage");
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        sim->nodes[i].rejoin.failing_until_ms = 0;
+    }
+    damage_demand(sim, damage_is_over, limit_ms,
+                  "a server stays without files although its storage works");
 }
 
 /* --- catching up, as in server/replica/membership/replica_catch_up.c --- */

@@ -95,7 +95,7 @@ static int usage(void)
           "  --duel       depose leaders repeatedly in every run\n"
           "  --split      partition four voters during configuration changes in every run\n"
           "  --tcp        model the links as TCP connections in every run\n"
-          "  --damage     like --core, and servers must replace unusable files\n"
+          "  --damage     like --core, with damaged files and passing storage errors\n"
           "  --fleet      test the catalog while machines join, leave and are replaced\n"
           "options:\n"
           "  -v           print a trace\n"
@@ -166,11 +166,11 @@ static void print_stats(const struct sim_stats *stats, bool full)
            " asymmetric=%" PRIu64 " cut_links=%" PRIu64 " crashes=%" PRIu64 " power_cuts=%" PRIu64
            " lost_writes=%" PRIu64 " pauses=%" PRIu64 " slow_disks=%" PRIu64 " resets=%" PRIu64
            " retired=%" PRIu64 " clock_jumps=%" PRIu64 " clock_rates=%" PRIu64
-           " tcp_stalls=%" PRIu64 " replaced=%" PRIu64,
+           " tcp_stalls=%" PRIu64 " replaced=%" PRIu64 " resumed=%" PRIu64,
            stats->drops, stats->duplicates, stats->delays, stats->partitions_symmetric,
            stats->partitions_asymmetric, stats->cut_links, stats->crashes, stats->power_cuts,
            stats->lost_writes, stats->pauses, stats->slow_disks, stats->resets, stats->retired,
-           stats->clock_jumps, stats->clock_rates, stats->stalls, stats->replaced);
+           stats->clock_jumps, stats->clock_rates, stats->stalls, stats->replaced, stats->resumed);
     if (!full) {
         putchar('\n');
         return;

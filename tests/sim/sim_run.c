@@ -284,7 +284,6 @@ static void sim_heal(struct sim *sim)
     sim_tcp_flush(sim);
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         sim->nodes[i].paused_until_ms = 0;
-        sim->nodes[i].rejoin.phase = REJOIN_NONE; /* An operator repairs the disk. */
         sim->nodes[i].retired = sim->nodes[i].retired && !sim_needed(sim, i);
         if (sim->full != NULL && !sim->nodes[i].retired) {
             sim_disk_unflip(sim, i, true); /* An operator restores the corrupt file. */
@@ -530,6 +529,10 @@ size_t sim_run(const struct sim_options *options, struct sim_stats *stats)
     sim_begin(sim);
     sim_advance(sim, sim->parameters.fault_phase_ms);
     sim_heal(sim);
+    if (options->damage) {
+        sim_damage_demand_recovery(sim, 25 * (uint64_t)sim->parameters.election_ms +
+                                            sim_catch_up_ms(sim));
+    }
     sim_demand_progress(sim);
     if (sim->parameters.repairing == (1U << SIM_NODES_MAX) - 1) {
         sim_demand_riding_out_loss(sim);

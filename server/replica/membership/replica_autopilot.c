@@ -2,9 +2,13 @@
  * healthy for long enough to be promoted, and which dead server can be removed.
  *
  * The rules are those of Consul 1.8. A server is removed as dead only after both gossip and Raft
- * have had no contact with it for server_stabilization_time. */
+ * have had no contact with it for server_stabilization_time.
+ *
+ * Consul never demotes a server for its files. Such a server has been a stable voter before, and
+ * the cluster tolerates one failure less without it, so it is promoted sooner than a new one. */
 
 #include "server/replica/membership/replica_autopilot.h"
+#include "server/base/duration.h"
 
 #include <assert.h>
 #include <string.h>
@@ -41,6 +45,45 @@ void replica_autopilot_start(struct replica *replica, struct buffer *out)
     if (!autopilot_load(replica)) {
         command_encode_autopilot(out, AUTOPILOT_SET_INITIAL, 0, &replica->autopilot.config);
     }
+}
+
+/* --- tracking votes --- */
+
+/* Returns the position of server `id` in autopilot.voting, or RAFT_SERVERS_MAX. */
+static size_t autopilot_find_voting(const struct replica *replica, raft_id id)
+{
+    size_t position = 0;
+
+    while (position < RAFT_SERVERS_MAX && replica->autopilot.voting[position].id != id) {
+        position++;
+    }
+    return position;
+}
+
+/* Records which servers have lost their votes, and forgets the servers that were removed. */
+static void autopilot_watch_votes(struct replica *replica, uint64_t now_ms)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    struct replica_voting list[RAFT_SERVERS_MAX] = {0};
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+        const size_t position = autopilot_find_voting(replica, server->id);
+        struct replica_voting *voting = &list[i];
+
+        if (position < RAFT_SERVERS_MAX) {
+            *voting = replica->autopilot.voting[position];
+        }
+        if (voting->voter && !server->voter) {
+            voting->returning =
+                voting->demoted_ms == 0 ||
+                duration_since_ms(voting->demoted_ms, now_ms) >= REPLICA_FLAPPING_MS;
+            voting->demoted_ms = now_ms;
+        }
+        voting->id = server->id;
+        voting->voter = server->voter;
+    }
+    memcpy(replica->autopilot.voting, list, sizeof(list));
 }
 
 /* --- tracking health --- */
@@ -89,6 +132,13 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
     autopilot_progress(replica, watched->id, now_ms, &progress);
     const bool healthy = autopilot_is_healthy(replica, member, &progress) &&
                          (peer_status == NULL || !peer_status->status.catching_up);
+    struct replica_voting *voting =
+        &replica->autopilot.voting[autopilot_find_voting(replica, watched->id)];
+
+    /* A server that fails again after it has recovered from its demotion is flapping. */
+    if (watched->healthy && !healthy && watched->stable_ms > voting->demoted_ms) {
+        voting->returning = false;
+    }
     if (first || healthy != watched->healthy) {
         watched->healthy = healthy;
         watched->stable_ms = now_ms;
@@ -124,6 +174,7 @@ static void autopilot_watch_all(struct replica *replica, uint64_t now_ms)
 
 void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms)
 {
+    autopilot_watch_votes(replica, now_ms);
     if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         replica->autopilot.term = 0;
         return;
@@ -131,7 +182,8 @@ void replica_autopilot_sweep(struct replica *replica, uint64_t now_ms)
     if (replica->autopilot.term != replica->term) {
         /* This server has become leader in a new term. Discard the health data that it collected in
          * earlier terms. */
-        memset(&replica->autopilot, 0, sizeof(replica->autopilot));
+        replica->autopilot.count = 0;
+        replica->autopilot.next_ms = 0;
         replica->autopilot.term = replica->term;
         replica->autopilot.since_ms = now_ms;
     }
@@ -159,6 +211,19 @@ bool replica_autopilot_is_dead(struct replica *replica, raft_id id)
            autopilot_stable(replica, watched->dead_ms, replica_now_ms(replica));
 }
 
+/* Returns whether a healthy non-voter has been healthy for long enough. */
+static bool autopilot_has_waited(const struct replica *replica,
+                                 const struct replica_watched *watched, uint64_t now_ms)
+{
+    const size_t position = autopilot_find_voting(replica, watched->id);
+    int64_t wait_ms = replica->autopilot.config.server_stabilization_time_ns / NS_PER_MS;
+
+    if (position < RAFT_SERVERS_MAX && replica->autopilot.voting[position].returning) {
+        wait_ms /= REPLICA_RETURN_FRACTION;
+    }
+    return (int64_t)duration_since_ms(watched->stable_ms, now_ms) >= wait_ms;
+}
+
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms)
 {
     assert(replica->role == RAFT_LEADER);
@@ -170,7 +235,7 @@ raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_
         const struct raft_server *server = replica_server(replica, watched->id);
 
         if (server != NULL && !server->voter && watched->healthy &&
-            autopilot_stable(replica, watched->stable_ms, now_ms)) {
+            autopilot_has_waited(replica, watched, now_ms)) {
             return watched->id;
         }
     }

@@ -11,6 +11,11 @@ enum {
     /* Autopilot considers a server dead if it has not responded to the leader for this long and
      * gossip does not report it as alive. replica_extended_ms applies to this time. */
     REPLICA_DEAD_MS = 5 * 1000,
+    /* A voter that was demoted for its files waits only this fraction of server_stabilization_time
+     * for its promotion. */
+    REPLICA_RETURN_FRACTION = 10,
+    /* A server that is demoted again within this time is flapping, and waits the full time. */
+    REPLICA_FLAPPING_MS = 10 * 60 * 1000,
 };
 
 /* The health history that the leader keeps for one server in the configuration. */
@@ -22,8 +27,19 @@ struct replica_watched {
     uint64_t dead_ms; /* when the server was first found dead; 0 if it is alive */
 };
 
-/* The leader's view of the servers' health. */
+/* What each server remembers about the vote of a server in the configuration. */
+struct replica_voting {
+    raft_id id;
+    bool voter;
+    uint64_t demoted_ms; /* when the server last lost its vote; 0 if that was never seen */
+    bool returning;      /* The server has lost its vote, and is not flapping. */
+};
+
+/* The servers' health, which only the leader tracks, and the history of their votes. */
 struct replica_autopilot {
+    /* The followers keep this list too, because the leader may change during a repair. Unused
+     * elements are zero. */
+    struct replica_voting voting[RAFT_SERVERS_MAX];
     /* the leader's term in which the data below was collected; 0 if there is no data */
     uint64_t term;
     uint64_t since_ms;

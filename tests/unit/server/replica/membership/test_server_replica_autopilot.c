@@ -1,4 +1,4 @@
-/* Tests when the leader finds a server healthy, and when it removes one. */
+/* Tests when the leader finds a server healthy, and when it promotes or removes one. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -97,11 +97,114 @@ static void a_server_that_responds_stays_although_gossip_says_it_left(void **sta
     cluster_free(cluster);
 }
 
+/* --- promotions after a demotion --- */
+
+/* No test waits for even a fraction of this time. The tests ask autopilot about the future. */
+enum { SHORT_WAIT_MS = CLUSTER_NEVER_STABLE_MS / REPLICA_RETURN_FRACTION };
+
+static struct replica *leading(struct cluster *cluster)
+{
+    const int leader = leader_of(cluster);
+
+    return leader < 0 ? NULL : cluster->servers[leader].replica;
+}
+
+static bool target_is_promoted_after(struct cluster *cluster, uint64_t wait_ms)
+{
+    const struct replica *replica = leading(cluster);
+
+    return replica != NULL &&
+           replica_autopilot_promotion(replica, replica_now_ms(replica) + wait_ms) ==
+               raft_id_of(cluster, cluster->target);
+}
+
+static bool target_is_a_healthy_non_voter(struct cluster *cluster)
+{
+    return target_is_promoted_after(cluster, CLUSTER_NEVER_STABLE_MS);
+}
+
+static bool target_is_demoted(struct cluster *cluster)
+{
+    return leading(cluster) != NULL &&
+           replica_membership_demote(leading(cluster), raft_id_of(cluster, cluster->target));
+}
+
+static bool target_is_unhealthy(struct cluster *cluster)
+{
+    return leading(cluster) != NULL && !target_is_a_healthy_non_voter(cluster);
+}
+
+/* Demotes the target while it is down, and waits until it is healthy again. */
+static void demote_and_repair(struct cluster *cluster)
+{
+    cluster_stop(cluster, cluster->target);
+    cluster_wait(cluster, target_is_demoted);
+    cluster_wait(cluster, target_is_unhealthy);
+    cluster_start(cluster, cluster->target);
+    cluster_wait(cluster, target_is_a_healthy_non_voter);
+}
+
+static struct cluster *cluster_with_repaired_target(void)
+{
+    struct cluster *cluster = cluster_new_as((struct cluster_plan){
+        .servers = 3, .stable_ms = CLUSTER_NEVER_STABLE_MS, .raft_multiplier = 5});
+
+    cluster->target = (cluster_leader(cluster) + 1) % 3;
+    cluster_fill(cluster);
+    demote_and_repair(cluster);
+    return cluster;
+}
+
+static void a_repaired_server_waits_less_unless_it_fails_again(void **state)
+{
+    struct cluster *cluster = cluster_with_repaired_target();
+
+    (void)state;
+    assert_false(target_is_promoted_after(cluster, SHORT_WAIT_MS / 2));
+    assert_true(target_is_promoted_after(cluster, SHORT_WAIT_MS));
+    cluster_stop(cluster, cluster->target);
+    cluster_wait(cluster, target_is_unhealthy);
+    cluster_start(cluster, cluster->target);
+    cluster_wait(cluster, target_is_a_healthy_non_voter);
+    assert_false(target_is_promoted_after(cluster, 2 * SHORT_WAIT_MS));
+    cluster_free(cluster);
+}
+
+static void a_server_that_is_demoted_twice_waits_the_full_time(void **state)
+{
+    struct cluster *cluster = cluster_with_repaired_target();
+    struct replica *replica = leading(cluster);
+
+    (void)state;
+    replica_membership_sweep(replica, replica_now_ms(replica) + SHORT_WAIT_MS);
+    cluster_wait(cluster, target_votes);
+    cluster_run(cluster, REPLICA_AUTOPILOT_MS);
+    demote_and_repair(cluster);
+    assert_false(target_is_promoted_after(cluster, 2 * SHORT_WAIT_MS));
+    cluster_free(cluster);
+}
+
+static void a_new_server_waits_the_full_time(void **state)
+{
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 1, .stable_ms = CLUSTER_NEVER_STABLE_MS});
+
+    (void)state;
+    (void)cluster_leader(cluster);
+    cluster->target = cluster_grow(cluster);
+    cluster_wait(cluster, target_is_a_healthy_non_voter);
+    assert_false(target_is_promoted_after(cluster, 2 * SHORT_WAIT_MS));
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_contact_threshold_follows_raft_multiplier),
         cmocka_unit_test(a_server_that_responds_stays_although_gossip_says_it_left),
+        cmocka_unit_test(a_repaired_server_waits_less_unless_it_fails_again),
+        cmocka_unit_test(a_server_that_is_demoted_twice_waits_the_full_time),
+        cmocka_unit_test(a_new_server_waits_the_full_time),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -20,6 +20,7 @@ TEXT = b"a value that is easy to find"
 VALUE = os.urandom(500 * 1024)
 UNUSABLE = "this server cannot use its files"
 REPLACED = "replaced the unusable files"
+RESUMED = "the files are usable again"
 
 
 @contextlib.contextmanager

@@ -10,7 +10,7 @@ import pytest
 from harness import SERVER_PORT, Site, storage, wait_for
 from harness.doctor import acl, findings, finds
 from harness.raft import SNAPSHOTS, lookups, register, take_snapshot, voters
-from harness.storage import REPLACED, TEXT, UNUSABLE, VALUE, flip
+from harness.storage import REPLACED, RESUMED, TEXT, UNUSABLE, VALUE, flip
 
 SETTINGS = {
     **SNAPSHOTS,
@@ -160,9 +160,10 @@ def test_a_server_on_a_read_only_volume_serves_its_host(tmp_path):
             assert len(voters(other)) == 3
 
             subprocess.run(["mount", "-o", "remount,rw", volume], check=True)
-            wait_for("the repair", lambda: REPLACED in server.log(), 60)
-            wait_for("the promotion", lambda: len(voters(other)) == 3, 60)
-            assert "files-unusable" not in findings(other)
+            wait_for("the files", lambda: RESUMED in server.log())
+            wait_for("the end of the finding", lambda: "files-unusable" not in findings(other))
+            cluster.wait_equal()
+            assert "demoting a server" not in "".join(one.log() for one in cluster.servers)
 
 
 @pytest.mark.parametrize("pattern", ["raft/*.wal", "snapshots/*.snapshot"])

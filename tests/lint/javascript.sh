@@ -29,7 +29,7 @@ if [ "$(cat "$stamp" 2>/dev/null)" != "$wanted" ]; then
     echo "$wanted" >"$stamp"
 fi
 
-set -- server/api/ui/*.js tests/e2e/clients/*.js tests/lint/*.js
+set -- server/api/ui/*.js tests/e2e/api/clients/*.js tests/lint/*.js
 status=0
 "$tools/node_modules/.bin/prettier" --config tests/lint/prettier.json "$prettier_mode" \
     "$@" server/api/ui/*.css server/api/ui/*.html || status=1

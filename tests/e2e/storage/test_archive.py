@@ -167,9 +167,12 @@ def test_archives_of_the_previous_format_can_be_restored():
         assert keys_of(server) == {"k/a": b"1"}
 
 
+# LeakSanitizer fails in a process that exits under strace.
+SERVER_STOPS = pytest.param("server-stops", marks=pytest.mark.unsanitized)
+
+
 @pytest.mark.system
-@pytest.mark.unsanitized  # LeakSanitizer fails in a process that exits under strace.
-@pytest.mark.parametrize("fault", ["leader-dies", "server-stops", "other-restore"])
+@pytest.mark.parametrize("fault", ["leader-dies", SERVER_STOPS, "other-restore"])
 def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
     with Site(size=3) as cluster:
         leader = cluster.wait_leader()

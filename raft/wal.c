@@ -35,6 +35,8 @@ const char *wal_strerror(int code)
         return "out of file descriptors or memory while reading the Raft log";
     case WAL_EDENIED:
         return "no permission to open the Raft log";
+    case WAL_ENOSPC:
+        return "no space to open the Raft log";
     }
     return "unknown Raft log error";
 }
@@ -48,6 +50,9 @@ int wal_open_error(int error)
     }
     if (error == EACCES || error == EPERM) {
         return WAL_EDENIED;
+    }
+    if (error == ENOSPC || error == EDQUOT) {
+        return WAL_ENOSPC;
     }
     return WAL_EIO;
 }

@@ -32,6 +32,7 @@ enum wal_error {
     WAL_EINVAL = -7,  /* a write exceeds WAL_WRITE_BYTES_MAX or has an entry type outside 1..255 */
     WAL_EAGAIN = -8,  /* out of file descriptors or memory; try again later */
     WAL_EDENIED = -9, /* the process lacks the permission to open the log */
+    WAL_ENOSPC = -10, /* the volume has no space for the writes that opening the log needs */
 };
 /* Returns a static description of a wal_error. */
 const char *wal_strerror(int code);
@@ -105,8 +106,9 @@ struct wal;
  * `*state` receives the recovered state, with commit_index 0. The runs and configurations in
  * `*state` belong to the log and are valid until the first wal_write.
  *
- * On failure, returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT, WAL_EDENIED or
- * WAL_EAGAIN. `message` (WAL_ERROR_BYTES_MAX bytes) then holds an explanation for the operator. */
+ * On failure, returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT, WAL_EDENIED,
+ * WAL_ENOSPC or WAL_EAGAIN. `message` (WAL_ERROR_BYTES_MAX bytes) then holds an explanation for the
+ * operator. */
 int wal_open(const struct wal_options *options, struct wal **out, struct raft_state *state,
              char *message);
 

@@ -80,6 +80,8 @@ static int open_wal(const struct wal_options *options, struct replica_files *fil
 
     if (rc == WAL_ECORRUPT || rc == WAL_EIO) {
         rc = REPLICA_EUNUSABLE;
+    } else if (rc == WAL_ENOSPC) {
+        rc = REPLICA_ENOSPC;
     }
     if (rc != WAL_OK) {
         return errmsg_set(err, rc, "cannot open the Raft log: %s", message);
@@ -359,7 +361,7 @@ static int open_storage(struct replica *replica, struct replica_files *files, st
     replica_journal_open(replica, replica_path(replica, "raft", path));
     const int rc = replica_open_files(replica, files, err);
 
-    if (rc == REPLICA_EUNUSABLE) {
+    if (rc == REPLICA_EUNUSABLE || rc == REPLICA_ENOSPC) {
         return open_without_files(replica, files, err);
     }
     if (rc == 0) {

@@ -30,6 +30,8 @@ static_assert(REPLICA_APPEND_BYTES_MAX * REPLICA_INFLIGHT_MAX <= (int)LINK_QUEUE
 
 /* The result of a step that has found the files damaged, incomplete or on failing storage. */
 enum { REPLICA_EUNUSABLE = -700 };
+/* The log may be intact, but cannot be opened until its volume has more space. */
+enum { REPLICA_ENOSPC = -701 };
 
 /* A log and its snapshots that are open, but that the replica does not use yet. */
 struct replica_files {

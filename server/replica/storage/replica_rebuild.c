@@ -80,6 +80,10 @@ int replica_rebuild_load(const struct replica *replica, struct replica_files *fi
 
         return errmsg_set(err, rc, "%s. Give this server more memory", cause.text);
     }
+    /* The listing omits a snapshot whose header could not be read this time. */
+    if (rc == 0 && files->loaded_index + 1 < state->first_index) {
+        return errmsg_set(err, SNAPSHOT_EIO, "cannot read the snapshot that precedes the Raft log");
+    }
     /* A complete log needs no snapshot. */
     return rc == SNAPSHOT_ECORRUPT && state->first_index == 1 ? 0 : rc;
 }

@@ -75,6 +75,9 @@ static const struct rejoin_directory {
     {"snapshots", "snapshots/" REJOIN_ASIDE, "*.snapshot"},
 };
 
+/* The directories that a replacement changes. They may be on different volumes. */
+static const char *const rejoin_volumes[REJOIN_VOLUMES] = {".", "raft", "snapshots"};
+
 struct rejoin_job {
     struct file_job job;
     struct replica *replica;
@@ -105,18 +108,44 @@ int replica_rejoin_check_marker(const struct replica *replica, struct errmsg *er
 
 /* --- trying the files again, on a worker thread --- */
 
-/* Writes and syncs a file in each directory that a replacement changes. They may be on different
- * volumes. Returns false with `err` set if that fails. */
+/* Returns the device that holds the directory `name` or would hold it, or 0 if that is unknown. */
+static dev_t rejoin_device(const struct replica *replica, const char *name)
+{
+    char path[PATH_MAX];
+    struct stat status;
+    int rc = stat(replica_path(replica, name, path), &status);
+
+    if (rc != 0 && errno == ENOENT) {
+        rc = stat(replica->options.data_dir, &status);
+    }
+    if (rc != 0) {
+        return 0;
+    }
+    return status.st_dev;
+}
+
+/* Writes and syncs a file in each directory that a replacement changes. Returns false with `err`
+ * set if that fails, or if a directory is no longer on its volume. */
 static bool rejoin_test_storage(const struct replica *replica, struct errmsg *err)
 {
-    static const char *const names[] = {REJOIN_TEST_FILE, "raft/" REJOIN_TEST_FILE,
-                                        "snapshots/" REJOIN_TEST_FILE};
     char content[REJOIN_TEST_BYTES];
     char path[PATH_MAX];
 
     memset(content, 'x', sizeof(content)); /* Thin volumes need no space for zeros. */
-    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        replica_path(replica, names[i], path);
+    for (size_t i = 0; i < REJOIN_VOLUMES; i++) {
+        const dev_t device = replica->rejoin.devices[i];
+
+        /* An operator unmounts a volume to repair it. Its files return with it, and would then
+         * hide a log that had been started in the empty mount point. */
+        if (device != 0 && device != rejoin_device(replica, rejoin_volumes[i])) {
+            (void)errmsg_set(err, -1,
+                             "%.300s is no longer on its volume; mount that again, or restart "
+                             "this server if the volume has been replaced",
+                             replica_path(replica, rejoin_volumes[i], path));
+            return false;
+        }
+        (void)snprintf(path, sizeof(path), "%s/%s/" REJOIN_TEST_FILE, replica->options.data_dir,
+                       rejoin_volumes[i]);
         const int error = file_write_synced(path, slice_from(content, sizeof(content)));
 
         (void)unlink(path); /* A leftover file does no harm. */
@@ -142,7 +171,7 @@ static void rejoin_try_run(struct file_job *file_job)
     }
     /* The storage is tested both before and after the files, because an error of the storage that
      * ends or begins in between must not be blamed on them. */
-    if (rc == REPLICA_EUNUSABLE && was_writable && rejoin_test_storage(replica, &job->err)) {
+    if (rc == REPLICA_EUNUSABLE && rejoin_test_storage(replica, &job->err) && was_writable) {
         job->result = REJOIN_DAMAGED;
     } else if (rc != 0) {
         job->result = REJOIN_FAILING;
@@ -204,7 +233,14 @@ static int rejoin_move_aside(const struct replica *replica, const struct rejoin_
     if (directory == NULL) {
         return errmsg_set_errno(err, -1, "cannot open %.300s", path);
     }
-    for (const struct dirent *entry; rc == 0 && (entry = readdir(directory)) != NULL;) {
+    while (rc == 0) {
+        errno = 0;
+        const struct dirent *entry = readdir(directory);
+
+        if (entry == NULL) {
+            rc = errno; /* A read error must not pass for the end, or old files would remain. */
+            break;
+        }
         if (fnmatch(which->pattern, entry->d_name, 0) == 0) {
             rc = rejoin_move_file(dirfd(directory), entry->d_name, &bytes);
         }
@@ -380,6 +416,9 @@ void replica_rejoin_begin(struct replica *replica, const struct errmsg *cause)
     replica->rejoin.since_ms = replica_now_ms(replica);
     replica->rejoin.cause = *cause;
     replica->rejoin.request = replica_next_request(replica);
+    for (size_t i = 0; i < REJOIN_VOLUMES; i++) {
+        replica->rejoin.devices[i] = rejoin_device(replica, rejoin_volumes[i]);
+    }
 }
 
 bool replica_has_unusable_files(const struct replica *replica)

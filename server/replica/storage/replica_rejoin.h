@@ -3,8 +3,12 @@
 
 /* Brings a server whose Raft log or snapshots are unusable back into its cluster. */
 
+#include <sys/types.h>
+
 #include "raft/raft.h"
 #include "server/replica/replica.h"
+
+enum { REJOIN_VOLUMES = 3 }; /* those of data_dir, the log and the snapshots */
 
 struct replica_rejoin {
     /* This server's files are unusable. It has an empty log in memory, and takes no part in Raft.
@@ -21,6 +25,8 @@ struct replica_rejoin {
     uint64_t request_ms;       /* when to repeat the request */
     uint64_t log_ms;           /* when to repeat the log message */
     uint64_t alarm_until_ms;   /* until when the replaced files are reported as damage */
+    /* The volumes when the files were found unusable. Each is 0 if it was unknown. */
+    dev_t devices[REJOIN_VOLUMES];
     /* The request of another server that this leader is handling. */
     struct {
         raft_id id; /* 0 if there is none */

@@ -3,6 +3,7 @@ import contextlib
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 
 import pytest
@@ -71,6 +72,35 @@ def test_a_majority_resumes_after_its_thin_pool_was_full():
         assert any(RESUMED in server.log() for server in affected)
         site.wait_equal()
         assert [reads(server, "early") for server in site.servers] == [TEXT] * 3
+
+
+def test_a_server_waits_for_a_volume_that_is_unmounted_for_its_repair():
+    with Site(3, SETTINGS) as site, storage.mounted(site.dir) as volume:
+        server = site.servers[0]
+        server.store("early", TEXT)
+        server.stop()
+        log = pathlib.Path(server.data_dir, "raft")
+        shutil.move(log, volume)
+        log.mkdir()
+
+        @contextlib.contextmanager
+        def attached(options):
+            subprocess.run(["mount", "--bind", "-o", options, volume + "/raft", log], check=True)
+            try:
+                yield
+            finally:
+                subprocess.run(["umount", "--lazy", log], check=True)
+
+        with attached("ro"):
+            server.start()
+            wait_for("the error", lambda: UNUSABLE in server.log())
+        wait_for(
+            "a decision", lambda: re.search("no longer on its volume|" + REPLACED, server.log())
+        )
+        assert REPLACED not in server.log()
+        with attached("rw"):
+            wait_for("the files", lambda: RESUMED in server.log())
+            server.stop()
 
 
 def cut_short(path, offset):

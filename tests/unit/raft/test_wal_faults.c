@@ -474,6 +474,24 @@ static void test_a_write_that_finds_the_disk_full_is_repeated(void **state)
     test_log_close(&log);
 }
 
+/* Opening the log writes its end again, for which a copy-on-write file system needs space. The
+ * caller must be able to tell that from damage, which would cost the server its vote. */
+static void test_a_full_disk_at_the_start_is_no_damage(void **state)
+{
+    (void)state;
+    struct test_log log;
+    init(&log);
+    test_log_open_ok(&log);
+    test_log_batch(&log, 1, 2, 1);
+    test_log_close(&log);
+    fault_set(CALL_WRITE, ENOSPC, 0);
+    assert_int_equal(test_log_open(&log), WAL_ENOSPC);
+    fault_set(CALL_NONE, 0, 1);
+    test_log_open_ok(&log);
+    test_log_check_range(&log, 1, 2, 1);
+    test_log_close(&log);
+}
+
 /* Returns the system calls made since the last call of this function, one letter each. */
 static const char *traced(char *out)
 {
@@ -554,6 +572,7 @@ int main(int argc, char **argv)
         TEST(test_segments_are_deleted_while_the_disk_is_full),
         TEST(test_closing_while_the_disk_is_full_drops_pending_writes),
         TEST(test_a_write_that_finds_the_disk_full_is_repeated),
+        TEST(test_a_full_disk_at_the_start_is_no_damage),
         TEST(test_calls_are_made_in_the_order_that_survives_a_power_cut),
 #undef TEST
     };

@@ -520,11 +520,11 @@ static void test_batch_end_depends_on_the_log_only(void **state)
 static void test_every_error_has_a_text(void **state)
 {
     (void)state;
-    for (int code = WAL_OK; code >= WAL_EDENIED; code--) {
+    for (int code = WAL_OK; code >= WAL_ENOSPC; code--) {
         assert_null(strstr(wal_strerror(code), "unknown"));
     }
     assert_non_null(strstr(wal_strerror(1), "unknown"));
-    assert_non_null(strstr(wal_strerror(WAL_EDENIED - 1), "unknown"));
+    assert_non_null(strstr(wal_strerror(WAL_ENOSPC - 1), "unknown"));
 }
 
 /* Checks the test vectors of RFC 3720, appendix B.4. Then compares the hardware implementation with

@@ -42,7 +42,9 @@ void membership_save_members(struct membership *membership)
     for (size_t i = 0; i < membership->saved_server_count && text.size > 0; i++) {
         remember_server(&text, SERF_SERVER_PREFIX, &membership->saved_servers[i]);
     }
-    if (text.size > 0) {
+    const bool has_joined = text.size > 0;
+
+    if (has_joined) {
         membership_confirm_keys(membership);
     }
     if (membership->left) {
@@ -54,7 +56,10 @@ void membership_save_members(struct membership *membership)
         for (size_t i = 0; i < membership->peer_count; i++) {
             remember_server(&text, SERF_PEER_PREFIX, &membership->peers[i]);
         }
-        buffer_printf(&text, SERF_SELF_PREFIX "%s\n", membership->identity.address);
+        /* An address that has reached no member may be a wrong guess, and must not be kept. */
+        if (has_joined) {
+            buffer_printf(&text, SERF_SELF_PREFIX "%s\n", membership->identity.address);
+        }
         binding_save(&membership->client.binding, &text);
         buffer_printf(&text, "event-clock: %llu\n",
                       (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);

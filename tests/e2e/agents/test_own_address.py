@@ -122,6 +122,16 @@ def test_an_agent_returns_to_an_address_that_comes_late(agent):
     assert start(agent) == agent.address
 
 
+def test_an_agent_that_leaves_does_not_keep_a_wrong_guess(agent):
+    ip(agent, "addr flush dev eth0")
+    add_backup_network(agent)
+    agent.extra["leave_on_terminate"] = True
+    assert start_alone(agent) == BACKUP
+    agent.stop()
+    ip(agent, "addr add %s/24 dev eth0" % agent.address)
+    assert start_alone(agent) == agent.address
+
+
 def test_an_upgrade_keeps_the_address_although_the_host_has_a_new_network(agent):
     run_as_version_0_7(agent, agent.address)
     add_backup_network(agent)

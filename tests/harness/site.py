@@ -218,15 +218,15 @@ class Site:
 
         return wait_for("a leader that all know", agreed, seconds)
 
-    def wait_members(self, seconds: float = 60) -> None:
+    def wait_members(self, seconds: float = 60, only_servers: bool = False) -> None:
         """Waits until all servers, and the client agents that are running, are in the catalog with
         a passing serfHealth check."""
 
         def all_passing() -> bool:
             checks = self.live()[0].get_json("/v1/health/state/passing?stale") or []
             nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
-            agents = self.servers + [agent for agent in self.agents if agent.alive()]
-            return {agent.name for agent in agents} <= nodes
+            agents = [agent for agent in self.agents if agent.alive() and not only_servers]
+            return {agent.name for agent in self.servers + agents} <= nodes
 
         wait_for("all agents in the catalog", all_passing, seconds)
 

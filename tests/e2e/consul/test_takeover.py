@@ -431,7 +431,7 @@ def take_over(cluster, group, holder):
         server.kill()
         server.data_dir += ".new"
         server.start()
-    cluster.wait_members()
+    cluster.wait_members(only_servers=True)  # The client agents still use the new servers.
     cluster.servers += new
     assert step("back", new[0]).returncode == 0
     for server in new:

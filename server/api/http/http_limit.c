@@ -89,6 +89,11 @@ static bool limit_check_kind(struct http_request *request, struct http_buckets *
  * throughout a WAN outage, which must not use up the rate that the local Patroni needs. */
 static bool limit_spares(const struct http_request *request)
 {
+    /* An agent registers a new primary and follows the catalog with requests of its own. */
+    if (request->conn->agent != NULL &&
+        slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/"))) {
+        return true;
+    }
     return slice_starts_with(request->path, SLICE_LITERAL("/v1/operator/")) ||
            (request->conn->http->options.router != NULL &&
             (request->private->route->relayed ||

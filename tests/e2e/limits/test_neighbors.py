@@ -171,6 +171,21 @@ def test_patroni_has_a_request_rate_of_its_own():
             assert statuses == [200, 200, 200, 500]
 
 
+def test_an_agent_registers_a_primary_although_the_servers_rates_are_used_up():
+    with Site(1) as site:
+        server, agent = site.servers[0], site.start_agent()
+        site.wait_members()
+        rates = {"mode": "enforcing", "read_rate": 0.001, "write_rate": 0.001}
+        server.extra = {"limits": {"request_limits": rates}}
+        assert server.reload()[0] == 200
+        for method in ("GET", "PUT"):
+            wait_for("a refusal", lambda: agent.request(method, "/v1/kv/flood")[0] == 500)
+
+        agent.call("PUT", "/v1/agent/service/register", {"Name": SCOPE, "Tags": ["master"]})
+        for host in (server, agent):
+            wait_for("the name", lambda: host.addresses(MASTER_NAME) == [agent.address], 20)
+
+
 def test_doctor_warns_before_a_limit_is_reached():
     with Site(1) as site, contextlib.ExitStack() as stack:
         server = site.servers[0]

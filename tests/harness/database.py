@@ -77,7 +77,7 @@ def connect(host: Host, address: str, **options: Any) -> Any:
 
 def start_dnsmasq(host: Host, config: str = DNSMASQ) -> None:
     options = ["-kC", host.write("dnsmasq.conf", config), "--pid-file=", "--log-facility=-"]
-    host.start("dnsmasq", "dnsmasq", *options, start_new_session=True)
+    host.start("dnsmasq", "/usr/sbin/dnsmasq", *options, start_new_session=True)
 
 
 def start_pgbouncer(

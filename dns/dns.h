@@ -67,6 +67,9 @@ struct dns_config {
     size_t recursor_count;
     uint32_t recursor_timeout_ms; /* How long to wait for each recursor; default: 2000. */
     bool recursor_random;         /* Start with a random recursor instead of the first. */
+    /* If there are no recursors, dns_options.host_names completes the responses that point to a
+     * host name outside the domain. */
+    bool resolve_host_names;
     /* Set the "recursion available" flag in responses even if there are no recursors. */
     bool advertise_ra;
     /* True if Consul's allow_stale option is false. Every query that needs the catalog then waits
@@ -82,6 +85,35 @@ struct dns_config {
      * catalog gets SERVFAIL. */
     bool restricted;
     struct slice permissions;
+};
+
+/* --- host names: addresses in the catalog that are not IP addresses --- */
+
+struct dns_ip {
+    uint8_t size; /* 4 or 16, or 0 for no address. */
+    uint8_t bytes[16];
+};
+
+/* Parses an IP address. As in Go, an IPv4-mapped IPv6 address becomes IPv4. Returns false for
+ * anything else, such as a host name. */
+bool dns_ip_parse(struct slice text, struct dns_ip *out);
+
+/* Maximum number of addresses that the host's resolver adds to a response for one host name. */
+enum { DNS_HOST_ADDRESSES_MAX = 8 };
+
+struct dns_host_addresses {
+    size_t count;
+    struct dns_ip list[DNS_HOST_ADDRESSES_MAX];
+};
+
+/* The host's own resolver. It gets only names from the catalog that are outside the domain, and
+ * never the name in a client's query. */
+struct dns_host_names {
+    void *context;
+    /* Returns true and fills in `out` if `host`, which is borrowed, has been looked up recently.
+     * A failed lookup gives no addresses. Otherwise it requests a lookup, after which the agent
+     * must call dns_server_wake. It runs on the DNS threads, and must not block. */
+    bool (*find)(void *context, struct slice host, struct dns_host_addresses *out);
 };
 
 /* --- mirrors: stores that hold only the names that were queried --- */
@@ -221,8 +253,9 @@ struct dns_options {
     const struct dns_mirror *mirror;
     /* Borrowed until dns_server_stop. If NULL, no other datacenter exists. */
     const struct dns_remotes *remotes;
-    struct dns_queries queries; /* Used if there is no mirror. */
-    uint64_t tcp_idle_ms;       /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
+    struct dns_queries queries;       /* Used if there is no mirror. */
+    struct dns_host_names host_names; /* Its callback may be NULL. */
+    uint64_t tcp_idle_ms; /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
     /* True if the store holds none of the cluster's state yet. Queries that need the store then get
      * SERVFAIL until dns_server_set_absent clears the flag. */
     bool absent;
@@ -284,8 +317,8 @@ void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good);
 
 /* --- functions for the mirror --- */
 
-/* Tells the DNS threads that a client agent's partial store (the mirror) has a new entry, so that
- * they answer the queries that were waiting for it. May be called from any thread. */
+/* Tells the DNS threads that a mirror has a new entry, or that a host name has been looked up, so
+ * that they answer the queries that were waiting for it. May be called from any thread. */
 void dns_server_wake(struct dns_server *dns);
 /* Returns when a DNS query last used the given mirror entry, in seconds of CLOCK_MONOTONIC, or 0 if
  * never. The times are stored in a hash table that ignores collisions, so the result may belong to
@@ -376,6 +409,23 @@ struct dns_peek *dns_server_peek(struct dns_server *dns);
  * fetches nor refreshes a mirror entry. Returns false if the mirror lacks the entry, if the name is
  * invalid, or if the answer is too long. */
 bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out);
+
+/* What a lookup of a primary's name gives for one service instance. */
+enum dns_offer {
+    DNS_OFFER_NOTHING,    /* The instance is unhealthy or omitted, or has no valid address. */
+    DNS_OFFER_ADDRESS,    /* This includes a host name that the agent would look up elsewhere. */
+    DNS_OFFER_BARE_CNAME, /* Few clients follow a CNAME that comes without an address. */
+};
+
+struct catalog_service;
+
+/* Sets `*out` for an instance whose tags match the name. It reads the whole catalog in `txn`, and
+ * ignores ACLs, so `peek` must be unrestricted and have no mirror. Borrows the arguments. Returns 0
+ * or a store error. */
+int dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
+                      const struct catalog_service *service, enum dns_offer *out);
+/* Returns the copy of the configuration, which is valid until dns_peek_free. */
+const struct dns_config *dns_peek_config(const struct dns_peek *peek);
 /* Accepts NULL. */
 void dns_peek_free(struct dns_peek *peek);
 

@@ -122,12 +122,12 @@ static struct slice chain_step_service(struct dns_resolver *r, struct chain *cha
     return chain_add_host(r, chain, owner, host);
 }
 
-static void chain_step_foreign(struct dns_resolver *r, struct chain *chain,
+static void chain_step_foreign(struct dns_resolver *r, struct chain *chain, struct slice text,
                                const struct dns_name_text *name)
 {
     struct dns_record records[DNS_CHAIN_RECORDS_MAX];
     const size_t count =
-        dns_external_add(r, name, chain->in_service, records, DNS_CHAIN_RECORDS_MAX);
+        dns_external_add(r, text, name, chain->in_service, records, DNS_CHAIN_RECORDS_MAX);
 
     for (size_t i = 0; i < count; i++) {
         chain_add(chain, records[i]);
@@ -169,7 +169,7 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
         break;
     case DNS_TARGET_FOREIGN:
     case DNS_TARGET_REVERSE:
-        chain_step_foreign(r, chain, &name);
+        chain_step_foreign(r, chain, text, &name);
         break;
     case DNS_TARGET_PREPARED: /* The client follows the CNAME itself. */
     case DNS_TARGET_INVALID:

@@ -1,5 +1,5 @@
 /* Completes responses that contain a host name outside the domain. The records for that name are
- * copied from a recursor's response. */
+ * copied from a recursor's response, or made from the result of the host's resolver. */
 
 #include <string.h>
 
@@ -121,11 +121,42 @@ static size_t external_records(struct dns_resolver *r, const struct dns_external
     return count;
 }
 
-size_t dns_external_add(struct dns_resolver *r, const struct dns_name_text *name,
+bool dns_external_uses_host(const struct dns_resolver *r)
+{
+    const struct dns_config *config = &r->zone->config;
+
+    return config->resolve_host_names && config->recursor_count == 0 && r->host_names.find != NULL;
+}
+
+/* Makes records of the addresses that suit the query's type, and returns their number. */
+static size_t host_records(struct dns_resolver *r, const struct dns_name_text *name,
+                           const struct dns_host_addresses *addresses, struct dns_record *records,
+                           size_t records_max)
+{
+    const enum dns_accept accept = dns_accept_of(r->query.type);
+    struct dns_name *owner = name_from_wire(r, name);
+    size_t count = 0;
+
+    if (owner == NULL) {
+        return 0;
+    }
+    for (size_t i = 0; i < addresses->count && count < records_max; i++) {
+        const struct dns_ip *ip = &addresses->list[i];
+
+        if (accept == DNS_ACCEPT_ANY || (accept == DNS_ACCEPT_V4) == (ip->size == 4)) {
+            records[count++] = dns_record_address(owner, r->zone->config.node_ttl_s, ip);
+        }
+    }
+    return count;
+}
+
+size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct dns_name_text *name,
                         bool addresses_only, struct dns_record *records, size_t records_max)
 {
-    if (r->zone->config.recursor_count == 0) {
-        return 0;
+    struct dns_host_addresses addresses;
+
+    if (dns_external_uses_host(r) && r->host_names.find(r->host_names.context, text, &addresses)) {
+        return host_records(r, name, &addresses, records, records_max);
     }
     for (size_t i = 0; i < r->external_count; i++) {
         const struct dns_external *external = &r->external[i];

@@ -341,29 +341,27 @@ int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struc
     return catalog_instances_begin(&reading->scan, r->txn, service);
 }
 
-int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out)
+/* Determines the health of an instance, and fills in `out`. Returns 0 or a store error. */
+static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
+                            const struct catalog_service *service, const struct catalog_node *node,
+                            struct dns_instance *out)
 {
-    struct catalog_service service;
-    struct catalog_node node;
     unsigned flags;
-    int rc;
+    const int rc = primary_flags(r->txn, service, &flags);
 
-    do {
-        rc = catalog_instances_next(&reading->scan, &service, &node);
-    } while (rc == 0 && !dns_token_sees(r, node.name, service.name));
-    if (rc != 0 || (rc = primary_flags(r->txn, &service, &flags)) != 0) {
+    if (rc != 0) {
         return rc;
     }
-    const bool first_on_node = !slice_equal(node.name, reading->node_name);
+    const bool first_on_node = !slice_equal(node->name, reading->node_name);
 
     if (first_on_node) {
-        reading->node_name = node.name;
-        reading->node_state = node_read_checks(r, node.name, 0);
+        reading->node_name = node->name;
+        reading->node_state = node_read_checks(r, node->name, 0);
         reading->node_count++;
     }
     const enum dns_check_state node_state =
-        (flags & PRIMARY_KEPT) != 0 ? node_read_checks(r, node.name, flags) : reading->node_state;
-    enum dns_check_state state = instance_state(r, service.id, node_state, first_on_node);
+        (flags & PRIMARY_KEPT) != 0 ? node_read_checks(r, node->name, flags) : reading->node_state;
+    enum dns_check_state state = instance_state(r, service->id, node_state, first_on_node);
 
     if (primary_adds_check(flags)) {
         state = DNS_CHECK_CRITICAL;
@@ -371,20 +369,48 @@ int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct
 
     *out = (struct dns_instance){
         .node_index = reading->node_count,
-        .port = dns_site_translates(r) ? catalog_translate_service(&service).port : service.port,
-        .weight = instance_weight(&service, state),
+        .port = dns_site_translates(r) ? catalog_translate_service(service).port : service->port,
+        .weight = instance_weight(service, state),
         .state = state,
         .omitted = (flags & PRIMARY_OMITTED) != 0,
         .wan = dns_site_translates(r),
-        .tags = service.tags,
-        .node = node.name,
-        .node_address = node.address,
-        .node_tagged = node.tagged_addresses,
-        .node_meta = node.meta,
-        .address = service.address,
-        .tagged = service.tagged_addresses,
+        .tags = service->tags,
+        .node = node->name,
+        .node_address = node->address,
+        .node_tagged = node->tagged_addresses,
+        .node_meta = node->meta,
+        .address = service->address,
+        .tagged = service->tagged_addresses,
     };
     return 0;
+}
+
+int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out)
+{
+    struct catalog_service service;
+    struct catalog_node node;
+    int rc;
+
+    do {
+        rc = catalog_instances_next(&reading->scan, &service, &node);
+    } while (rc == 0 && !dns_token_sees(r, node.name, service.name));
+    if (rc != 0) {
+        return rc;
+    }
+    return reading_evaluate(reading, r, &service, &node, out);
+}
+
+int dns_instance_read(struct dns_resolver *r, const struct catalog_service *service,
+                      struct dns_instance *out)
+{
+    struct dns_reading reading = {.node_name = SLICE_EMPTY};
+    struct catalog_node node;
+    const int rc = catalog_node_get(r->txn, service->node, &node);
+
+    if (rc != 0) {
+        return rc;
+    }
+    return reading_evaluate(&reading, r, service, &node, out);
 }
 
 bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_instance *instance)

@@ -82,23 +82,34 @@ static const char *failure_text(const struct dns_resolver *r)
     return r->rcode == DNS_NXDOMAIN ? "NXDOMAIN" : "SERVFAIL";
 }
 
-bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out)
+/* Runs a query of type ANY, and leaves its answers in the resolver. Returns false if `name` is
+ * invalid. */
+static bool peek_query(struct dns_peek *peek, struct store_txn *txn, struct slice name)
 {
-    struct dns_resolver *r = peek->resolver;
     uint8_t query[DNS_HEADER_BYTES + DNS_NAME_BYTES_MAX + 4] = {[5] = 1}; /* one question */
-    const size_t size = dns_labels_from_text(slice_from_text(name), query + DNS_HEADER_BYTES,
-                                             DNS_NAME_BYTES_MAX - 1);
+    const size_t size =
+        dns_labels_from_text(name, query + DNS_HEADER_BYTES, DNS_NAME_BYTES_MAX - 1);
     const uint8_t ending[] = {0, 0, DNS_ANY, 0, DNS_CLASS_IN};
-    struct buffer text = {0};
     uint64_t random = 1;
 
     if (size == 0) {
         return false;
     }
     memcpy(query + DNS_HEADER_BYTES + size, ending, sizeof(ending));
-    (void)dns_resolver_respond(r, peek->zone, peek->txn_open ? &peek->txn : NULL, query,
+    (void)dns_resolver_respond(peek->resolver, peek->zone, txn, query,
                                DNS_HEADER_BYTES + size + sizeof(ending), true, 0, &random,
                                peek->response, sizeof(peek->response));
+    return true;
+}
+
+bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out)
+{
+    struct dns_resolver *r = peek->resolver;
+    struct buffer text = {0};
+
+    if (!peek_query(peek, peek->txn_open ? &peek->txn : NULL, slice_from_text(name))) {
+        return false;
+    }
     *out = (struct dns_peeked){.found = false};
     for (const struct dns_record *record = r->answers; record < r->answers + r->answer_count;
          record++) {
@@ -117,4 +128,65 @@ bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out)
 
     buffer_deinit(&text);
     return known;
+}
+
+/* Returns what a client gets for an instance whose address is the host name `host`. */
+static enum dns_offer peek_host(struct dns_peek *peek, struct store_txn *txn, struct slice host)
+{
+    const struct dns_resolver *r = peek->resolver;
+    const struct dns_config *config = &peek->zone->config;
+
+    if (!peek_query(peek, txn, host)) {
+        return DNS_OFFER_NOTHING;
+    }
+    for (size_t i = 0; i < r->answer_count; i++) {
+        if (r->answers[i].type == DNS_A || r->answers[i].type == DNS_AAAA) {
+            return DNS_OFFER_ADDRESS;
+        }
+    }
+    /* The agent follows a name into another datacenter, of which this resolver has no data. */
+    if (r->from_remote) {
+        return DNS_OFFER_ADDRESS;
+    }
+    const bool external = r->target.kind == DNS_TARGET_FOREIGN || r->wanted_count > 0;
+
+    if (external && (config->resolve_host_names || config->recursor_count > 0)) {
+        return DNS_OFFER_ADDRESS;
+    }
+    return DNS_OFFER_BARE_CNAME;
+}
+
+int dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
+                      const struct catalog_service *service, enum dns_offer *out)
+{
+    struct dns_resolver *r = peek->resolver;
+    struct dns_instance instance;
+
+    r->zone = peek->zone;
+    r->txn = txn;
+    r->failed = false;
+    const int rc = dns_instance_read(r, service, &instance);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (r->failed) {
+        return STORE_EIO;
+    }
+    const struct dns_address address = dns_instance_address_plain(&instance, DNS_ACCEPT_ANY);
+
+    if (!dns_instance_is_healthy(r, &instance) || instance.omitted ||
+        address.kind == DNS_ADDRESS_NONE) {
+        *out = DNS_OFFER_NOTHING;
+    } else if (address.kind == DNS_ADDRESS_IP) {
+        *out = DNS_OFFER_ADDRESS;
+    } else {
+        *out = peek_host(peek, txn, address.host);
+    }
+    return STORE_OK;
+}
+
+const struct dns_config *dns_peek_config(const struct dns_peek *peek)
+{
+    return &peek->zone->config;
 }

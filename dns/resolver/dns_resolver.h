@@ -122,14 +122,6 @@ struct dns_target {
 void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *name, uint16_t type,
                       struct dns_target *out);
 
-struct dns_ip {
-    uint8_t size; /* 4 or 16, or 0 for no address. */
-    uint8_t bytes[16];
-};
-
-/* Parses an IP address. As in Go, an IPv4-mapped IPv6 address becomes IPv4. Returns false for
- * anything else, such as a host name. */
-bool dns_ip_parse(struct slice text, struct dns_ip *out);
 /* Extracts the address from a name under in-addr.arpa or ip6.arpa. Returns false if the name is not
  * a complete reverse name. */
 bool dns_ip_from_reverse(const struct dns_name_text *name, struct dns_ip *out);
@@ -405,6 +397,7 @@ struct dns_resolver {
      * and then resolves the same query again. */
     const struct dns_external *external;
     size_t external_count;
+    struct dns_host_names host_names; /* The caller sets it. Its callback may be NULL. */
     /* Optional cache of service instances. The caller owns it and must call dns_cache_renew for
      * each new transaction. */
     struct dns_cache *cache;
@@ -583,6 +576,9 @@ int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struc
 /* Reads the next instance that the DNS token may see. `out` borrows from the transaction. Returns
  * STORE_ENOTFOUND at the end. */
 int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out);
+/* Like dns_reading_next, for one given instance, whatever the DNS token may see. */
+int dns_instance_read(struct dns_resolver *r, const struct catalog_service *service,
+                      struct dns_instance *out);
 /* Returns true if `rc` is 0. For any store error other than STORE_ENOTFOUND, also sets r->failed,
  * so that the response is SERVFAIL. */
 bool dns_store_read_ok(struct dns_resolver *r, int rc);
@@ -728,11 +724,14 @@ size_t dns_random_below(struct dns_resolver *r, size_t bound);
 
 /* --- dns_external.c --- */
 
-/* Copies the records for a name outside the domain from a recursor's response to `records`. Returns
- * the number of records, at most `records_max`. If the name has not been resolved yet, adds it to
- * r->wanted and returns 0. With `addresses_only`, only CNAME, A and AAAA records are used. */
-size_t dns_external_add(struct dns_resolver *r, const struct dns_name_text *name,
+/* Copies the records for a name outside the domain to `records`, from a recursor's response or from
+ * the host's resolver. `text` is the name as the catalog has it. Returns the number of records, at
+ * most `records_max`. If the name has not been resolved, adds it to r->wanted and returns 0. With
+ * `addresses_only`, only CNAME, A and AAAA records are used. */
+size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct dns_name_text *name,
                         bool addresses_only, struct dns_record *records, size_t records_max);
+/* Returns true if the host's resolver, instead of a recursor, looks up the names in r->wanted. */
+bool dns_external_uses_host(const struct dns_resolver *r);
 
 /* --- dns_message.c --- */
 

@@ -1,7 +1,9 @@
 /* Manages the queries that wait for recursors. There are two kinds. A client's query may be
  * forwarded unchanged. A "lookup" is this server's own query for an external host name that appears
  * in a response. This file enforces the limits and chooses the next recursor. dns_upstream.c
- * communicates with the chosen recursor. */
+ * communicates with the chosen recursor.
+ *
+ * Without recursors, a query can wait for the host's resolver instead, under the same limits. */
 
 #include <assert.h>
 #include <netinet/in.h>
@@ -37,10 +39,12 @@ struct forward {
     uint8_t lookup[LOOKUP_QUERY_BYTES_MAX];
 };
 
-/* A client query that is waiting for recursors. */
+/* A client query that is waiting for recursors, or for the host's resolver. */
 struct job {
     struct job *next_free;
     bool busy;
+    /* When the job stops waiting for the host's resolver, or 0 if it waits for recursors. */
+    uint64_t host_deadline_ms;
     struct dns_client client;
     /* The random generator's state before the query was first resolved. Resolving it again from
      * this state picks the same instances. */
@@ -67,6 +71,7 @@ struct job_key {
 struct dns_forwarder {
     size_t job_count; /* Number of job slots ever used. Later slots are untouched memory. */
     size_t forward_count;
+    size_t host_job_count; /* Number of jobs that wait for the host's resolver. */
     struct job *free_jobs;
     struct forward *free_forwards;
     TAILQ_HEAD(forward_list, forward) attempts;
@@ -277,7 +282,7 @@ static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct j
         of_client += other->client_hash == key->client_hash;
         if (other->question_hash == key->question_hash) {
             same++;
-            if (other->id == query_id) {
+            if (forwarder->jobs[i].host_deadline_ms == 0 && other->id == query_id) {
                 return false;
             }
         }
@@ -362,6 +367,10 @@ static void job_free(struct dns_forwarder *forwarder, struct job *job)
     for (size_t i = 0; i < job->forward_count; i++) {
         forward_give_back(forwarder, job->forwards[i]);
     }
+    if (job->host_deadline_ms != 0) {
+        job->host_deadline_ms = 0;
+        forwarder->host_job_count--;
+    }
     dns_client_drop(&job->client);
     job->busy = false;
     forwarder->keys[job - forwarder->jobs].busy = false;
@@ -377,7 +386,7 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sende
     const struct job_key key = job_key(resolver, sender);
     const uint16_t edns_size = resolver->query.edns ? resolver->query.edns_size : 0;
 
-    if (worker->zone->recursor_count == 0) {
+    if (worker->zone->recursor_count == 0 && !dns_external_uses_host(resolver)) {
         return false;
     }
     const bool welcome =
@@ -392,14 +401,19 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sende
     forwarder->keys[job - forwarder->jobs] = key;
     dns_client_keep(&job->client, sender);
     job->seed = seed;
-    job->recursor_first = worker->zone->config.recursor_random
-                              ? dns_random_below(resolver, worker->zone->recursor_count)
-                              : 0;
     job->response_limit = edns_size > DNS_UDP_BYTES_DEFAULT ? edns_size : DNS_UDP_BYTES_DEFAULT;
     job->size = size;
     memcpy(job->query, query, size);
     job->forward_count = 0;
     job->waiting_count = 0;
+    if (dns_external_uses_host(resolver)) {
+        job->host_deadline_ms = worker->now_ms + worker->zone->config.recursor_timeout_ms;
+        forwarder->host_job_count++;
+        return true;
+    }
+    job->recursor_first = worker->zone->config.recursor_random
+                              ? dns_random_below(resolver, worker->zone->recursor_count)
+                              : 0;
     bool has_space = true;
 
     if (resolver->forward) {
@@ -432,8 +446,9 @@ static void job_deliver(struct dns_worker *worker, struct job *job, size_t size)
     dns_client_send(worker, &client, size);
 }
 
-/* Resolves the query again, now with the recursors' responses, and sends the result. */
-static void job_respond(struct dns_worker *worker, struct job *job)
+/* Resolves the query again, now with the recursors' responses. Returns the size of the response,
+ * which is at worker->tcp_out + DNS_FRAME_BYTES. */
+static size_t job_resolve(struct dns_worker *worker, struct job *job)
 {
     struct dns_resolver *resolver = worker->resolver;
     struct dns_external external[DNS_EXTERNAL_MAX];
@@ -462,7 +477,7 @@ static void job_respond(struct dns_worker *worker, struct job *job)
     resolver->external_count = 0;
     /* The query produced a response when it first arrived, so it cannot be ignored now. */
     assert(size > 0);
-    job_deliver(worker, job, size);
+    return size;
 }
 
 static void job_end_wait(struct dns_worker *worker, struct job *job)
@@ -470,7 +485,7 @@ static void job_end_wait(struct dns_worker *worker, struct job *job)
     assert(job->waiting_count > 0);
     job->waiting_count--;
     if (job->waiting_count == 0) {
-        job_respond(worker, job);
+        job_deliver(worker, job, job_resolve(worker, job));
     }
 }
 
@@ -538,6 +553,44 @@ void dns_forward_serve(struct dns_worker *worker, struct dns_source *source)
     if (forward->upstream.state == DNS_UPSTREAM_WAITING) {
         forward_follow(worker, forward, dns_upstream_serve(&forward->upstream));
     }
+}
+
+void dns_forward_serve_hosts(struct dns_worker *worker)
+{
+    struct dns_forwarder *forwarder = worker->forwarder;
+
+    for (size_t i = 0; i < forwarder->job_count && forwarder->host_job_count > 0; i++) {
+        struct job *job = &forwarder->jobs[i];
+
+        if (job->host_deadline_ms == 0) {
+            continue;
+        }
+        const size_t size = job_resolve(worker, job);
+
+        if (worker->resolver->wanted_count == 0) {
+            job_deliver(worker, job, size);
+        }
+    }
+}
+
+int dns_forward_expire_hosts(struct dns_worker *worker)
+{
+    struct dns_forwarder *forwarder = worker->forwarder;
+    int wait_ms = -1;
+
+    for (size_t i = 0; i < forwarder->job_count && forwarder->host_job_count > 0; i++) {
+        struct job *job = &forwarder->jobs[i];
+
+        if (job->host_deadline_ms == 0) {
+            continue;
+        }
+        if (job->host_deadline_ms <= worker->now_ms) {
+            job_deliver(worker, job, job_resolve(worker, job));
+        } else if (wait_ms < 0 || job->host_deadline_ms < worker->now_ms + (uint64_t)wait_ms) {
+            wait_ms = (int)(job->host_deadline_ms - worker->now_ms);
+        }
+    }
+    return wait_ms;
 }
 
 int dns_forward_expire(struct dns_worker *worker)

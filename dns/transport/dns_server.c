@@ -233,6 +233,7 @@ static void worker_handle_events(struct dns_worker *worker, const struct epoll_e
             (void)!read(worker->notice.fd, &wakes, sizeof(wakes));
             dns_confirm_serve(worker);
             dns_mirror_serve(worker);
+            dns_forward_serve_hosts(worker);
         }
     }
     for (size_t i = 0; i < socket_count; i++) {
@@ -277,10 +278,11 @@ static void *worker_main(void *argument)
          * recursors, and the poll timeout must cover their deadlines. */
         const int mirror_ms = dns_mirror_expire(worker);
         const int forward_ms = dns_forward_expire(worker);
+        const int hosts_ms = dns_forward_expire_hosts(worker);
         /* Release the read snapshot before sleeping, or LMDB could not reuse the pages that it
          * refers to. */
         worker_reset_txn(worker);
-        const int wait_ms = sooner(tcp_ms, sooner(mirror_ms, forward_ms));
+        const int wait_ms = sooner(sooner(tcp_ms, mirror_ms), sooner(forward_ms, hosts_ms));
 
         if (poll(polled, udp_count + 1, wait_ms) < 0) {
             continue;
@@ -566,6 +568,7 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
     if (worker->resolver != NULL) {
         worker->resolver->cache = dns_cache_new();
         worker->resolver->prepared.queries = options->queries;
+        worker->resolver->host_names = options->host_names;
     }
     worker->batch = calloc(1, sizeof(*worker->batch));
     worker->tcp_out = malloc(DNS_TCP_OUT_BYTES);

@@ -407,6 +407,11 @@ void dns_forward_serve(struct dns_worker *worker, struct dns_source *source);
 /* Ends the queries to recursors that have timed out, trying the next recursor where there is one.
  * Returns the milliseconds until the next deadline, or -1 if there is none. */
 int dns_forward_expire(struct dns_worker *worker);
+/* Answers the queries whose host names the host's resolver has now looked up. */
+void dns_forward_serve_hosts(struct dns_worker *worker);
+/* Answers the queries that have waited too long for the host's resolver, without the missing
+ * addresses. Returns the milliseconds until the next deadline, or -1 if there is none. */
+int dns_forward_expire_hosts(struct dns_worker *worker);
 /* Discards a connection's forwarded queries. */
 void dns_forward_drop(struct dns_worker *worker, const struct dns_conn *conn);
 void dns_forward_drop_all(struct dns_worker *worker);

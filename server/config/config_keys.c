@@ -269,6 +269,8 @@ const struct config_key config_keys[] = {
      FIELD(dns.node_meta_txt), .initial = true, .reloads = true, .reported = "DNSNodeMetaTXT"},
     {"dns_config.enable_truncate", CONFIG_BOOL, CONFIG_HONOURED, FIELD(dns.enable_truncate),
      .reloads = true, .reported = "DNSEnableTruncate"},
+    {"dns_config.resolve_host_names", CONFIG_BOOL, CONFIG_HONOURED, FIELD(dns.resolve_host_names),
+     .reloads = true},
     {"dns_config.negative_ns", CONFIG_BOOL, CONFIG_HONOURED, FIELD(dns.negative_ns),
      .reloads = true},
     {"dns_config.node_ttl", CONFIG_DURATION, CONFIG_HONOURED, FIELD(dns.node_ttl_s),

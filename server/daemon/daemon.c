@@ -301,6 +301,20 @@ static void daemon_report_unapplied(struct daemon *daemon, const struct config *
     }
 }
 
+/* Moves the reloaded DNS settings that the status and the web UI read into the running
+ * configuration. The old recursors are freed with `loaded`. */
+static void daemon_adopt_dns(struct config *running, struct config *loaded)
+{
+    char *recursors = running->dns_recursors;
+
+    running->dns.only_passing = loaded->dns.only_passing;
+    running->dns.resolve_host_names = loaded->dns.resolve_host_names;
+    running->dns.recursor_count = loaded->dns.recursor_count;
+    memcpy(running->dns.recursors, loaded->dns.recursors, sizeof(running->dns.recursors));
+    running->dns_recursors = loaded->dns_recursors;
+    loaded->dns_recursors = recursors;
+}
+
 int daemon_reload(void *context, struct errmsg *err)
 {
     struct daemon *daemon = context;
@@ -343,8 +357,7 @@ int daemon_reload(void *context, struct errmsg *err)
     daemon->config->services = config->services;
     daemon->config->checks = config->checks;
     daemon->config->reloadable = config->reloadable;
-    /* DNS was reloaded above, but the web UI reads only_passing from here. */
-    daemon->config->dns.only_passing = config->dns.only_passing;
+    daemon_adopt_dns(daemon->config, config);
     daemon_reload_http(daemon, config);
     daemon_files_reload(daemon, config);
     daemon_watches_set(daemon, daemon->stopping ? NULL : config);

@@ -13,6 +13,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/daemon/daemon.h"
+#include "server/daemon/daemon_host_names.h"
 #include "server/daemon/daemon_recursors.h"
 #include "server/net/activation.h"
 
@@ -56,6 +57,7 @@ struct daemon_dns {
     /* A DNS thread signals this handle when a query needs the store to be up to date. */
     uv_async_t async;
     struct daemon_recursors *recursors;
+    struct daemon_host_names *host_names;
     /* DNS threads ask for the store to be brought up to date, and their requests are numbered.
      * While source.confirm is working on that, this is the number of the latest request made before
      * it began. Otherwise it is 0. */
@@ -244,6 +246,12 @@ static int dns_take_socket(int type, const struct sockaddr *address)
 static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
 {
     const struct config *config = dns->daemon->config;
+
+    dns->host_names =
+        daemon_host_names_new(dns->daemon->loop, config->advertise_addr, &dns->server);
+    if (dns->host_names == NULL) {
+        return errmsg_set(err, -1, "cannot start DNS: out of memory or file descriptors");
+    }
     char words[DNS_ADDRESSES_MAX * 64];
     char *rest = words;
     struct dns_config from = config->dns;
@@ -257,6 +265,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
         .mirror = dns->source.mirror,
         .queries = dns->source.queries,
         .remotes = dns->source.remotes,
+        .host_names = daemon_host_names_callback(dns->host_names),
         .absent = dns->source.absent,
         .take_socket = dns_take_socket,
     };
@@ -335,6 +344,7 @@ void daemon_dns_stop(struct daemon_dns *dns)
     }
     daemon_recursors_free(dns->recursors);
     dns_server_stop(dns->server);
+    daemon_host_names_free(dns->host_names);
     dns->server = dns->daemon->responder.dns = NULL;
     uv_close((uv_handle_t *)&dns->timer, dns_on_closed);
     uv_close((uv_handle_t *)&dns->async, dns_on_closed);

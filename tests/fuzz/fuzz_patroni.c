@@ -95,8 +95,14 @@ static void fuzz_predict(struct slice input)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct store *store; /* The store stays empty because every transaction is aborted. */
-    const struct patroni_view view = {.caller = &(struct caller){.unrestricted = true},
-                                      .key_access = ACCESS_READ};
+    static struct dns_peek *dns;
+
+    if (dns == NULL) {
+        dns =
+            dns_peek_new(&(struct dns_config){.domain = "consul", .datacenter = "dc1"}, NULL, NULL);
+    }
+    const struct patroni_view view = {
+        .caller = &(struct caller){.unrestricted = true}, .key_access = ACCESS_READ, .dns = dns};
     const struct slice input = size > 0 ? slice_from((const char *)data, size) : SLICE_EMPTY;
     struct patroni_health shown, counted;
     struct store_txn txn;

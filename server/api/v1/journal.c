@@ -319,7 +319,6 @@ static int patroni_chunk(struct http_request *request, struct store_txn *txn,
     int rc = STORE_OK;
 
     if (!chunk->indexed) {
-        patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
         rc = patroni_index_version(v1->patroni, &chunk->index);
     }
     if (rc != STORE_OK || listing_is_waited_for(request, txn, chunk, NULL, &rc)) {

@@ -298,7 +298,6 @@ static int status_chunk(struct http_request *request, struct store_txn *txn,
             .by_status = true,
             .selects = report_selects,
             .context = report};
-        patroni_index_configure(v1->patroni, v1->config->dns.only_passing);
         history_update(v1->history, v1->store);
     }
     if (txn == NULL) {

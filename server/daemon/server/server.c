@@ -365,7 +365,8 @@ static int server_start(void *context, struct errmsg *err)
         replica_start(server->replica, daemon->membership, err) != 0) {
         return -1;
     }
-    daemon->v1.patroni = patroni_index_new(server->store, server->watches, PATRONI_CLUSTERS_MAX);
+    daemon->v1.patroni = patroni_index_new(server->store, server->watches, &daemon->config->dns,
+                                           PATRONI_CLUSTERS_MAX);
     if (daemon->v1.patroni == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }

@@ -179,7 +179,6 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     history_update(&report->history, report->store);
     replica_freshness(report->replica, &freshness);
     if (freshness.known_leader) {
-        patroni_index_configure(report->patroni, report->config->dns.only_passing);
         patroni_index_tick(report->patroni, elapsed_ms);
         report->leaderless_ms = report->leaderless_log_ms = 0;
         return;

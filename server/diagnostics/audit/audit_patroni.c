@@ -309,7 +309,6 @@ static int clusters_refill(struct audit_round *round)
     static const struct caller anyone = {.unrestricted = true};
     struct buffer unused = {0};
 
-    patroni_index_configure(round->options->patroni, round->options->config->dns.only_passing);
     round->scan.index = round->options->patroni;
     round->scan.view.caller = &anyone;
     round->scan.view.key_access = ACCESS_READ;

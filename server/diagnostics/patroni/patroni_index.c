@@ -195,7 +195,7 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
     static const struct caller anyone = {.unrestricted = true};
     struct patroni_inputs inputs = {0};
     struct buffer json = {0};
-    const struct patroni_view view = {&anyone, ACCESS_READ,     index->only_passing,
+    const struct patroni_view view = {&anyone, ACCESS_READ,     index->dns,
                                       &inputs, &entry->history, index->now_ms};
 
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
@@ -369,7 +369,7 @@ static void index_on_replaced(struct watch_observer *observer)
 /* --- the whole index --- */
 
 struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
-                                        size_t clusters_max)
+                                        const struct dns_config *dns, size_t clusters_max)
 {
     struct patroni_index *index = malloc(sizeof(*index));
 
@@ -378,6 +378,7 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
             .observer = {.on_change = index_on_change, .on_replaced = index_on_replaced},
             .store = store,
             .watches = watches,
+            .dns_config = dns,
             .listed_max = clusters_max,
             .now_ms = 1,
             .changed = true};
@@ -392,17 +393,35 @@ void patroni_index_free(struct patroni_index *index)
         watch_table_ignore(index->watches, &index->observer);
         patroni_index_reset(index);
         hash_table_deinit(&index->services);
+        dns_peek_free(index->dns);
         free((void *)index->entries);
         free(index);
     }
 }
 
-void patroni_index_configure(struct patroni_index *index, bool only_passing)
+static bool dns_settings_equal(const struct dns_config *a, const struct dns_config *b)
 {
-    if (index->only_passing != only_passing) {
-        index->only_passing = only_passing;
-        patroni_index_reset(index);
+    return a->only_passing == b->only_passing && a->resolve_host_names == b->resolve_host_names &&
+           a->recursor_count == b->recursor_count;
+}
+
+int patroni_index_follow_reload(struct patroni_index *index)
+{
+    if (index->dns != NULL && dns_settings_equal(dns_peek_config(index->dns), index->dns_config)) {
+        return STORE_OK;
     }
+    struct dns_config config = *index->dns_config;
+
+    config.restricted = false;
+    struct dns_peek *dns = dns_peek_new(&config, NULL, NULL);
+
+    if (dns == NULL) {
+        return STORE_ENOMEM;
+    }
+    dns_peek_free(index->dns);
+    index->dns = dns;
+    patroni_index_reset(index);
+    return STORE_OK;
 }
 
 void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
@@ -411,6 +430,7 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
     struct store_txn txn;
     bool expiring = false;
 
+    (void)patroni_index_follow_reload(index); /* The next scan reports an error. */
     index->now_ms += elapsed_ms;
     /* A cluster needs an entry for its history before anyone requests its status. */
     if (index->search.phase != SEARCH_DONE && store_read_begin(index->store, &txn) == STORE_OK) {
@@ -437,9 +457,10 @@ int patroni_index_version(struct patroni_index *index, uint64_t *version)
 {
     struct store_txn txn;
     uint64_t term, applied;
-    int rc = STORE_OK;
+    int rc = patroni_index_follow_reload(index);
 
-    if (index->changed && (rc = store_read_begin(index->store, &txn)) == STORE_OK) {
+    if (rc == STORE_OK && index->changed &&
+        (rc = store_read_begin(index->store, &txn)) == STORE_OK) {
         if ((rc = store_applied_get(&txn, &term, &applied)) == STORE_OK) {
             /* The applied index alone may not have grown: a worker commits its command before the
              * event loop reports the command's changes. */

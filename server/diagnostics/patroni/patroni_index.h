@@ -55,8 +55,9 @@ struct patroni_index {
     struct patroni_entry **entries; /* sorted by leader key */
     size_t count, capacity, current_count;
     size_t listed_count, listed_max;
-    bool overflowed;            /* A cluster has been ignored because of `listed_max`. */
-    bool only_passing;          /* as in the views for which the entries were evaluated */
+    bool overflowed; /* A cluster has been ignored because of `listed_max`. */
+    const struct dns_config *dns_config;
+    struct dns_peek *dns;       /* It has the settings with which the entries were evaluated. */
     struct hash_table services; /* struct patroni_dependency, by the hash of the service's name */
     uint64_t now_ms;            /* It starts at 1, because 0 stands for never. */
     bool expiring;              /* A current entry may have a health.expires_ms. */
@@ -90,6 +91,8 @@ struct patroni_entry *patroni_index_find(const struct patroni_index *index, stru
 int patroni_index_add(struct patroni_index *index, struct slice leader_key);
 /* Empties the index, so that the next scan searches for the clusters again. */
 void patroni_index_reset(struct patroni_index *index);
+/* Empties the index if a reload has changed a DNS setting on which its results depend. */
+int patroni_index_follow_reload(struct patroni_index *index);
 /* Makes the entry at `position` current. With `render`, also tries to provide its JSON. Adds its
  * work to `*records`. Returns STORE_ENOTFOUND if it has removed the entry. */
 int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, size_t position,

@@ -175,6 +175,7 @@ static int instance_check_health(struct patroni_cluster *cluster, const struct i
 {
     struct catalog_scan cursor;
     struct catalog_check check;
+    const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
     int rc = catalog_checks_begin(&cursor, cluster->txn, instance->service.node);
 
     *healthy = true;
@@ -188,8 +189,7 @@ static int instance_check_health(struct patroni_cluster *cluster, const struct i
             continue;
         }
         instance_report_check(cluster, instance, &check);
-        if (cluster->view->only_passing ? catalog_check_is_passing(&check)
-                                        : !catalog_check_is_critical(&check)) {
+        if (only_passing ? catalog_check_is_passing(&check) : !catalog_check_is_critical(&check)) {
             continue;
         }
         *healthy = false;
@@ -238,13 +238,18 @@ static int instance_evaluate(struct naming *naming, const struct instance *insta
     struct buffer *out = cluster->out;
     const struct primary_tie *tie = &instance->tie;
     const struct slice who = tie->member.size > 0 ? tie->member : instance->service.id;
+    enum dns_offer offer = DNS_OFFER_NOTHING;
     bool healthy;
 
     if (out != NULL) {
         instance_put(out, instance);
     }
-    const int rc = instance_check_health(cluster, instance, out, &healthy);
-    const bool named = instance->claims && healthy && (tie->flags & PRIMARY_OMITTED) == 0;
+    int rc = instance_check_health(cluster, instance, out, &healthy);
+
+    if (rc == STORE_OK && instance->claims) {
+        rc = dns_peek_instance(cluster->view->dns, cluster->txn, &instance->service, &offer);
+    }
+    const bool named = offer != DNS_OFFER_NOTHING;
 
     if (out != NULL) {
         buffer_append_char(out, ']');
@@ -258,6 +263,8 @@ static int instance_evaluate(struct naming *naming, const struct instance *insta
                      patroni_sees(cluster, tie->leader_key) ? tie->leader_key : SLICE_EMPTY);
     } else if (named && !instance->of_holder) {
         patroni_flag(cluster, PATRONI_WRONG_NAME, who);
+    } else if (offer == DNS_OFFER_BARE_CNAME) {
+        patroni_flag(cluster, PATRONI_BARE_CNAME, instance->address);
     } else if (healthy && primary_is_stale_claim(tie->flags)) {
         patroni_flag(cluster, PATRONI_STALE_CLAIM, who);
     }

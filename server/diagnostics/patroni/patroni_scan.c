@@ -191,10 +191,14 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
     struct patroni_index *index = scan->index;
     struct store_txn txn;
     size_t searched = 0;
-    /* An older snapshot would leave outdated results in the index. */
-    int rc = store_read_begin(index->store, &txn);
+    int rc = patroni_index_follow_reload(index);
 
     *done = false;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    /* An older snapshot would leave outdated results in the index. */
+    rc = store_read_begin(index->store, &txn);
     if (rc != STORE_OK) {
         return rc;
     }
@@ -202,7 +206,7 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
         buffer_append_char(out, '[');
     }
     scan->begun = true;
-    scan->view.only_passing = index->only_passing;
+    scan->view.dns = index->dns;
     while (rc == STORE_OK && index->search.phase != SEARCH_DONE &&
            searched < PATRONI_STEP_RECORDS) {
         rc = patroni_search_step(index, &txn, &searched);

@@ -9,6 +9,7 @@
  * records have changed. A scan lists or counts the clusters of the index. Use both only from the
  * event loop. */
 
+#include "dns/dns.h"
 #include "kv/acl/caller.h"
 #include "kv/watch.h"
 
@@ -34,6 +35,7 @@ enum patroni_problem {
     PATRONI_NO_COMMITS,  /* The holder of the leader lock cannot commit. */
     /* A healthy member without the leader lock still claims to be the primary, and DNS omits it. */
     PATRONI_STALE_CLAIM,
+    PATRONI_BARE_CNAME,     /* DNS gives the primary's host name without an address. */
     PATRONI_HIDDEN,         /* The caller may not read all of the cluster's records. */
     PATRONI_UNPROTECTED,    /* DNS would not omit a former primary. */
     PATRONI_NO_REPLICA,     /* Patroni would promote no member. */
@@ -65,7 +67,7 @@ struct patroni_inputs {
 struct patroni_view {
     const struct caller *caller;           /* Borrowed. What this caller may not read is omitted. */
     enum caller_access key_access;         /* the access that the caller needs to see a key */
-    bool only_passing;                     /* dns_config.only_passing: DNS also omits warnings. */
+    struct dns_peek *dns;                  /* Borrowed. It says what DNS answers for an instance. */
     struct patroni_inputs *inputs;         /* If not NULL, an evaluation appends to it. */
     const struct patroni_history *history; /* the cluster's history in the index, or NULL */
     uint64_t now_ms;                       /* on the clock of patroni_index_tick */
@@ -103,14 +105,13 @@ struct patroni_index;
 
 /* Creates an index that follows the changes in `watches`. It wakes the waiters for the empty key of
  * STORE_TOPIC_PATRONI whenever a cluster may have changed. It reads nothing before its first use.
- * `store` and `watches` are borrowed until patroni_index_free. `clusters_max` is
- * PATRONI_CLUSTERS_MAX except in tests. Returns NULL if memory runs out. */
+ * `store`, `watches` and `dns` are borrowed until patroni_index_free. The index notices when a
+ * reload has changed `dns`. `clusters_max` is PATRONI_CLUSTERS_MAX except in tests. Returns NULL if
+ * memory runs out. */
 struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
-                                        size_t clusters_max);
+                                        const struct dns_config *dns, size_t clusters_max);
 /* Accepts NULL. */
 void patroni_index_free(struct patroni_index *index);
-/* Sets patroni_view.only_passing for all scans. Call it before patroni_index_version. */
-void patroni_index_configure(struct patroni_index *index, bool only_passing);
 /* Advances the index's clock, by which it notices stalled replicas. Call it at least once a second,
  * but only while the server knows a leader, because Patroni cannot report otherwise. */
 void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms);
@@ -136,7 +137,7 @@ enum { PATRONI_RANK_PAUSED = PATRONI_PROBLEMS, PATRONI_RANK_OK, PATRONI_RANKS };
 /* A scan in progress. Set the options, and zero the rest. */
 struct patroni_scan {
     struct patroni_index *index;
-    struct patroni_view view; /* Its only_passing is taken from the index. */
+    struct patroni_view view; /* Its `dns` is taken from the index. */
     struct slice after;       /* Borrowed. Only greater leader keys are included. */
     size_t limit;             /* the maximum number of clusters to list, or 0 for all */
     bool by_status;           /* The most severe status comes first. Equal ones are in key order. */

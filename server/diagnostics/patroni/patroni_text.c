@@ -34,11 +34,15 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "and the case, and treat '_', '.' and '-' alike."},
     [PATRONI_NOT_IN_DNS] = {"not-in-dns", "critical", "Patroni cluster %c has no primary in DNS.",
                             "%h holds the lock, but its instance is missing, fails a check, or "
-                            "lacks the primary's tag."},
+                            "lacks the primary's tag or a valid address."},
     [PATRONI_STALE_CLAIM] = {"stale-claim", "warning",
                              "Patroni cluster %c: the catalog still lists %s as primary.",
                              "DNS omits that member, because %h holds the lock. Check that it is "
                              "read-only and that its agent can reach the servers."},
+    [PATRONI_BARE_CNAME] =
+        {"bare-cname", "warning", "Patroni cluster %c: DNS gives no address for its primary.",
+         "The response is only a CNAME for %s, which most clients do not follow. Check that name, "
+         "and set dns_config.resolve_host_names or recursors on all agents and servers."},
     [PATRONI_UNPROTECTED] = {"unprotected", "warning", NULL, NULL},
     /* The prediction gives the advice for the remaining problems. */
     [PATRONI_DUPLICATE_MEMBER] = {"duplicate-member", "critical",

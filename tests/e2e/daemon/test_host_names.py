@@ -7,10 +7,12 @@ import socket
 
 import dns.message
 import dns.query
+import dns.rcode
 import pytest
 
 from harness import BINARY, DNS_PORT, HTTP_PORT, Site, run_program, wait_for
 from harness.name_server import name_server, use_resolv_conf, with_resolv_conf
+from harness.patroni_records import MemberRecords, clusters
 
 
 @pytest.fixture(name="site", scope="module")
@@ -146,3 +148,74 @@ def test_a_silent_name_server_delays_neither_other_lookups_nor_a_shutdown():
             server.log().count("shutdown complete") == 2
             and "the event loop was not empty" not in server.log()
         )
+
+
+def lookup(agent, name, kind="A", send=dns.query.udp):
+    """Returns the response code and the data of the answer section."""
+    response = send(dns.message.make_query(name, kind), agent.address, 30, DNS_PORT)
+    data = [str(record) for records in response.answer for record in records]
+    return " ".join([dns.rcode.to_text(response.rcode()), *data])
+
+
+def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
+    cluster, name = Site(1, prepare=use_resolv_conf), "primary.pg.service.consul"
+    zone = {"db1.site.example": "192.0.2.1", "www.example": "192.0.2.9"}
+    with name_server(cluster, zone) as queries, cluster:
+        server = cluster.servers[0]
+        member = MemberRecords(server, "pg", 1, register=False)
+
+        def move(address):
+            member.address = address
+            member.report("primary")
+            member.register("primary")
+
+        def problems():
+            return {one["Status"] for one in clusters(server)["service/pg/leader"]["Problems"]}
+
+        move("db1")
+        member.lead()
+        assert lookup(server, name) == "NOERROR db1." and not queries
+        assert "bare-cname" in problems()
+
+        cluster.extra["dns_config"] = {"resolve_host_names": True}
+        assert server.reload()[0] == 200 and "bare-cname" not in problems()
+        client = cluster.start_agent()
+        cluster.wait_members()
+        for agent in (server, client):
+            assert lookup(agent, name) == "NOERROR db1. 192.0.2.1"
+            assert lookup(agent, name, send=dns.query.tcp) == "NOERROR db1. 192.0.2.1"
+            assert lookup(agent, name, "AAAA") == "NOERROR db1."
+            assert lookup(agent, "www.example") == "REFUSED"
+        zone["db1.site.example"] = "192.0.2.2"
+        wait_for("the new address", lambda: lookup(server, name) == "NOERROR db1. 192.0.2.2", 30)
+
+        move("missing")
+        assert lookup(server, name) == "NOERROR missing."
+        wait_for("a warning", lambda: "name=missing" in server.log(), 30)
+        move("missing.node.consul")
+        assert lookup(server, name) == "NOERROR missing.node.consul." and "bare-cname" in problems()
+        move("pg-1.node.consul")
+        assert lookup(server, name).endswith(" 10.0.0.1") and "bare-cname" not in problems()
+        move("x" * 64)
+        assert lookup(server, name) == "NOERROR" and "not-in-dns" in problems()
+        assert not [query for query in queries if "www" in query or "consul" in query]
+
+
+def test_a_host_name_does_not_loop_through_a_name_server_that_forwards_to_the_agent():
+    """With the search domain, the lookup of "db" is a query for the service itself."""
+    cluster = Site(1, {"dns_config": {"resolve_host_names": True}}, prepare=use_resolv_conf)
+    server, forwarder = cluster.servers[0], cluster.network + "53"
+    pathlib.Path(cluster.dir, "resolv.conf").write_text(
+        "nameserver %s\nsearch service.consul\n" % forwarder, encoding="utf-8"
+    )
+    with cluster:
+        options = "-k -q -8 - -C /dev/null --pid-file= -R -h -z -a %s --server=%s#%d"
+        options %= (forwarder, server.address, DNS_PORT)
+        server.host.start("dnsmasq", "/usr/sbin/dnsmasq", *options.split())
+        MemberRecords(server, "db", 1, register=False).register("primary", Address="db")
+        wait_for("dnsmasq", lambda: forwarder + ":53 " in run_program(["ss", "-lnu"]).stdout, 30)
+        assert lookup(server, "db.service.consul") == "NOERROR db."
+
+        wait_for("the end of the lookup", lambda: "name=db" in server.log(), 30)
+        forwarded = server.host.programs["dnsmasq"].log().count("forwarded db")
+        assert 0 < forwarded < 30

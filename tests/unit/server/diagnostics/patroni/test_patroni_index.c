@@ -12,6 +12,7 @@
 struct site {
     struct fixture fixture;
     struct watch_table *watches;
+    struct dns_config dns;
     struct patroni_index *index;
     struct buffer command;
     uint64_t applied;
@@ -43,10 +44,11 @@ static void apply(struct site *site)
 
 static void site_open(struct site *site, size_t clusters_max)
 {
-    *site = (struct site){0};
+    *site =
+        (struct site){.dns = {.domain = "consul", .datacenter = "dc1", .resolve_host_names = true}};
     fixture_open(&site->fixture);
     assert_int_equal(watch_table_new(&site->watches), 0);
-    site->index = patroni_index_new(site->fixture.store, site->watches, clusters_max);
+    site->index = patroni_index_new(site->fixture.store, site->watches, &site->dns, clusters_max);
     command_encode_primary_switch(&site->command, true);
     apply(site);
 }
@@ -269,7 +271,7 @@ static void change_something(struct site *site, uint64_t *random)
 static void list_slowly(struct site *site, const struct patroni_view *view, struct buffer *out)
 {
     struct patroni_index *fresh =
-        patroni_index_new(site->fixture.store, site->watches, PATRONI_CLUSTERS_MAX);
+        patroni_index_new(site->fixture.store, site->watches, &site->dns, PATRONI_CLUSTERS_MAX);
     struct store_txn txn;
 
     run((struct patroni_scan){.index = fresh}, out);
@@ -300,15 +302,15 @@ static void on_wake(struct watch *watch)
 /* Compares the index with list_slowly after random changes. */
 static void follow_changes(uint64_t seed, const struct caller *caller)
 {
-    const struct patroni_view view = {
-        .caller = caller, .key_access = ACCESS_READ, .only_passing = seed % 2 == 0};
+    struct patroni_view view = {.caller = caller, .key_access = ACCESS_READ};
     struct buffer listed = {0}, expected = {0}, before = {0};
     struct watch watch = {.on_wake = on_wake};
     uint64_t random = seed, version = 0;
     struct site site;
 
     site_open(&site, PATRONI_CLUSTERS_MAX);
-    patroni_index_configure(site.index, view.only_passing);
+    site.dns.only_passing = seed % 2 == 0;
+    view.dns = dns_peek_new(&site.dns, NULL, NULL);
     for (int step = 0; step < 400; step++) {
         const uint64_t previous = version;
 
@@ -337,6 +339,7 @@ static void follow_changes(uint64_t seed, const struct caller *caller)
         buffer_clear(&before);
         buffer_append_slice(&before, buffer_slice(&listed));
     }
+    dns_peek_free(view.dns);
     site_close(&site);
     buffer_deinit(&listed);
     buffer_deinit(&expected);

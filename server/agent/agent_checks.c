@@ -69,6 +69,7 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     const bool first_reason = check->failures > 0 && check->output.size == 0;
 
     check->awaits_result = false;
+    check->has_result = true;
     if (agent->discard_output) {
         output = SLICE_EMPTY;
     }
@@ -121,6 +122,20 @@ static bool agent_check_hurries(const struct agent_check *check)
     return uv_now(check->agent->loop) < check->hurry_until_ms;
 }
 
+/* Returns true if the check takes `status` after `count` consecutive results of that kind. A
+ * threshold only delays a change from an earlier result. */
+static bool agent_check_takes(const struct agent_check *check, enum probe_status status,
+                              uint64_t count, int64_t threshold)
+{
+    if (count >= agent_count(threshold)) {
+        return true;
+    }
+    if (check->awaits_result) {
+        return false; /* The catalog may have a result from before the restart. */
+    }
+    return !check->has_result || check->status == status;
+}
+
 /* Applies the result of one run. The status changes only after enough consecutive results of the
  * same kind (success_before_passing, failures_before_critical). */
 static void agent_check_apply_result(struct agent_check *check, enum probe_status status,
@@ -139,8 +154,10 @@ static void agent_check_apply_result(struct agent_check *check, enum probe_statu
     if (status == PROBE_CRITICAL) {
         check->successes = 0;
         check->failures++;
-        if (check->failures < agent_count(check->spec.failures_before_critical)) {
-            if (check->spec.failures_before_warning > 0 &&
+        if (!agent_check_takes(check, status, check->failures,
+                               check->spec.failures_before_critical)) {
+            /* A failure must not improve the status, which may be critical in the catalog. */
+            if (!check->awaits_result && check->spec.failures_before_warning > 0 &&
                 check->failures >= agent_count(check->spec.failures_before_warning)) {
                 agent_check_update(check, PROBE_WARNING, output);
                 return;
@@ -152,7 +169,8 @@ static void agent_check_apply_result(struct agent_check *check, enum probe_statu
     } else {
         check->failures = 0;
         check->successes++;
-        if (check->successes < agent_count(check->spec.success_before_passing)) {
+        if (!agent_check_takes(check, status, check->successes,
+                               check->spec.success_before_passing)) {
             log_write(LOG_WARN, "agent",
                       "Check passed but has not reached success threshold: check=%s", check->id);
             return;

@@ -170,10 +170,19 @@ static void agent_compare_awaiting_checks(struct agent *agent)
     for (size_t i = 0; i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
 
-        if (check->awaits_result && agent->node_failed) {
+        if (!check->awaits_result) {
+            continue;
+        }
+        if (agent->node_failed) {
             agent_check_update(check, PROBE_CRITICAL, SLICE_EMPTY);
         }
         check->awaits_result = false;
+        check->has_result = check->sync.seen && !agent->node_failed;
+        /* A threshold has held back the first result, although there is no earlier one. */
+        if (!check->has_result && check->successes + check->failures > 0 && check->probe == NULL &&
+            check->script == NULL) {
+            agent_check_run_now(check);
+        }
     }
     agent_check_kick_aliases(agent);
 }

@@ -197,6 +197,7 @@ struct agent_check {
     /* True if the check has had no result since the agent started. The catalog may still have the
      * result from before the restart. */
     bool awaits_result;
+    bool has_result; /* False while `status` is only the initial one. */
     struct agent_sync sync;
     uint64_t output_due_ms;
     /* Until this time, the check is repeated every AGENT_HURRY_MS while it fails, because its

@@ -133,6 +133,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     agent_check_stop(check);
     if (!found || check->deleted) {
         check->status = agent_status_from(spec.status);
+        check->has_result = false;
         buffer_clear(&check->output);
         check->critical_since_ms = 0;
         state = input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN;

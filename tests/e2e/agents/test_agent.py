@@ -358,26 +358,6 @@ def test_empty_args_do_not_override_script_args_or_vice_versa(cluster):
         server.call("PUT", "/v1/agent/check/deregister/" + name)
 
 
-def test_failures_warn_before_they_are_critical(cluster):
-    server = cluster.servers[0]
-    # Nothing listens on this address.
-    definition = {
-        "ID": "flaky",
-        "Name": "flaky",
-        "TCP": "%s250:9" % cluster.network,
-        "Interval": "1s",
-        "Status": "passing",
-        "FailuresBeforeWarning": 1,
-        "FailuresBeforeCritical": 1000000,
-    }
-    server.call("PUT", "/v1/agent/check/register", definition)
-    wait_for("the warning", lambda: check(server, "flaky")["Status"] == "warning", 60)
-    definition.update({"FailuresBeforeCritical": 2})
-    server.call("PUT", "/v1/agent/check/register", definition)
-    wait_for("it to be critical", lambda: check(server, "flaky")["Status"] == "critical", 60)
-    server.call("PUT", "/v1/agent/check/deregister/flaky")
-
-
 def test_mesh_settings_are_refused_and_newer_fields_are_stored(cluster):
     server = cluster.servers[0]
     for body in (

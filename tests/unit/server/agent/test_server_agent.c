@@ -902,6 +902,100 @@ static void checks_keep_their_status_over_a_restart(void **state)
 }
 
 /* Without its agent, Patroni would lose the lock. */
+/* A check that succeeds while its `listener` is open. It runs only when the test says so. */
+struct flaky {
+    struct fixture *fixture;
+    int listener;
+    struct sockaddr_in address;
+};
+
+static void flaky_register(const struct flaky *flaky, const char *initial_status)
+{
+    char text[256];
+    struct errmsg err = {""};
+
+    (void)snprintf(text, sizeof(text),
+                   "{\"Name\":\"flaky\",\"TCP\":\"127.0.0.1:%u\",\"Interval\":\"10000h\","
+                   "\"Status\":\"%s\",\"SuccessBeforePassing\":2,\"FailuresBeforeWarning\":2,"
+                   "\"FailuresBeforeCritical\":4}",
+                   ntohs(flaky->address.sin_port), initial_status);
+    assert_int_equal(register_check(flaky->fixture, text, &err), AGENT_OK);
+}
+
+/* Reserves a port. Connections to it are refused until the socket listens. */
+static void flaky_open(struct flaky *flaky)
+{
+    socklen_t size = sizeof(flaky->address);
+    const int on = 1;
+
+    flaky->address.sin_family = AF_INET;
+    flaky->address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    flaky->listener = socket(AF_INET, SOCK_STREAM, 0);
+    assert_int_equal(setsockopt(flaky->listener, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)), 0);
+    assert_int_equal(bind(flaky->listener, (struct sockaddr *)&flaky->address, size), 0);
+    assert_int_equal(getsockname(flaky->listener, (struct sockaddr *)&flaky->address, &size), 0);
+}
+
+/* Runs the check once for each '+' (success) or '-' (failure) in `results`. Compares the first
+ * letter of the status after each run with `expected`. */
+static void flaky_expect(struct flaky *flaky, const char *results, const char *expected)
+{
+    struct agent_check *check = agent_check_find(flaky->fixture->agent, SLICE_LITERAL("flaky"));
+    char seen[16] = "";
+
+    for (size_t i = 0; results[i] != '\0'; i++) {
+        assert_int_equal(close(flaky->listener), 0);
+        flaky_open(flaky);
+        if (results[i] == '+') {
+            assert_int_equal(listen(flaky->listener, 8), 0);
+        }
+        check->ran = false;
+        agent_check_run_now(check);
+        while (!check->ran) {
+            (void)uv_run(&flaky->fixture->http.loop, UV_RUN_NOWAIT);
+        }
+        wait_idle(flaky->fixture);
+        seen[i] = catalog_check_has(flaky->fixture, "node1", "flaky")[0];
+    }
+    assert_string_equal(seen, expected);
+}
+
+/* Regression test: the failures of a replica's check raised it from critical to warning, which put
+ * the replica into the primary's name. */
+static void a_failure_never_improves_a_status(void **state)
+{
+    struct flaky flaky = {.fixture = *state};
+
+    flaky_open(&flaky);
+    flaky_register(&flaky, "critical");
+    flaky_expect(&flaky, "---+--++----", "cccccccppwwc");
+    flaky_register(&flaky, "critical");
+    flaky_expect(&flaky, "---", "ccc");
+    assert_int_equal(close(flaky.listener), 0);
+}
+
+static void only_a_new_check_takes_its_first_result_at_once(void **state)
+{
+    struct fixture *fixture = *state;
+    struct flaky flaky = {.fixture = fixture};
+    struct errmsg err = {""};
+
+    flaky_open(&flaky);
+    flaky_register(&flaky, "passing");
+    flaky_expect(&flaky, "-", "c");
+    assert_int_equal(agent_check_deregister(fixture->agent, NULL, SLICE_LITERAL("flaky"), &err),
+                     AGENT_OK);
+    flaky_register(&flaky, "critical");
+    flaky_expect(&flaky, "+", "p");
+
+    flaky_register(&flaky, "critical");
+    flaky_expect(&flaky, "-+", "pp");
+    agent_shut(fixture);
+    agent_open(fixture);
+    flaky_expect(&flaky, "----", "pwwc");
+    assert_int_equal(close(flaky.listener), 0);
+}
+
 static void an_unreadable_directory_is_reported_and_skipped(void **state)
 {
     struct fixture *fixture = *state;
@@ -1288,6 +1382,8 @@ int main(int argc, char **argv)
         TEST(unsent_tags_are_not_overridden),
         TEST(registrations_survive_a_restart),
         TEST(checks_keep_their_status_over_a_restart),
+        TEST(a_failure_never_improves_a_status),
+        TEST(only_a_new_check_takes_its_first_result_at_once),
         TEST(an_unreadable_directory_is_reported_and_skipped),
         TEST(catalog_tags_win_over_persisted_ones),
         TEST(configured_services_replace_registered_ones_and_can_change),

@@ -2,7 +2,8 @@
  * same keys, flags and values as Consul's CLI, so the two can compete for the same lock.
  *
  * One helper process renews the session, and another monitors the lock. Both helpers die with this
- * process. If the command is killed, its session therefore expires and the lock is released. */
+ * process. If the command is killed, its session therefore expires and the lock is released. If
+ * either helper ends, the lock counts as lost. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -10,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/time.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -22,8 +24,12 @@
 #include "server/cli/core/cli_client.h"
 
 enum {
-    LOCK_RENEW_S = 7,
-    LOCK_WAIT_MS = 15000, /* wait time of a blocking query while the lock is held */
+    LOCK_TTL_S = 15,
+    /* Time between renewals. The rest of the TTL must suffice for an election. */
+    LOCK_RENEW_S = 2,
+    LOCK_RENEW_RETRY_S = 1,   /* time between a failed renewal and the next attempt */
+    LOCK_RENEW_SILENCE_S = 5, /* inactivity timeout of a renewal */
+    LOCK_WAIT_MS = 15000,     /* wait time of a blocking query while the lock is held */
     /* Wait time of a blocking query while the lock is being acquired. It is short, because signals
      * are checked only between queries. */
     LOCK_WAIT_TAKE_MS = 3000,
@@ -45,8 +51,9 @@ struct lock {
     uint64_t limit;
     char session[UUID_TEXT_BYTES + 1];
     uint64_t deadline_ms; /* time by which the lock must be acquired; UINT64_MAX for no limit */
+    uint64_t created_ms;  /* when the request that created the session was sent */
     bool verbose;
-    pid_t renewer, watcher, child;
+    pid_t renewer, watcher, child; /* 0 for a helper that has ended */
 };
 
 /* State for the signal handlers: the last signal received, and the process ID of the child to which
@@ -141,8 +148,10 @@ static int lock_session_open(struct lock *lock, struct errmsg *err)
                    lock->prefix);
     json_open(&body, '{');
     json_member_text(&body, "Name", name == NULL ? text : name);
-    json_member_text(&body, "TTL", "15s");
+    (void)snprintf(text, sizeof(text), "%ds", LOCK_TTL_S);
+    json_member_text(&body, "TTL", text);
     buffer_append_char(&body, '}');
+    lock->created_ms = monotonic_now_ms();
     rc = cli_send_buffered(lock->call, "PUT", "/v1/session/create", buffer_slice(&body), &response,
                            err);
     if (rc == 0) {
@@ -156,22 +165,46 @@ static int lock_session_open(struct lock *lock, struct errmsg *err)
     return rc;
 }
 
-static void lock_session_put(const struct lock *lock, const char *what)
+/* Returns true if the request has succeeded. `silence_s` is as in struct cli_request. */
+static bool lock_session_put(const struct lock *lock, const char *what, unsigned silence_s)
 {
-    struct buffer path = {0};
+    char path[128];
+    const struct cli_request request = {
+        .method = "PUT", .path = path, .body_fd = -1, .response_fd = -1, .silence_s = silence_s};
 
-    buffer_printf(&path, "/v1/session/%s/%s", what, lock->session);
-    (void)cli_write(lock->call, "PUT", &path, SLICE_EMPTY, &(struct errmsg){""});
+    (void)snprintf(path, sizeof(path), "/v1/session/%s/%s", what, lock->session);
+    return cli_send(lock->call, &request, NULL, &(struct errmsg){""}) == 0;
 }
 
-/* Runs in a helper process and renews the session until the process is killed. */
+/* Makes SIGALRM end this process one TTL after `sent_ms`, even in the middle of a request. */
+static void lock_renew_expire(uint64_t sent_ms)
+{
+    const uint64_t end_ms = sent_ms + (uint64_t)LOCK_TTL_S * MS_PER_S;
+    const uint64_t now_ms = monotonic_now_ms();
+    const uint64_t left_ms = end_ms > now_ms ? end_ms - now_ms : 1;
+    const struct itimerval timer = {
+        .it_value = {.tv_sec = (time_t)(left_ms / MS_PER_S),
+                     .tv_usec = (suseconds_t)(left_ms % MS_PER_S * (US_PER_S / MS_PER_S))}};
+
+    (void)setitimer(ITIMER_REAL, &timer, NULL); /* fails only for an invalid time */
+}
+
+/* Runs in a helper process and renews the session. The process ends after a TTL without a
+ * successful renewal, because the servers may then give the lock to another session. */
 static void lock_renew(void *context)
 {
+    const struct lock *lock = context;
+    uint64_t sent_ms = lock->created_ms;
+
+    (void)signal(SIGALRM, SIG_DFL);
     for (;;) {
+        lock_renew_expire(sent_ms);
         (void)sleep(LOCK_RENEW_S);
-        /* A failed renewal is ignored, because the next attempt still comes before the session's
-         * TTL expires. */
-        lock_session_put(context, "renew");
+        sent_ms = monotonic_now_ms();
+        while (!lock_session_put(lock, "renew", LOCK_RENEW_SILENCE_S)) {
+            (void)sleep(LOCK_RENEW_RETRY_S);
+            sent_ms = monotonic_now_ms();
+        }
     }
 }
 
@@ -401,7 +434,7 @@ static void lock_watch(void *context)
 
 /* Blocks until the lock is acquired and returns 0. On failure, prints an error and returns the exit
  * status. */
-static int lock_acquire(const struct lock *lock)
+static int lock_acquire(struct lock *lock)
 {
     struct errmsg err = {""};
     uint64_t index = 0;
@@ -415,6 +448,12 @@ static int lock_acquire(const struct lock *lock)
 
         if (entry == NULL && err.text[0] != 0) {
             break;
+        }
+        if (waitpid(lock->renewer, NULL, WNOHANG) != 0) {
+            lock->renewer = 0;
+            json_decref(entry);
+            return cli_fail("Lock acquisition failed: the session was not renewed for %d s",
+                            LOCK_TTL_S);
         }
         rc = lock->limit > 1 ? semaphore_try(lock, entry, &index, &err)
                              : lock_try(lock, entry, &index, &err);
@@ -439,6 +478,7 @@ static int lock_run(struct lock *lock)
     char variable[] = "true";
     char ended[64];
     int status = 0;
+    bool lost = false;
     const struct cli_child child = {.argc = call->argc - 1,
                                     .argv = call->argv + 1,
                                     .shell = cli_option(call, "shell") == NULL ||
@@ -462,6 +502,16 @@ static int lock_run(struct lock *lock)
         }
         if (pid == lock->watcher) {
             lock->watcher = 0;
+        } else if (pid == lock->renewer) {
+            lock->renewer = 0;
+            (void)fprintf(
+                stderr, "The session was not renewed for %d s. Check the agent and the servers.\n",
+                LOCK_TTL_S);
+        } else {
+            continue;
+        }
+        if (!lost) {
+            lost = true;
             (void)fprintf(stderr, "Lock lost, killing child\n");
             (void)kill(lock->child, SIGTERM);
             /* lock_on_alarm() kills the child if it is still running by then. */
@@ -500,20 +550,25 @@ static int lock_hold(struct lock *lock)
         return cli_fail("Lock setup failed: %s", err.text);
     }
     lock->renewer = cli_child_fork(lock_renew, lock);
+    if (lock->renewer < 0) {
+        return cli_fail("Lock setup failed: %s", strerror(errno));
+    }
     lock_say(lock, "Attempting lock acquisition");
     status = lock_acquire(lock);
     if (status == 0) {
         status = lock_run(lock);
         lock_stop(lock->watcher);
-        if (lock->limit == 1) {
-            lock_free(lock);
-        }
+    }
+    if (lock->renewer == 0) {
+        return status; /* Further requests would hang too. The session ends by itself. */
     }
     if (lock->limit > 1) {
         semaphore_free(lock);
+    } else if (lock->child != 0) {
+        lock_free(lock);
     }
     lock_stop(lock->renewer);
-    lock_session_put(lock, "destroy");
+    (void)lock_session_put(lock, "destroy", 0);
     lock_say(lock, "Cleanup succeeded");
     return status;
 }

@@ -163,6 +163,9 @@ size_t dns_instance_srv_key(const struct dns_instance *instance, uint8_t key[DNS
 
 struct dns_name *dns_instance_node_name(struct dns_resolver *r, const struct dns_instance *instance)
 {
+    if (r->node_suffix != NULL) {
+        return dns_name_from_text(r, instance->node, r->node_suffix);
+    }
     return instance->cached != NULL ? instance->cached->node_name
                                     : dns_name_from_text(r, instance->node, dns_node_suffix(r));
 }
@@ -170,8 +173,10 @@ struct dns_name *dns_instance_node_name(struct dns_resolver *r, const struct dns
 struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_instance *instance,
                                       const struct dns_ip *ip)
 {
-    return instance->cached != NULL && instance->cached->ip_name != NULL ? instance->cached->ip_name
-                                                                         : dns_name_from_ip(r, ip);
+    if (r->addr_suffix == NULL && instance->cached != NULL && instance->cached->ip_name != NULL) {
+        return instance->cached->ip_name;
+    }
+    return dns_name_from_ip(r, ip);
 }
 
 /* --- instances and their health --- */

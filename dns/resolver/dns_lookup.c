@@ -215,6 +215,11 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
             ? 0
             : dns_instances_collect(r, target->service, target->tag);
 
+    if (count > 0 && target->in_alt_domain && r->query.type == DNS_SRV) {
+        const struct slice own = slice_from_text(r->zone->datacenter);
+
+        dns_targets_set(r, target->datacenter.size > 0 ? target->datacenter : own);
+    }
     dns_respond_instances(r, count, dns_zone_service_ttl_s(r->zone, target->service));
 }
 
@@ -367,7 +372,12 @@ void dns_lookup_address(struct dns_resolver *r, const struct dns_target *target)
         respond_unknown(r);
         return;
     }
-    dns_add_answer(r, &record);
+    /* BIND rejects an answer of a type that it has not asked for. */
+    if (r->query.type == record.type || r->query.type == DNS_ANY) {
+        dns_add_answer(r, &record);
+    } else {
+        dns_add_additional(r, &record);
+    }
 }
 
 /* --- name servers --- */
@@ -380,8 +390,13 @@ static bool is_host_label(struct slice name)
 size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *records)
 {
     const size_t count = dns_instances_collect(r, SLICE_LITERAL("consul"), SLICE_EMPTY);
+    struct dns_name *suffix = &r->zone->node_name;
     size_t record_count = 0;
 
+    if (r->target.in_alt_domain) {
+        dns_targets_set(r, slice_from_text(r->zone->datacenter));
+        suffix = r->node_suffix;
+    }
     for (size_t i = 0; i < count && record_count < DNS_NAME_SERVERS_MAX; i++) {
         const struct dns_instance *instance = dns_instances_draw(r, 0, i, count);
         const struct catalog_node node = {.name = instance->node,
@@ -392,13 +407,12 @@ size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *record
         if (!is_host_label(node.name)) {
             continue;
         }
-        struct dns_name *target =
-            dns_name_from_text(r, slice_copy_lower(node.name, lower), &r->zone->node_name);
+        struct dns_name *target = dns_name_from_text(r, slice_copy_lower(node.name, lower), suffix);
 
         if (target == NULL) {
             continue;
         }
-        records[record_count++] = (struct dns_record){.owner = &r->zone->domain_name,
+        records[record_count++] = (struct dns_record){.owner = &r->apex->name,
                                                       .ttl_s = r->zone->config.node_ttl_s,
                                                       .type = DNS_NS,
                                                       .target = target};

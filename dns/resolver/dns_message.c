@@ -38,31 +38,39 @@ struct counts {
     bool cut; /* An answer or authority record did not fit. */
 };
 
+/* Lets `apex` point to the end of the question, which is in `domain`. Returns true if it can. */
+static bool locate_apex(struct dns_resolver *r, struct dns_apex *apex,
+                        const struct dns_suffix *domain)
+{
+    const struct dns_name_text *name = &r->query.name;
+    const size_t domain_at = name->size - domain->size;
+
+    /* The root is shorter than a pointer. A domain in the question must be in lower case. Otherwise
+     * the compressed names in the response would inherit the client's mix of cases. */
+    if (domain->size == 1 || memcmp(name->wire + domain_at, domain->wire, domain->size) != 0) {
+        return false;
+    }
+    apex->name.pass = r->pass;
+    apex->name.offset = (uint16_t)(DNS_HEADER_BYTES + domain_at);
+    return true;
+}
+
 /* Records which of the zone's names already appear in the question, so that the response can use
  * compression pointers to them. */
 static void locate_question_names(struct dns_resolver *r)
 {
     const struct dns_name_text *name = &r->query.name;
     struct dns_zone *zone = r->zone;
-    const size_t domain_size = zone->domain.size;
 
     r->question_name.pass = r->pass;
     r->question_name.offset = DNS_HEADER_BYTES;
-    /* The question does not contain the domain, or the domain is the root, which is shorter than a
-     * pointer. */
-    if (!r->target.in_domain || domain_size == 1) {
+    if (r->target.in_alt_domain) {
+        (void)locate_apex(r, &zone->alt_apex, &zone->alt_domain);
+    }
+    if (!r->target.in_domain || !locate_apex(r, &zone->apex, &zone->domain)) {
         return;
     }
-    /* Point to the domain in the question only if the client wrote it in lower case. Otherwise the
-     * compressed names in the response would inherit the client's mix of upper and lower case. */
-    const size_t domain_at = name->size - domain_size;
-
-    if (memcmp(name->wire + domain_at, zone->domain.wire, domain_size) != 0) {
-        return;
-    }
-    zone->domain_name.pass = r->pass;
-    zone->domain_name.offset = (uint16_t)(DNS_HEADER_BYTES + domain_at);
-
+    const size_t domain_at = name->size - zone->domain.size;
     const size_t label_size = zone->datacenter_name.size;
 
     for (size_t i = 0; i < name->label_count; i++) {

@@ -196,18 +196,6 @@ static void fail_over(struct dns_resolver *r, const struct dns_target *target,
 
 /* --- the response --- */
 
-/* Makes the SRV targets name `datacenter`. */
-static void suffixes_set(struct dns_resolver *r, struct slice datacenter)
-{
-    struct dns_name *parent = dns_name_from_text(r, datacenter, &r->zone->domain_name);
-
-    if (parent != NULL) {
-        r->prepared.node_suffix = dns_name_from_text(r, SLICE_LITERAL("node"), parent);
-        r->prepared.addr_suffix = dns_name_from_text(r, SLICE_LITERAL("addr"), parent);
-    }
-    r->failed |= r->prepared.node_suffix == NULL || r->prepared.addr_suffix == NULL;
-}
-
 void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target)
 {
     struct query_result result;
@@ -231,8 +219,8 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     const bool abroad =
         !slice_equal_nocase(result.datacenter, slice_from_text(r->zone->datacenter));
 
-    if (abroad || dns_site_is_abroad(r)) {
-        suffixes_set(r, result.datacenter);
+    if (abroad || dns_site_is_abroad(r) || r->target.in_alt_domain) {
+        dns_targets_set(r, result.datacenter);
     }
     /* The order may depend on the client's subnet, so caches must not share the response. */
     r->query.subnet_scoped = true;

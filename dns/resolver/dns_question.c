@@ -132,6 +132,23 @@ static void parse_service(struct dns_target *target, const uint8_t *lower,
     target->tag = join_labels(target, &used, lower, name, 0, count - 1);
 }
 
+static void parse_prepared(struct dns_target *target, const uint8_t *lower,
+                           const struct dns_name_text *name, size_t count)
+{
+    const struct slice first = label_at(lower, name, 0);
+    const struct slice last = label_at(lower, name, count - 1);
+    size_t used = 0;
+
+    /* The RFC 2782 form, which Consul has since 1.15: _<query>._<protocol> */
+    if (count >= 2 && first.size > 1 && first.data[0] == '_' && last.data[0] == '_') {
+        const struct slice text = join_labels(target, &used, lower, name, 0, count - 1);
+
+        target->service = slice_from(text.data + 1, text.size - 1);
+        return;
+    }
+    target->service = join_labels(target, &used, lower, name, 0, count);
+}
+
 /* Parses the labels before the domain, which starts at label `domain_index`. */
 static void parse_below_domain(const struct dns_zone *zone, struct dns_target *target,
                                const uint8_t *lower, const struct dns_name_text *name,
@@ -187,7 +204,7 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
     if (kind == DNS_TARGET_NODE) {
         target->node = join_labels(target, &used, lower, name, 0, count);
     } else if (kind == DNS_TARGET_PREPARED) {
-        target->service = join_labels(target, &used, lower, name, 0, count);
+        parse_prepared(target, lower, name, count);
     } else {
         parse_service(target, lower, name, count);
     }
@@ -207,6 +224,7 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
     }
     out->kind = DNS_TARGET_FOREIGN;
     out->in_domain = false;
+    out->in_alt_domain = false;
     out->datacenter = SLICE_EMPTY;
     out->matchless = false;
     out->shown_size = 0;
@@ -232,6 +250,7 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
         return;
     }
     out->in_domain = in_domain >= 0;
+    out->in_alt_domain = begin != in_domain;
     out->kind = DNS_TARGET_INVALID;
     parse_below_domain(zone, out, lower, name, (size_t)begin, type);
 }

@@ -102,11 +102,11 @@ static struct dns_name *zone_parent(struct dns_zone *zone, const uint8_t *labels
 {
     struct dns_name *const kinds[] = {&zone->node_name, &zone->addr_name, &zone->service_name};
 
-    if (!labels_take_end(labels, size, text, &zone->domain_name)) {
+    if (!labels_take_end(labels, size, text, &zone->apex.name)) {
         return NULL;
     }
     if (!labels_take_end(labels, size, text, &zone->datacenter_name)) {
-        return &zone->domain_name;
+        return &zone->apex.name;
     }
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         if (labels_take_end(labels, size, text, kinds[i])) {
@@ -144,11 +144,23 @@ size_t dns_ip_label(const struct dns_ip *ip, uint8_t label[DNS_IP_LABEL_BYTES_MA
     return 1 + (size_t)ip->size * 2;
 }
 
+void dns_targets_set(struct dns_resolver *r, struct slice datacenter)
+{
+    struct dns_name *parent = dns_name_from_text(r, datacenter, &r->apex->name);
+
+    if (parent != NULL) {
+        r->node_suffix = dns_name_from_text(r, SLICE_LITERAL("node"), parent);
+        r->addr_suffix = dns_name_from_text(r, SLICE_LITERAL("addr"), parent);
+    }
+    r->failed |= r->node_suffix == NULL || r->addr_suffix == NULL;
+}
+
 struct dns_name *dns_name_from_ip(struct dns_resolver *r, const struct dns_ip *ip)
 {
     uint8_t label[DNS_IP_LABEL_BYTES_MAX];
+    struct dns_name *suffix = r->addr_suffix != NULL ? r->addr_suffix : dns_addr_suffix(r);
 
-    return dns_name_make(r, label, dns_ip_label(ip, label), dns_addr_suffix(r));
+    return dns_name_make(r, label, dns_ip_label(ip, label), suffix);
 }
 
 bool dns_seen_first(struct dns_resolver *r, const void *key, size_t size)
@@ -233,11 +245,11 @@ struct dns_record dns_record_soa(struct dns_resolver *r)
     const struct dns_config *config = &r->zone->config;
 
     return (struct dns_record){
-        .owner = &r->zone->domain_name,
+        .owner = &r->apex->name,
         .ttl_s = config->soa.min_ttl_s,
         .type = DNS_SOA,
-        .soa = {.server = &r->zone->server_name,
-                .mailbox = &r->zone->mailbox_name,
+        .soa = {.server = &r->apex->server,
+                .mailbox = &r->apex->mailbox,
                 .serial = (uint32_t)r->now_s,
                 .refresh_s = config->soa.refresh_s,
                 .retry_s = config->soa.retry_s,

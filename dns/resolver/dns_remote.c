@@ -147,7 +147,7 @@ void dns_site_use(struct dns_resolver *r, struct dns_site *site)
 
     if (site != NULL) {
         sites->mirror.find = sites->remotes->find;
-        site->datacenter_name.parent = &r->zone->domain_name;
+        site->datacenter_name.parent = &r->zone->apex.name;
         state = (struct dns_source_state){&site->txn, site->cache, &sites->mirror,
                                           site->remote->queried};
     }
@@ -172,17 +172,11 @@ bool dns_own_is_mirrored(const struct dns_resolver *r)
 
 struct dns_name *dns_node_suffix(const struct dns_resolver *r)
 {
-    if (r->prepared.node_suffix != NULL) {
-        return r->prepared.node_suffix;
-    }
     return dns_site_is_abroad(r) ? &r->sites.current->node_name : &r->zone->node_name;
 }
 
 struct dns_name *dns_addr_suffix(const struct dns_resolver *r)
 {
-    if (r->prepared.addr_suffix != NULL) {
-        return r->prepared.addr_suffix;
-    }
     return dns_site_is_abroad(r) ? &r->sites.current->addr_name : &r->zone->addr_name;
 }
 

@@ -53,7 +53,13 @@ static void resolver_begin(struct dns_resolver *r)
     r->additional_count = 0;
     r->instance_count = 0;
     r->ordered_count = 0;
-    r->prepared.node_suffix = r->prepared.addr_suffix = NULL;
+    r->node_suffix = r->addr_suffix = NULL;
+    r->apex = &r->zone->apex;
+    /* An alt_domain may be too long to have an SOA record of its own. */
+    if (r->target.in_alt_domain &&
+        dns_name_size(&r->zone->alt_apex.mailbox) <= DNS_NAME_BYTES_MAX) {
+        r->apex = &r->zone->alt_apex;
+    }
     r->query.subnet_scoped = false;
     r->list_count = 0;
     r->look_count = 0;
@@ -78,8 +84,7 @@ static void resolver_begin(struct dns_resolver *r)
  * none. */
 static struct dns_record uncacheable_ns(struct dns_resolver *r)
 {
-    return (struct dns_record){
-        .owner = &r->zone->domain_name, .type = DNS_NS, .target = &r->zone->server_name};
+    return (struct dns_record){.owner = &r->apex->name, .type = DNS_NS, .target = &r->apex->server};
 }
 
 /* Answers an SOA query for any name in the domain. PgBouncer polls the SOA serial to notice a
@@ -127,6 +132,26 @@ static void add_negative_ns(struct dns_resolver *r)
     r->authority_count = 0;
     dns_add_authority(r, &soa);
     dns_add_authority(r, &ns);
+}
+
+/* Removes the addresses of the other family, to which a CNAME chain can lead. */
+static void drop_other_family(struct dns_resolver *r)
+{
+    if (r->query.type != DNS_A && r->query.type != DNS_AAAA) {
+        return;
+    }
+    if (r->answer_count == 0 || r->answers[0].type != DNS_CNAME) {
+        return;
+    }
+    const uint16_t other = r->query.type == DNS_A ? DNS_AAAA : DNS_A;
+    size_t count = 0;
+
+    for (size_t i = 0; i < r->answer_count; i++) {
+        if (r->answers[i].type != other) {
+            r->answers[count++] = r->answers[i];
+        }
+    }
+    r->answer_count = count;
 }
 
 static void respond_in_domain(struct dns_resolver *r)
@@ -207,6 +232,7 @@ static void respond_to_question(struct dns_resolver *r)
             r->answer_count = dns_lookup_name_servers(r, r->answers);
         } else {
             respond_in_domain(r);
+            drop_other_family(r);
             dns_site_use(r, NULL);
         }
         if (r->zone->config.negative_ns) {

@@ -34,6 +34,13 @@ struct dns_suffix {
     size_t size; /* 0 if the domain is not set; 1 for the root. */
 };
 
+/* The names in the SOA record of the domain or of alt_domain. */
+struct dns_apex {
+    struct dns_name name;
+    struct dns_name server;  /* ns.domain */
+    struct dns_name mailbox; /* hostmaster.domain */
+};
+
 /* A server to which queries for names outside the domain are forwarded. */
 struct dns_recursor {
     struct sockaddr_storage address;
@@ -59,13 +66,12 @@ struct dns_zone {
     char datacenter[DNS_LABEL_BYTES_MAX + 1]; /* In lower case. */
     uint8_t datacenter_label[DNS_LABEL_BYTES_MAX + 1];
     /* The suffixes of names in responses, linked through their `parent` pointers. */
-    struct dns_name domain_name;
+    struct dns_apex apex;
+    struct dns_apex alt_apex;
     struct dns_name datacenter_name; /* dc.domain */
     struct dns_name node_name;       /* node.dc.domain */
     struct dns_name service_name;
     struct dns_name addr_name;
-    struct dns_name server_name;  /* ns.domain */
-    struct dns_name mailbox_name; /* hostmaster.domain */
     /* Contiguous copies of node_name and addr_name. They are used to write SRV targets, which are
      * never compressed. */
     uint8_t node_flat[DNS_NAME_BYTES_MAX];
@@ -101,7 +107,8 @@ enum dns_target_kind {
 
 struct dns_target {
     enum dns_target_kind kind;
-    bool in_domain; /* The name ends in the primary domain rather than only in alt_domain. */
+    bool in_domain;     /* The name ends in the primary domain rather than only in alt_domain. */
+    bool in_alt_domain; /* The name was parsed as one in alt_domain. */
     /* True if the name contains special bytes, such as a space or '@'. Consul escapes these before
      * comparing the name with the catalog, so no node or service can match. */
     bool matchless;
@@ -351,8 +358,6 @@ struct dns_prepared {
     struct dns_queries queries;
     struct in6_addr sender; /* The client's address, with IPv4 mapped to IPv6. */
     struct buffer result;
-    /* If set, these replace the results of dns_node_suffix and dns_addr_suffix. */
-    struct dns_name *node_suffix, *addr_suffix;
     struct query_rank ranks[DNS_INSTANCES_MAX];
 };
 
@@ -378,6 +383,9 @@ struct dns_resolver {
     struct dns_query query;
     struct dns_target target;
     struct dns_name question_name;
+    struct dns_apex *apex; /* That of the question's domain. */
+    /* The suffixes of SRV and NS targets after dns_targets_set, and otherwise NULL. */
+    struct dns_name *node_suffix, *addr_suffix;
     enum dns_rcode rcode;
     uint16_t flags; /* The response's AA, RA and TC flags. */
     bool edns_echo;
@@ -686,6 +694,9 @@ enum { DNS_IP_LABEL_BYTES_MAX = 33 };
 /* Writes an address as a length-prefixed label of hex digits, such as 0a000001, and returns its
  * size. */
 size_t dns_ip_label(const struct dns_ip *ip, uint8_t label[DNS_IP_LABEL_BYTES_MAX]);
+/* Puts the SRV and NS targets of this response into `datacenter` and the question's domain. Without
+ * it, they end in dns_node_suffix or dns_addr_suffix. Sets r->failed if a name is too long. */
+void dns_targets_set(struct dns_resolver *r, struct slice datacenter);
 /* Returns the name <hex>.addr.<dc>.<domain> for an address, or NULL as dns_name_make does. */
 struct dns_name *dns_name_from_ip(struct dns_resolver *r, const struct dns_ip *ip);
 /* Returns a non-cryptographic hash for in-memory tables. */

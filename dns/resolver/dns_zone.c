@@ -89,6 +89,13 @@ static void zone_flatten(struct dns_name *name, uint8_t flat[DNS_NAME_BYTES_MAX]
     }
 }
 
+static void apex_init(struct dns_apex *apex, const struct dns_suffix *domain)
+{
+    apex->name = (struct dns_name){.labels = domain->wire, .size = (uint16_t)(domain->size - 1)};
+    apex->server = dns_zone_name("\2ns", &apex->name);
+    apex->mailbox = dns_zone_name("\12hostmaster", &apex->name);
+}
+
 static bool zone_names(struct dns_zone *zone)
 {
     const struct slice datacenter = slice_from_text(zone->config.datacenter);
@@ -107,21 +114,21 @@ static bool zone_names(struct dns_zone *zone)
     zone->datacenter_label[0] = (uint8_t)datacenter.size;
     memcpy(zone->datacenter_label + 1, zone->datacenter, datacenter.size);
 
-    zone->domain_name =
-        (struct dns_name){.labels = zone->domain.wire, .size = (uint16_t)(zone->domain.size - 1)};
+    apex_init(&zone->apex, &zone->domain);
+    if (zone->alt_domain.size > 0) {
+        apex_init(&zone->alt_apex, &zone->alt_domain);
+    }
     zone->datacenter_name = (struct dns_name){.labels = zone->datacenter_label,
                                               .size = (uint16_t)(datacenter.size + 1),
-                                              .parent = &zone->domain_name};
+                                              .parent = &zone->apex.name};
     zone->node_name = dns_zone_name("\4node", &zone->datacenter_name);
     zone->service_name = dns_zone_name("\7service", &zone->datacenter_name);
     zone->addr_name = dns_zone_name("\4addr", &zone->datacenter_name);
     zone_flatten(&zone->node_name, zone->node_flat);
     zone_flatten(&zone->addr_name, zone->addr_flat);
-    zone->server_name = dns_zone_name("\2ns", &zone->domain_name);
-    zone->mailbox_name = dns_zone_name("\12hostmaster", &zone->domain_name);
     /* Reject a domain that is too long for hostmaster.<domain> to be a valid name, because every
      * SOA record contains that name. */
-    return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX;
+    return dns_name_size(&zone->apex.mailbox) <= DNS_NAME_BYTES_MAX;
 }
 
 enum {

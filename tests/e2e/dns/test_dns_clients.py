@@ -327,10 +327,9 @@ def test_libc_resolvers_can_query_the_agent_directly(musl):
                 assert run_here("getent", "ahosts", MASTER).split()[0] == master
             assert run_here(musl, "six.service.consul").split() == ["fd00::6"]
             assert run_here("getent", "ahostsv6", "six.service.consul").split()[0] == "fd00::6"
-            # Resolve an external name, and a service whose address is an external name. For the
-            # service, the AAAA response also has the A record, so musl returns the address twice.
+            # Resolve an external name, and a service whose address is an external name.
             for name in ("db.example.org", "out.service.consul"):
-                assert set(run_here(musl, name).split()) == {"192.0.2.7"}
+                assert run_here(musl, name).split() == ["192.0.2.7"]
                 assert run_here("getent", "ahostsv4", name).split()[0] == "192.0.2.7"
             for command in ((musl,), ("getent", "ahosts")):
                 with pytest.raises(AssertionError):

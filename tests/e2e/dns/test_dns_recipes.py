@@ -250,14 +250,15 @@ def write_files(directory, files, values):
 
 
 @contextlib.contextmanager
-def resolver(name, cluster):
-    """Runs the named resolver and yields its port on 127.0.0.1."""
+def resolver(name, cluster, domain="consul"):
+    """Runs the named resolver for `domain`, and yields its port on 127.0.0.1."""
     command, files = RESOLVERS[name]
     if name == "PowerDNS Recursor" and not run(
         "dpkg-query", "-Wf", "${Version}", "pdns-recursor"
     ).startswith("4."):
         files = POWERDNS_5_FILES
-    one, two, three = (blocks(name, cluster) + ["", ""])[:3]
+    texts = [text.replace('"consul"', '"%s"' % domain) for text in blocks(name, cluster)]
+    one, two, three = (texts + ["", ""])[:3]
     with tempfile.TemporaryDirectory() as directory:
         values = {
             "directory": directory,
@@ -300,7 +301,12 @@ def add_resolved_user(directory):
 def three_servers():
     # Long Raft timeouts make elections less likely while a test pauses a server.
     with Site(
-        size=3, extra={"dns_config": GUIDE, "performance": {"raft_multiplier": 5}}
+        size=3,
+        extra={
+            "dns_config": GUIDE,
+            "performance": {"raft_multiplier": 5},
+            "alt_domain": "db.example",
+        },
     ) as cluster:
         leader = cluster.wait_leader()
         for i in range(1, WIDE + 1):
@@ -912,3 +918,23 @@ def test_haproxy_finds_all_replicas(cluster, backends):
         )
     with proxy("HAProxy", cluster, backend_port) as (_, port):
         wait_for("all replicas", lambda: {reached(port) for _ in found} == set(found), 30)
+
+
+def test_bind_accepts_the_responses_in_the_alternative_domain(cluster):
+    """Regression test: BIND gave SERVFAIL for an SOA outside the forwarded zone, and for an address
+    in response to an AAAA query. It could not resolve the SRV targets either."""
+    register(cluster.wait_leader(), "alt", "10.7.1.1", "alt", Address="10.7.1.5")
+    cluster.wait_equal()
+    with resolver("BIND", cluster, "db.example") as port:
+
+        def outcome(name, kind):
+            response = dns.query.udp(dns.message.make_query(name, kind), "127.0.0.1", 30, port)
+            records = [str(record) for group in response.answer for record in group]
+            return dns.rcode.to_text(response.rcode()), records
+
+        target = "0a070105.addr.dc1.db.example."
+        assert outcome("alt.service.db.example", "SRV") == ("NOERROR", ["1 1 5432 " + target])
+        assert outcome(target, "AAAA") == ("NOERROR", [])
+        assert outcome(target, "A") == ("NOERROR", ["10.7.1.5"])
+        assert outcome("alt.service.db.example", "AAAA") == ("NOERROR", [])
+        assert outcome("none.service.db.example", "A") == ("NXDOMAIN", [])

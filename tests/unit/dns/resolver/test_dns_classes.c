@@ -601,10 +601,9 @@ static void the_length_of_the_domain_is_limited(void **state)
     assert_null(dns_zone_new(&config));
     config.domain = "consul";
     config.alt_domain = domain;
-    struct dns_zone *zone = dns_zone_new(&config);
-
-    assert_non_null(zone); /* No names are derived from alt_domain, so it may be longer. */
-    dns_zone_free(zone);
+    /* An alt_domain may be longer, and then has the SOA of the domain. */
+    (void)snprintf(question, sizeof(question), "%s A", domain);
+    assert_non_null(strstr(resolve(&config, question), "|ns consul 0 SOA ns.consul "));
 }
 
 /* If ACLs deny everything, all catalog names appear not to exist. Names that need no catalog lookup

@@ -237,6 +237,8 @@ static void queries_get_the_recorded_responses(void **state)
         {"outside.service.consul SRV",
          "NOERROR aa rd|an outside.service.consul 0 SRV 1 1 443 www.example.org"},
         {"inside.service.consul AAAA",
+         "NOERROR aa rd|an inside.service.consul 0 CNAME pool.service.consul"},
+        {"inside.service.consul A",
          "NOERROR aa rd|an inside.service.consul 0 CNAME pool.service.consul"
          "|an pool.service.consul 0 A 10.2.0.1"},
         {"inside.service.consul SRV",
@@ -263,9 +265,9 @@ static void queries_get_the_recorded_responses(void **state)
         {"self.service.consul A", "NOERROR aa rd|an self.service.consul 0 A 10.2.0.3"},
         /* Addresses encoded in .addr names. */
         {"0A0000FF.addr.any.thing.consul SRV",
-         "NOERROR aa rd|an 0a0000ff.addr.any.thing.consul 0 A 10.0.0.255"},
+         "NOERROR aa rd|ar 0a0000ff.addr.any.thing.consul 0 A 10.0.0.255"},
         {"20010db8000000000000000000000001.addr.consul A",
-         "NOERROR aa rd|an 20010db8000000000000000000000001.addr.consul 0 AAAA 2001:db8::1"},
+         "NOERROR aa rd|ar 20010db8000000000000000000000001.addr.consul 0 AAAA 2001:db8::1"},
         {"0a00000.addr.consul A", "NOERROR aa rd"},
         {"0a000000f.addr.consul A", UNKNOWN},
         {"0a00000g.addr.consul A", UNKNOWN},
@@ -338,12 +340,12 @@ static void settings_change_responses(void **state)
         {"n1.node.corp.example A", "NOERROR aa rd ra|an n1.node.corp.example 30 A 10.0.0.1"},
         {"n1.node.east.ALT A", "NOERROR aa rd ra|an n1.node.east.ALT 30 A 10.0.0.1"},
         {"master.pg.service.alt SRV",
-         "NOERROR aa rd ra|an master.pg.service.alt 7 SRV 1 10 5432 0a010901.addr.east.corp.example"
-         "|ar 0a010901.addr.east.corp.example 7 A 10.1.9.1"},
+         "NOERROR aa rd ra|an master.pg.service.alt 7 SRV 1 10 5432 0a010901.addr.east.alt"
+         "|ar 0a010901.addr.east.alt 7 A 10.1.9.1"},
         {"pool.service.alt A", "NOERROR aa rd ra|an pool.service.alt 5 A 10.2.0.1"},
         {"self.service.alt A", "NOERROR aa rd ra|an self.service.alt 1 CNAME self.service.consul"},
-        {"none.service.alt A", "NXDOMAIN aa rd ra|ns corp.example 9 SOA ns.corp.example "
-                               "hostmaster.corp.example 1700000000 3600 600 86400 9"},
+        {"none.service.alt A", "NXDOMAIN aa rd ra|ns alt 9 SOA ns.alt "
+                               "hostmaster.alt 1700000000 3600 600 86400 9"},
         {"n1.node.consul A", "SERVFAIL rd ra"},
     };
 

@@ -530,6 +530,10 @@ static void host_names_are_followed_through_recursors(void **state)
     fd = send_query("ext.node.consul AAAA", 0);
     upstream_response(0, 0, 2, chain);
     expect(fd, "NOERROR aa rd ra|an alias.example.org 60 CNAME www.example.org"
+               "|an ext.node.consul 0 CNAME alias.example.org");
+    fd = send_query("ext.node.consul A", 0);
+    upstream_response(0, 0, 2, chain);
+    expect(fd, "NOERROR aa rd ra|an alias.example.org 60 CNAME www.example.org"
                "|an ext.node.consul 0 CNAME alias.example.org"
                "|an www.example.org 300 A 192.0.2.10");
 }

@@ -193,6 +193,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .data_dir = config->data_dir,
         .rejoin_after_leave = config->rejoin_after_leave,
         .acls = config->acl.enabled,
+        .tls = tls_context_has_certificate(daemon->trust.certified),
         .token_id = site_token_accessor(acl_secret_for(&config->acl, ACL_USE_AGENT)),
         .hidden = config->takeover,
         .bootstrap = config->bootstrap,
@@ -347,6 +348,8 @@ int daemon_reload(void *context, struct errmsg *err)
     daemon_security_reload(daemon, config, &certificates);
     if (daemon->membership != NULL) {
         membership_set_key(daemon->membership, &config->encrypt);
+        membership_set_tls(daemon->membership,
+                           tls_context_has_certificate(daemon->trust.certified));
     }
     daemon->role->reload(daemon->context, config);
     /* Other components hold pointers into daemon->config, so do not replace it. Move the reloadable

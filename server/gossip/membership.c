@@ -113,6 +113,9 @@ static void own_tags(const struct membership *membership, const struct member *s
     tag_add(out, "port", out->port);
     tag_add(out, "raft_vsn", "3");
     tag_add(out, MEMBER_TAG_CLUSTER, out->cluster);
+    if (membership->tls) {
+        tag_add(out, "use_tls", "1");
+    }
     if (membership->wan_port != 0) {
         (void)snprintf(out->wan_port, sizeof(out->wan_port), "%u", membership->wan_port);
         tag_add(out, MEMBER_TAG_WAN_PORT, out->wan_port);
@@ -449,6 +452,14 @@ void membership_set_token_id(struct membership *membership, struct slice id)
     }
 }
 
+void membership_set_tls(struct membership *membership, bool tls)
+{
+    if (membership->tls != tls) {
+        membership->tls = tls;
+        self_announce(membership);
+    }
+}
+
 void membership_synced(struct membership *membership)
 {
     self_set_synced(membership, true);
@@ -669,6 +680,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->identity = options->self;
     membership->keys.setting = options->encrypt;
     membership->acls = options->acls;
+    membership->tls = options->tls;
     (void)slice_copy_text(options->token_id, membership->token_id, sizeof(membership->token_id));
     membership->takeover.hidden = options->hidden;
     membership->policy = options->policy;

@@ -124,6 +124,7 @@ struct membership_options {
     const char *data_dir;
     bool rejoin_after_leave; /* Rejoin the saved members even after a graceful leave. */
     bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
+    bool tls;                /* the initial value for membership_set_tls */
     struct slice token_id;   /* the initial value of MEMBER_TAG_TOKEN */
     bool hidden;             /* the initial value of membership_takeover.hidden */
     bool bootstrap;
@@ -254,6 +255,9 @@ bool membership_is_reconfigured(const struct membership *membership);
  * `connected` says that the agent has a connection to a server. `displaced` says that it has found
  * a server of another cluster at the address of one of its own. */
 void membership_client_tick(struct membership *membership, bool connected, bool displaced);
+/* Sets whether this server advertises TLS on its server port, with Consul's tag use_tls. Without
+ * the tag, Consul's agents subscribe in plain text even with verify_outgoing. Cannot fail. */
+void membership_set_tls(struct membership *membership, bool tls);
 /* Advertises the port of this server's WAN pool, so that the other servers can join it there. */
 void membership_wan_port(struct membership *membership, uint16_t port);
 /* What a server advertises about a migration from Consul. */

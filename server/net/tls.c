@@ -405,6 +405,11 @@ static bool certificate_is_for(X509 *certificate, const char *name)
            (name == NULL || X509_check_host(certificate, name, 0, 0, NULL) == 1);
 }
 
+bool tls_context_has_certificate(const struct tls_context *context)
+{
+    return context != NULL && SSL_CTX_get0_certificate(context->ssl) != NULL;
+}
+
 bool tls_context_is_for(const struct tls_context *context, const char *name)
 {
     return certificate_is_for(SSL_CTX_get0_certificate(context->ssl), name);

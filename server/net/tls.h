@@ -67,6 +67,8 @@ struct tls_validity {
  * trusted CA that has signed the own certificate. Among several such CAs, or if there is none, the
  * one that expires last counts. Accepts NULL. */
 struct tls_validity tls_context_validity(const struct tls_context *context, bool ca);
+/* Returns true if the context has a certificate of its own, which a server needs. Accepts NULL. */
+bool tls_context_has_certificate(const struct tls_context *context);
 /* Returns true if the context has a certificate that is valid for this host name. */
 bool tls_context_is_for(const struct tls_context *context, const char *name);
 

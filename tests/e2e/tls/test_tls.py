@@ -289,6 +289,24 @@ def test_a_running_cluster_is_switched_to_tls_by_reloads(ours):
         assert forgotten.request("GET", "/v1/kv/a")[0] == 500
 
 
+def test_a_server_with_a_certificate_advertises_tls_in_both_pools(ours):
+    """Without the tag, Consul's agents send their subscriptions and tokens in plain text."""
+
+    def tags():
+        pools = [server.get_json("/v1/agent/members" + query) for query in ("", "?wan=1")]
+        return [pool[0]["Tags"].get("use_tls") for pool in pools]
+
+    with Site(1, prepare=lambda agent: agent.ports.update(serf_wan=8302)) as cluster:
+        server = cluster.servers[0]
+        assert tags() == [None, None]
+        server.extra |= ours.files("server")
+        assert server.reload()[0] == 200
+        wait_for("the tag after a reload", lambda: tags() == ["1", "1"])
+        server.stop()
+        cluster.start()
+        assert tags() == ["1", "1"]
+
+
 # --- certificates from other CAs than `proconsul tls` ---
 
 

@@ -1,5 +1,6 @@
 /* The `operator raft` commands, which list and remove Raft peers and transfer leadership. */
 
+#include <inttypes.h>
 #include <jansson.h>
 #include <stdio.h>
 
@@ -10,12 +11,41 @@
 
 /* --- list-peers --- */
 
+/* Appends the cells "Commit Index" and "Trails Leader By". Older servers report no index, and there
+ * may be no leader. The cells then show "-", because 0 would be good news. */
+static void raft_put_progress(struct buffer *table, const json_t *server, const json_t *leader)
+{
+    const uint64_t index = json_get_u64(server, "LastIndex");
+    const uint64_t leader_index = json_get_u64(leader, "LastIndex");
+    char index_text[24] = "-", lag_text[32] = "-";
+
+    if (json_object_get(server, "LastIndex") != NULL) {
+        (void)snprintf(index_text, sizeof(index_text), "%" PRIu64, index);
+    }
+    if (server != leader && leader_index > 0 && index <= leader_index) {
+        const uint64_t lag = leader_index - index;
+
+        (void)snprintf(lag_text, sizeof(lag_text), "%" PRIu64 " commit%s", lag,
+                       lag == 1 ? "" : "s");
+    }
+    cli_put_cell(table, index_text);
+    cli_put_cell(table, lag_text);
+}
+
 static void raft_print_servers(const struct cli_call *call, const json_t *servers)
 {
-    static const char *const heads[] = {"Node", "ID", "Address", "State", "Voter", "RaftProtocol"};
+    static const char *const heads[] = {
+        "Node",  "ID",           "Address",      "State",
+        "Voter", "RaftProtocol", "Commit Index", "Trails Leader By"};
     const size_t columns = ARRAY_COUNT(heads);
+    const json_t *leader = NULL;
     struct buffer table = {0};
 
+    for (size_t i = 0; i < json_array_size(servers); i++) {
+        if (json_is_true(json_object_get(json_array_get(servers, i), "Leader"))) {
+            leader = json_array_get(servers, i);
+        }
+    }
     for (size_t i = 0; i < columns; i++) {
         cli_put_cell(&table, heads[i]);
     }
@@ -30,6 +60,7 @@ static void raft_print_servers(const struct cli_call *call, const json_t *server
                      json_is_true(json_object_get(server, "Leader")) ? "leader" : "follower");
         cli_put_cell(&table, json_is_true(json_object_get(server, "Voter")) ? "true" : "false");
         cli_put_cell(&table, protocol[0] != 0 ? protocol : "<=1");
+        raft_put_progress(&table, server, leader);
     }
     cli_print_table(call, &table, columns);
     buffer_deinit(&table);

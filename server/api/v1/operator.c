@@ -57,25 +57,44 @@ static void operator_submit(struct http_request *request, enum replica_operation
 
 /* --- The Raft configuration --- */
 
+/* Returns the index up to which `server` has applied the log, as far as it has reported that. The
+ * reports are up to a second old, so the result is limited to the leader's index. Consul's
+ * `list-peers` subtracts the two without a sign. */
+static uint64_t raft_peer_index(const struct replica_vitals *server,
+                                const struct replica_vitals *all, size_t count)
+{
+    const uint64_t index = server->condition.applied_index;
+
+    for (size_t i = 0; i < count; i++) {
+        if (all[i].peer.leader && all[i].condition.applied_index < index) {
+            return all[i].condition.applied_index;
+        }
+    }
+    return index;
+}
+
 static int raft_run_configuration(struct http_request *request, struct store_txn *txn,
                                   struct http_read_result *result)
 {
     struct replica *replica = v1_of(request)->replica;
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_peers(replica, peers, REPLICA_HEALTH_MAX);
+    struct replica_vitals servers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_vitals(replica, servers, REPLICA_HEALTH_MAX);
     struct buffer *out = &result->body;
 
     (void)txn;
     buffer_append_char(out, '{');
     json_member_open(out, "Servers", '[');
     for (size_t i = 0; i < count; i++) {
+        const struct replica_peer *peer = &servers[i].peer;
+
         json_open(out, '{');
-        json_member_text(out, "ID", peers[i].id);
-        json_member_text(out, "Node", peers[i].name[0] != 0 ? peers[i].name : "(unknown)");
-        json_member_text(out, "Address", peers[i].address);
-        json_member_bool(out, "Leader", peers[i].leader);
+        json_member_text(out, "ID", peer->id);
+        json_member_text(out, "Node", peer->name[0] != 0 ? peer->name : "(unknown)");
+        json_member_text(out, "Address", peer->address);
+        json_member_bool(out, "Leader", peer->leader);
         json_member_text(out, "ProtocolVersion", "3");
-        json_member_bool(out, "Voter", peers[i].voter);
+        json_member_bool(out, "Voter", peer->voter);
+        json_member_u64(out, "LastIndex", raft_peer_index(&servers[i], servers, count));
         buffer_append_char(out, '}');
     }
     buffer_append_char(out, ']');

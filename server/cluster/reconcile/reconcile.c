@@ -440,6 +440,9 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         .now_ms = now_ms,
         .members = members,
         .orphans = &reconcile->orphans,
+        .pruned = reconcile->pruned,
+        .pruned_count = reconcile->pruned_count,
+        .leave_ends_sessions = reconcile->options.limits.leave_ends_sessions,
         .session_check_grace_ms = reconcile->options.limits.session_check_grace_ms,
         .acls = reconcile->options.acl->enabled,
         .site = reconcile->options.acl->tokens[ACL_USE_SITE_KEY][0] != '\0',
@@ -569,6 +572,19 @@ void reconcile_soon(struct reconcile *reconcile)
     if (reconcile->running) {
         reconcile_schedule(reconcile, 0);
     }
+}
+
+void reconcile_member_changed(struct reconcile *reconcile, const struct member *member)
+{
+    if (reconcile->running && member->status == MEMBER_LEFT && !uuid_is_zero(&member->id) &&
+        !reconcile_knows(reconcile, &member->id)) {
+        reconcile->pruned[reconcile->pruned_next] = member->id;
+        reconcile->pruned_next = (reconcile->pruned_next + 1) % RECONCILE_PRUNED_MAX;
+        if (reconcile->pruned_count < RECONCILE_PRUNED_MAX) {
+            reconcile->pruned_count++;
+        }
+    }
+    reconcile_soon(reconcile);
 }
 
 void reconcile_set_limits(struct reconcile *reconcile, const struct reconcile_limits *limits)

@@ -15,6 +15,7 @@
 #include "server/cluster/reconcile/reconcile_rules.h"
 
 struct acl_settings;
+struct member;
 struct membership;
 struct metrics;
 struct replica;
@@ -31,6 +32,8 @@ enum {
     RECONCILE_SEEK_MAX = 8,
     /* Interval of the comparisons while better evidence contradicts gossip. */
     RECONCILE_DOUBT_MS = 500,
+    /* Number of pruned members that a server remembers, so that it can remove their nodes. */
+    RECONCILE_PRUNED_MAX = 1024,
 };
 
 /* The settings that can change at run time. They hold the configuration keys session_check_grace
@@ -76,15 +79,23 @@ struct reconcile {
      * next one skips. */
     size_t sought;
     size_t seen; /* Number of such unknown nodes that the current comparison has passed so far. */
+    /* A ring of the latest ids for reconcile_view.pruned. Every server records them, because it may
+     * become the leader before the nodes have been removed. */
+    struct uuid pruned[RECONCILE_PRUNED_MAX];
+    size_t pruned_count;
+    size_t pruned_next; /* the slot for the next id */
 };
 
 /* Starts reconciliation with a copy of `options`. The first comparison runs in the next event loop
  * iteration. `reconcile` must be stopped. Cannot fail. */
 void reconcile_start(struct reconcile *reconcile, const struct reconcile_options *options);
 /* Schedules a comparison of the gossip members with the catalog, as soon as the limit on its share
- * of CPU time (RECONCILE_SHARE) allows. Call it when a member joins, fails, returns or leaves, and
- * when leadership changes. Has no effect if reconciliation is stopped. */
+ * of CPU time (RECONCILE_SHARE) allows. Call it when leadership changes. Has no effect if
+ * reconciliation is stopped. */
 void reconcile_soon(struct reconcile *reconcile);
+/* Like reconcile_soon, for a member that has changed or that gossip has forgotten. Borrows
+ * `member`. */
+void reconcile_member_changed(struct reconcile *reconcile, const struct member *member);
 /* Applies a copy of `limits` and schedules a comparison. Cannot fail. */
 void reconcile_set_limits(struct reconcile *reconcile, const struct reconcile_limits *limits);
 /* Stops reconciliation. Commands already proposed may still be applied. The struct must stay valid

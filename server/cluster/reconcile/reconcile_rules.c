@@ -27,13 +27,17 @@ reconcile_evaluate_failed(const struct reconcile_evidence *evidence, uint64_t si
                                                              .until_ms = UINT64_MAX};
 }
 
+static enum catalog_member_status reconcile_status_after_leave(bool leave_ends_sessions)
+{
+    return leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
+}
+
 struct reconcile_decision reconcile_evaluate(const struct reconcile_evidence *evidence)
 {
     struct reconcile_decision decision = {.until_ms = UINT64_MAX};
 
     if (evidence->gossip_status == RECONCILE_LEFT) {
-        decision.status =
-            evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
+        decision.status = reconcile_status_after_leave(evidence->leave_ends_sessions);
     } else if (evidence->reporters > evidence->voters / 2) {
         /* A majority of the voters reports the member as failed. session_check_grace runs from the
          * moment that this server's own gossip detects the failure. If that has not happened yet,
@@ -359,6 +363,21 @@ static bool reconcile_is_server(const struct reconcile_view *view, struct slice 
     return false;
 }
 
+static bool reconcile_is_pruned(const struct reconcile_view *view, struct slice node_id)
+{
+    struct uuid id;
+
+    if (!uuid_parse(node_id, &id)) {
+        return false;
+    }
+    for (size_t i = 0; i < view->pruned_count; i++) {
+        if (uuid_equal(&view->pruned[i], &id)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Returns the status for a node that gossip does not know, or 0 if it is too early to decide. The
  * leader waits before deciding, because its member list may be incomplete. For example, all servers
  * may be new, and the client agents may not have found them yet. */
@@ -368,6 +387,9 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
     const struct reconcile_view *view = comparison->view;
     const uint64_t missed_ms = reconcile_missed_ms(view->orphans, node->id, view->now_ms);
 
+    if (reconcile_is_pruned(view, node->id)) {
+        return reconcile_status_after_leave(view->leave_ends_sessions);
+    }
     if (missed_ms < RECONCILE_UNSEEN_MS) {
         if (comparison->findings->seek != NULL) {
             comparison->findings->seek(comparison->findings->context, node->address);

@@ -100,6 +100,11 @@ struct reconcile_view {
     const struct slice *server_ids; /* ids of the servers in the Raft configuration, as text */
     size_t server_count;
     struct reconcile_orphans *orphans;
+    /* The ids of members that have left and that gossip has forgotten, as after `force-leave
+     * -prune`. Gossip may forget such a member before any comparison has seen it leave. */
+    const struct uuid *pruned;
+    size_t pruned_count;
+    bool leave_ends_sessions;
     uint64_t session_check_grace_ms;
     /* The rest is set only with ACLs, which make gossip a mere hint. */
     bool acls;

@@ -18,7 +18,7 @@ static void server_on_member(void *context, const struct member *member)
 {
     struct server *server = context;
 
-    reconcile_soon(&server->reconcile);
+    reconcile_member_changed(&server->reconcile, member);
     replica_member_changed(server->replica, member);
     replica_members_changed(server->replica);
     server_delegate_members_changed(&server->delegate);

@@ -40,3 +40,16 @@ def test_list_peers_shows_how_far_a_server_trails(cluster):
     assert re.search(leader.name + r" .* \d+ +-\s", table)
     behind.start()
     cluster.wait_leader()
+
+
+def test_a_pruned_member_leaves_the_catalog():
+    gossip = {"gossip_lan": {"probe_interval": "200ms", "probe_timeout": "100ms"}}
+    with Site(1, gossip) as cluster:
+        server = cluster.servers[0]
+        dead = cluster.start_agent({"services": [{"name": "pg"}]})
+        wait_for("the service", lambda: server.get_json("/v1/catalog/service/pg"), 60)
+        dead.kill()
+        wait_for("the failure", lambda: "failed" in server.cli("members").stdout, 60)
+        assert server.cli("force-leave", "-prune", dead.name).returncode == 0
+        wait_for("the removal", lambda: not server.get_json("/v1/catalog/node/" + dead.name), 20)
+        assert dead.name not in server.cli("members").stdout

@@ -33,8 +33,13 @@ REPLICA_NAME = "db-replica.service.consul"
 # An installed PostgreSQL or Patroni may have the usual ports. run.sh checks that these are free.
 POSTGRES_PORT, PATRONI_PORT = 15432, 18008
 TTL_S = 20  # Patroni's minimum
-# `proconsul site create` writes the same settings to recommended-dcs.yml.
-RECOMMENDED = {"loop_wait": 3, "postgresql": {"parameters": {"wal_sender_timeout": "5s"}}}
+# `proconsul site create` writes these settings to recommended-dcs.yml, with a longer ttl and
+# retry_timeout.
+RECOMMENDED = {
+    "failsafe_mode": True,
+    "loop_wait": 3,
+    "postgresql": {"parameters": {"wal_sender_timeout": "5s"}},
+}
 TIMEOUT_S = 120
 PR_SET_CHILD_SUBREAPER = 36  # from <linux/prctl.h>
 NOT_READY = (OSError, psycopg2.Error, dns.exception.DNSException)

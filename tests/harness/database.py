@@ -38,6 +38,9 @@ PGBOUNCER = {
     "tcp_keepintvl": 1,
 }
 RECOMMENDED = {  # docs/how-to/patroni-settings.md
+    "failsafe_mode": True,
+    "ttl": 35,
+    "retry_timeout": 10,
     "loop_wait": 3,
     "postgresql": {"parameters": {"wal_sender_timeout": "5s"}},
 }

@@ -220,11 +220,22 @@ static void put_patroni(struct buffer *out, struct site *site, const char *host,
 }
 
 static const char recommended_dcs_format[] =
-    "# For `patronictl edit-config --apply`, once per cluster. Keep any lower value.\n"
-    "# Patroni then drops a silent synchronous standby sooner. Unless the mode is strict, that\n"
+    "# For `patronictl edit-config --apply`, once per cluster.\n"
+    "# docs/how-to/patroni-settings.md explains each setting and its price.\n"
+    "\n"
+    "# A primary that cannot use the servers keeps running while it reaches the REST API of all\n"
+    "# members. It is then not replaced, even if the applications cannot reach it.\n"
+    "failsafe_mode: true\n"
+    "\n"
+    "# A primary can need three times retry_timeout to demote itself, and its lock must last\n"
+    "# longer. A failover takes 5 s longer than with the default ttl.\n"
+    "ttl: 35\n"
+    "retry_timeout: 10\n"
+    "\n"
+    "# Patroni drops a silent synchronous standby sooner. Unless the mode is strict, that\n"
     "# releases unconfirmed commits sooner. No failover is possible until another standby is\n"
     "# confirmed. The timeout also applies to remote standbys, logical subscribers and backups.\n"
-    "# See docs/how-to/patroni-settings.md.\n"
+    "# Keep any lower value of these two.\n"
     "loop_wait: %d\n"
     "postgresql:\n  parameters:\n    wal_sender_timeout: %ds\n";
 

@@ -125,8 +125,9 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
         assert without_numbers(excerpt) in without_numbers(printed)
 
     applied = demo.shell(
-        '"$PROCONSUL_BINARY" site create -server s=10.0.0.1 && patronictl'
-        " -c build/run/patronictl.yml edit-config --force --apply site/recommended-dcs.yml"
+        '"$PROCONSUL_BINARY" site create -server s=10.0.0.1'
+        " && grep -Ev '^(ttl|retry_timeout):' site/recommended-dcs.yml"
+        " | patronictl -c build/run/patronictl.yml edit-config --force --apply -"
     )
     assert "Not changed" in applied.stdout, applied
 

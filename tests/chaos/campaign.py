@@ -9,8 +9,10 @@ import checks
 import downtime
 import failovers
 import history
+import names
 import picture
 import schedules
+import statuses
 from contact import stops
 from harness.isolation import FAILURES_FILE
 
@@ -20,9 +22,17 @@ RATIO_TARGET, RATIO_SEEDS = 0.7, 60
 TITLES = {
     "proconsul": "Proconsul",
     "early": "With early failover",
+    "previous": "Previous release",
     "consul": "Consul",
     "etcd": "etcd and HAProxy",
 }
+# The figures of Proconsul that are reported as a ratio to those of another product.
+RATIOS = (
+    ("etcd", "seconds without writes"),
+    ("etcd", "seconds without writes on new connections"),
+    ("etcd", "seconds with a wrong name"),
+    ("previous", "seconds with a wrong name"),
+)
 # Each figure has a margin, which the timing of one or two failovers can explain.
 JUDGED = {
     "other failovers": 2,
@@ -36,6 +46,8 @@ Run = collections.namedtuple("Run", "directory history figures result complaints
 
 def all_figures(record):
     figures = history.figures(record)
+    wrong, missing = names.name_seconds(record)
+    figures.update({"seconds with a wrong name": wrong, "seconds without a name": missing})
     overlaps = [times for _, _, times in failovers.overlaps(record)]
     figures["seconds with two primaries"] = history.STEP * sum(map(len, overlaps))
     figures["skipped events"] = len(record["skipped"])
@@ -165,9 +177,32 @@ def ratio(seeds, peer):
     return totals[0] / max(totals[1], history.SHORTEST_PAUSE)
 
 
+def comparisons(seeds, products):
+    """Yields the RATIOS, and how much of the long gaps each release's status has shown."""
+    for other, name in RATIOS:
+        if {"proconsul", other} <= set(products):
+            ours, theirs = (sum(firsts(seeds, product, name)) for product in ("proconsul", other))
+            text = "%s: %.1f, against %.1f (%s)" % (name, ours, theirs, TITLES[other])
+            if theirs:
+                text += ", a ratio of %.2f" % (ours / theirs)
+            yield text
+    for product in ("proconsul", "previous"):
+        if product in products:
+            records = [seed.conclusive(product)[0].history for seed in seeds]
+            alarms, length = map(sum, zip(*map(statuses.alarm_seconds, records)))
+            text = "%s: the status was critical or unknown for %d of the %d s of long gaps"
+            text %= (TITLES[product], alarms, length)
+            if length:
+                text += ", or %.0f%%" % (100 * alarms / length)
+            yield text
+
+
 def totals(seeds, products):
-    """Yields tables in Markdown, for seeds that have a conclusive run of each product."""
-    groups = {"All seeds": seeds}
+    """Yields tables in Markdown, for seeds that have a conclusive run of each product. The seeds
+    that cut agents off have a table of their own, because their faults are not a random sample."""
+    cut_off = [seed for seed in seeds if seed.number in schedules.CUT_OFF]
+    seeds = [seed for seed in seeds if seed not in cut_off]
+    groups = {"Random schedules": seeds, "Agents are cut off": cut_off}
     if "early" in products:
         groups["Early failover applies"] = [seed for seed in seeds if "early" in seed.products]
     if "etcd" in products:
@@ -177,6 +212,7 @@ def totals(seeds, products):
         if not group:
             continue
         yield table(title, group, products)
+        yield "".join(line + "\n" for line in comparisons(group, products))
         for peer in history.PEERS:
             if {"early", peer} <= set(products):
                 text = "With early failover, the time without writes is %.2f of that with %s.\n"

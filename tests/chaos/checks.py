@@ -5,7 +5,18 @@ import contact
 import downtime
 import failovers
 import names
-from history import DNS_PERIOD, PEERS, WRITERS, commits, lost_commits, pauses, spans, timers
+import statuses
+from history import (
+    DNS_PERIOD,
+    PEERS,
+    RECONNECTING_WRITER,
+    WRITERS,
+    commits,
+    lost_commits,
+    pauses,
+    spans,
+    timers,
+)
 
 # All times are in seconds.
 STALL = 1
@@ -68,7 +79,8 @@ def possible_findings(history):
 def check_recovery(history):
     final = history["final"]
     since = history["end"] - LAST_COMMIT_AGE_MAX
-    stuck = set(WRITERS) - {one.writer for one in commits(history) if one.time > since}
+    resumed = {commit.writer for commit in commits(history) if commit.time > since}
+    stuck = {*WRITERS, RECONNECTING_WRITER} - resumed
     if final["failing"]:
         yield "new connections cannot write: " + ", ".join(final["failing"])
     elif stuck:
@@ -131,6 +143,7 @@ def stalls(history):
 
 TIMED_CHECKS = (
     names.check_wrong_name,
+    names.check_demoted_name,
     names.check_missing_name,
     failovers.check_failovers,
     failovers.check_single_primary,
@@ -138,14 +151,17 @@ TIMED_CHECKS = (
     check_second_cluster,
     check_recovery,
     check_doctor,
+    statuses.check_missed_gaps,
+    statuses.check_false_alarms,
 )
 
 
 def evaluate(history):
     """Returns "passed", "failed" or "inconclusive", and the complaints. No stall excuses a lost
-    commit or a crash. A peer is only "measured", because it has not made Proconsul's promises."""
+    commit or a crash. A peer or the previous release is only "measured", because it has not made
+    this release's promises."""
     stall = next(stalls(history), None)
-    if history["product"] in PEERS:
+    if history["product"] in ("previous", *PEERS):
         return ("inconclusive", [stall]) if stall else ("measured", [])
     certain = [*check_durability(history), *check_crashes(history)]
     complaints = certain + [text for check in TIMED_CHECKS for text in check(history)]

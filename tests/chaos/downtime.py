@@ -76,7 +76,7 @@ def bounds(history, event, primary):
         return timer.early_failover or timer.ttl, recovery + RECONNECTION
     if isolates(history, event, primary):
         alone = not any(isolates(history, event, host) for host in replicas)
-        expires = alone and not partial and not settings["failsafe_mode"]
+        expires = alone and not partial and not history["patroni"].get("failsafe_mode")
         return timer.ttl if expires else math.inf, recovery + RECONNECTION
     if primary in hosts and blocks_loop(event):  # Open connections stay on a frozen PostgreSQL.
         return math.inf, recovery + RECONNECTION

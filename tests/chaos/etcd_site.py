@@ -1,12 +1,15 @@
 """The same site with etcd and HAProxy. etcd is the "agent" of each server, and the other hosts have
 none. Patroni connects to all servers, and the applications connect through HAProxy."""
 import base64
+import contextlib
 import csv
 import json
+import os
 import socket
 
 from harness.deployment import Deployment, poll
 from harness.patroni import PatroniCluster, require
+from harness.recent_patroni import unpacked_from_debian_13
 
 PEER_PORT, CLIENT_PORT, PROXY_PORT = 8300, 2379, 5432
 
@@ -29,6 +32,17 @@ listen primary
     option httpchk GET /primary
     default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions tcp-ut 5s
 """
+
+
+@contextlib.contextmanager
+def recent_etcd():
+    """Yields ETCD_BINARY, or else the path of Debian 13's etcd 3.5. Debian 12 has 3.4, which
+    revokes live leases after a disk has stalled."""
+    if "ETCD_BINARY" in os.environ:
+        yield os.path.abspath(os.environ["ETCD_BINARY"])
+        return
+    with unpacked_from_debian_13("etcd-server") as directory:
+        yield directory + "/usr/bin/etcd"
 
 
 def url(server, port):
@@ -85,7 +99,6 @@ class EtcdDeployment(Deployment):
             "initial-cluster": ",".join(members),
             "initial-cluster-state": "existing" if agent in self.added_again else "new",
             "enable-grpc-gateway": True,
-            "pre-vote": True,  # the default since etcd 3.5
         }
         command = [agent.binary, "--config-file", agent.host.write("etcd.yml", json.dumps(config))]
         agent.host.start("agent", *command, log_path=agent.log_path, **agent.options)

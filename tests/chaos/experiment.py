@@ -146,6 +146,7 @@ def run(job):
     spawn_thread(injector.supervise)
     if has_doctor:
         spawn_thread(observer.watch_outages)
+        spawn_thread(observer.watch_status)
         spawn_thread(observer.watch_sync)
     with concurrent.futures.ThreadPoolExecutor(len(schedule["events"])) as pool:
         list(pool.map(injector.perform, schedule["events"]))

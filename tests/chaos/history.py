@@ -13,6 +13,8 @@ sync       the standbys in Patroni's sync key
 leaders    the Raft leader
 roles      a database host, and "primary", "standby" or "down"
 second     the state of the second cluster, which should be "ok"
+statuses   the time at which `proconsul status` was started, the status of the site, that of the
+           cluster, and the summaries of the critical problems
 audits     the time at which `proconsul doctor` was started, and its result
 exits      the host, name and status of a program that has exited by itself
 skipped    an event whose process or volume was in use by another event
@@ -25,13 +27,15 @@ import math
 import os
 
 LISTS = "events commits refusals names lock leaders roles second audits exits".split()
-LISTS += ["sync", "skipped", "cpu_waits", "journal"]
+LISTS += ["sync", "skipped", "cpu_waits", "journal", "statuses"]
 PEERS = ("consul", "etcd")
-PRODUCTS = ("proconsul", "early", *PEERS)  # "early" is Proconsul with early failover.
-DNS_PERIOD, WRITE_PERIOD = 0.25, 0.5  # seconds
+# "early" is Proconsul with early failover, and "previous" is its previous release.
+PRODUCTS = ("proconsul", "early", "previous", *PEERS)
+DNS_PERIOD, WRITE_PERIOD, STATUS_PERIOD = 0.25, 0.5, 1  # seconds
 SHORTEST_PAUSE = 1.5  # seconds between two commits
 STEP = 0.25  # seconds between the moments at which a rule is evaluated
-WRITERS = ("direct", "pgbouncer")  # Only these have the timeouts that the guides recommend.
+WRITERS = ("direct", "pgbouncer")  # These keep their connections, with the guides' timeouts.
+RECONNECTING_WRITER = "reconnecting"  # This one opens a new connection for each insert.
 
 Timers = collections.namedtuple(
     "Timers", "ttl loop_wait retry_timeout wal_sender_timeout early_failover"
@@ -133,26 +137,14 @@ def floor(history):
     return gaps(history, commits(history))
 
 
-def name_seconds(history):
-    """Returns for how long the application's name was wrong, and for how long it was missing
-    although there was a primary. A wrong name has a read-only server, or a member that does not
-    hold the lock while another does."""
-    lock, terms = lock_spans(history), primaries(history)
-    roles = {host: role_spans(history, host) for host in history["databases"]}
-    resolver = "app" if history["product"] == "etcd" else "dnsmasq"
-
-    def is_wrong(host, time):
-        # A promotion is observed up to one period late.
-        seen = {value_at(roles.get(host, []), time + delay) for delay in (0, WRITE_PERIOD)}
-        return value_at(lock, time) not in (host, None) or seen == {"standby"}
-
-    wrong = missing = 0
-    for time, responses in history["names"]:
-        named = responses.get(resolver, [])
-        if time < history["end"] - 1:  # The last queries have no response yet.
-            wrong += any(is_wrong(host, time) for host in named)
-            missing += not named and value_at(terms, time) is not None
-    return wrong * DNS_PERIOD, missing * DNS_PERIOD
+def runs_new_release(history, host, time):
+    """A site whose schedule has an upgrade begins with the previous release."""
+    if not any(event["kind"] == "upgrade" for event in history["schedule"]["events"]):
+        return True
+    return any(
+        event["role"] == "upgrade" and host in event["hosts"] and event["end"] <= time
+        for event in history["events"]
+    )
 
 
 def was_refused(event):
@@ -192,16 +184,14 @@ def moves(history):
 
 def figures(history):
     lengths = [end - start for writer in WRITERS for start, end in pauses(history, writer)]
-    wrong, missing = name_seconds(history)
     # A client that stays on a read-only server must not count for more in a run that lasts longer.
     horizon = max(event["at"] + event["seconds"] for event in history["schedule"]["events"]) + 10
     return moves(history) | {
         "interruptions": sum(span.end < history["end"] for span in primaries(history)),
         "seconds without writes": length(worst_pauses(history)),
+        "seconds without writes on new connections": length(pauses(history, RECONNECTING_WRITER)),
         "floor": length(floor(history)),
         "longest pause": max(lengths, default=0),
-        "seconds with a wrong name": wrong,
-        "seconds without a name": missing,
         "lost rows": len(lost_commits(history)),
         "refused writes": sum(time < horizon for time, _ in history["refusals"]),
     }

@@ -192,7 +192,7 @@ class Injector:
     def kill(self, event, hosts):
         (host,) = hosts
         host.kill(*programs_of(event))
-        if "agent" in programs_of(event):
+        if "agent" in programs_of(event) and not event.get("supervised"):
             self.site.close_sockets(host)
         if event["program"] != "postgres":  # Patroni decides when PostgreSQL starts again.
             time.sleep(event["seconds"])

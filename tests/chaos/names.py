@@ -1,12 +1,25 @@
 """Checks the primary's name on every agent, and behind the application's dnsmasq."""
 import itertools
 
-from contact import SEVERE, Contact, stops
+from contact import MACHINE_KINDS, SEVERE, Contact, hinders, periods, stops
 from failovers import blocks_loop, events_on
-from history import lock_spans, primaries, timers
+from history import (
+    DNS_PERIOD,
+    WRITE_PERIOD,
+    lock_spans,
+    primaries,
+    role_spans,
+    runs_new_release,
+    spans,
+    timers,
+    value_at,
+)
 
 CHECK_INTERVAL = 5  # seconds; the longest of the site's health checks
 PUBLICATION = 2  # seconds from a promotion until the name must exist
+DEMOTED_NAME_MAX = (
+    4  # seconds for which an agent may name a demoted member whose REST API it reaches
+)
 
 
 def resolvers(history):
@@ -38,13 +51,43 @@ def check_wrong_name(history):
             yield "%s named %s from %.1f to %.1f s, while %s held the lock" % details
 
 
+def reaches_rest_api(history, host, member, time):
+    """Returns whether the agent on `host` can get a response from the member's Patroni in time."""
+    needed = ((host, "agent"), (member, "patroni"), (member, "postgres"))
+    return not any(is_down(history, *program, time) for program in needed) and not any(
+        hinders(event, host, member, 8008) and event["start"] - 1 <= time < event["end"] + 1
+        for event in history["events"]
+    )
+
+
+def check_demoted_name(history):
+    """This rule also holds for an agent that is out of contact, and while the lock is free."""
+    for member, host in itertools.product(history["databases"], history["hosts"]):
+        roles = role_spans(history, member)
+
+        def is_wrong(time, responses):
+            return (
+                member in responses.get(host, [])
+                and value_at(roles, time) == "standby"
+                and reaches_rest_api(history, host, member, time)
+                and runs_new_release(history, host, time)
+            )
+
+        samples = [(time, is_wrong(time, responses)) for time, responses in history["names"]]
+        for start, end, wrong in spans(samples, history["end"]):
+            if wrong and end - start > DEMOTED_NAME_MAX:
+                yield "%s named the demoted %s from %.1f to %.1f s" % (host, member, start, end)
+
+
 def may_fail_its_check(history, host, time):
     """Patroni fails the check while its last cycle seems older than the ttl. A step of the clock
-    can cause that too."""
-    recovery = timers(history).loop_wait + CHECK_INTERVAL
+    causes that, or lets the session expire, only if it is about as long as the ttl."""
+    timer = timers(history)
+    recovery = timer.loop_wait + CHECK_INTERVAL
     return any(
         blocks_loop(event) and event["start"] - 1 <= time < event["end"] + recovery
         for event in events_on(history, host)
+        if event["kind"] != "clock" or abs(event["step"]) >= timer.ttl - timer.loop_wait
     )
 
 
@@ -75,3 +118,48 @@ def check_missing_name(history):
         if missing := list(times_without_name(history, contact, term, resolver, host)):
             details = (resolver, missing[0], missing[-1], term.value)
             yield "%s named nobody from %.1f to %.1f s, while %s was the primary" % details
+
+
+def separates_application(event, member):
+    """Returns whether the event keeps all of the application's connections from the member."""
+    if event["kind"] in ("cut", "refuse", "flap"):
+        return hinders(event, "app", member, 5432)
+    if event["kind"] in ("pause", *MACHINE_KINDS):
+        return member in event["hosts"] and stops(event, "postgres")
+    return False
+
+
+def name_seconds(history):
+    """Returns for how long the application's name was wrong, and for how long it was missing
+    although there was a primary. A wrong name has a read-only server, or a member that does not
+    hold the lock while another does. Only servers that the application can reach count."""
+    lock = lock_spans(history)
+    roles = {host: role_spans(history, host) for host in history["databases"]}
+    resolver = "app" if history["product"] == "etcd" else "dnsmasq"
+
+    def is_reachable(host, time):
+        return value_at(roles[host], time) != "down" and not any(
+            start <= time < end
+            for event in history["events"]
+            if separates_application(event, host)
+            for start, end in periods(event)
+        )
+
+    def is_wrong(host, time):
+        # A promotion is observed up to one period late.
+        seen = {value_at(roles[host], time + delay) for delay in (0, WRITE_PERIOD)}
+        return value_at(lock, time) not in (host, None) or seen == {"standby"}
+
+    def is_primary(host, time):
+        """In failsafe_mode, a primary can work without the lock."""
+        return value_at(roles[host], time) == "primary" and value_at(lock, time) in (host, None)
+
+    wrong = missing = 0
+    for time, responses in history["names"]:
+        if time >= history["end"] - 1:  # The last queries have no response yet.
+            break
+        named = responses.get(resolver, [])
+        reachable = [host for host in roles if is_reachable(host, time)]
+        wrong += any(is_wrong(host, time) for host in reachable if host in named)
+        missing += not named and any(is_primary(host, time) for host in reachable)
+    return wrong * DNS_PERIOD, missing * DNS_PERIOD

@@ -19,7 +19,7 @@ from harness import run_program
 from harness.database import EXPECTED, INSERT, TIMEOUTS, Inserter, connect
 from harness.deployment import PREFIX, dns_query, poll, spawn_thread
 from harness.patroni import require
-from history import DNS_PERIOD, LISTS, WRITE_PERIOD
+from history import DNS_PERIOD, LISTS, RECONNECTING_WRITER, STATUS_PERIOD, WRITE_PERIOD
 
 SECOND_NAME = "primary.second.service.consul"
 BULK_WRITE = "SELECT pg_logical_emit_message(true, 'load', repeat('x', 256 * 1024))"
@@ -48,6 +48,9 @@ class RecordingInserter(Inserter):
         observer.record("commits", self.label, commit.number, commit.member.name, commit.waited)
         if self.label == "direct":
             observer.last_commit = observer.now()
+        if self.label == RECONNECTING_WRITER:
+            self.cursor.connection.close()
+            self.cursor = None
 
     def refused(self):
         self.observer.record("refusals", self.label)
@@ -61,9 +64,11 @@ class Observer:
         self.history = {key: [] for key in LISTS}
         self.origin = time.monotonic()
         self.by_address = {server.address: server for server in site.servers}
+        direct = {"address": name, "target_session_attrs": "read-write", **TIMEOUTS}
         self.paths = {
             "pgbouncer": {"address": "127.0.0.1", "port": 6432},
-            "direct": {"address": name, "target_session_attrs": "read-write", **TIMEOUTS},
+            "direct": direct,
+            RECONNECTING_WRITER: direct,
             "defaults": {"address": name, "connect_timeout": None},
         }
         # The latest observations, from which the injector finds the hosts for its roles.
@@ -245,17 +250,36 @@ class Observer:
             self.record("cpu_waits", round(longest, 3))
             before = waited
 
-    def run_doctor(self):
-        start, app = self.now(), self.site.app
-        command = [app.binary, "doctor", "-format=json", "-settle=0s"]
+    def run_command(self, *arguments):
+        """Runs a command of Proconsul on the application's host, and returns its JSON."""
+        command = [self.site.app.binary, *arguments, "-format=json"]
         env = os.environ | {"CONSUL_HTTP_TOKEN": self.site.site.token}
         try:
-            with app.as_client():
-                result = json.loads(run_program(command, env=env, timeout=30).stdout)
+            with self.site.app.as_client():
+                return json.loads(run_program(command, env=env, timeout=30).stdout)
         except (subprocess.TimeoutExpired, ValueError) as error:
-            result = {"Status": "unknown", "Error": str(error)}
+            return {"Status": "unknown", "Error": str(error)}
+
+    def run_doctor(self):
+        start = self.now()
+        result = self.run_command("doctor", "-settle=0s")
         self.record("audits", start, result)
         return result
+
+    def sample_status(self):
+        start = self.now()
+        result = self.run_command("status")
+        severities = {one["LeaderKey"]: one["Severity"] for one in result.get("Clusters", [])}
+        cluster = severities.get("service/db/leader", "unknown")
+        problems = result.get("Problems", [])
+        critical = [one["Summary"] for one in problems if one["Severity"] == "critical"]
+        self.record("statuses", start, result["Status"], cluster, " ".join(critical))
+
+    def watch_status(self):
+        """Each sample has a thread, because the command can take several seconds during a fault."""
+        while True:
+            sleep_to_next(STATUS_PERIOD)
+            spawn_thread(self.sample_status)
 
     def watch_outages(self):
         """Runs the doctor when an operator would, that is, while the application cannot write."""

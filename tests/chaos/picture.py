@@ -3,6 +3,7 @@ import html
 
 import schedules
 from history import WRITE_PERIOD, Span, commits, lock_spans, lost_commits, role_spans, spans
+from statuses import samples
 
 LEFT, WIDTH, ROW = 400, 900, 18  # pixels
 COLORS = {
@@ -39,15 +40,16 @@ def rows(history):
         roles = [span._replace(value=values[span.value]) for span in role_spans(history, host)]
         yield "PostgreSQL on " + host, roles
     for host in [*history["hosts"], "dnsmasq"]:
-        samples = [(time, summarize(responses.get(host))) for time, responses in history["names"]]
-        yield "name on " + host, spans(samples, end)
-    for writer in ("pgbouncer", "direct", "defaults", "local"):
+        named = [(time, summarize(responses.get(host))) for time, responses in history["names"]]
+        yield "name on " + host, spans(named, end)
+    for writer in ("pgbouncer", "direct", "reconnecting", "defaults", "local"):
         marks = [(time, "refused") for time, name in history["refusals"] if name == writer]
         for commit in commits(history):
             if commit.writer == writer:
                 marks.append((commit.time, "lost" if commit in lost else commit.host))
         yield "commits: " + writer, [Span(at, at + WRITE_PERIOD / 2, what) for at, what in marks]
     yield "second cluster", spans(history["second"], end)
+    yield "status", spans(sorted((one.start, one.cluster) for one in samples(history)), end)
     yield "doctor", [Span(start, at, result["Status"]) for at, start, result in history["audits"]]
 
 

@@ -34,6 +34,11 @@ FULL_SET = 1000
 MORE_WEIGHTS = {"flap": 3, "refuse": 3, "slow": 2, "clock": 2}
 MORE_DURATIONS = [(3, 6), (14, 20)]
 LONG_DURATION = (61, 80)
+# From this seed on, systemd restarts two of three killed agents. The others stay down.
+SUPERVISED = 2000
+RESTART_DELAY = 0.5  # seconds; RestartSec in server/package/proconsul.service
+# These seeds cut an agent off from the servers, and disturb the primary meanwhile.
+CUT_OFF = range(3000, 4000)
 
 # A schedule that is written by hand changes some of these settings.
 PLAIN_SETTINGS = {
@@ -128,6 +133,29 @@ def draw_details(rng, kind):
     return {"role": {"switchover": "primary", "upgrade": "everyone"}[kind], "seconds": 0}
 
 
+def draw_cut_off(rng):
+    """Only port 8300 is affected, because the servers may also be the database hosts."""
+    cut = {
+        "kind": rng.choice(["cut", "cut", "refuse"]),
+        "at": 2,
+        "seconds": round(rng.uniform(25, 60), 1),
+        "role": rng.choice(["app", "app", "primary"]),
+        "peer_role": "servers",
+        "direction": rng.choice(["both", "both", "in", "out"]),
+        "port": 8300,
+    }
+    disturbance = rng.choice(
+        [
+            {"kind": "switchover", "seconds": 0},
+            {"kind": "switchover", "seconds": 0},
+            {"kind": "restart", "program": "patroni", "seconds": 0},
+            {"kind": "power", "seconds": rng.randint(3, 20)},
+        ]
+    )
+    disturbance.update(at=round(rng.uniform(5, 20), 1), role="primary")
+    return [event | {"pick": rng.randrange(60)} for event in (cut, disturbance)]
+
+
 def generate(seed):
     rng = random.Random(seed)
     settings, weights, events = draw_settings(rng), dict(WEIGHTS), []
@@ -147,6 +175,12 @@ def generate(seed):
             weights["revert"] = weights["replace"] = 0
         if kind in ("upgrade", "maintenance", "clock"):
             weights[kind] = 0
+    if seed in CUT_OFF:
+        events = sorted(draw_cut_off(rng) + events[1:3], key=lambda event: event["at"])
+    for event in events:
+        kills_agent = event["kind"] == "kill" and event["program"] == "agent"
+        if seed >= SUPERVISED and kills_agent and rng.random() < 2 / 3:
+            event.update(supervised=True, seconds=RESTART_DELAY)
     return {"seed": seed, "settings": settings, "events": events}
 
 
@@ -167,7 +201,7 @@ def describe(event):
         words.append({"both": "<->", "in": "<-", "out": "->"}[event["direction"]])
         peers = event.get("peers", [])
         words.append(peers[0] if len(peers) == 1 else event["peer_role"])
-    for key in ("port", "round_trip", "drops", "down", "up", "sync_seconds", "step"):
+    for key in ("port", "round_trip", "drops", "down", "up", "sync_seconds", "step", "supervised"):
         if event.get(key):
             words.append("%s=%s" % (key, event[key]))
     return " ".join(filter(None, words))

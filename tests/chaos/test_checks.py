@@ -8,11 +8,14 @@ import campaign
 import checks
 import downtime
 import history
+import names
 import schedules
+import statuses
 from harness import BINARY, run_program
 from harness.database import DNSMASQ, PGBOUNCER, RECOMMENDED
 from harness.deployment import TIMING
 from harness.isolation import FAILURES_FILE
+from harness.sources import blocks
 from injector import Injector
 
 pytestmark = pytest.mark.default
@@ -20,6 +23,8 @@ pytestmark = pytest.mark.default
 DATABASES = ["pg1", "pg2", "pg3"]
 HOSTS = DATABASES + ["app"]
 MOVE, END = 40, 130
+PLANNED = {"kind": "cut", "at": 2, "seconds": 73}
+OK = ("ok", "ok", "")
 EARLY = {"proconsul": {"early_failover": 5}}
 
 
@@ -45,13 +50,13 @@ def failover(*events, pause=0, product="proconsul", **patroni):
         return "pg1" if time < MOVE else "pg2"
 
     commits = [
-        [time, writer, 2 * time + number, primary(time), True]
+        [time, writer, 3 * time + number, primary(time), True]
         for time in range(END)
-        for number, writer in enumerate(["direct", "pgbouncer"])
+        for number, writer in enumerate(["direct", "pgbouncer", "reconnecting"])
         if not MOVE <= time < MOVE + pause
     ]
     return {key: [] for key in history.LISTS} | {
-        "schedule": schedules.generate(1) | {"settings": schedules.PLAIN_SETTINGS},
+        "schedule": {"seed": 1, "settings": schedules.PLAIN_SETTINGS, "events": [PLANNED]},
         "patroni": TIMING | patroni,
         "leaders": [[0, "pg3"]],
         "product": product,
@@ -92,6 +97,12 @@ def name_former_primary(record, host, until):
     return record
 
 
+def crashed(record):
+    """The former primary does not return as a standby."""
+    record["roles"][1][2] = "down"
+    return record
+
+
 def assert_passes(record):
     assert checks.evaluate(record) == ("passed", [])
 
@@ -103,9 +114,9 @@ def assert_fails(record, text):
 
 def test_only_a_synchronous_commit_must_survive():
     record = failover()
-    record["final"]["rows"].remove(78)
+    record["final"]["rows"].remove(117)
     assert_fails(record, "1 synchronous commits are lost, the first from 39.0 s")
-    record["commits"][78][4] = False
+    record["commits"][117][4] = False
     assert_passes(record)
     assert history.figures(record)["lost rows"] == 1
 
@@ -117,14 +128,55 @@ def test_a_former_primary_may_be_named_for_one_second():
 
 def test_only_a_host_without_contact_may_keep_the_former_name():
     cut = link("cut", "pg1", "pg2 pg3 app", end=60)
-    assert_passes(name_former_primary(failover(cut), "pg1", 74))
-    assert_fails(name_former_primary(failover(cut), "pg1", 75), "pg1 named pg1 from 74.0")
+    assert_passes(name_former_primary(crashed(failover(cut)), "pg1", 74))
+    assert_fails(name_former_primary(crashed(failover(cut)), "pg1", 75), "pg1 named pg1 from 74.0")
     assert_fails(name_former_primary(failover(cut), "app", 45), "app named pg1")
+
+
+def cut_off_application(seconds, *others, **options):
+    """The application's agent misses a switchover, and keeps the name for some seconds."""
+    cut = link("cut", "app", "pg1 pg2 pg3", port=8300, end=100)
+    record = failover(SWITCHOVER, cut, *others, **options)
+    return name_former_primary(record, "app", MOVE + seconds)
+
+
+def test_a_demoted_member_may_be_named_for_four_seconds_without_contact():
+    assert_passes(cut_off_application(4))
+    assert_fails(cut_off_application(4.25), "app named the demoted pg1 from 40.0 to 44.2 s")
+    assert checks.evaluate(cut_off_application(30, product="previous")) == ("measured", [])
+
+
+def test_only_an_unreachable_rest_api_excuses_the_name_of_a_demoted_member():
+    assert_passes(cut_off_application(30, link("refuse", "app", "pg1", port=8008, end=70)))
+    assert_passes(cut_off_application(30, event("pause", "pg1", 41, 70, program="patroni")))
+    for other in (link("cut", "app", "pg2", port=8008, end=70), link("cut", "app", "pg1", 8301)):
+        assert_fails(cut_off_application(30, other), "app named the demoted pg1")
+
+
+def test_an_agent_must_ask_patroni_only_after_its_upgrade():
+    record = cut_off_application(
+        30, event("restart", "app", 50, 51, program="agent", role="upgrade")
+    )
+    record["schedule"]["events"].append(PLANNED | {"kind": "upgrade"})
+    assert_fails(record, "app named the demoted pg1 from 52.0")
+
+
+def test_only_a_long_step_of_the_clock_excuses_a_missing_name():
+    def record(step):
+        result = steady(event("clock", "pg1", 20, 20 + max(0, -step), step=step))
+        for _, responses in result["names"][4 * 20 : 4 * 32]:
+            responses["app"] = []
+        return result
+
+    assert_fails(record(-5), "app named nobody from 20.0")
+    assert_fails(record(5), "app named nobody from 20.0")
+    assert_passes(record(-40))
+    assert_passes(record(40))
 
 
 @pytest.mark.parametrize("resolver", ["app", "dnsmasq"])
 def test_a_cut_of_gossip_excuses_no_wrong_name(resolver):
-    record = failover()
+    record = crashed(failover())
     record["events"].append(link("cut", "app", "pg1 pg2 pg3", port=8301, end=END))
     assert_fails(name_former_primary(record, resolver, MOVE + 79), resolver + " named pg1")
 
@@ -182,7 +234,7 @@ def test_an_unrelated_fault_excuses_nothing(other, patroni):
 
     assert_passes(record())
     assert_fails(record(pause=74), "no writes from 39.0")
-    assert_fails(name_former_primary(record(), "app", MOVE + 79), "app named pg1")
+    assert_fails(name_former_primary(crashed(record()), "app", MOVE + 79), "app named pg1")
     assert_fails(stay_writable(record(), 80), "both writable")
 
 
@@ -313,7 +365,7 @@ def test_the_status_must_explain_a_missing_replica():
 
 def test_a_needless_demotion_fails_even_if_the_lock_stays():
     record = failover()
-    record["roles"] += [[100, "pg2", "standby"], [110, "pg2", "primary"]]
+    record["roles"] += [[100, "pg2", "standby"], [103, "pg2", "primary"]]
     assert_fails(record, "pg2 ceased to be the primary at 100.0 s")
 
 
@@ -327,7 +379,7 @@ def test_a_writer_with_timeouts_must_resume():
     record = failover()
     record["commits"] = [one for one in record["commits"] if one[0] < 122 or one[1] == "direct"]
     record["events"].append(event("kill", "app", 121, 125, program="pgbouncer"))
-    assert_fails(record, "writers have not resumed: pgbouncer")
+    assert_fails(record, "writers have not resumed: pgbouncer, reconnecting")
 
 
 def test_the_doctor_may_report_only_what_is_true():
@@ -344,6 +396,45 @@ def test_the_doctor_must_notice_a_long_outage():
     assert_fails(record, "doctor found no problem")
     record["audits"].append([71, 70, {"Status": "critical"}])
     assert_passes(record)
+
+
+def with_status(record, site, cluster, start, end):
+    """The status has these values from `start` to `end`, and is otherwise ok."""
+    record["statuses"] = [
+        [time + 0.1, time, site, cluster, "Why."] if start <= time < end else [time, time, *OK]
+        for time in range(END)
+    ]
+    return record
+
+
+@pytest.mark.parametrize("shown", ["warning", "critical", "unknown"])
+def test_the_status_may_be_ok_during_a_gap_only_for_the_documented_delay(shown):
+    def record(delay):
+        outage = failover(event("power", "pg1 pg2 pg3", 39, 85), pause=50)
+        return with_status(outage, "critical", shown, 39 + delay, 90)
+
+    assert_passes(record(statuses.DELAY_MAX))
+    assert_fails(record(statuses.DELAY_MAX + 1), "s of the gap from 39.0 to 90.0 s")
+    assert statuses.alarm_seconds(record(10)) == (0 if shown == "warning" else 41, 51)
+
+
+def test_the_status_may_be_critical_for_15_seconds_after_a_gap():
+    assert_passes(with_status(failover(pause=5), "critical", "critical", 40, 60))
+    assert_fails(with_status(failover(pause=5), "critical", "critical", 40, 61), "at 60.1 s")
+    assert statuses.alarm_seconds(with_status(failover(pause=5), "ok", "ok", 0, 0)) == (0, 0)
+
+
+def test_a_critical_status_needs_a_real_problem():
+    def record(fault, cluster, make=steady):
+        return with_status(make(fault), "critical", cluster, 70, 80)
+
+    server, other = [event("kill", host, 60, 85, program="agent") for host in ("pg3", "app")]
+    assert_passes(record(server, "warning"))
+    assert_fails(record(server, "critical"), "critical at 70.1 s without a reason: Why.")
+    assert_fails(record(other, "ok"), "without a reason")
+    assert_fails(record(server | {"start": 10, "end": 20}, "ok"), "without a reason")
+    assert_passes(record(event("power", "pg1", 39, 85), "critical", failover))  # a former primary
+    assert_fails(record(event("power", "pg1", 39, 45), "critical", failover), "without a reason")
 
 
 @pytest.mark.parametrize("status", [-6, -9, 0, 1])
@@ -372,14 +463,35 @@ def test_the_figures():
         "other failovers": 0,
         "interruptions": 1,
         "seconds without writes": 8,
+        "seconds without writes on new connections": 8,
         "floor": 5,
         "longest pause": 8,
-        "seconds with a wrong name": 3,
-        "seconds without a name": 0.25,
         "lost rows": 0,
         "refused writes": 1,
     }
+    assert names.name_seconds(record) == (3, 0.25)
     assert downtime.seconds_by_cause(record) == {downtime.STANDBY: 5, downtime.RECONNECTING: 3}
+
+
+@pytest.mark.parametrize("product, resolver", [("proconsul", "dnsmasq"), ("etcd", "app")])
+def test_a_wrong_name_counts_only_while_the_application_can_reach_the_server(product, resolver):
+    def wrong(*events, prepare=lambda record: record):
+        record = prepare(failover(SWITCHOVER, *events, product=product))
+        return names.name_seconds(name_former_primary(record, resolver, MOVE + 10))[0]
+
+    assert wrong() == wrong(link("cut", "app", "pg1", port=8300, end=END)) == 10
+    assert wrong(link("delay", "app", "pg1", end=END, round_trip=0.7)) == 10
+    assert wrong(link("cut", "pg1", "app", end=46)) == 4
+    assert wrong(link("flap", "pg1", "app", cuts=[[40, 42], [44, 46]])) == 6
+    assert wrong(event("pause", "pg1", 43, 60, program="host")) == 3
+    assert wrong(prepare=crashed) == 0
+
+
+def test_a_primary_without_the_lock_needs_a_name_too():
+    record = steady() | {"lock": [[0, "pg1"], [20, None], [50, "pg1"]]}
+    for _, responses in record["names"][4 * 30 : 4 * 40]:
+        responses["dnsmasq"] = []
+    assert names.name_seconds(record) == (0, 10)
 
 
 def test_the_journal_identifies_an_early_failover():
@@ -447,6 +559,31 @@ def test_the_totals_of_the_first_runs_are_judged(tmp_path):
     assert "is 0.80 of Consul's" in complaints(60 * [slow])[0]
 
 
+def test_the_seeds_that_cut_agents_off_have_their_own_totals(tmp_path):
+    products = ["proconsul", "previous", "etcd"]
+    seeds = [campaign.Seed(tmp_path, number, products) for number in (2001, 3001)]
+    for seed, wrong in zip(seeds, ((0, 0, 0), (2, 20, 1))):
+        for product, seconds in zip(products, wrong):
+            record = name_former_primary(failover(product=product), "dnsmasq", MOVE + seconds)
+            add_run(seed, name_former_primary(record, "app", MOVE + seconds))
+    random, cut_off = "".join(campaign.totals(seeds, products)).split("Agents are cut off (1)")
+    assert "| seconds with a wrong name | 0 | 0 | 0 |" in random
+    assert "name: 2.0, against 20.0 (Previous release), a ratio of 0.10" in cut_off
+
+
+def test_new_seeds_restart_some_killed_agents_and_leave_others_down():
+    def kills(seeds):
+        events = [one for seed in seeds for one in schedules.generate(seed)["events"]]
+        return {
+            (one.get("supervised", False), one["seconds"] > 1)
+            for one in events
+            if one["kind"] == "kill" and one["program"] == "agent"
+        }
+
+    assert kills(range(1001, 1061)) == {(False, True)}
+    assert kills(range(2001, 2061)) == {(False, True), (True, False)}
+
+
 def test_the_schedules_are_repeatable_and_use_every_kind_of_event():
     assert schedules.generate(7) == schedules.generate(7) != schedules.generate(8)
     kinds = {
@@ -460,5 +597,6 @@ def test_the_site_has_the_generated_settings(tmp_path):
     run_program([BINARY, *arguments], cwd=tmp_path, check=True)
     assert (tmp_path / "site/dnsmasq.conf").read_text().endswith(DNSMASQ)
     assert yaml.safe_load((tmp_path / "site/recommended-dcs.yml").read_text()) == RECOMMENDED
+    assert yaml.safe_load(blocks("how-to/patroni-settings.md")["recommended"]) == RECOMMENDED
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())
     assert (tmp_path / "site/hosts/a/pgbouncer.ini").read_text().endswith(settings)

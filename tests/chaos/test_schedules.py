@@ -27,6 +27,10 @@ def test_the_recommended_settings_beside_etcd():
     run_campaign("etcd", "--seeds 1005,1014 --products early etcd --patroni recommended")
 
 
+def test_an_agent_that_is_cut_off_follows_a_switchover():
+    run_campaign("cut-off", "--seeds 3001 --products proconsul --patroni recommended")
+
+
 @needs_consul
 def test_proconsul_does_no_worse_than_consul():
     run_campaign("compared", "--seeds 21,113 --products proconsul consul")

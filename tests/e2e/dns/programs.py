@@ -26,8 +26,8 @@ def register(server, node, address, service, tags=(), port=5432, **more):
     server.call("PUT", "/v1/catalog/register", body)
 
 
-def set_master(server, address):
-    register(server, "pg", address, "pg", ["master"])
+def set_master(server, address, port=5432):
+    register(server, "pg", address, "pg", ["master"], port)
 
 
 def run(*command, **more):

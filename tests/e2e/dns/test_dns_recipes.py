@@ -14,6 +14,7 @@ import json
 import os
 import pathlib
 import re
+import signal
 import socket
 import socketserver
 import subprocess
@@ -30,7 +31,7 @@ import psycopg2
 import pytest
 
 from harness import DNS_PORT, ROOT, Site, run_program, wait_for
-from harness.database import pg_bin
+from harness.database import EXPECTED, pg_bin
 from programs import (
     MASTER,
     WIDE,
@@ -340,28 +341,32 @@ def await_listener(process, port):
 
 @contextlib.contextmanager
 def proxy(name, cluster, backend_port):
-    """Runs the named proxy and yields its ports for the primary and for the replicas."""
+    """Runs the named proxy, and yields its process and its ports for the primary and for the
+    replicas."""
     command, text = PROXIES[name]
     ports = {"5432": backend_port, "5000": free_port(), "5001": free_port()}
     one = re.sub(
         r"\b(5432|500[01])\b", lambda match: str(ports[match[0]]), blocks(name, cluster)[0]
     )
+    one = re.sub(r"hard-stop-after \w+", "hard-stop-after 1s", one)  # saves time
     with tempfile.TemporaryDirectory() as directory:
         values = {"directory": directory, "one": one}
         write_files(directory, {"conf": text}, values)
         with running((command % values).split(), os.path.join(directory, "log")) as process:
             await_listener(process, ports["5000"])
-            yield ports["5000"], ports["5001"]
+            yield process, ports["5000"], ports["5001"]
 
 
 @contextlib.contextmanager
-def postgresql(directory, listen, port):
+def postgresql(directory, listen, port, standby=False):
     """Runs one PostgreSQL server that listens on all addresses in `listen`."""
     data = os.path.join(directory, "data")
     os.chmod(directory, 0o755)
     run("install", "-d", "-o", "postgres", data)
     as_postgres = {"user": "postgres", "group": "postgres", "extra_groups": [], "cwd": data}
     run(os.path.join(pg_bin(), "initdb"), "-N", "-A", "trust", "-D", data, **as_postgres)
+    if standby:
+        run("touch", "standby.signal", **as_postgres)
     settings = {
         "listen_addresses": ",".join(listen),
         "port": port,
@@ -431,7 +436,7 @@ class Clients:
     def set_primary(self, address):
         leader = self.cluster.wait_leader()
         if address:
-            set_master(leader, address)
+            set_master(leader, address, self.database_port or 5432)
         else:
             assert (
                 leader.request("PUT", "/v1/catalog/deregister", json.dumps({"Node": "pg"}))[0]
@@ -501,12 +506,12 @@ def start_resolver(site, name):
 
 
 def start_proxy(site, name):
-    port, _ = site.stack.enter_context(proxy(name, site.cluster, site.database_port))
+    _, port, _ = site.stack.enter_context(proxy(name, site.cluster, site.database_port))
     return lambda: server_address(port)
 
 
-def start_pgbouncer(site, behind, **settings):
-    """`settings` replace values of the recipe."""
+def run_pgbouncer(site, behind, **settings):
+    """Returns its port. `settings` replace values of the recipe."""
     recipe, port = site.recipe("PgBouncer"), free_port()
     for key, value in settings.items():
         recipe, count = re.subn(r"(?m)^%s = .*" % key, "%s = %s" % (key, value), recipe)
@@ -522,6 +527,11 @@ def start_pgbouncer(site, behind, **settings):
         extra_groups=[],
     )
     await_listener(process, port)
+    return port
+
+
+def start_pgbouncer(site, behind, **settings):
+    port = run_pgbouncer(site, behind, **settings)
     return lambda: server_address(port)
 
 
@@ -916,7 +926,7 @@ def test_haproxy_finds_all_replicas(cluster, backends):
             ["replica"],
             port=backend_port,
         )
-    with proxy("HAProxy", cluster, backend_port) as (_, port):
+    with proxy("HAProxy", cluster, backend_port) as (_, _, port):
         wait_for("all replicas", lambda: {reached(port) for _ in found} == set(found), 30)
 
 
@@ -938,3 +948,83 @@ def test_bind_accepts_the_responses_in_the_alternative_domain(cluster):
         assert outcome(target, "A") == ("NOERROR", ["10.7.1.5"])
         assert outcome("alt.service.db.example", "AAAA") == ("NOERROR", [])
         assert outcome("none.service.db.example", "A") == ("NXDOMAIN", [])
+
+
+@pytest.fixture(name="site")
+def one_server():
+    with Site(size=1, extra={"dns_config": GUIDE}) as cluster, contextlib.ExitStack() as stack:
+        cluster.wait_leader()
+        yield Clients(stack, cluster, free_port(cluster.network + "221"))
+
+
+def start_database(site, numbers, **options):
+    """Starts a PostgreSQL with an address for each number, and returns the addresses."""
+    found = [site.cluster.network + str(number) for number in numbers]
+    directory = site.stack.enter_context(tempfile.TemporaryDirectory())
+    site.stack.enter_context(postgresql(directory, found, site.database_port, **options))
+    return found
+
+
+def open_session(site, port, host="127.0.0.1"):
+    def attempt():
+        return psycopg2.connect(host=host, port=port, user="postgres")
+
+    connection = wait_for("a connection", attempt, 60, EXPECTED)
+    site.stack.callback(connection.close)  # PostgreSQL would wait for it when it stops.
+    connection.autocommit = True
+    return connection.cursor()
+
+
+def session_address(cursor):
+    """Returns the address of the session's server, or None if the session has been closed."""
+    with contextlib.suppress(psycopg2.Error):
+        cursor.execute("SELECT host(inet_server_addr())")
+        return cursor.fetchone()[0]
+    return None
+
+
+def move_name(site, members, primary):
+    """One transaction changes all tags, so that the name moves without a gap."""
+    operations = []
+    for number, address in enumerate(members):
+        node, tag = "pg%d" % number, "master" if address == primary else "replica"
+        service = {"ID": "pg", "Service": "pg", "Tags": [tag], "Port": site.database_port}
+        operations.append({"Node": {"Verb": "set", "Node": {"Node": node, "Address": address}}})
+        operations.append({"Service": {"Verb": "set", "Node": node, "Service": service}})
+    site.cluster.servers[0].call("PUT", "/v1/txn", operations)
+
+
+def test_haproxy_closes_the_sessions_of_a_former_primary(site):
+    members = start_database(site, (221, 222))
+    move_name(site, members, members[0])
+    with proxy("HAProxy", site.cluster, site.database_port) as (_, port, _):
+        for old, new in (members, members[::-1]):
+            session = open_session(site, port)
+            assert session_address(session) == old
+            move_name(site, members, new)
+            wait_for("the new primary", lambda: server_address(port) == new, 30)
+            wait_for("the end of the session", lambda: not session_address(session), 30)
+
+
+def test_haproxy_closes_the_sessions_from_before_a_reload(site):
+    members = start_database(site, (221,))
+    move_name(site, members, members[0])
+    with proxy("HAProxy", site.cluster, site.database_port) as (process, port, _):
+        session = open_session(site, port)
+        process.expect_exit(0)
+        process.send_signal(signal.SIGUSR1)  # A reload sends this signal to the old process.
+        wait_for("the end of the session", lambda: not session_address(session), 30)
+
+
+def test_pgbouncer_refuses_a_promoted_primary_only_with_target_session_attrs(site):
+    (address,) = start_database(site, (221,), standby=True)
+    site.set_primary(address)
+    direct = open_session(site, site.database_port, address)
+    port = run_pgbouncer(site, "dnsmasq")
+    open_session(site, port)  # The pool's first server is a standby.
+    direct.execute("SELECT pg_promote()")
+    with pytest.raises(psycopg2.OperationalError, match="read-only"):
+        psycopg2.connect(
+            host="127.0.0.1", port=port, user="postgres", target_session_attrs="read-write"
+        )
+    open_session(site, port).execute("SELECT txid_current()")

@@ -114,9 +114,6 @@ int cli_members(const struct cli_call *call);
 int cli_monitor(const struct cli_call *call);
 /* `status`: prints the site or one cluster. Returns the same exit statuses as `doctor`. */
 int cli_status(const struct cli_call *call);
-/* Requests the status of the clusters with this name, or of all for "", like cli_fetch_next(). */
-json_t *cli_fetch_status(const struct cli_call *call, const char *cluster,
-                         struct cli_response *response, struct errmsg *err);
 /* Reports that `doctor` or `status` has failed with this HTTP status. Returns their exit status. */
 int cli_fail_diagnosis(const struct cli_call *call, const char *action, int status,
                        const char *reason);

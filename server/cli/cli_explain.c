@@ -167,26 +167,56 @@ static bool has_spans(const json_t *history)
     return json_array_size(json_object_get(history, "Spans")) > 0;
 }
 
-/* Returns the owned history of the leader key of the Patroni cluster `scope`, or NULL if there is
- * none. Unless the status knows the scope, it is in Patroni's default namespace. */
-static json_t *explain_fetch_scope(const struct cli_call *call, const char *scope)
+/* Returns true if `key` is `name`, or ends with the whole path segments in `name`. */
+static bool key_ends_with(struct slice key, struct slice name)
 {
-    struct buffer key = {0};
-    struct errmsg ignored;
-    struct cli_response response = {0};
-    json_t *site = cli_fetch_status(call, scope, &response, &ignored);
-    const json_t *clusters = json_object_get(site, "Clusters");
+    return slice_take_suffix(&key, name) && (key.size == 0 || key.data[key.size - 1] == '/');
+}
 
-    if (json_array_size(clusters) == 1) {
-        buffer_printf(&key, "%s%c", json_get_text(json_array_get(clusters, 0), "LeaderKey"), 0);
-    } else {
-        buffer_printf(&key, "%s%s/leader%c", strchr(scope, '/') == NULL ? "service/" : "", scope,
-                      0);
+/* Returns the leader key of the only cluster that has this scope, NAMESPACE/SCOPE or leader key, or
+ * else NULL. It borrows from `clusters`. */
+static const char *leader_key_of(const json_t *clusters, struct slice name)
+{
+    const char *found = NULL;
+
+    for (size_t i = 0; i < json_array_size(clusters); i++) {
+        const struct slice key = json_get_slice(json_array_get(clusters, i), "LeaderKey");
+        struct slice prefix = key;
+
+        (void)slice_take_suffix(&prefix, SLICE_LITERAL("/leader"));
+        if (!slice_equal(key, name) && !key_ends_with(prefix, name)) {
+            continue;
+        }
+        if (found != NULL) {
+            return NULL;
+        }
+        found = key.data;
     }
-    json_decref(site);
-    json_t *history = key.failed ? NULL : explain_fetch(call, "key", key.data, &response, &ignored);
+    return found;
+}
 
-    buffer_deinit(&key);
+/* Requests the clusters whose leader key contains `name`. The server omits what the token may not
+ * read, instead of refusing the request. Returns as cli_read(). */
+static json_t *explain_fetch_clusters(const struct cli_call *call, const char *name,
+                                      struct cli_response *response, struct errmsg *err)
+{
+    struct buffer filter = {0}, path = {0};
+
+    buffer_append_text(&filter, "LeaderKey contains ");
+    json_put_string(&filter, slice_from_text(name));
+    buffer_append_char(&filter, '\0');
+    buffer_append_text(&path, "/v1/operator/patroni?stale&filter=");
+    cli_put_escaped(&path, filter.failed ? "" : filter.data);
+    buffer_deinit(&filter);
+    return cli_read(call, &path, 0, response, err);
+}
+
+/* Returns the history of a key if it has one, and otherwise NULL. */
+static json_t *explain_try_key(const struct cli_call *call, const char *key)
+{
+    struct errmsg ignored;
+    json_t *history = explain_fetch(call, "key", key, &(struct cli_response){0}, &ignored);
+
     if (!has_spans(history)) {
         json_decref(history);
         return NULL;
@@ -194,26 +224,62 @@ static json_t *explain_fetch_scope(const struct cli_call *call, const char *scop
     return history;
 }
 
+/* Requests the history of a key, or of a cluster that has been removed. The likelier one comes
+ * first, because the agent logs an error for each key that the token may not read. */
+static json_t *explain_fetch_unlisted(const struct cli_call *call, const char *name,
+                                      struct errmsg *err)
+{
+    const bool is_scope = strchr(name, '/') == NULL;
+    struct buffer leader_key = {0};
+    json_t *history = NULL;
+
+    buffer_printf(&leader_key, "%s%s/leader%c", is_scope ? "service/" : "", name, 0);
+    if (!is_scope) {
+        history = explain_try_key(call, name);
+    }
+    if (history == NULL && !leader_key.failed) {
+        history = explain_try_key(call, leader_key.data);
+    }
+    if (history == NULL) {
+        history = explain_fetch(call, "key", name, &(struct cli_response){0}, err);
+    }
+    buffer_deinit(&leader_key);
+    return history;
+}
+
+/* Requests the history of a cluster or a key. Returns as cli_read(). */
+static json_t *explain_fetch_name(const struct cli_call *call, const char *name, struct errmsg *err)
+{
+    struct cli_response response = {0};
+    json_t *clusters = explain_fetch_clusters(call, name, &response, err);
+    const char *leader_key = leader_key_of(clusters, slice_from_text(name));
+    json_t *history = NULL;
+
+    if (leader_key != NULL) {
+        history = explain_fetch(call, "key", leader_key, &response, err);
+    } else if (response.status != 0) {
+        history = explain_fetch_unlisted(call, name, err);
+    }
+    json_decref(clusters);
+    return history;
+}
+
 int cli_explain(const struct cli_call *call)
 {
     const char *target = call->argc == 2 ? call->argv[0] : "key";
     struct errmsg err = {"out of memory"};
-    struct cli_response head = {0};
+    json_t *response;
 
     if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
                             strcmp(target, "service") != 0)) {
         return cli_misuse(call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\".");
     }
     const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
-    json_t *response = explain_fetch(call, target, name, &head, &err);
 
-    if (call->argc == 1 && !has_spans(response) && (head.status == 200 || head.status == 403)) {
-        json_t *cluster = explain_fetch_scope(call, name);
-
-        if (cluster != NULL) {
-            json_decref(response);
-            response = cluster;
-        }
+    if (call->argc == 1) {
+        response = explain_fetch_name(call, name, &err);
+    } else {
+        response = explain_fetch(call, target, name, &(struct cli_response){0}, &err);
     }
     if (response == NULL) {
         return cli_fail("Error reading the journal: %s", err.text);

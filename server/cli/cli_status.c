@@ -303,8 +303,9 @@ static void print_members(const struct cli_call *call)
     json_decref(members);
 }
 
-json_t *cli_fetch_status(const struct cli_call *call, const char *cluster,
-                         struct cli_response *response, struct errmsg *err)
+/* Requests the status of the clusters with this name, or of all for "". Returns as cli_read(). */
+static json_t *status_fetch(const struct cli_call *call, const char *cluster,
+                            struct cli_response *response, struct errmsg *err)
 {
     struct buffer path = {0};
 
@@ -317,7 +318,7 @@ int cli_status(const struct cli_call *call)
 {
     struct cli_response response = {0};
     struct errmsg err = {"the server knows no such cluster, or the token may not read it"};
-    json_t *site = cli_fetch_status(call, call->argc > 0 ? call->argv[0] : "", &response, &err);
+    json_t *site = status_fetch(call, call->argc > 0 ? call->argv[0] : "", &response, &err);
     const json_t *clusters = json_object_get(site, "Clusters");
     int status = status_number(json_get_text(site, "Status"));
 

@@ -151,7 +151,8 @@ def test_explain_accepts_a_scope(one):
     )
     assert "acquired service/pg/leader" in one.cli("explain", "pg", token=narrow).stdout
     assert "acquired sites/pg/leader" in one.cli("explain", "sites/pg").stdout
-    assert "acquired both" in one.cli("explain", "both").stdout
+    assert "acquired service/both/leader" in one.cli("explain", "both").stdout
+    assert "acquired both" in one.cli("explain", "key", "both").stdout
     assert "no history of key other" in one.cli("explain", "other").stdout
 
 

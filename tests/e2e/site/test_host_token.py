@@ -41,8 +41,12 @@ def test_the_everyday_commands_need_no_options(site):
         assert "pg1" in run(host, "explain shop")
         assert "1 Patroni cluster" in run(host, "doctor")
         run(host, "reload")
+        assert "(ok)" in run(host, "status shop")
+        assert "pg1" in run(host, "explain service/shop/leader")
+        assert "pg1" in run(host, "explain -token-file=%s shop" % (site.path / "monitoring.token"))
     run(site.agents[0], "leave")
     site.agents[0].process.wait_exit(0)
+    assert "Permission denied" not in site.agents[0].log() + site.server.log()
 
 
 def test_an_agent_without_servers_accepts_its_own_token(site):

@@ -74,8 +74,7 @@ groups:
           summary: "Cluster {{ $labels.scope }} has two members with the same name. Run proconsul status {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#the-name-and-the-lock-disagree
       - alert: ProconsulPatroniNoCommits
-        expr: max by (job, scope) (consul_patroni_status{status="no-commits"})
-        for: 1m
+        expr: max by (job, scope) (consul_patroni_status{status="no-commits", severity="critical"})
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} does not commit. Run proconsul status {{ $labels.scope }}."
@@ -100,6 +99,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} is degraded. Run proconsul status {{ $labels.scope }}."
+          page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
+      - alert: ProconsulPatroniPaused
+        expr: max by (job, scope) (consul_patroni_status{status="paused"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has been paused for more than a day, and would not fail over. Run patronictl resume."
           page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1

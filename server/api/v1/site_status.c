@@ -19,7 +19,9 @@ struct report {
     struct patroni_scan scan;
     struct buffer listed; /* the JSON array from the scan */
     json_t *problems;
-    json_t *hosts; /* maps each unreachable host to its element of `problems` */
+    json_t *hosts;               /* maps each unreachable host to its element of `problems` */
+    struct patroni_health worst; /* of the cluster that the first line is about */
+    struct buffer worst_key;
 };
 
 /* --- problems --- */
@@ -46,11 +48,6 @@ static void report_add(struct report *report, json_t *host, json_t *problem)
     }
     (void)json_array_append(json_object_get(host, "Related"), problem);
     raise_severity(host, "Severity", problem);
-    if (has_text(problem, "Status", "former-primary")) {
-        (void)json_object_set_new(host, "Advice",
-                                  json_string("Make sure that the former primary's PostgreSQL is "
-                                              "stopped. Then start or replace the host."));
-    }
 }
 
 /* Adds the problem of one host that `finding` reports as unreachable, and returns it. */
@@ -102,19 +99,6 @@ static void report_add_findings(struct report *report)
     buffer_deinit(&json);
 }
 
-/* Returns the problem of the first unreachable host in one of the cluster's lists, or NULL. */
-static json_t *report_find_host(const struct report *report, const json_t *cluster,
-                                const char *list)
-{
-    const json_t *items = json_object_get(cluster, list);
-    json_t *host = NULL;
-
-    for (size_t i = 0; i < json_array_size(items) && host == NULL; i++) {
-        host = json_object_get(report->hosts, json_get_text(json_array_get(items, i), "Node"));
-    }
-    return host;
-}
-
 /* Adds the cluster's problems to the report, and its name, severity and history to the cluster. */
 static void report_add_cluster(struct report *report, json_t *cluster)
 {
@@ -146,13 +130,11 @@ static void report_add_cluster(struct report *report, json_t *cluster)
     }
     json_array_foreach(json_object_get(cluster, "Problems"), i, problem)
     {
-        json_t *host = report_find_host(report, cluster, "FormerPrimaries");
-
-        if (host == NULL && !has_text(problem, "Status", "former-primary")) {
-            host = report_find_host(report, cluster, "Instances");
-        }
         raise_severity(cluster, "Severity", problem);
-        report_add(report, host, problem);
+        /* The first line says once for all clusters that the data is outdated. */
+        if (!report->scan.view.outdated) {
+            report_add(report, NULL, problem);
+        }
     }
 }
 
@@ -180,6 +162,40 @@ static json_t *servers_summary(const struct replica *replica)
     return json_sprintf("%zu of %zu up, leader %s. %d may fail.", up, count, leader, spare);
 }
 
+/* Appends the worst fact about the databases. */
+static void report_put_verdict(const struct report *report, struct buffer *text)
+{
+    const struct patroni_counts *counts = &report->scan.counts;
+
+    if (counts->clusters == 0) {
+        buffer_append_text(text, "No cluster is known.");
+    } else if (counts->healthy == counts->clusters) {
+        buffer_append_text(text, "Every cluster has a primary.");
+    } else {
+        patroni_put_worst_fact(text, buffer_slice(&report->worst_key), &report->worst,
+                               report->scan.view.now_ms);
+    }
+    if (counts->clusters - counts->healthy > 1) {
+        buffer_printf(text, " %u of %u clusters are not ok.", counts->clusters - counts->healthy,
+                      counts->clusters);
+    }
+}
+
+/* Appends what may have become of the databases. The rule is _handle_dcs_error in Patroni's ha.py.
+ */
+static void report_put_outlook(const struct report *report, struct buffer *text)
+{
+    const struct patroni_counts *counts = &report->scan.counts;
+
+    buffer_append_text(text, "The databases' state is unknown. Without a quorum, Patroni demotes "
+                             "each primary, unless its cluster is paused, or has failsafe_mode and "
+                             "all members respond.");
+    if (counts->clusters > 0) {
+        buffer_printf(text, " Clusters with failsafe_mode: %u of %u.", counts->failsafe,
+                      counts->clusters);
+    }
+}
+
 static void report_put_summary(const struct report *report, struct buffer *text)
 {
     const struct v1 *v1 = v1_of(report->request);
@@ -187,20 +203,17 @@ static void report_put_summary(const struct report *report, struct buffer *text)
     const size_t down = json_object_size(report->hosts);
     struct replica_freshness freshness;
 
+    if (report->scan.view.outdated || !replica_has_state(v1->replica)) {
+        report_put_outlook(report, text);
+    } else {
+        report_put_verdict(report, text);
+    }
     replica_freshness(v1->replica, &freshness);
     if (replica_fitness(v1->replica) != REPLICA_FIT) {
-        buffer_printf(text, "This is the last state known to %s (age: %s). ", v1->config->node_name,
+        buffer_printf(text, " This is the last state known to %s (age: %s).", v1->config->node_name,
                       freshness.last_contact_ms != 0
                           ? duration_round(freshness.last_contact_ms).text
                           : "unknown");
-    }
-    if (counts->clusters == 0) {
-        buffer_append_text(text, "No cluster is known.");
-    } else if (counts->unserved == 0) {
-        buffer_append_text(text, "Every cluster has a primary.");
-    } else {
-        buffer_printf(text, "No primary is available in %u of %u clusters.", counts->unserved,
-                      counts->clusters);
     }
     if (down > 0) {
         buffer_printf(text, " %zu %s unreachable.", down, down == 1 ? "host is" : "hosts are");
@@ -219,12 +232,12 @@ static int report_put(struct report *report, struct buffer *out)
     json_t *clusters = json_loadb(report->listed.data, report->listed.size, JSON_ALLOW_NUL, NULL);
     struct buffer summary = {0};
 
-    if (http_param_value(report->request, "cluster").size == 0) {
-        report_add_findings(report);
-    }
     for (size_t i = 0; i < json_array_size(clusters); i++) {
         report_add_cluster(report, json_array_get(clusters, i));
         complete = complete && !has_text(json_array_get(clusters, i), "Severity", "unknown");
+    }
+    if (http_param_value(report->request, "cluster").size == 0) {
+        report_add_findings(report);
     }
     report_put_summary(report, &summary);
     json_t *root =
@@ -238,7 +251,7 @@ static int report_put(struct report *report, struct buffer *out)
         raise_severity(root, "Status", json_array_get(report->problems, i));
     }
     char *text = json_dumps(root, JSON_COMPACT | JSON_REAL_PRECISION(12));
-    const bool failed = text == NULL || report->listed.failed;
+    const bool failed = text == NULL || report->listed.failed || report->worst_key.failed;
 
     buffer_append_text(out, failed ? "" : text);
     free(text);
@@ -247,19 +260,33 @@ static int report_put(struct report *report, struct buffer *out)
     return failed ? STORE_ENOMEM : STORE_OK;
 }
 
-/* Selects the clusters that ?cluster names by their leader key, their name or their scope. */
-static bool report_selects(void *context, struct slice leader_key,
-                           const struct patroni_health *health)
+/* Returns true unless ?cluster names another cluster by its leader key, its name or its scope. */
+static bool report_covers(const struct report *report, struct slice leader_key)
 {
-    const struct report *report = context;
     struct slice wanted = http_param_value(report->request, "cluster");
     struct slice name = patroni_name_of(leader_key);
 
-    (void)health;
     (void)slice_take_prefix(&wanted, SLICE_LITERAL("/"));
     return wanted.size == 0 || slice_equal(leader_key, wanted) ||
            (slice_take_suffix(&name, wanted) &&
             (name.size == 0 || name.data[name.size - 1] == '/'));
+}
+
+/* Selects the clusters of the report, and remembers the worst one. */
+static bool report_selects(void *context, struct slice leader_key,
+                           const struct patroni_health *health)
+{
+    struct report *report = context;
+
+    if (!report_covers(report, leader_key)) {
+        return false;
+    }
+    if (health != NULL && patroni_is_worse(health, &report->worst)) {
+        report->worst = *health;
+        buffer_clear(&report->worst_key);
+        buffer_append_slice(&report->worst_key, leader_key);
+    }
+    return true;
 }
 
 static void report_free(void *state)
@@ -268,6 +295,7 @@ static void report_free(void *state)
 
     patroni_scan_deinit(&report->scan);
     buffer_deinit(&report->listed);
+    buffer_deinit(&report->worst_key);
     json_decref(report->problems);
     json_decref(report->hosts);
     free(report);

@@ -69,17 +69,17 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
     struct server_report *report = context;
     const json_t *record = history_find(&report->history, key);
     const json_t *change = json_object_get(record, "LastChange");
-    struct patroni_health rest = *health;
 
-    for (int problem = 0; problem < PATRONI_PROBLEMS; problem++) {
-        if (rest.has[problem]) {
-            buffer_printf(series_begin(report, SERIES_STATUS, key), ",status=\"%s\"} 1%c",
-                          patroni_status(&rest), 0);
-            rest.has[problem] = false;
+    for (enum patroni_problem problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        if (health->has[problem]) {
+            buffer_printf(series_begin(report, SERIES_STATUS, key),
+                          ",status=\"%s\",severity=\"%s\"} 1%c", patroni_problem_name(problem),
+                          patroni_severity_names[health->severities[problem]], 0);
         }
     }
-    if (strcmp(patroni_status(health), "ok") == 0) {
-        buffer_printf(series_begin(report, SERIES_STATUS, key), ",status=\"ok\"} 1%c", 0);
+    if (health->severity == PATRONI_OK) {
+        buffer_printf(series_begin(report, SERIES_STATUS, key),
+                      ",status=\"ok\",severity=\"ok\"} 1%c", 0);
     }
     buffer_printf(series_begin(report, SERIES_PREDICTION, key),
                   ",commits=\"%s\",fails_over=\"%s\",loses_commits=\"%s\"} 1%c",
@@ -178,6 +178,11 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     server_scan_patroni(report, elapsed_ms);
     history_update(&report->history, report->store);
     replica_freshness(report->replica, &freshness);
+    const uint64_t lag_ms = replica_lag_ms(report->replica);
+
+    /* The lag is unknown until the store has been current once, and while it cannot be written. */
+    patroni_index_set_age(report->patroni,
+                          lag_ms != UINT64_MAX ? lag_ms : freshness.last_contact_ms);
     if (freshness.known_leader) {
         patroni_index_tick(report->patroni, elapsed_ms);
         report->leaderless_ms = report->leaderless_log_ms = 0;

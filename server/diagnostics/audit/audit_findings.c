@@ -34,6 +34,7 @@ static const struct kind {
     enum severity severity;
     unsigned flags;
     const char *summary, *advice;
+    const char *leaderless_advice; /* replaces advice that cannot work without a quorum, or NULL */
 } kinds[AUDIT_KINDS] = {
     [AUDIT_SECOND_CLUSTER] =
         {"second-cluster", CRITICAL, QUICK | PUBLIC | REPORTED,
@@ -54,7 +55,8 @@ static const struct kind {
          "unless they are templates, and restart its agent."},
     [AUDIT_SERVER_DOWN] = {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
                            "Start the server or fix its network. If it is permanently lost, remove "
-                           "it with proconsul force-leave."},
+                           "it with proconsul force-leave.",
+                           "Start the server or fix its network."},
     [AUDIT_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
                            "%s is running, but has no link to the leader.",
                            "It relays its requests through another server. Check the network and "
@@ -118,7 +120,8 @@ static const struct kind {
                                       "lost, remove its servers with proconsul force-leave -wan."},
     [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
                              "Start the agent or fix its network. If the host is permanently lost, "
-                             "remove it with proconsul force-leave."},
+                             "remove it with proconsul force-leave.",
+                             "Start the agent or fix its network."},
     [AUDIT_HOST_REMOVED] =
         {"host-removed", WARNING, 0,
          "The agent on %n still runs, although its host was removed from the site.",
@@ -531,10 +534,14 @@ static const char *source_of(const struct kind *kind)
 }
 
 /* Appends one finding for `count` rows that differ only in their node. */
-static void put_finding(struct buffer *out, const struct row *rows, size_t count)
+static void put_finding(struct buffer *out, const struct row *rows, size_t count, bool leaderless)
 {
+    const char *advice = rows->kind->advice;
     char code[64];
 
+    if (leaderless && rows->kind->leaderless_advice != NULL) {
+        advice = rows->kind->leaderless_advice;
+    }
     (void)snprintf(code, sizeof(code), "%s%s", rows->kind->code,
                    problem_text(rows->finding, "Status").data);
     json_open(out, '{');
@@ -542,7 +549,7 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     json_member_text(out, "Severity", severity_names[rows->severity]);
     json_member_text(out, "Source", source_of(rows->kind));
     put_text(out, "Summary", rows->kind->summary, rows, count);
-    put_text(out, "Advice", rows->kind->advice, rows, count);
+    put_text(out, "Advice", advice, rows, count);
     json_member_open(out, "Nodes", '[');
     for (size_t i = 0; i < count && rows[i].node.size > 0; i++) {
         json_next(out);
@@ -563,6 +570,11 @@ static struct row row_of_note(enum audit_kind kind, enum severity severity, cons
 
 static void put_rows(struct buffer *out, struct row *rows, size_t count)
 {
+    bool leaderless = false;
+
+    for (size_t i = 0; i < count; i++) {
+        leaderless |= rows[i].kind == &kinds[AUDIT_NO_LEADER];
+    }
     qsort(rows, count, sizeof(*rows), row_compare);
     json_member_text(out, "Status",
                      count > 0 && rows->severity != INFO ? severity_names[rows->severity] : "ok");
@@ -571,7 +583,7 @@ static void put_rows(struct buffer *out, struct row *rows, size_t count)
         while (end < count && row_compare_problem(&rows[first], &rows[end]) == 0) {
             end++;
         }
-        put_finding(out, &rows[first], end - first);
+        put_finding(out, &rows[first], end - first, leaderless);
     }
     buffer_append_char(out, ']');
 }

@@ -52,6 +52,18 @@ static void cluster_need_key(const struct cluster *cluster, struct slice suffix,
                patroni_key(&key, cluster->prefix, suffix, name));
 }
 
+static bool cluster_has(const struct cluster *cluster, const char *status)
+{
+    const json_t *problems = json_object_get(cluster->status, "Problems");
+
+    for (size_t i = 0; i < json_array_size(problems); i++) {
+        if (strcmp(json_get_text(json_array_get(problems, i), "Status"), status) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* --- settings --- */
 
 /* Returns a positive setting. Patroni also accepts a number in quotes. */
@@ -101,7 +113,9 @@ static void cluster_check_settings(const struct cluster *cluster, struct slice c
     if (config_number(config, "ttl", DEFAULT_TTL) < needed_s) {
         audit_add(findings, AUDIT_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
     }
-    if (json_is_true(json_object_get(cluster->status, "Paused"))) {
+    /* A long pause is one of the cluster's problems. */
+    if (json_is_true(json_object_get(cluster->status, "Paused")) &&
+        !cluster_has(cluster, "paused")) {
         audit_add(findings, AUDIT_PATRONI_PAUSED, cluster->subject, "%s", "");
     }
     cluster_check_standby_detection(cluster, config);
@@ -200,7 +214,7 @@ static void cluster_check_members(const struct cluster *cluster)
 
 /* --- the status --- */
 
-/* Reports the cluster's problems, and returns true if one of them is critical. */
+/* Reports the cluster's problems, and returns true if one of them can be critical. */
 static bool cluster_check_status(const struct cluster *cluster)
 {
     const json_t *problems = json_object_get(cluster->status, "Problems");
@@ -210,7 +224,7 @@ static bool cluster_check_status(const struct cluster *cluster)
     for (size_t i = 0; i < json_array_size(problems); i++) {
         subject.problem = json_array_get(problems, i);
         const char *status = json_get_text(subject.problem, "Status");
-        const bool severe = strcmp(json_get_text(subject.problem, "Severity"), "critical") == 0;
+        const bool severe = patroni_can_be_critical(status);
 
         if (strcmp(status, "shared-name") == 0) {
             /* The usual advice names the other cluster, whose keys the caller may not see. */

@@ -153,6 +153,8 @@ static int cluster_read_config(struct patroni_cluster *cluster)
         return rc;
     }
     cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, facts->config);
+    cluster->health->failsafe =
+        patroni_json_is(patroni_json_find(facts->config, "failsafe_mode"), PATRONI_JSON_YES);
     if (cluster->out == NULL || facts->config.size == 0) {
         return STORE_OK;
     }
@@ -309,8 +311,13 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
     cluster.facts.holder = cluster.holder;
     cluster.facts.hidden |= health->has[PATRONI_HIDDEN];
+    cluster.facts.outdated = view->outdated;
+    if (view->outdated) {
+        memset(health->has, 0, sizeof(health->has));
+    }
     patroni_predict(&cluster.facts, &cluster.prediction);
     patroni_flag_prediction(&cluster);
+    patroni_rate(&cluster);
     if (out != NULL) {
         buffer_append_char(out, ']');
         patroni_put_problems(&cluster);

@@ -8,6 +8,17 @@
 
 enum { SPACING_MS = 3000 };
 
+bool patroni_is_over(uint64_t end_ms, uint64_t now_ms, uint64_t *expires_ms)
+{
+    if (end_ms <= now_ms) {
+        return true;
+    }
+    if (*expires_ms == 0 || end_ms < *expires_ms) {
+        *expires_ms = end_ms;
+    }
+    return false;
+}
+
 void patroni_history_add_status(struct patroni_history *history, const struct kv_entry *entry,
                                 uint64_t now_ms)
 {

@@ -22,12 +22,24 @@ struct patroni_member_history {
     uint64_t returned_ms[2]; /* when an earlier address took the key again, the latest first */
 };
 
+/* The states of a cluster whose duration matters. */
+enum patroni_state {
+    PATRONI_STATE_NO_COMMITS, /* The answer for commits is "no", and it is no standby cluster. */
+    PATRONI_STATE_NO_NAME,    /* The lock is free, or DNS does not name exactly its holder. */
+    PATRONI_STATE_PAUSED,
+    PATRONI_STATES
+};
+
 /* A zeroed history is empty. */
 struct patroni_history {
+    uint64_t since_ms[PATRONI_STATES]; /* when each current state was first seen, or 0 */
     struct patroni_position positions[PATRONI_HISTORY_POSITIONS]; /* the latest first */
     struct patroni_member_history members[PATRONI_HISTORY_MEMBERS];
 };
 
+/* Returns true if `end_ms` has been reached. Otherwise it lowers `*expires_ms`, in which 0 stands
+ * for never, to `end_ms`. */
+bool patroni_is_over(uint64_t end_ms, uint64_t now_ms, uint64_t *expires_ms);
 /* Records the key "status", unless its position is unchanged. */
 void patroni_history_add_status(struct patroni_history *history, const struct kv_entry *entry,
                                 uint64_t now_ms);

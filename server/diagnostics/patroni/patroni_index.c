@@ -1,7 +1,7 @@
 /* Keeps the status of each Patroni cluster until one of its records changes.
  *
- * A change only discards the affected entries and extends their history. The next scan evaluates
- * them again. A server whose index nobody reads therefore does little work. */
+ * A change only discards the affected entries and extends their history. The next scan or sweep
+ * evaluates them again, so a burst of changes costs one evaluation. */
 
 #include "server/diagnostics/patroni/patroni_index.h"
 
@@ -14,6 +14,10 @@
 
 /* A cluster with more JSON and permissions is evaluated for each request that lists it. */
 enum { ENTRY_BYTES_MAX = 16384 };
+enum {
+    SWEEP_MS = 1000, /* the minimum time between the starts of two sweeps */
+    SWEEP_RECORDS = 4 * PATRONI_STEP_RECORDS, /* the work of a sweep in one tick */
+};
 
 /* --- entries --- */
 
@@ -195,8 +199,13 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
     static const struct caller anyone = {.unrestricted = true};
     struct patroni_inputs inputs = {0};
     struct buffer json = {0};
-    const struct patroni_view view = {&anyone, ACCESS_READ,     index->dns,
-                                      &inputs, &entry->history, index->now_ms};
+    const struct patroni_view view = {.caller = &anyone,
+                                      .key_access = ACCESS_READ,
+                                      .dns = index->dns,
+                                      .inputs = &inputs,
+                                      .history = &entry->history,
+                                      .now_ms = index->now_ms,
+                                      .outdated = index->outdated};
 
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
     entry_forget(index, entry);
@@ -253,8 +262,8 @@ int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, si
 /* --- following changes --- */
 
 /* Discards the results of the cluster with this leader key. With `creates`, the change may have
- * created the cluster. Only a scan confirms that, so an index that is not read is emptied when it
- * has grown too much. Returns true if a cluster may have changed. */
+ * created the cluster. Only an evaluation confirms that, so the index is emptied if it
+ * grows too much before then. Returns true if a cluster may have changed. */
 static bool index_touch(struct patroni_index *index, struct slice leader_key, bool creates)
 {
     struct patroni_entry *entry = patroni_index_find(index, leader_key);
@@ -424,19 +433,44 @@ int patroni_index_follow_reload(struct patroni_index *index)
     return STORE_OK;
 }
 
-void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
+void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms)
+{
+    if (index->outdated == (age_ms >= PATRONI_OUTDATED_MS)) {
+        return;
+    }
+    index->outdated = !index->outdated;
+    for (size_t i = 0; i < index->count; i++) {
+        entry_forget(index, index->entries[i]);
+    }
+    index->changed = true;
+    watch_table_wake_key(index->watches, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+}
+
+/* Evaluates the next clusters that have changed. Every server does so, because any of them may be
+ * asked how long a state has lasted. The next sweep repeats an evaluation that fails. */
+static void index_sweep(struct patroni_index *index, struct store_txn *txn)
+{
+    size_t records = 0;
+
+    if (index->sweep_at >= index->count && index->now_ms >= index->sweep_due_ms) {
+        index->sweep_at = 0;
+        index->sweep_due_ms = index->now_ms + SWEEP_MS;
+    }
+    while (index->sweep_at < index->count && records < SWEEP_RECORDS) {
+        records++;
+        if (patroni_index_refresh(index, txn, index->sweep_at, false, &records) !=
+            STORE_ENOTFOUND) {
+            index->sweep_at++;
+        }
+    }
+}
+
+/* Discards the results that have expired. */
+static void index_expire(struct patroni_index *index)
 {
     const size_t current_count = index->current_count;
-    struct store_txn txn;
     bool expiring = false;
 
-    (void)patroni_index_follow_reload(index); /* The next scan reports an error. */
-    index->now_ms += elapsed_ms;
-    /* A cluster needs an entry for its history before anyone requests its status. */
-    if (index->search.phase != SEARCH_DONE && store_read_begin(index->store, &txn) == STORE_OK) {
-        (void)patroni_search_step(index, &txn, &(size_t){0}); /* The next tick tries again. */
-        store_read_end(&txn);
-    }
     for (size_t i = 0; index->expiring && i < index->count; i++) {
         struct patroni_entry *entry = index->entries[i];
 
@@ -451,6 +485,26 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
         index->changed = true;
         watch_table_wake_key(index->watches, STORE_TOPIC_PATRONI, SLICE_EMPTY);
     }
+}
+
+void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
+{
+    struct store_txn txn;
+
+    index->now_ms += elapsed_ms;
+    index_expire(index);
+    /* The next scan reports an error. */
+    if (patroni_index_follow_reload(index) != STORE_OK ||
+        (index->search.phase == SEARCH_DONE && index->current_count == index->count) ||
+        store_read_begin(index->store, &txn) != STORE_OK) {
+        return;
+    }
+    if (index->search.phase == SEARCH_DONE) {
+        index_sweep(index, &txn);
+    } else {
+        (void)patroni_search_step(index, &txn, &(size_t){0}); /* The next tick tries again. */
+    }
+    store_read_end(&txn);
 }
 
 int patroni_index_version(struct patroni_index *index, uint64_t *version)

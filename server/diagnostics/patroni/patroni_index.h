@@ -61,6 +61,9 @@ struct patroni_index {
     struct hash_table services; /* struct patroni_dependency, by the hash of the service's name */
     uint64_t now_ms;            /* It starts at 1, because 0 stands for never. */
     bool expiring;              /* A current entry may have a health.expires_ms. */
+    bool outdated;              /* as in the views for which the entries were evaluated */
+    size_t sweep_at;       /* the next entry that patroni_index_tick evaluates if it has changed */
+    uint64_t sweep_due_ms; /* when it starts with the first entry again */
     uint64_t version;
     bool changed; /* `version` must grow. */
     struct {

@@ -2,7 +2,8 @@
 #define SERVER_DIAGNOSTICS_PATRONI_PATRONI_INTERNAL_H
 
 /* The evaluation of one Patroni cluster. patroni_cluster.c reads what Patroni reports,
- * patroni_name.c finds out what DNS returns, and patroni_text.c describes the problems. */
+ * patroni_name.c finds out what DNS returns, patroni_severity.c rates the problems, and
+ * patroni_text.c describes them. */
 
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
@@ -84,6 +85,9 @@ static inline bool patroni_sees(const struct patroni_cluster *cluster, struct sl
 struct predict_report *patroni_report_of(struct patroni_cluster *cluster, struct slice name);
 /* Records the answers and the problems of cluster->prediction in cluster->health. */
 void patroni_flag_prediction(struct patroni_cluster *cluster);
+/* Completes cluster->health with the durations and severities, and records when each state began.
+ */
+void patroni_rate(struct patroni_cluster *cluster);
 /* Records the problems of the primary's name, and appends the instances to the open JSON array.
  * Returns 0 or a store error. */
 int patroni_check_name(struct patroni_cluster *cluster);

@@ -66,15 +66,8 @@ static void note(const struct model *model, enum predict_reason reason, const st
  * prediction then expires at the end of that span. */
 static bool is_recent(const struct model *model, uint64_t since_ms, uint64_t span_ms)
 {
-    const uint64_t end_ms = since_ms + span_ms;
-
-    if (since_ms == 0 || end_ms <= model->facts->now_ms) {
-        return false;
-    }
-    if (model->out->expires_ms == 0 || end_ms < model->out->expires_ms) {
-        model->out->expires_ms = end_ms;
-    }
-    return true;
+    return since_ms != 0 &&
+           !patroni_is_over(since_ms + span_ms, model->facts->now_ms, &model->out->expires_ms);
 }
 
 static struct slice setting(const struct model *model, const char *name)
@@ -621,6 +614,10 @@ void patroni_predict(const struct predict_facts *facts, struct prediction *out)
     json_t *standbys = NULL, *names = NULL, *candidate = NULL;
 
     *out = (struct prediction){0};
+    if (facts->outdated) {
+        note(&model, PREDICT_OUTDATED, NULL);
+        return;
+    }
     if (facts->hidden || facts->too_large) {
         note(&model, facts->hidden ? PREDICT_HIDDEN : PREDICT_MALFORMED, NULL);
         return;

@@ -5,6 +5,8 @@
  *
  * In the texts, %h stands for the holder of the lock, and %s for the member concerned. */
 
+REASON(OUTDATED, "outdated", ALL, UNKNOWN, UNCLEAR, "This server has no current data.",
+       "Make sure that it reaches a majority of the servers.")
 REASON(HIDDEN, "hidden", ALL, UNKNOWN, HIDDEN,
        "This token may not read all of the keys and instances.", "Use a token that may read them.")
 REASON(MALFORMED, "malformed", ALL, UNKNOWN, UNCLEAR,
@@ -28,7 +30,7 @@ REASON(STRICT_MODE, "strict-mode", COMMITS, NO, NO_COMMITS,
 REASON(STANDBY_NAMES, "standby-names", COMMITS, NO, NO_COMMITS,
        "Commits wait for a standby in synchronous_standby_names that is not streaming.",
        "Start that standby, or change the setting with patronictl edit-config.")
-REASON(STANDBY_LOST, "standby-lost", COMMITS, NO, DEGRADED,
+REASON(STANDBY_LOST, "standby-lost", COMMITS, NO, NO_COMMITS,
        "Commits wait until Patroni drops a synchronous standby that has stopped streaming.",
        "Check the standby and its link to %h.")
 REASON(STANDBY_UNREACHABLE, "standby-unreachable", COMMITS, MAYBE, DEGRADED,

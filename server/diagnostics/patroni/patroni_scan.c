@@ -42,7 +42,7 @@ static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t po
     if (rc != STORE_OK) {
         return rc;
     }
-    const struct patroni_entry *entry = scan->index->entries[position];
+    struct patroni_entry *entry = scan->index->entries[position];
 
     if ((entry->json.size > 0 || !render) && scan_may_reuse(scan, entry)) {
         *row = (struct row){entry->health, entry->json};
@@ -50,7 +50,6 @@ static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t po
     }
     buffer_clear(&scan->json);
     scan->view.history = &entry->history;
-    scan->view.now_ms = scan->index->now_ms;
     rc = patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
                           &row->health);
     scan->records += row->health.records;
@@ -69,18 +68,16 @@ static void scan_count(struct patroni_counts *counts, const struct patroni_healt
                              has[PATRONI_NOT_IN_DNS] || has[PATRONI_STALE_CLAIM];
     counts->unprotected += has[PATRONI_UNPROTECTED];
     counts->no_replica += has[PATRONI_NO_REPLICA];
-    counts->healthy += strcmp(patroni_status(health), "ok") == 0;
-    counts->unserved += has[PATRONI_NO_PRIMARY] || has[PATRONI_NOT_IN_DNS];
+    counts->healthy += health->severity == PATRONI_OK;
+    counts->failsafe += health->failsafe;
     counts->hidden += has[PATRONI_HIDDEN];
     counts->paused += health->paused;
 }
 
 static size_t rank_of(const struct patroni_health *health)
 {
-    for (size_t problem = 0; problem < PATRONI_PROBLEMS; problem++) {
-        if (health->has[problem]) {
-            return problem;
-        }
+    if (health->severity != PATRONI_OK) {
+        return (size_t)(PATRONI_CRITICAL - health->severity) * PATRONI_PROBLEMS + health->worst;
     }
     return health->paused ? PATRONI_RANK_PAUSED : PATRONI_RANK_OK;
 }
@@ -207,6 +204,8 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
     }
     scan->begun = true;
     scan->view.dns = index->dns;
+    scan->view.now_ms = index->now_ms;
+    scan->view.outdated = index->outdated;
     while (rc == STORE_OK && index->search.phase != SEARCH_DONE &&
            searched < PATRONI_STEP_RECORDS) {
         rc = patroni_search_step(index, &txn, &searched);

@@ -12,6 +12,7 @@
 #include "dns/dns.h"
 #include "kv/acl/caller.h"
 #include "kv/watch.h"
+#include "server/diagnostics/patroni/patroni_history.h"
 
 enum {
     /* Maximum number of Patroni clusters that the web UI and the metrics report on. A further
@@ -20,9 +21,12 @@ enum {
     /* At most this many services of a cluster are examined. */
     PATRONI_SERVICES_MAX = 4,
     PATRONI_VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
+    /* Data of this age gives no verdict, because Patroni may be about to demote its primary. */
+    PATRONI_OUTDATED_MS = 7000,
 };
 
-/* The problems that a cluster can have, the most severe first. */
+/* The problems that a cluster can have, in their order of precedence. Only those up to
+ * PATRONI_NO_COMMITS can be critical. */
 enum patroni_problem {
     /* A member without the leader lock has not reported its demotion. */
     PATRONI_FORMER_PRIMARY,
@@ -41,9 +45,13 @@ enum patroni_problem {
     PATRONI_NO_REPLICA,     /* Patroni would promote no member. */
     PATRONI_LOSSY_FAILOVER, /* A failover could lose more than the replication mode allows. */
     PATRONI_DEGRADED,       /* The prediction has another warning. */
+    PATRONI_LONG_PAUSE,     /* The cluster has been paused for more than a day. */
     PATRONI_UNCLEAR,        /* Patroni's keys do not allow a prediction. */
     PATRONI_PROBLEMS
 };
+
+enum patroni_severity { PATRONI_OK, PATRONI_INFO, PATRONI_WARNING, PATRONI_CRITICAL };
+extern const char *const patroni_severity_names[PATRONI_CRITICAL + 1];
 
 /* What the prediction says about a cluster. */
 enum patroni_question {
@@ -65,18 +73,24 @@ struct patroni_inputs {
 
 /* Whose view of the clusters is computed. */
 struct patroni_view {
-    const struct caller *caller;           /* Borrowed. What this caller may not read is omitted. */
-    enum caller_access key_access;         /* the access that the caller needs to see a key */
-    struct dns_peek *dns;                  /* Borrowed. It says what DNS answers for an instance. */
-    struct patroni_inputs *inputs;         /* If not NULL, an evaluation appends to it. */
-    const struct patroni_history *history; /* the cluster's history in the index, or NULL */
-    uint64_t now_ms;                       /* on the clock of patroni_index_tick */
+    const struct caller *caller;     /* Borrowed. What this caller may not read is omitted. */
+    enum caller_access key_access;   /* the access that the caller needs to see a key */
+    struct dns_peek *dns;            /* Borrowed. It says what DNS answers for an instance. */
+    struct patroni_inputs *inputs;   /* If not NULL, an evaluation appends to it. */
+    struct patroni_history *history; /* The cluster's, or NULL. An evaluation extends it. */
+    uint64_t now_ms;                 /* on the clock of patroni_index_tick */
+    bool outdated;                   /* The data is at least PATRONI_OUTDATED_MS old. */
 };
 
 struct patroni_health {
     bool has[PATRONI_PROBLEMS];
     enum patroni_outcome outcomes[PATRONI_QUESTIONS];
-    bool paused;
+    enum patroni_severity severities[PATRONI_PROBLEMS]; /* PATRONI_OK for an absent problem */
+    enum patroni_severity severity;                     /* the highest of them */
+    enum patroni_problem worst;        /* the first problem of that severity, if there is one */
+    uint64_t since_ms[PATRONI_STATES]; /* when this server first saw each current state, or 0 */
+    bool commit_outage; /* PATRONI_STATE_NO_COMMITS has lasted long enough to be critical. */
+    bool paused, failsafe;
     uint64_t expires_ms; /* when the result may change by itself, or 0 for never */
     size_t records;      /* the number of records read, as a measure of the work done */
 };
@@ -96,6 +110,17 @@ int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_
 
 /* Returns the static name of the cluster's first problem, or "ok". */
 const char *patroni_status(const struct patroni_health *health);
+/* Returns the static name of a problem, as in the field Status. */
+const char *patroni_problem_name(enum patroni_problem problem);
+/* Returns true if the problem with this name is critical, or becomes so if it lasts. */
+bool patroni_can_be_critical(const char *name);
+/* Returns true if the worst fact about `a` should be stated before that about `b`. Among clusters
+ * of equal severity, the longest outage of commits comes first. */
+bool patroni_is_worse(const struct patroni_health *a, const struct patroni_health *b);
+/* Appends a sentence with the worst fact about a cluster that has a problem. `now_ms` is on the
+ * clock of patroni_index_tick. Sets out->failed if memory runs out. */
+void patroni_put_worst_fact(struct buffer *out, struct slice leader_key,
+                            const struct patroni_health *health, uint64_t now_ms);
 /* Returns the name that people use for a cluster. It borrows from `leader_key`. */
 struct slice patroni_name_of(struct slice leader_key);
 
@@ -112,8 +137,11 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
                                         const struct dns_config *dns, size_t clusters_max);
 /* Accepts NULL. */
 void patroni_index_free(struct patroni_index *index);
-/* Advances the index's clock, by which it notices stalled replicas. Call it at least once a second,
- * but only while the server knows a leader, because Patroni cannot report otherwise. */
+/* Sets the age of the server's data, from which patroni_view.outdated follows. */
+void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms);
+/* Advances the index's clock, and evaluates changed clusters for a few milliseconds, so that it
+ * knows when each state began. Call it at least once a second, but only while the server knows a
+ * leader, because Patroni cannot report otherwise. */
 void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms);
 /* Gets a Raft index that grows whenever a cluster may have changed. A scan that starts afterwards
  * shows all changes up to it. Returns 0 or a store error. */
@@ -125,19 +153,18 @@ int patroni_index_version(struct patroni_index *index, uint64_t *version);
 struct patroni_counts {
     unsigned clusters, former_primary, no_primary, name_mismatch, unprotected, no_replica, paused;
     /* These are for `proconsul status`. */
-    unsigned healthy;
-    unsigned unserved; /* The lock is free, or DNS does not name its holder. */
-    unsigned hidden;   /* The caller may not read the cluster, or some of its instances. */
+    unsigned healthy, failsafe;
+    unsigned hidden; /* The caller may not read the cluster, or some of its instances. */
 };
 
-/* With patroni_scan.by_status, clusters are ordered by their first problem. Paused clusters follow,
- * and then the healthy ones. */
-enum { PATRONI_RANK_PAUSED = PATRONI_PROBLEMS, PATRONI_RANK_OK, PATRONI_RANKS };
+/* With patroni_scan.by_status, clusters are ordered by their severity and then by their worst
+ * problem. Paused clusters follow, and then the healthy ones. */
+enum { PATRONI_RANK_PAUSED = PATRONI_CRITICAL * PATRONI_PROBLEMS, PATRONI_RANK_OK, PATRONI_RANKS };
 
 /* A scan in progress. Set the options, and zero the rest. */
 struct patroni_scan {
     struct patroni_index *index;
-    struct patroni_view view; /* Its `dns` is taken from the index. */
+    struct patroni_view view; /* The index sets its dns, now_ms and outdated. */
     struct slice after;       /* Borrowed. Only greater leader keys are included. */
     size_t limit;             /* the maximum number of clusters to list, or 0 for all */
     bool by_status;           /* The most severe status comes first. Equal ones are in key order. */

@@ -2,58 +2,71 @@
  * template, %c stands for the cluster, %h for the holder of its lock, and %s for the subject of the
  * problem. */
 
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 const char *const patroni_outcome_names[PATRONI_OUTCOMES] = {"unknown", "yes", "no", "maybe"};
+const char *const patroni_severity_names[PATRONI_CRITICAL + 1] = {"ok", "info", "warning",
+                                                                  "critical"};
 
 struct words {
     const char *name; /* the value of Status or Reason */
-    const char *severity;
+    const char *fact; /* follows the cluster's name in the first line of `proconsul status` */
     const char *summary;
     const char *advice;
 };
 
 static const struct words problems[PATRONI_PROBLEMS] = {
     [PATRONI_FORMER_PRIMARY] =
-        {"former-primary", "critical",
+        {"former-primary", "may have two primaries",
          "Patroni cluster %c may have two primaries: %s has not reported its demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
          "warning ends when that member reports its demotion. If the member is gone, dismiss it."},
-    [PATRONI_NO_PRIMARY] = {"no-primary", "critical", "Patroni cluster %c has no primary.",
+    [PATRONI_NO_PRIMARY] = {"no-primary", "has no primary", "Patroni cluster %c has no primary.",
                             "Nobody holds the leader lock. Run patronictl list, and check the "
                             "Patroni log of each member."},
-    [PATRONI_WRONG_NAME] = {"wrong-name", "critical",
+    [PATRONI_WRONG_NAME] = {"wrong-name", "has the wrong primary in DNS",
                             "Patroni cluster %c: DNS and the lock disagree.",
                             "%h holds the lock, but DNS names %s. Writes may reach the wrong "
                             "member."},
     [PATRONI_SHARED_NAME] =
-        {"shared-name", "critical", "Patroni cluster %c shares its DNS name with another cluster.",
+        {"shared-name", "shares its DNS name with another cluster",
+         "Patroni cluster %c shares its DNS name with another cluster.",
          "DNS also returns the primary of %s, so writes may reach the wrong database. Give one of "
          "the clusters another scope or service name. Patroni's service names ignore the namespace "
          "and the case, and treat '_', '.' and '-' alike."},
-    [PATRONI_NOT_IN_DNS] = {"not-in-dns", "critical", "Patroni cluster %c has no primary in DNS.",
+    [PATRONI_NOT_IN_DNS] = {"not-in-dns", "has no primary in DNS",
+                            "Patroni cluster %c has no primary in DNS.",
                             "%h holds the lock, but its instance is missing, fails a check, or "
                             "lacks the primary's tag or a valid address."},
-    [PATRONI_STALE_CLAIM] = {"stale-claim", "warning",
+    [PATRONI_STALE_CLAIM] = {"stale-claim", "has a former primary in the catalog",
                              "Patroni cluster %c: the catalog still lists %s as primary.",
                              "DNS omits that member, because %h holds the lock. Check that it is "
                              "read-only and that its agent can reach the servers."},
     [PATRONI_BARE_CNAME] =
-        {"bare-cname", "warning", "Patroni cluster %c: DNS gives no address for its primary.",
+        {"bare-cname", "has a primary without an address in DNS",
+         "Patroni cluster %c: DNS gives no address for its primary.",
          "The response is only a CNAME for %s, which most clients do not follow. Check that name, "
          "and set dns_config.resolve_host_names or recursors on all agents and servers."},
-    [PATRONI_UNPROTECTED] = {"unprotected", "warning", NULL, NULL},
+    [PATRONI_UNPROTECTED] = {"unprotected", "is unprotected", NULL, NULL},
+    [PATRONI_LONG_PAUSE] = {"paused", "has been paused for more than a day",
+                            "Patroni cluster %c has been paused for more than a day.",
+                            "Patroni does not fail over until you run patronictl resume."},
     /* The prediction gives the advice for the remaining problems. */
-    [PATRONI_DUPLICATE_MEMBER] = {"duplicate-member", "critical",
+    [PATRONI_DUPLICATE_MEMBER] = {"duplicate-member", "has two members with one name",
                                   "Patroni cluster %c has two members with the name %s.", NULL},
-    [PATRONI_NO_COMMITS] = {"no-commits", "critical", "Patroni cluster %c cannot commit.", NULL},
-    [PATRONI_HIDDEN] = {"unknown", "info", "Patroni cluster %c was not fully checked.", NULL},
-    [PATRONI_NO_REPLICA] = {"no-replica", "warning", "Patroni cluster %c cannot fail over.", NULL},
-    [PATRONI_LOSSY_FAILOVER] = {"lossy-failover", "warning",
+    [PATRONI_NO_COMMITS] = {"no-commits", "cannot commit", "Patroni cluster %c cannot commit.",
+                            NULL},
+    [PATRONI_HIDDEN] = {"unknown", "was not fully checked",
+                        "Patroni cluster %c was not fully checked.", NULL},
+    [PATRONI_NO_REPLICA] = {"no-replica", "cannot fail over",
+                            "Patroni cluster %c cannot fail over.", NULL},
+    [PATRONI_LOSSY_FAILOVER] = {"lossy-failover", "could lose commits in a failover",
                                 "Patroni cluster %c could lose commits in a failover.", NULL},
-    [PATRONI_DEGRADED] = {"degraded", "warning", "Patroni cluster %c is degraded.", NULL},
-    [PATRONI_UNCLEAR] = {"unknown", "info", "Patroni cluster %c was not fully checked.", NULL},
+    [PATRONI_DEGRADED] = {"degraded", "is degraded", "Patroni cluster %c is degraded.", NULL},
+    [PATRONI_UNCLEAR] = {"unknown", "was not fully checked",
+                         "Patroni cluster %c was not fully checked.", NULL},
 };
 
 /* The sets of questions that a reason can answer. */
@@ -170,7 +183,7 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
 
     json_open(out, '{');
     json_member_text(out, "Status", words.name);
-    json_member_text(out, "Severity", words.severity);
+    json_member_text(out, "Severity", patroni_severity_names[cluster->health->severities[problem]]);
     if (reason != PREDICT_REASONS) {
         json_member_text(out, "Reason", predictions[reason].name);
         words.advice = predictions[reason].both;
@@ -198,6 +211,36 @@ const char *patroni_status(const struct patroni_health *health)
         }
     }
     return "ok";
+}
+
+const char *patroni_problem_name(enum patroni_problem problem)
+{
+    return problems[problem].name;
+}
+
+bool patroni_can_be_critical(const char *name)
+{
+    for (int problem = 0; problem <= PATRONI_NO_COMMITS; problem++) {
+        if (strcmp(name, problems[problem].name) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void patroni_put_worst_fact(struct buffer *out, struct slice leader_key,
+                            const struct patroni_health *health, uint64_t now_ms)
+{
+    buffer_append_slice(out, patroni_name_of(leader_key));
+    if (health->commit_outage) {
+        const uint64_t since_ms = health->since_ms[PATRONI_STATE_NO_COMMITS];
+
+        /* The outage began before Patroni reported it, and perhaps before this server started. */
+        buffer_printf(out, " has been unable to commit for at least %s.",
+                      duration_round(duration_since_ms(since_ms, now_ms)).text);
+    } else {
+        buffer_printf(out, " %s.", problems[health->worst].fact);
+    }
 }
 
 /* Returns the reason that answers a question. */

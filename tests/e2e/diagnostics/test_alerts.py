@@ -10,7 +10,7 @@ import pytest
 from harness import ROOT, Site, blocks, wait_for
 from harness.monitoring import DOCS, prometheus
 from harness.patroni import SCOPE, PatroniCluster, require
-from harness.patroni_records import MemberRecords, healthy
+from harness.patroni_records import LEADER, MemberRecords, healthy
 from harness.shims import preload_disk, set_disk
 from harness.storage import TEXT, SmallDisk, flip, flip_in_memory
 from harness.tls import CertificateAuthority
@@ -21,6 +21,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
     # test_acl_replication.py triggers these.
     left -= {"AclReplicationStopped", "AclReplicationFailing"}
+    left -= {"PatroniPaused"}  # It needs a day, so the next test gives Prometheus its series.
     ca = CertificateAuthority(tmp_path)
     ca.run("proconsul tls cert create -server -days 10")
     extra = json.loads(blocks("how-to/monitoring.md")["telemetry.json"]) | ca.files("server")
@@ -70,10 +71,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
         primary.write("kv/service/risky/config", synchronous_mode=True, postgresql=local)
         fire("PatroniLossyFailover")
         primary.write("kv/service/risky/config", synchronous_mode=True)
-        replica.report("replica", "stopped")
-        fire("PatroniDegraded")
-        primary.report("primary", "stopped")
-        fire("PatroniNoCommits")
+        replica.report("replica", **LEADER)  # The synchronous standby has stopped streaming.
+        fire("PatroniDegraded PatroniNoCommits")
         for number in 3, 4, 3, 4:
             replica.expire()
             replica.address = "10.0.0.%d" % number
@@ -171,6 +170,24 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
             },
             120,
         )
+
+
+def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path):
+    series = 'consul_patroni_status{scope="pg",status="%s",severity="warning"}'
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": series % s, "values": "1 1"} for s in ("paused", "no-commits")],
+        "promql_expr_test": [
+            {
+                "expr": 'count by (alertname) (ALERTS{scope="pg",alertstate="firing"})',
+                "eval_time": "1m",
+                "exp_samples": [{"labels": '{alertname="ProconsulPatroniPaused"}', "value": 1}],
+            }
+        ],
+    }
+    path = tmp_path / "test.yml"
+    path.write_text(json.dumps({"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", path], check=True)
 
 
 @pytest.mark.deep

@@ -353,7 +353,7 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
     far.expire()
     assert problems_of(leader) == ""
     near.report("replica", "stopped")
-    assert problems_of(leader) == "replica-down standby-lost"
+    assert problems_of(leader) == "standby-lost replica-down"
     leader.write("kv/service/repl/sync", leader="pg1", sync_standby=None)
     assert problems_of(leader) == "replica-down"
     near.expire()

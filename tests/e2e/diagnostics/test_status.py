@@ -99,13 +99,13 @@ def test_a_large_site_fits_the_screen_with_the_worst_first(one):
     clusters = [pair(one, "a-rather-long-name-of-a-cluster-%02d" % number) for number in range(60)]
     clusters[-1][0].expire()
     assert re.search(
-        r"1 of 60 .* LAST CHANGE \S+-59 critical none .* (\d+) more, of which \1 are ok",
-        screen(one, 2),
+        r"-59 has no primary.* LAST CHANGE \S+-59 warning none .* (\d+) more, of which \1 are ok",
+        screen(one, 1),
     )
     for old, new in clusters:
         old.expire()
         promote(new)
-    assert re.search("of which 0 are ok.* more problems", screen(one, 2))
+    assert re.search("60 of 60 .* of which 0 are ok.* more problems", screen(one, 2))
     assert one.get_json("/v1/operator/status?index=99999&wait=1ms")["ClusterCount"] == 60
 
 
@@ -170,7 +170,7 @@ def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
 def test_an_acquisition_that_the_journal_omits_is_no_lasting_outage(one):
     old, new = pair(one, "shop")
     old.expire()
-    assert "no primary for" in screen(one, 2)
+    assert "no primary for" in screen(one, 1)
 
     def flood():
         with concurrent.futures.ThreadPoolExecutor(8) as pool:
@@ -201,7 +201,7 @@ def test_an_outage_of_all_servers_is_reported(one):
 
 
 @pytest.mark.default
-def test_a_dead_host_is_one_problem_and_a_new_leader_keeps_the_metrics():
+def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
     with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}) as cluster:
         cluster.wait_members()
         leader = cluster.wait_leader()
@@ -231,15 +231,22 @@ def test_a_dead_host_is_one_problem_and_a_new_leader_keeps_the_metrics():
         successor = cluster.wait_leader()
         assert wait_for("the metric", lambda: change(successor), 60) == before
         wait_for("the failure", lambda: "has been unreachable" in screen(successor, 2), 90)
-        (problem,) = successor.get_json("/v1/operator/status")["Problems"]
-        assert problem["Nodes"] == [leader.name] and len(problem["Related"]) >= 3
-        assert "PostgreSQL is stopped" in problem["Advice"]
+        status = successor.get_json("/v1/operator/status")
+        former, *_, host = status["Problems"]
+        assert status["Summary"].startswith("shop may have two primaries.")
+        assert "stopped or read-only" in former["Advice"]
+        assert host["Nodes"] == [leader.name] and "force-leave" in host["Advice"]
         successor.kill()
-        wait_for(
-            "the age",
-            lambda: re.search(r"age: \d.* shop .* no leader", screen(cluster.live()[0], 2)),
+        output = wait_for(
+            "the end of the verdict",
+            lambda: re.search(
+                r".*is unknown.* failsafe_mode: 0 of 1.*age: \d.* shop unknown .* no leader.*",
+                screen(cluster.live()[0], 2),
+            ),
             60,
-        )
+        )[0]
+        assert "force-leave" not in output and "dismiss" not in output
+        assert "Commits: unknown" in screen(cluster.live()[0], 3, "shop")
         last = cluster.live()[0]
         last.kill()
         last.start()

@@ -1,5 +1,5 @@
-/* Tests that the index of Patroni clusters agrees with a new search after any change, and that a
- * change costs work only for its own cluster. */
+/* Tests that the index of Patroni clusters agrees with a new search after any change, that a change
+ * costs work only for its own cluster, and that a severity follows the duration of a state. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -477,6 +477,149 @@ static void a_full_index_admits_former_primaries_and_refills(void **state)
     site_close(&site);
 }
 
+/* --- severities --- */
+
+/* Lets time pass without any request for the status. */
+static void elapse(struct site *site, unsigned seconds)
+{
+    for (unsigned i = 0; i < seconds; i++) {
+        patroni_index_tick(site->index, 1000);
+    }
+}
+
+static bool describe(void *context, struct slice leader_key, const struct patroni_health *health)
+{
+    struct patroni_scan *scan = context;
+
+    buffer_printf(&scan->json, "%s, %s", patroni_severity_names[health->severity],
+                  patroni_outcome_names[health->outcomes[PATRONI_COMMITS]]);
+    if (health->severity != PATRONI_OK) {
+        buffer_append_text(&scan->json, ": ");
+        patroni_put_worst_fact(&scan->json, leader_key, health, scan->view.now_ms);
+    }
+    return true;
+}
+
+/* Checks the severity, the answer for commits and the worst fact of the only cluster. */
+static void expect_verdict(struct site *site, const char *expected)
+{
+    struct patroni_scan scan = {.index = site->index, .view.caller = &anyone, .selects = describe};
+
+    scan.context = &scan;
+    for (bool done = false; !done;) {
+        assert_int_equal(patroni_scan_step(&scan, NULL, &done), 0);
+    }
+    buffer_append_char(&scan.json, '\0');
+    assert_string_equal(scan.json.data, expected);
+    patroni_scan_deinit(&scan);
+}
+
+/* Opens a site with the healthy cluster pg0, and returns its only member. */
+static struct actor open_healthy(struct site *site)
+{
+    site_open(site, PATRONI_CLUSTERS_MAX);
+    site_upgrade(site);
+    const struct actor actor = create(site, 0);
+
+    report(site, &actor, "primary");
+    put(site, &actor, COMMAND_KV_SET, "config", "{}");
+    elapse(site, 10);
+    expect_verdict(site, "ok, yes");
+    return actor;
+}
+
+static void an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    put(&site, &actor, COMMAND_KV_SET, "sync", "{\"leader\":\"m0\",\"sync_standby\":\"m1\"}");
+    for (int round = 0; round < 2; round++) {
+        put(&site, &actor, COMMAND_KV_SET, "config", "{}");
+        elapse(&site, 1);
+        expect_verdict(&site, "ok, yes");
+        put(&site, &actor, COMMAND_KV_SET, "config", "{\"synchronous_mode\":true}");
+        elapse(&site, 10);
+        expect_verdict(&site, "warning, no: pg0 cannot commit.");
+    }
+    report(&site, &actor, "promoted");
+    elapse(&site, 5);
+    expect_verdict(&site, "warning, no: pg0 cannot commit.");
+    elapse(&site, 1);
+    expect_verdict(&site, "critical, no: pg0 has been unable to commit for at least 15 s.");
+    expire(&site, &actor);
+    elapse(&site, 5);
+    expect_verdict(&site, "critical, no: pg0 has been unable to commit for at least 20 s.");
+    site_close(&site);
+}
+
+static void a_standby_cluster_is_critical_only_without_its_name(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    put(&site, &actor, COMMAND_KV_SET, "config", "{\"standby_cluster\":{\"port\":1}}");
+    elapse(&site, 60);
+    expect_verdict(&site, "ok, no");
+    advertise(&site, &actor, "primary", "critical", false);
+    elapse(&site, 15);
+    expect_verdict(&site, "warning, no: pg0 has no primary in DNS.");
+    elapse(&site, 1);
+    expect_verdict(&site, "critical, no: pg0 has no primary in DNS.");
+    site_close(&site);
+}
+
+static void old_data_gives_no_verdict(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    patroni_index_set_age(site.index, 6999);
+    expect_verdict(&site, "ok, yes");
+    patroni_index_set_age(site.index, 7000);
+    expect_verdict(&site, "info, unknown: pg0 was not fully checked.");
+    patroni_index_set_age(site.index, 0);
+    expire(&site, &actor);
+    elapse(&site, 21);
+    patroni_index_set_age(site.index, 7000);
+    expect_verdict(&site, "info, unknown: pg0 was not fully checked.");
+    patroni_index_set_age(site.index, 0);
+    expect_verdict(&site, "critical, no: pg0 has been unable to commit for at least 20 s.");
+    site_close(&site);
+}
+
+static void a_pause_is_a_warning_after_a_day(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    put(&site, &actor, COMMAND_KV_SET, "config", "{\"pause\":true}");
+    elapse(&site, 24 * 3600);
+    expect_verdict(&site, "ok, yes");
+    elapse(&site, 1);
+    expect_verdict(&site, "warning, yes: pg0 has been paused for more than a day.");
+    put(&site, &actor, COMMAND_KV_SET, "config", "{}");
+    expect_verdict(&site, "ok, yes");
+    site_close(&site);
+}
+
+static void a_critical_cluster_is_listed_before_a_brief_problem(void **state)
+{
+    struct site site;
+    const struct actor brief = open_healthy(&site), lasting = create(&site, 1);
+
+    (void)state;
+    report(&site, &lasting, "promoted");
+    elapse(&site, 20);
+    expire(&site, &brief);
+    expect_listed((struct patroni_scan){.index = site.index, .by_status = true}, "pg1 pg0 ");
+    site_close(&site);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -484,6 +627,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(only_a_changed_cluster_is_evaluated_again),
         cmocka_unit_test(pages_are_in_the_order_of_keys_or_of_statuses),
         cmocka_unit_test(a_full_index_admits_former_primaries_and_refills),
+        cmocka_unit_test(an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons),
+        cmocka_unit_test(a_standby_cluster_is_critical_only_without_its_name),
+        cmocka_unit_test(old_data_gives_no_verdict),
+        cmocka_unit_test(a_pause_is_a_warning_after_a_day),
+        cmocka_unit_test(a_critical_cluster_is_listed_before_a_brief_problem),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

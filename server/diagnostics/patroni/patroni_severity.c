@@ -1,0 +1,92 @@
+/* Derives the severity of a cluster's problems from its state, and from how long that has lasted
+ * (docs/reference/patroni-status.md#severity). */
+
+#include "kv/util/units.h"
+#include "server/diagnostics/patroni/patroni_internal.h"
+
+enum {
+    OUTAGE_MS = 15 * MS_PER_S, /* A switchover or a restart normally ends sooner. */
+    PAUSE_MS = 24 * 3600 * MS_PER_S,
+};
+
+/* Notes whether the cluster is in a state. Returns true once it has been so for `span_ms`. */
+static bool state_lasts(const struct patroni_cluster *cluster, enum patroni_state state,
+                        bool applies, uint64_t span_ms)
+{
+    struct patroni_health *health = cluster->health;
+    struct patroni_history *history = cluster->view->history;
+    const uint64_t now_ms = cluster->view->now_ms;
+
+    if (history == NULL) {
+        return false;
+    }
+    if (applies) {
+        health->since_ms[state] = history->since_ms[state] != 0 ? history->since_ms[state] : now_ms;
+    }
+    /* A caller who sees only a part of the cluster must not affect what others see. */
+    if (!cluster->facts.hidden && !cluster->facts.outdated) {
+        history->since_ms[state] = health->since_ms[state];
+    }
+    return applies &&
+           patroni_is_over(health->since_ms[state] + span_ms, now_ms, &health->expires_ms);
+}
+
+static enum patroni_severity critical_if(bool lasting)
+{
+    return lasting ? PATRONI_CRITICAL : PATRONI_WARNING;
+}
+
+void patroni_rate(struct patroni_cluster *cluster)
+{
+    struct patroni_health *health = cluster->health;
+    const bool *has = health->has;
+    const bool blocked = health->outcomes[PATRONI_COMMITS] == PATRONI_NO &&
+                         !cluster->prediction.applies[PREDICT_STANDBY_CLUSTER];
+    const bool unnamed = has[PATRONI_NO_PRIMARY] || has[PATRONI_WRONG_NAME] ||
+                         has[PATRONI_SHARED_NAME] || has[PATRONI_NOT_IN_DNS];
+    const bool no_commits = state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, OUTAGE_MS);
+    const bool no_name = state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, OUTAGE_MS);
+
+    if (state_lasts(cluster, PATRONI_STATE_PAUSED, health->paused && !cluster->facts.outdated,
+                    PAUSE_MS)) {
+        patroni_flag(cluster, PATRONI_LONG_PAUSE, SLICE_EMPTY);
+    }
+    health->commit_outage = no_commits;
+    for (enum patroni_problem problem = 0; problem < PATRONI_PROBLEMS; problem++) {
+        enum patroni_severity severity = PATRONI_WARNING;
+
+        if (!has[problem]) {
+            continue;
+        }
+        if (problem == PATRONI_FORMER_PRIMARY || problem == PATRONI_DUPLICATE_MEMBER) {
+            severity = PATRONI_CRITICAL;
+        } else if (problem == PATRONI_NO_PRIMARY) {
+            severity = critical_if(no_commits || no_name);
+        } else if (problem < PATRONI_NO_COMMITS) {
+            severity = critical_if(no_name);
+        } else if (problem == PATRONI_NO_COMMITS) {
+            severity = critical_if(no_commits);
+        } else if (problem == PATRONI_HIDDEN || problem == PATRONI_UNCLEAR) {
+            severity = PATRONI_INFO;
+        }
+        health->severities[problem] = severity;
+        if (severity > health->severity) {
+            health->severity = severity;
+            health->worst = problem;
+        }
+    }
+}
+
+bool patroni_is_worse(const struct patroni_health *a, const struct patroni_health *b)
+{
+    if (a->severity != b->severity) {
+        return a->severity > b->severity;
+    }
+    if (a->commit_outage != b->commit_outage) {
+        return a->commit_outage;
+    }
+    if (a->commit_outage) {
+        return a->since_ms[PATRONI_STATE_NO_COMMITS] < b->since_ms[PATRONI_STATE_NO_COMMITS];
+    }
+    return a->worst < b->worst;
+}

@@ -388,7 +388,8 @@ static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
     if (objection != NULL) {
         port_log_refusal(guest->port, &guest->stream, objection);
         if (!guest->port->trust->redirects ||
-            (protocol != PORT_BYTE_CALLS && protocol != PORT_BYTE_YAMUX)) {
+            (protocol != PORT_BYTE_CALLS && protocol != PORT_BYTE_YAMUX &&
+             protocol != PORT_BYTE_GRPC)) {
             guest_end(guest);
             return;
         }

@@ -70,7 +70,7 @@ struct trust {
     /* Networks that may use Consul's own protocols without proving that they have the gossip key,
      * which Consul agents cannot do (consul_agent_cidrs). */
     struct cidr_list keyless;
-    /* Consul's RPC connections are handed over even if they fail to authenticate, with
+    /* Consul's RPC and gRPC connections are handed over even if they fail to authenticate, with
      * stream.admitted unset. The handler must refuse all their calls. A Consul agent retries a
      * refused call on another server, but reports a closed connection to its client. */
     bool redirects;

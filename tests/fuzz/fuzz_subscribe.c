@@ -18,6 +18,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 enum { FUZZ_STEPS_MAX = 100 };
 
 static struct http_fixture fixture;
+static enum subscribe_service offered;
 static const char *const services[] = {"web", "WEB", "db", ""};
 
 /* --- the other datacenter --- */
@@ -154,6 +155,18 @@ static void fuzz_server(struct subscribe *subscribe, uint8_t choice)
     case 5:
         watch_table_wake_all(fixture.server.watches); /* A snapshot has been restored. */
         break;
+    case 6:
+        offered = choice / 8 % (SUBSCRIBE_SERVES_ALL + 1);
+        /* Waiting for the timer and for the agent's returns would take too long. */
+        if (!LIST_EMPTY(&subscribe->conns)) {
+            LIST_FIRST(&subscribe->conns)->state = choice < 128 ? CONN_TOLERATED : CONN_OPEN;
+        }
+        if (offered == SUBSCRIBE_SERVES_ALL) {
+            calls_end_held(subscribe);
+        } else {
+            calls_refuse(subscribe);
+        }
+        break;
     default:
         if (read != NULL) {
             TAILQ_REMOVE(&replica->reads, read, entry);
@@ -224,13 +237,20 @@ static bool connected;
 static enum subscribe_service fuzz_service(void *context)
 {
     (void)context;
-    return SUBSCRIBE_SERVES_ALL;
+    return offered;
 }
 
 static void fuzz_on_lease_end(struct stream_lease *lease)
 {
     (void)lease;
     connected = false;
+}
+
+static bool fuzz_lease_holds(const struct stream_lease *lease, const struct stream *stream)
+{
+    (void)lease;
+    (void)stream;
+    return true;
 }
 
 static void fuzz_on_close(struct stream *stream)
@@ -250,7 +270,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         http_fixture_open(&fixture, -1); /* Only the store and the replica are used. */
     }
     struct budget *total = budget_new_total("server");
-    struct stream_lease lease = {.on_end = fuzz_on_lease_end, .budget = budget_new(total, address)};
+    struct stream_lease lease = {.on_end = fuzz_on_lease_end,
+                                 .holds = fuzz_lease_holds,
+                                 .budget = budget_new(total, address)};
     struct feed *feed = feed_new(fixture.server.watches, "dc1");
     struct subscribe *subscribe =
         subscribe_new(&(struct subscribe_options){.loop = &fixture.loop,
@@ -265,10 +287,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     fixture.config.acl.enabled = fixture.replica.hold = false;
     fixture.replica.failure = REPLICA_OK;
+    offered = SUBSCRIBE_SERVES_ALL;
     remotes_begun = 0;
     connected = true;
     peer_open(&peer, &fixture.loop, reader_u8(&script) * 256U, &accepted, &handlers, NULL);
     accepted.lease = &lease;
+    accepted.admitted = true;
     subscribe_take(subscribe, &accepted);
     stream_close(&accepted);
     fuzz_run(subscribe, &peer, &script);

@@ -4,16 +4,20 @@ import select
 import socket
 import ssl
 import threading
+from collections.abc import Iterator
 from typing import Any
 
 import grpc
+import h2.config
+import h2.connection
+import h2.events
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from .acl import MASTER
 from .agent import SERVER_PORT, Agent
 
-
 PATH = "/subscribe.StateChangeSubscription/Subscribe"
+UNAVAILABLE = 14
 # Each field is NUMBER:NAME[:TYPE]. The default type is string, and * marks a repeated field.
 SCHEMA = {
     "Request": "1:Topic:int 2:Key 3:Token 4:Index:int 5:Datacenter 10:Subject:Subject",
@@ -83,6 +87,112 @@ def connect(
         link = context.wrap_socket(link)
     link.sendall(b"\x08")
     return link
+
+
+def greets(server: Agent, context: ssl.SSLContext | None = None, source: str = "") -> bool:
+    """Returns whether the server begins HTTP/2 on a new connection."""
+    try:
+        with connect(server, context, source) as link:
+            return link.recv(9)[3:4] == b"\x04"
+    except OSError:
+        return False
+
+
+def messages(data: bytes) -> Iterator[Any]:
+    """Splits a body into events, and ignores an incomplete one at the end."""
+    while len(data) >= 5 + (size := int.from_bytes(data[1:5], "big")):
+        yield Event.FromString(data[5 : 5 + size])
+        data = data[5 + size :]
+
+
+class Peer:
+    """An HTTP/2 connection that never opens the window of a stream, so each receives at most 64
+    KiB. The methods raise ConnectionError if the server has closed the connection."""
+
+    def __init__(
+        self, server: Agent, source: str = "", context: ssl.SSLContext | None = None
+    ) -> None:
+        self.link = connect(server, context, source)
+        self.session = h2.connection.H2Connection(h2.config.H2Configuration())
+        self.bodies: dict[int, bytes] = {}
+        self.statuses: dict[int, int] = {}
+        self.resets: dict[int, int] = {}
+        self.session.initiate_connection()
+        self.session.increment_flow_control_window(1 << 30)
+        self.ping()
+
+    def __enter__(self) -> "Peer":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.link.close()
+
+    def subscribe(
+        self, key: str, complete: bool = True, index: int = 0, repeated: bool = False
+    ) -> int:
+        """Queues a call, and returns its stream. An agent of Consul 1.15 or later marks a call as
+        `repeated` after a refusal."""
+        stream: int = self.session.get_next_available_stream_id()
+        request = Request(Topic=1, Key=key, Index=index, Token=MASTER).SerializeToString()
+        headers = [(":method", "POST"), (":scheme", "http"), (":authority", "s"), (":path", PATH)]
+        if repeated:
+            headers.append(("grpc-previous-rpc-attempts", "1"))
+        self.session.send_headers(stream, headers)
+        self.session.send_data(
+            stream, len(request).to_bytes(5, "big") + request, end_stream=complete
+        )
+        return stream
+
+    def _exchange(self) -> list[Any]:
+        """Sends what is queued, and waits for input. Records its events, and returns them."""
+        self.link.sendall(self.session.data_to_send())
+        if not (data := self.link.recv(1 << 20)):
+            raise ConnectionError("the server has closed the connection")
+        events: list[Any] = self.session.receive_data(data)
+        for event in events:
+            if isinstance(event, h2.events.DataReceived):
+                self.bodies[event.stream_id] = self.bodies.get(event.stream_id, b"") + event.data
+            elif isinstance(event, h2.events.StreamReset):
+                self.resets[event.stream_id] = event.error_code
+            elif b"grpc-status" in (headers := dict(getattr(event, "headers", ()))):
+                self.statuses[event.stream_id] = int(headers[b"grpc-status"])
+        return events
+
+    def ping(self) -> "Peer":
+        """Sends what is queued, records what has arrived, and returns this object."""
+        self.session.ping(bytes(8))
+        while not any(isinstance(one, h2.events.PingAckReceived) for one in self._exchange()):
+            pass
+        return self
+
+    def wait_response(self, stream: int) -> list[Any]:
+        """Waits for the call's first data or its end. Returns the events so far."""
+        while stream not in self.bodies and stream not in self.statuses:
+            self._exchange()
+        return list(messages(self.bodies.get(stream, b"")))
+
+    def wait_status(self, stream: int) -> int:
+        while stream not in self.statuses:
+            self._exchange()
+        return self.statuses[stream]
+
+    def wait_closed(self) -> None:
+        """Waits until the server closes the connection, and discards its last input."""
+        while self.link.recv(65536):
+            pass
+
+    def is_served(self, key: str) -> bool:
+        stream = self.subscribe(key)
+        self.wait_response(stream)
+        return stream in self.bodies
+
+
+def sends_away(server: Agent, context: ssl.SSLContext | None = None) -> bool:
+    """Returns whether the server makes an agent of Consul 1.15 or later move to another one. For
+    that, it must complete the handshake and end the call, without sending any data."""
+    with Peer(server, server.site.network + "200", context) as peer:
+        stream = peer.subscribe("pg", repeated=True)
+        return not peer.wait_response(stream) and peer.statuses[stream] == UNAVAILABLE
 
 
 class Subscriber:

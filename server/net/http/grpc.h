@@ -30,8 +30,12 @@ bool grpc_message_only(struct slice body, struct slice *message);
 /* Sends a server's response headers, after which messages may be sent with h2_send. */
 void grpc_respond(struct h2_stream *stream);
 /* Ends a call with `status`, and releases the stream. `responded` says whether grpc_respond has
- * been called. `message` must be printable ASCII without '%', which gRPC would have to escape. */
+ * been called. `message` is borrowed, and may hold any bytes. A long one is truncated. */
 void grpc_finish(struct h2_stream *stream, bool responded, enum grpc_status status,
                  const char *message);
+/* Like grpc_finish before grpc_respond. A client whose policy repeats calls after `status` does so
+ * after `retry_ms` milliseconds, instead of its own backoff (gRFC A6, "pushback"). */
+void grpc_refuse(struct h2_stream *stream, enum grpc_status status, const char *message,
+                 unsigned retry_ms);
 
 #endif

@@ -33,6 +33,7 @@ from harness import (
 )
 from harness.auto_encrypt import call, connect
 from harness.peers import TOOL
+from harness.streaming import sends_away
 from harness.wire import Caller, Refused, archive, load, rpc, vector
 from takeover import new_server, plain_server, step
 
@@ -433,6 +434,7 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         )
         assert watching.reply()["Entries"], "A watch must end, so that it moves to Consul."
         everywhere(cluster, "the standby after going back", in_standby)
+        assert all(map(sends_away, cluster.servers))
         pathlib.Path(cluster.dir, "back").write_bytes(fake.restored)
         assert "bmV3ZXN0" in server.cli("snapshot", "decode", "back").stdout
 
@@ -531,6 +533,14 @@ def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_
     assert "Switched" in run("switch", server)[1]
     # Consul closes the whole connection if the channel that accompanies a download stays empty.
     assert "Status.Ping" in port.calls
+
+
+@pytest.mark.deep
+def test_a_server_sends_subscribers_away_after_a_failed_switch(switching):
+    server, fake, _ = switching
+    fake.member.terminate()
+    wait_for("the switch to fail", lambda: "the site is down" in server.log(), 60)
+    wait_for("the end of the handover", lambda: sends_away(server), 60)
 
 
 def test_the_servers_complete_a_switch_if_gossip_reports_the_leaving_server_as_failed(switching):

@@ -1,5 +1,6 @@
 """Tests the health subscriptions of Consul 1.10 and later, with gRPC's own client and with frames
 recorded from Consul 1.10.11."""
+import contextlib
 import json
 import os
 import socket
@@ -15,7 +16,8 @@ from google.protobuf import json_format
 from harness import PATIENT, SERVER_PORT, Site, StallMeter, wait_for
 from harness.acl import MASTER, READ_CATALOG, create_policy, grant, revoke, token_of
 from harness.primary_name import ACL, Patroni, wait_rule
-from harness.streaming import PATH, Event, Request, Subscriber, connect
+from harness.streaming import PATH, UNAVAILABLE, Peer, Request, Subscriber
+from harness.streaming import connect, greets, messages, sends_away
 from harness.tls import GOSSIP_KEY, STRICT, CertificateAuthority
 from harness.wire import WIRE
 
@@ -56,13 +58,6 @@ def register(server, node, service, **more):
             **more,
         },
     )
-
-
-def messages(data):
-    """Splits a body into events, and ignores an incomplete one at the end."""
-    while len(data) >= 5 + (size := int.from_bytes(data[1:5], "big")):
-        yield Event.FromString(data[5 : 5 + size])
-        data = data[5 + size :]
 
 
 def test_the_recorded_agent_gets_what_consul_sent(cluster):
@@ -373,59 +368,6 @@ def test_the_names_of_services_count_against_the_memory_limit():
         wait_for("the refusal", lambda: "they hold too much memory" in cluster.servers[0].log(), 10)
 
 
-class Peer:
-    """An HTTP/2 connection that never opens the window of a stream, so each receives at most 64
-    KiB."""
-
-    def __init__(self, server, source=""):
-        self.link, self.session = connect(server, source=source), h2.connection.H2Connection(
-            h2.config.H2Configuration()
-        )
-        self.bodies, self.statuses, self.resets = {}, {}, {}
-        self.session.initiate_connection()
-        self.session.increment_flow_control_window(1 << 30)
-        self.ping()
-
-    def subscribe(self, key, complete=True):
-        stream, request = (
-            self.session.get_next_available_stream_id(),
-            Request(Topic=1, Key=key).SerializeToString(),
-        )
-        self.session.send_headers(
-            stream,
-            [(":method", "POST"), (":scheme", "http"), (":authority", "server"), (":path", PATH)],
-        )
-        self.session.send_data(
-            stream, len(request).to_bytes(5, "big") + request, end_stream=complete
-        )
-        return stream
-
-    def ping(self):
-        """Sends what is queued, records what has arrived, and returns this object."""
-        self.session.ping(bytes(8))
-        events = []
-        while not any(isinstance(event, h2.events.PingAckReceived) for event in events):
-            self.link.sendall(self.session.data_to_send())
-            events = self.session.receive_data(
-                self.link.recv(1 << 20) or pytest.fail("the server has closed the connection")
-            )
-            for event in events:
-                if isinstance(event, h2.events.DataReceived):
-                    self.bodies[event.stream_id] = (
-                        self.bodies.get(event.stream_id, b"") + event.data
-                    )
-                elif isinstance(event, h2.events.StreamReset):
-                    self.resets[event.stream_id] = event.error_code
-                elif b"grpc-status" in (headers := dict(getattr(event, "headers", ()))):
-                    self.statuses[event.stream_id] = int(headers[b"grpc-status"])
-        return self
-
-    def is_served(self, key):
-        stream = self.subscribe(key)
-        wait_for("a response", lambda: stream in self.ping().bodies or stream in self.statuses, 30)
-        return stream in self.bodies
-
-
 def test_unread_output_is_charged_to_its_address_until_the_connection_closes():
     with Site(1) as cluster:
         server = cluster.wait_leader()
@@ -470,39 +412,121 @@ def test_stalled_peers_time_out_and_a_quiet_subscription_does_not():
             wait_for("the change", lambda: len(list(messages(peer.ping().bodies[quiet]))) == 2, 30)
 
 
-def greets(server, context=None):
-    """Returns whether the server begins HTTP/2 on a new connection."""
-    try:
-        with connect(server, context) as link:
-            return link.recv(9)[3:4] == b"\x04"
-    except OSError:
-        return False
+def carries_data(events):
+    return any(event.New or event.End or event.HasField("Update") for event in events)
+
+
+def stay_until_tolerated(peer, key, index=0):
+    """Repeats a call on one connection, as an agent does that knows no other server. Returns the
+    stream of the first call that the server keeps."""
+
+    def kept():
+        stream = peer.subscribe(key, index=index, repeated=True)
+        # A refusal has been sent by the time that a second ping is answered.
+        return stream not in peer.ping().ping().statuses and stream
+
+    return wait_for("the server to keep a call", kept, 30)
+
+
+def check_an_agent_that_moves_by_itself(server):
+    """Consul 1.15 and later close the connection after a refusal, and try their other servers."""
+    source, refusals = server.site.network + "101", []
+
+    def visit():
+        with Peer(server, source) as peer:
+            # However many calls an agent sends at once, they are one attempt.
+            streams = [peer.subscribe("outage", repeated=True) for _ in range(4)]
+            if all(carries_data(peer.wait_response(stream)) for stream in streams):
+                return True
+            refusals.append({peer.wait_status(stream) for stream in streams})
+            assert not peer.bodies
+            return False
+
+    wait_for("the old state", visit, 30)
+    assert len(refusals) >= 2 and all(one == {UNAVAILABLE} for one in refusals)
+    assert not visit(), "The agent must try the other servers again."
+
+
+def check_an_agent_that_stays_with_its_connection(server, handshakes):
+    """Consul 1.10 moves to the first server that completes a handshake."""
+    source = server.site.network + "102"
+    with Peer(server, source) as peer:
+        assert peer.wait_status(peer.subscribe("outage")) == UNAVAILABLE and not peer.bodies
+        peer.wait_closed()
+    assert [greets(server, source=source) for _ in handshakes] == handshakes
+    return source
 
 
 def test_a_server_without_a_leader_is_the_last_resort(cluster):
     alone, *others = cluster.servers
     register(alone, "kept", "outage")
-    with Subscriber(alone) as agent:
+    with Subscriber(alone) as agent, contextlib.ExitStack() as paused:
         view = agent.subscribe(Key="outage").snapshot()
         for server in others:
             server.pause()
-        try:
-            assert view.error()[0] == "UNAVAILABLE"
-            assert agent.subscribe(Key="outage").snapshot().instances
-            assert agent.subscribe(Key="outage", Index=view.index + 1).error() == (
-                "UNAVAILABLE",
-                "No cluster leader",
-            )
-            assert [greets(alone) for _ in range(4)] == [False, True, False, True]
-        finally:
-            for server in others:
-                server.resume()
-    wait_for("the server to serve again", lambda: greets(alone) and greets(alone), 60)
+            paused.callback(server.resume)
+        assert view.error()[0] == "UNAVAILABLE"
+        check_an_agent_that_moves_by_itself(alone)
+        source = check_an_agent_that_stays_with_its_connection(alone, [False, False, True])
+        with Peer(alone, source) as peer:
+            assert peer.is_served("outage")
+        with Peer(alone, cluster.network + "103") as peer:
+            served = stay_until_tolerated(peer, "outage")
+            newer = stay_until_tolerated(peer, "outage", view.index + 1)
+            assert peer.wait_status(served) == peer.wait_status(newer) == UNAVAILABLE
+            assert carries_data(peer.wait_response(served))
+            assert not carries_data(peer.wait_response(newer))
+
+    def serves():
+        """Only a server with a leader serves an agent whose index is higher than its own."""
+        with Peer(alone) as peer:
+            stream = peer.subscribe("outage", index=view.index + 1, repeated=True)
+            return carries_data(peer.wait_response(stream))
+
+    wait_for("the server to serve again", serves, 60)
     with Subscriber(alone, *others) as agent:
         view = agent.subscribe(Key="outage").snapshot()
         alone.stop()
         assert view.error()[0] == "UNAVAILABLE"
         assert agent.subscribe(Key="outage", Index=view.index).snapshot().instances
+
+
+def test_a_server_that_has_had_no_leader_sends_no_state_and_keeps_the_agents_pauses_short():
+    with Site(3) as cluster:
+        first, *others = cluster.servers
+        register(cluster.wait_leader(), "former", "outage")
+        cluster.wait_equal()
+        for server in cluster.servers:
+            server.kill()
+        first.start()
+        wait_for("the server to start", lambda: greets(first), 60)
+        check_an_agent_that_stays_with_its_connection(first, [False] * 4)
+        with Peer(first, cluster.network + "101") as peer:
+            filled = stay_until_tolerated(peer, "outage", index=1)
+            empty = stay_until_tolerated(peer, "outage")
+            for server in others:
+                server.start()
+            assert peer.wait_status(filled) == peer.wait_status(empty) == UNAVAILABLE
+            (event,) = peer.wait_response(filled)
+            assert (event.Index, event.HasField("Batch"), len(event.Batch.Events)) == (1, True, 0)
+            assert not peer.wait_response(empty)
+            wait_for(
+                "the state",
+                lambda: carries_data(peer.wait_response(peer.subscribe("outage", repeated=True))),
+                60,
+            )
+
+
+def test_a_server_in_standby_sends_agents_away_even_if_it_does_not_know_their_ca(tmp_path):
+    stranger = CertificateAuthority(tmp_path)
+    with Site(1, {"takeover": True}, tls=True) as cluster:
+        server, ca = cluster.servers[0], cluster.ca
+        for files in (ca.files("client"), stranger.files("client")):
+            assert sends_away(server, ca.context(files))
+        with Peer(server, context=ca.context(stranger.files("client"))) as peer:
+            serial = server.get_json("/v1/operator/takeover")["Serial"]
+            server.call("PUT", "/v1/operator/takeover?phase=switched&cas=%d" % serial)
+            peer.wait_closed()  # The agent must authenticate again.
 
 
 def test_the_server_port_authenticates_subscribers(tmp_path):

@@ -1,14 +1,23 @@
 /* Accepts the gRPC connections of Consul agents, and sends the agents to another server when this
- * one cannot serve.
+ * one cannot serve. Agents react to a refusal in one of two ways:
  *
- * An error status does not make an agent change servers. The agent stays for as long as its
- * connection does, and then uses the first server on its list that completes the HTTP/2 handshake.
- * A server that cannot serve therefore closes its connections and refuses new ones. */
+ * - From Consul 1.15 on, an agent moves to the next server when a call fails, and closes its
+ *   connection. It repeats a refused call with a header that says so. If a server refuses its
+ *   handshake, it stays with that server.
+ * - An older agent stays for as long as its connection does. It then uses the first server on its
+ *   list that completes the handshake.
+ *
+ * A server therefore first refuses calls. If the agent neither leaves nor repeats a call with that
+ * header, it is an older one, so the server closes the connection and refuses handshakes.
+ *
+ * An agent that keeps returning has found no better server. Its connection is then tolerated for a
+ * few seconds, because each refusal lengthens the agent's pause before the next attempt. */
 
 #include <stdlib.h>
 
 #include "kv/util/hash.h"
 #include "server/api/consul/subscribe/subscribe_internal.h"
+#include "server/base/duration.h"
 #include "server/base/log.h"
 
 enum {
@@ -17,18 +26,30 @@ enum {
     SUBSCRIBE_STREAMS_MAX = 10000,
     /* Interval between checks of whether the server may still serve subscriptions. */
     SUBSCRIBE_TICK_MS = 250,
-    /* A server without a leader accepts an agent's gRPC connection only if it refused one within
-     * this time. The agent has then tried the other servers in vain. */
-    SUBSCRIBE_RETURN_MS = 60 * 1000,
-    /* A server without a leader closes such a connection after this long, so that the agent tries
-     * the other servers again. */
-    SUBSCRIBE_TOLERATED_MS = 10 * 1000,
+    /* A Consul agent that still has its connection this long after a refused call has not moved to
+     * another server. */
+    SUBSCRIBE_STAY_MS = 500,
+    /* A Consul agent counts as having no better server once this many of its connections have been
+     * refused in a row. A single return may be due to its restart, or to a shuffle of its servers.
+     */
+    SUBSCRIBE_RETURNS = 2,
+    /* A refusal of a Consul agent's call counts for this long. */
+    SUBSCRIBE_RETURN_MS = 3 * 1000,
+    /* A server that cannot serve refuses the handshakes of an agent before Consul 1.15 for this
+     * long after it has closed that agent's connection. */
+    SUBSCRIBE_CLOSED_MS = 60 * 1000,
+    /* A server that cannot serve keeps the subscriptions of a returning Consul agent for this long.
+     * The agent then tries the other servers again. */
+    SUBSCRIBE_TOLERATED_MS = 5 * 1000,
     SUBSCRIBE_REFUSALS = 16 * 1024, /* Number of slots in the table of refused gRPC clients. */
 };
 
+/* The recent refusals of one address. */
 struct subscribe_refusal {
     uint64_t address_hash;
-    uint64_t until_ms; /* The refusal counts until this time (uv_now). */
+    uint64_t until_ms; /* The record is valid until this time (uv_now). */
+    uint32_t count;    /* Number of refused connections. */
+    bool closed;       /* The agent has not moved by itself, so its connection was closed. */
 };
 
 static void subscribe_release(struct subscribe *subscribe)
@@ -39,10 +60,11 @@ static void subscribe_release(struct subscribe *subscribe)
     }
 }
 
-/* Returns true if the peer has come back after a refusal. Otherwise records a refusal. */
-static bool subscribe_peer_returns(struct subscribe *subscribe, const struct stream *stream)
+/* Returns the record of the peer's address, which is empty if there was no recent refusal. Returns
+ * NULL if there is no room for it. */
+static struct subscribe_refusal *refusal_of(struct subscribe *subscribe,
+                                            const struct stream *stream)
 {
-    const uint64_t now_ms = uv_now(subscribe->options.loop);
     struct sockaddr_storage from;
     unsigned char address[16];
 
@@ -50,27 +72,129 @@ static bool subscribe_peer_returns(struct subscribe *subscribe, const struct str
         subscribe->refusals = calloc(SUBSCRIBE_REFUSALS, sizeof(*subscribe->refusals));
     }
     if (subscribe->refusals == NULL || stream_peer(stream, &from) != 0) {
-        return false;
+        return NULL;
     }
     stream_address_bytes(&from, address);
     const uint64_t hash = hash_slice(HASH_INITIAL, slice_from((char *)address, sizeof(address)));
     struct subscribe_refusal *slot = &subscribe->refusals[hash % SUBSCRIBE_REFUSALS];
-    const bool recent = now_ms < slot->until_ms;
-    const bool returns = recent && slot->address_hash == hash;
 
+    if (uv_now(subscribe->options.loop) >= slot->until_ms) {
+        *slot = (struct subscribe_refusal){.address_hash = hash};
+    }
     /* If two addresses share a slot, the second waits, so that they do not displace each other
      * forever. */
-    if (returns || !recent) {
-        *slot = (struct subscribe_refusal){hash, returns ? 0 : now_ms + SUBSCRIBE_RETURN_MS};
+    return slot->address_hash == hash ? slot : NULL;
+}
+
+static enum subscribe_service subscribe_service(const struct subscribe *subscribe)
+{
+    return subscribe->options.service(subscribe->options.context);
+}
+
+/* --- refusing and tolerating a connection --- */
+
+enum subscribe_service conn_service(const struct subscribe_conn *conn)
+{
+    if (!h2_connection(conn->session)->admitted) {
+        return SUBSCRIBE_SERVES_NONE;
     }
-    return returns;
+    return subscribe_service(conn->subscribe);
+}
+
+static void conn_enter(struct subscribe_conn *conn, enum conn_state state)
+{
+    conn->state = state;
+    conn->since_ms = uv_now(conn->subscribe->options.loop);
+    conn->service = conn_service(conn);
+}
+
+static uint64_t conn_state_ms(const struct subscribe_conn *conn)
+{
+    return duration_since_ms(conn->since_ms, uv_now(conn->subscribe->options.loop));
+}
+
+void conn_refuse(struct subscribe_conn *conn)
+{
+    if (conn->state == CONN_REFUSED) {
+        return; /* The calls that an agent sends together count once. */
+    }
+    struct subscribe_refusal *refusal = refusal_of(conn->subscribe, h2_connection(conn->session));
+
+    conn_enter(conn, CONN_REFUSED);
+    if (refusal != NULL) {
+        refusal->count++;
+        refusal->closed = false;
+        refusal->until_ms = conn->since_ms + SUBSCRIBE_RETURN_MS;
+    }
+}
+
+bool conn_tolerate(struct subscribe_conn *conn)
+{
+    if (conn->state == CONN_OPEN) {
+        struct subscribe_refusal *refusal =
+            refusal_of(conn->subscribe, h2_connection(conn->session));
+
+        if (refusal != NULL && refusal->count >= SUBSCRIBE_RETURNS) {
+            refusal->until_ms = 0;
+            conn_enter(conn, CONN_TOLERATED);
+        }
+    } else if (conn->state == CONN_REFUSED && conn->moves &&
+               conn_state_ms(conn) >= SUBSCRIBE_STAY_MS) {
+        conn_enter(conn,
+                   CONN_TOLERATED); /* The agent would have moved if it knew another server. */
+    }
+    return conn->state == CONN_TOLERATED;
+}
+
+/* Makes an agent before Consul 1.15 move. It keeps its data, so its DNS continues meanwhile. */
+static void conn_close_refused(struct subscribe_conn *conn)
+{
+    struct subscribe_refusal *refusal = refusal_of(conn->subscribe, h2_connection(conn->session));
+
+    if (refusal != NULL) {
+        refusal->count = 0;
+        refusal->closed = true;
+        refusal->until_ms = uv_now(conn->subscribe->options.loop) + SUBSCRIBE_CLOSED_MS;
+    }
+    h2_close(conn->session);
+}
+
+/* Returns true, and counts the refusal, if the peer must not complete its handshake. */
+static bool subscribe_refuses_handshake(struct subscribe *subscribe, const struct stream *stream)
+{
+    const enum subscribe_service service = subscribe_service(subscribe);
+
+    if (service == SUBSCRIBE_SERVES_ALL) {
+        return false;
+    }
+    struct subscribe_refusal *refusal = refusal_of(subscribe, stream);
+
+    if (refusal == NULL || !refusal->closed ||
+        (service == SUBSCRIBE_SERVES_LAST_RESORT && refusal->count >= SUBSCRIBE_RETURNS)) {
+        return false;
+    }
+    refusal->count++;
+    return true;
+}
+
+static void conn_review(struct subscribe_conn *conn, enum subscribe_service service)
+{
+    if (service != SUBSCRIBE_SERVES_NONE && !h2_connection(conn->session)->admitted) {
+        h2_close(conn->session); /* The server may know the agent's CA by now. */
+    } else if (service != conn->service ||
+               (conn->state == CONN_TOLERATED && conn_state_ms(conn) >= SUBSCRIBE_TOLERATED_MS)) {
+        conn->state = CONN_OPEN;
+    } else if (conn->state == CONN_REFUSED && !conn->moves &&
+               conn_state_ms(conn) >= SUBSCRIBE_STAY_MS) {
+        conn_close_refused(conn);
+    }
 }
 
 static void subscribe_on_timer(uv_timer_t *timer)
 {
     struct subscribe *subscribe = timer->data;
     const struct subscribe_options *options = &subscribe->options;
-    const enum subscribe_service service = options->service(options->context);
+    const enum subscribe_service service = subscribe_service(subscribe);
     struct subscribe_conn *conn;
 
     metrics_gauge(options->metrics, METRIC_GRPC_CONNECTIONS, (double)subscribe->conn_count);
@@ -79,17 +203,18 @@ static void subscribe_on_timer(uv_timer_t *timer)
         (void)uv_timer_stop(timer); /* Cannot fail. */
     }
     calls_check_expiry(subscribe);
-    if (service == SUBSCRIBE_SERVES_ALL) {
-        return;
-    }
-    /* An agent keeps its data when the connection closes, so its DNS continues meanwhile. */
     LIST_FOREACH(conn, &subscribe->conns, entry)
     {
-        if (service == SUBSCRIBE_SERVES_NONE || uv_now(options->loop) >= conn->tolerated_ms) {
-            h2_close(conn->session);
-        }
+        conn_review(conn, service);
+    }
+    if (service == SUBSCRIBE_SERVES_ALL) {
+        calls_end_held(subscribe);
+    } else {
+        calls_refuse(subscribe);
     }
 }
+
+/* --- connections --- */
 
 static void conn_on_down(struct h2_session *session, const char *reason)
 {
@@ -114,11 +239,10 @@ static const struct h2_handlers conn_handlers = {
 
 void subscribe_take(struct subscribe *subscribe, struct stream *stream)
 {
-    const enum subscribe_service service = subscribe->options.service(subscribe->options.context);
-    const bool serves =
-        service == SUBSCRIBE_SERVES_ALL ||
-        (service == SUBSCRIBE_SERVES_LAST_RESORT && subscribe_peer_returns(subscribe, stream));
-    struct subscribe_conn *conn = serves ? calloc(1, sizeof(*conn)) : NULL;
+    if (subscribe_refuses_handshake(subscribe, stream)) {
+        return;
+    }
+    struct subscribe_conn *conn = calloc(1, sizeof(*conn));
     const struct h2_options options = {.streams_max = SUBSCRIBE_STREAMS_MAX,
                                        .budget = stream_budget(stream),
                                        .scheduler = &subscribe->scheduler,
@@ -130,9 +254,6 @@ void subscribe_take(struct subscribe *subscribe, struct stream *stream)
         return;
     }
     conn->subscribe = subscribe;
-    if (service == SUBSCRIBE_SERVES_LAST_RESORT) {
-        conn->tolerated_ms = uv_now(subscribe->options.loop) + SUBSCRIBE_TOLERATED_MS;
-    }
     LIST_INSERT_HEAD(&subscribe->conns, conn, entry);
     subscribe->conn_count++;
     subscribe->handles++;

@@ -19,6 +19,7 @@
 
 /* Says whether this server may serve subscriptions at the moment. */
 enum subscribe_service {
+    /* The state must not be sent. Agents that find no better server keep their own data. */
     SUBSCRIBE_SERVES_NONE,
     /* The state may be out of date, so serve only the agents that find no better server. */
     SUBSCRIBE_SERVES_LAST_RESORT,
@@ -47,8 +48,8 @@ struct subscribe;
 /* Creates the service, to be freed with subscribe_free. Returns NULL if memory runs out. */
 struct subscribe *subscribe_new(const struct subscribe_options *options);
 /* Takes over a connection that has sent PORT_BYTE_GRPC. Call it from a port_take callback. It
- * leaves the connection alone, so that the port closes it, if the agent should use another server
- * or memory runs out. */
+ * leaves the connection alone, so that the port closes it, if only that sends the agent to another
+ * server, or if memory runs out. Without stream.admitted, all calls are refused. */
 void subscribe_take(struct subscribe *subscribe, struct stream *stream);
 /* Applies a change of subscribe_options.acl: makes all agents subscribe again. Accepts NULL. */
 void subscribe_acl_changed(struct subscribe *subscribe);

@@ -4,7 +4,9 @@
  * with the same token share a "grant", which holds the token's permissions. A change only marks
  * calls as due. An idle handle then serves them, within a time budget per loop iteration.
  *
- * A subscriber to another datacenter gets its views from a remote_watch instead. */
+ * A subscriber to another datacenter gets its views from a remote_watch instead.
+ *
+ * A server that has no data for a tolerated agent (subscribe.c) "holds" its calls. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -31,6 +33,8 @@ enum {
     /* The memory that is charged for an idle subscription, apart from its HTTP/2 stream. */
     SUBSCRIBE_CALL_BYTES = 1024,
     SUBSCRIBE_REMOTE_BYTES = 2048, /* What a request to another datacenter adds to that. */
+    /* The time after which a Consul agent should repeat a refused call, at its next server. */
+    SUBSCRIBE_RETRY_MS = 250,
 };
 
 struct grant {
@@ -48,6 +52,7 @@ enum call_state {
     CALL_RECEIVING, /* The request is incomplete. */
     CALL_WAITING,   /* The store is catching up with the leader. */
     CALL_FETCHING,  /* Another datacenter has not sent the instances yet. */
+    CALL_HELD,      /* The call gets no data, and will be ended. */
     CALL_STARTING,
     CALL_SNAPSHOT, /* The initial instances are being sent. */
     CALL_FOLLOWING,
@@ -60,6 +65,8 @@ struct call {
     TAILQ_ENTRY(call) due_entry;
     bool due;
     enum call_state state;
+    bool repeated;  /* The agent repeats a call that a server has refused. */
+    bool responded; /* The response headers have been sent. */
     struct budget_charge charge;
     struct buffer body;
     struct message_request request; /* Borrows from `body`, until CALL_SNAPSHOT. */
@@ -230,7 +237,7 @@ static void call_free(struct call *call)
 
 static void call_end(struct call *call, enum grpc_status status, const char *message)
 {
-    grpc_finish(call->stream, call->state >= CALL_SNAPSHOT, status, message);
+    grpc_finish(call->stream, call->responded, status, message);
     call_free(call);
 }
 
@@ -263,6 +270,89 @@ static bool call_charge(struct call *call, size_t more)
         return false;
     }
     return true;
+}
+
+/* --- when the server cannot serve --- */
+
+static struct subscribe_conn *call_conn(const struct call *call)
+{
+    return h2_context(h2_stream_session(call->stream));
+}
+
+static void call_respond(struct call *call)
+{
+    grpc_respond(call->stream);
+    call->responded = true;
+}
+
+/* An agent doubles its pause after each failed subscription, up to a minute, and resets it at any
+ * event. A view without data gets no event, which could pass for a service without instances. */
+static void call_reset_pause(struct call *call)
+{
+    struct buffer out = {0};
+
+    if (call->responded || call->request.index == 0) {
+        return;
+    }
+    message_put_empty_batch(&out, call->request.index);
+    if (!out.failed) {
+        call_respond(call);
+        h2_send(call->stream, buffer_slice(&out));
+    }
+    buffer_deinit(&out);
+}
+
+/* Ends a subscription so that the agent keeps its data, and soon subscribes again. */
+static void call_send_away(struct call *call, const char *message)
+{
+    /* The agent's clients do not notice a refusal without a response, so try that first. */
+    if (call->repeated) {
+        call_reset_pause(call);
+    }
+    if (call->responded) {
+        call_end(call, GRPC_UNAVAILABLE, message);
+    } else {
+        grpc_refuse(call->stream, GRPC_UNAVAILABLE, message, SUBSCRIBE_RETRY_MS);
+        call_free(call);
+    }
+}
+
+static void call_refuse(struct call *call)
+{
+    conn_refuse(call_conn(call));
+    call_send_away(call, replica_strerror(REPLICA_ENOLEADER));
+}
+
+static void call_hold(struct call *call)
+{
+    call->state = CALL_HELD;
+    call->subscribe->holds = true;
+    call_reset_pause(call);
+}
+
+void calls_refuse(struct subscribe *subscribe)
+{
+    for (struct call *call = LIST_FIRST(&subscribe->calls), *next; call != NULL; call = next) {
+        next = LIST_NEXT(call, entry);
+        if (call->state != CALL_RECEIVING && call_conn(call)->state != CONN_TOLERATED) {
+            call_refuse(call);
+        }
+    }
+}
+
+void calls_end_held(struct subscribe *subscribe)
+{
+    if (!subscribe->holds) {
+        return;
+    }
+    subscribe->holds = false;
+    /* A held call cannot continue, because an agent accepts a new snapshot only at the start. */
+    for (struct call *call = LIST_FIRST(&subscribe->calls), *next; call != NULL; call = next) {
+        next = LIST_NEXT(call, entry);
+        if (call->state == CALL_HELD) {
+            call_send_away(call, "the server has no data for this call, subscribe again");
+        }
+    }
 }
 
 /* --- changes that concern all calls --- */
@@ -365,7 +455,7 @@ static void call_put_next(struct call *call, struct buffer *out)
                                   .unrestricted = call->grant == NULL};
 
     if (call->state == CALL_STARTING) {
-        grpc_respond(call->stream);
+        call_respond(call);
         if (call->request.index > 0) {
             message_put_mark(out, 0, EVENT_NEW_SNAPSHOT);
         }
@@ -414,7 +504,7 @@ static void call_step(struct call *call)
     /* Older data could name a former primary to an agent that already knows the new one. */
     if (call->state == CALL_STARTING && !call->confirmed &&
         call->request.index > call->view->index) {
-        call_end(call, GRPC_UNAVAILABLE, replica_strerror(REPLICA_ENOLEADER));
+        call_hold(call);
         return;
     }
     const bool follows = call->state == CALL_FOLLOWING;
@@ -460,7 +550,7 @@ void call_on_sent(struct h2_stream *stream)
 
 void call_on_headers(struct h2_stream *stream, struct strings headers, bool last)
 {
-    const struct subscribe_conn *conn = h2_context(h2_stream_session(stream));
+    struct subscribe_conn *conn = h2_context(h2_stream_session(stream));
 
     (void)last;
     if (h2_stream_context(stream) != NULL) {
@@ -479,6 +569,8 @@ void call_on_headers(struct h2_stream *stream, struct strings headers, bool last
     }
     call->subscribe = conn->subscribe;
     call->stream = stream;
+    call->repeated = h2_header_find(headers, "grpc-previous-rpc-attempts").size > 0;
+    conn->moves |= call->repeated;
     h2_stream_set_context(stream, call);
     LIST_INSERT_HEAD(&call->subscribe->calls, call, entry);
     call->subscribe->call_count++;
@@ -505,10 +597,12 @@ static void call_on_fresh(void *context, enum replica_error error,
 
     (void)freshness;
     call->state = CALL_STARTING;
-    if (error != REPLICA_OK) {
+    if (error == REPLICA_OK) {
+        call_schedule(call);
+    } else if (call->confirmed) {
         call_end(call, GRPC_UNAVAILABLE, replica_strerror(error));
     } else {
-        call_schedule(call);
+        call_hold(call);
     }
 }
 
@@ -566,12 +660,36 @@ static bool scope_is_default(struct slice name)
     return name.size == 0 || slice_equal_nocase(name, SLICE_LITERAL("default"));
 }
 
+/* Serves, holds or refuses a valid subscription. */
+static void call_admit(struct call *call)
+{
+    const struct subscribe_options *options = &call->subscribe->options;
+    const struct slice datacenter = call->request.datacenter;
+    const enum subscribe_service service = conn_service(call_conn(call));
+    struct replica_freshness freshness;
+
+    if (service != SUBSCRIBE_SERVES_ALL && !conn_tolerate(call_conn(call))) {
+        call_refuse(call);
+    } else if (service == SUBSCRIBE_SERVES_NONE) {
+        call_hold(call);
+    } else if (datacenter.size > 0 &&
+               !slice_equal_nocase(datacenter, slice_from_text(options->datacenter))) {
+        call_start_remote(call);
+    } else {
+        /* Catch up with the leader first, if there is one. The agent may have seen a later state on
+         * another server, and its token may be new. */
+        replica_freshness(options->replica, &freshness);
+        call->confirmed = freshness.known_leader;
+        call->state = CALL_WAITING;
+        replica_read(options->replica, &call->read,
+                     call->confirmed ? REPLICA_DEFAULT : REPLICA_STALE, call_on_fresh, call);
+    }
+}
+
 void call_on_end(struct h2_stream *stream)
 {
     struct call *call = h2_stream_context(stream);
-    const struct subscribe_options *options = &call->subscribe->options;
     const struct message_request *request = &call->request;
-    struct replica_freshness freshness;
 
     if (!message_get_request(buffer_slice(&call->body), &call->request)) {
         call_end(call, GRPC_INVALID_ARGUMENT, "the body is not one uncompressed SubscribeRequest");
@@ -583,16 +701,7 @@ void call_on_end(struct h2_stream *stream)
                request->peer.size > 0) {
         call_end(call, GRPC_INVALID_ARGUMENT,
                  "Proconsul supports no namespaces, partitions or peers");
-    } else if (request->datacenter.size > 0 &&
-               !slice_equal_nocase(request->datacenter, slice_from_text(options->datacenter))) {
-        call_start_remote(call);
     } else {
-        /* Catch up with the leader first, if there is one. The agent may have seen a later state on
-         * another server, and its token may be new. */
-        replica_freshness(options->replica, &freshness);
-        call->confirmed = freshness.known_leader;
-        call->state = CALL_WAITING;
-        replica_read(options->replica, &call->read,
-                     call->confirmed ? REPLICA_DEFAULT : REPLICA_STALE, call_on_fresh, call);
+        call_admit(call);
     }
 }

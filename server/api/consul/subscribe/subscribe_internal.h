@@ -59,6 +59,8 @@ enum message_event {
 void message_put_update(struct buffer *out, uint64_t index, struct slice instance, bool gone);
 /* Appends a whole gRPC message with an Event that marks the start or the end of a snapshot. */
 void message_put_mark(struct buffer *out, uint64_t index, enum message_event mark);
+/* Appends a whole gRPC message with an Event that changes nothing. */
+void message_put_empty_batch(struct buffer *out, uint64_t index);
 
 /* --- subscribe_remote.c --- */
 
@@ -76,7 +78,7 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
 /* Accepts NULL. */
 void remote_watch_free(struct remote_watch *watch);
 
-/* --- subscribe_call.c --- */
+/* --- subscribe.c --- */
 
 enum { SUBSCRIBE_BUCKETS = 1024 };
 
@@ -95,9 +97,18 @@ struct subscribe {
     bool acl_watched, restore_watched;
     uint64_t acl_changes; /* Counts the changes to tokens, policies and roles. */
     uint64_t expiry_ms;   /* The earliest expiry of a token in use, as Unix time, or 0. */
+    bool holds;           /* Some calls may be held. */
     /* The addresses that were recently sent to other servers (subscribe.c). NULL until needed. */
     struct subscribe_refusal *refusals;
-    unsigned handles; /* Number of libuv handles and connections that have not finished closing. */
+    /* Number of libuv handles and connections that have not finished closing. */
+    unsigned handles;
+};
+
+/* How a server that cannot serve treats a connection. */
+enum conn_state {
+    CONN_OPEN,      /* It has not decided. */
+    CONN_REFUSED,   /* It has ended a call, so that the agent moves to another server. */
+    CONN_TOLERATED, /* It keeps the calls, because the agent has found no better server. */
 };
 
 /* A connection from an agent. It is the context of its HTTP/2 session. */
@@ -105,9 +116,21 @@ struct subscribe_conn {
     LIST_ENTRY(subscribe_conn) entry;
     struct subscribe *subscribe;
     struct h2_session *session;
-    /* When the connection is closed if the server is still only a last resort (uv_now). */
-    uint64_t tolerated_ms;
+    enum conn_state state;
+    uint64_t since_ms;              /* When `state` began (uv_now). */
+    enum subscribe_service service; /* The service at that time. A change of it ends the state. */
+    bool moves; /* The agent has repeated a call, so it is one that moves by itself. */
 };
+
+/* Returns what the server may serve on this connection now. */
+enum subscribe_service conn_service(const struct subscribe_conn *conn);
+/* Decides about a new subscription at a server that cannot serve. Returns true if the call may stay
+ * for a few seconds. */
+bool conn_tolerate(struct subscribe_conn *conn);
+/* Records that a subscription is ended because the server cannot serve. */
+void conn_refuse(struct subscribe_conn *conn);
+
+/* --- subscribe_call.c --- */
 
 /* These are the callbacks of struct h2_handlers. */
 void call_on_headers(struct h2_stream *stream, struct strings headers, bool last);
@@ -117,6 +140,10 @@ void call_on_sent(struct h2_stream *stream);
 void call_on_close(struct h2_stream *stream, uint32_t error);
 /* Checks the subscribers' tokens again if one of them has expired. */
 void calls_check_expiry(struct subscribe *subscribe);
+/* Refuses the subscriptions on all connections that are not tolerated. */
+void calls_refuse(struct subscribe *subscribe);
+/* Ends the held calls, so that their agents subscribe again. */
+void calls_end_held(struct subscribe *subscribe);
 /* Ends all calls with `status`. */
 void calls_end(struct subscribe *subscribe, enum grpc_status status, const char *message);
 

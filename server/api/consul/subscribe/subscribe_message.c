@@ -227,3 +227,12 @@ void message_put_mark(struct buffer *out, uint64_t index, enum message_event mar
     protobuf_put_number(out, mark, true);
     grpc_message_end(out, start);
 }
+
+void message_put_empty_batch(struct buffer *out, uint64_t index)
+{
+    const size_t start = grpc_message_begin(out);
+
+    protobuf_put_number(out, EVENT_INDEX, index);
+    put_empty(out, EVENT_BATCH);
+    grpc_message_end(out, start);
+}

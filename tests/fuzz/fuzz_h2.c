@@ -77,6 +77,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct feed_view *view;
 
     (void)message_get_request(input, &request);
+    (void)message_get_transfer(input, &request.service);
     if (view_decode(input, "dc2", NULL, &view) == 0) {
         feed_view_unref(view);
     }

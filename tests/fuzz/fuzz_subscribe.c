@@ -181,17 +181,23 @@ static void fuzz_subscribe(struct h2_peer *peer, struct reader *script)
 {
     static const char *const tokens[] = {"", "secret", "secret", "unknown"};
     static const char *const datacenters[] = {"", "dc1", "dc2", "dc3"};
-    static const struct h2_header headers[] = {{SLICE_LITERAL(":method"), SLICE_LITERAL("POST")},
-                                               {SLICE_LITERAL(":scheme"), SLICE_LITERAL("http")},
-                                               {SLICE_LITERAL(":authority"), SLICE_LITERAL("x")},
-                                               {SLICE_LITERAL(":path"), SLICE_LITERAL(CALL_PATH)}};
     const uint8_t names = reader_u8(script);
     const uint8_t shape = reader_u8(script);
+    const bool transfers = shape >= 192;
+    const struct h2_header headers[] = {
+        {SLICE_LITERAL(":method"), SLICE_LITERAL("POST")},
+        {SLICE_LITERAL(":scheme"), SLICE_LITERAL("http")},
+        {SLICE_LITERAL(":authority"), SLICE_LITERAL("x")},
+        {SLICE_LITERAL(":path"), slice_from_text(transfers ? CALL_PATH_TRANSFER : CALL_PATH)},
+        {SLICE_LITERAL("x-consul-token"), slice_from_text(tokens[names / 4 % 4])},
+        {SLICE_LITERAL("grpc-previous-rpc-attempts"), slice_from_text(shape & 64 ? "1" : "")}};
     const size_t number = peer->count;
     struct buffer body = {0};
     const size_t start = grpc_message_begin(&body);
 
-    protobuf_put_number(&body, 1, names < 192 ? TOPIC_HEALTH : 2U + shape % 2);
+    if (!transfers) {
+        protobuf_put_number(&body, 1, names < 192 ? TOPIC_HEALTH : 2U + shape % 2);
+    }
     protobuf_put_text(&body, 2, slice_from_text(services[names % 4]));
     protobuf_put_text(&body, 3, slice_from_text(tokens[names / 4 % 4]));
     protobuf_put_number(&body, 4, (shape & 4) != 0 ? UINT64_MAX : shape & 8U);
@@ -302,6 +308,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     assert(connected || subscribe->call_count == 0);
     subscribe_free(subscribe);
+    fake_step(&fixture.replica.step_timer); /* A transfer of the leadership may be waiting. */
     do {
         (void)uv_run(&fixture.loop, UV_RUN_NOWAIT);
     } while (connected);

@@ -10,6 +10,7 @@
 
 /* The status codes that Proconsul sends. */
 enum grpc_status {
+    GRPC_OK = 0,
     GRPC_UNKNOWN = 2,
     GRPC_INVALID_ARGUMENT = 3,
     GRPC_RESOURCE_EXHAUSTED = 8,

@@ -1,11 +1,16 @@
 """Tests the servers' side of commands that an operator runs through a Consul agent."""
 import re
 
+import grpc
 import pytest
 
 from harness import PATIENT, Site, wait_for
-from harness.acl import MASTER
+from harness.acl import MASTER, grant
+from harness.streaming import Subscriber
 from harness.wire import Caller
+
+TRANSFER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
+SUCCESS = b"\x08\x01"
 
 
 @pytest.fixture(name="cluster", scope="module")
@@ -13,6 +18,44 @@ def start_cluster():
     with Site(3, PATIENT, acl=True) as cluster:
         cluster.wait_members()
         yield cluster
+
+
+def transfer(server, token, target="", body=None):
+    """Sends what an agent of Consul 1.16.4 does. Returns the response, or the error."""
+    if body is None:
+        body = b"\x0a" + bytes([len(target)]) + target.encode()
+    with Subscriber(server) as agent:
+        method = agent.channel.unary_unary(TRANSFER)
+        try:
+            return method(body, 60, [("x-consul-token", token)], wait_for_ready=True)
+        except grpc.RpcError as error:
+            return error.code().name, error.details()
+
+
+def test_the_leadership_is_transferred_over_grpc(cluster):
+    leader = cluster.wait_leader()
+    contacted, target = cluster.others(leader)
+    reader = grant(leader, 'operator = "read"')
+    for token in ("", reader):
+        assert transfer(contacted, token) == ("UNKNOWN", "Permission denied")
+    assert transfer(contacted, "unknown") == ("UNKNOWN", "ACL not found")
+    assert transfer(contacted, MASTER, body=b"\x08\x01")[0] == "INVALID_ARGUMENT"
+    assert transfer(contacted, MASTER, "1%41") == (
+        "UNKNOWN",
+        'id "1%41" was not found in the Raft configuration',
+    )
+    assert cluster.wait_leader() is leader
+    writer = grant(leader, 'operator = "write"')
+    # A transfer can time out on a busy machine.
+    wait_for("the transfer", lambda: transfer(contacted, writer, target.node_id()) == SUCCESS)
+    assert cluster.wait_leader() is target
+    wait_for("a transfer by the leader", lambda: transfer(target, writer, body=b"") == SUCCESS)
+    assert cluster.wait_leader() is not target
+
+
+def test_a_server_in_standby_leaves_the_transfer_to_another_one():
+    with Site(1, {"takeover": True}) as cluster:
+        assert transfer(cluster.servers[0], "") == ("RESOURCE_EXHAUSTED", "No cluster leader")
 
 
 def test_list_peers_shows_how_far_a_server_trails(cluster):

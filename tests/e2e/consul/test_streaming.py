@@ -202,7 +202,7 @@ def test_the_fields_of_later_releases_are_streamed(cluster, agent):
 def test_unsupported_requests_get_an_error(agent):
     for request, code in (
         (
-            {"path": "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"},
+            {"path": "/hashicorp.consul.internal.peering.PeeringService/PeeringList"},
             "UNIMPLEMENTED",
         ),
         ({"Key": "a", "Topic": 3}, "UNIMPLEMENTED"),

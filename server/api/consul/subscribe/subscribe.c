@@ -52,7 +52,7 @@ struct subscribe_refusal {
     bool closed;       /* The agent has not moved by itself, so its connection was closed. */
 };
 
-static void subscribe_release(struct subscribe *subscribe)
+void subscribe_release(struct subscribe *subscribe)
 {
     if (--subscribe->handles == 0) {
         free(subscribe->refusals);

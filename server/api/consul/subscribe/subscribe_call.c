@@ -1,4 +1,4 @@
-/* Serves the calls of StateChangeSubscription.Subscribe.
+/* Serves the calls of StateChangeSubscription.Subscribe and OperatorService.TransferLeader.
  *
  * Subscribers to the same service share a topic of the change feed. Those
  * with the same token share a "grant", which holds the token's permissions. A change only marks
@@ -18,6 +18,7 @@
 #include "server/cluster/acl/acl_lookup.h"
 
 #define CALL_PATH "/subscribe.StateChangeSubscription/Subscribe"
+#define CALL_PATH_TRANSFER "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
 /* Consul's text for the status Aborted, after which an agent discards its data. */
 #define CALL_RESET "subscription closed by server, client must reset state and resubscribe"
 
@@ -53,6 +54,7 @@ enum call_state {
     CALL_WAITING,   /* The store is catching up with the leader. */
     CALL_FETCHING,  /* Another datacenter has not sent the instances yet. */
     CALL_HELD,      /* The call gets no data, and will be ended. */
+    CALL_TRANSFERRING,
     CALL_STARTING,
     CALL_SNAPSHOT, /* The initial instances are being sent. */
     CALL_FOLLOWING,
@@ -65,8 +67,10 @@ struct call {
     TAILQ_ENTRY(call) due_entry;
     bool due;
     enum call_state state;
-    bool repeated;  /* The agent repeats a call that a server has refused. */
-    bool responded; /* The response headers have been sent. */
+    bool transfers;      /* The method is TransferLeader. */
+    struct buffer token; /* That method's token, which is in a header. */
+    bool repeated;       /* The agent repeats a call that a server has refused. */
+    bool responded;      /* The response headers have been sent. */
     struct budget_charge charge;
     struct buffer body;
     struct message_request request; /* Borrows from `body`, until CALL_SNAPSHOT. */
@@ -222,6 +226,9 @@ static void call_free(struct call *call)
     if (call->state == CALL_WAITING) {
         replica_read_cancel(call->subscribe->options.replica, &call->read);
     }
+    if (call->state == CALL_TRANSFERRING) {
+        call->subscribe->transfer = NULL;
+    }
     feed_unfollow(&call->follower);
     remote_watch_free(call->remote);
     feed_view_unref(call->view);
@@ -231,6 +238,7 @@ static void call_free(struct call *call)
     grant_unref(call->grant);
     feed_view_unref(call->sent);
     buffer_deinit(&call->body);
+    buffer_deinit(&call->token);
     budget_release(&call->charge);
     free(call);
 }
@@ -262,9 +270,9 @@ static bool call_charge(struct call *call, size_t more)
     const size_t view_bytes =
         call->sent == NULL || call->sent == call->view ? 0 : call->sent->count * sizeof(void *);
 
-    if (call->body.failed ||
+    if (call->body.failed || call->token.failed ||
         !budget_set(&call->charge, SUBSCRIBE_CALL_BYTES + view_bytes + call->topic_bytes +
-                                       call->body.capacity + more)) {
+                                       call->body.capacity + call->token.capacity + more)) {
         call_end(call, GRPC_RESOURCE_EXHAUSTED,
                  "the server holds too much memory for this address, try again later");
         return false;
@@ -334,7 +342,8 @@ void calls_refuse(struct subscribe *subscribe)
 {
     for (struct call *call = LIST_FIRST(&subscribe->calls), *next; call != NULL; call = next) {
         next = LIST_NEXT(call, entry);
-        if (call->state != CALL_RECEIVING && call_conn(call)->state != CONN_TOLERATED) {
+        if (!call->transfers && call->state != CALL_RECEIVING &&
+            call_conn(call)->state != CONN_TOLERATED) {
             call_refuse(call);
         }
     }
@@ -419,18 +428,37 @@ static bool calls_watch(struct subscribe *subscribe)
 
 /* --- sending --- */
 
+/* Sets call->grant if ACLs are enabled. Returns false if it has ended the call. */
+static bool call_authenticate(struct call *call, struct slice token)
+{
+    if (!call->subscribe->options.acl->enabled) {
+        return true;
+    }
+    const struct slice secret = token.size > 0 ? token : SLICE_LITERAL(ACL_ANONYMOUS_SECRET);
+    const int rc = grant_get(call->subscribe, secret, &call->grant);
+
+    if (rc == STORE_ENOTFOUND) {
+        call_end(call, GRPC_UNKNOWN, "ACL not found");
+    } else if (rc != STORE_OK) {
+        call_end(call, GRPC_UNAVAILABLE, store_strerror(rc));
+    }
+    return rc == STORE_OK;
+}
+
+static struct caller call_caller(const struct call *call)
+{
+    if (call->grant == NULL) {
+        return (struct caller){.unrestricted = true};
+    }
+    return (struct caller){.permissions = call->grant->permissions};
+}
+
 /* Authorizes the request and subscribes to its service. Returns false if it has ended the call. */
 static bool call_start(struct call *call)
 {
     const struct message_request *request = &call->request;
-    const struct slice secret =
-        request->token.size > 0 ? request->token : SLICE_LITERAL(ACL_ANONYMOUS_SECRET);
-    const int rc = call->subscribe->options.acl->enabled
-                       ? grant_get(call->subscribe, secret, &call->grant)
-                       : STORE_OK;
 
-    if (rc == STORE_ENOTFOUND) {
-        call_end(call, GRPC_UNKNOWN, "ACL not found");
+    if (!call_authenticate(call, request->token)) {
         return false;
     }
     /* Proconsul has no service mesh. Its topic gets the empty name, which has no instances. */
@@ -439,9 +467,8 @@ static bool call_start(struct call *call)
     call->follower.on_change = call_on_change;
     /* The topic and its watch each hold a copy of the name, which the agent has chosen. */
     call->topic_bytes = 2 * name.size;
-    if (rc != STORE_OK ||
-        !feed_follow(call->subscribe->options.feed, &call->follower, &view_format, name)) {
-        call_end(call, GRPC_UNAVAILABLE, store_strerror(rc != STORE_OK ? rc : STORE_ENOMEM));
+    if (!feed_follow(call->subscribe->options.feed, &call->follower, &view_format, name)) {
+        call_end(call, GRPC_UNAVAILABLE, store_strerror(STORE_ENOMEM));
         return false;
     }
     return true;
@@ -450,9 +477,7 @@ static bool call_start(struct call *call)
 /* Appends the call's next messages to `out`. */
 static void call_put_next(struct call *call, struct buffer *out)
 {
-    const struct caller caller = {.permissions =
-                                      call->grant == NULL ? NULL : call->grant->permissions,
-                                  .unrestricted = call->grant == NULL};
+    const struct caller caller = call_caller(call);
 
     if (call->state == CALL_STARTING) {
         call_respond(call);
@@ -546,6 +571,76 @@ void call_on_sent(struct h2_stream *stream)
     call_schedule(h2_stream_context(stream));
 }
 
+/* --- transferring the leadership --- */
+
+static void transfer_on_done(void *context, const char *failure, struct slice response)
+{
+    struct subscribe *subscribe = context;
+    struct call *call = subscribe->transfer;
+
+    (void)response;
+    subscribe->transfers = false;
+    if (call != NULL && failure != NULL) {
+        call_end(call, GRPC_UNKNOWN, failure);
+    } else if (call != NULL) {
+        call_respond(call);
+        /* This is a gRPC message of two bytes, which set the field Success. */
+        h2_send(call->stream, SLICE_LITERAL("\0\0\0\0\2\x08\1"));
+        call_end(call, GRPC_OK, "");
+    }
+    subscribe_release(subscribe);
+}
+
+/* Continues once the store is current, and so knows the latest tokens. */
+static void transfer_on_fresh(void *context, enum replica_error error,
+                              const struct replica_freshness *freshness)
+{
+    struct call *call = context;
+    struct subscribe *subscribe = call->subscribe;
+    struct slice id;
+
+    (void)freshness;
+    call->state = CALL_STARTING;
+    if (error != REPLICA_OK) {
+        call_end(call, GRPC_UNAVAILABLE, replica_strerror(error));
+        return;
+    }
+    if (!call_authenticate(call, buffer_slice(&call->token))) {
+        return;
+    }
+    const struct caller caller = call_caller(call);
+
+    if (!caller_may(&caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE)) {
+        call_end(call, GRPC_UNKNOWN, caller_refusal(&caller));
+    } else if (!message_get_transfer(buffer_slice(&call->body), &id)) {
+        call_end(call, GRPC_INVALID_ARGUMENT,
+                 "the body is not one uncompressed TransferLeaderRequest");
+    } else if (subscribe->transfers) {
+        call_end(call, GRPC_UNKNOWN, "leadership transfer in progress");
+    } else {
+        call->state = CALL_TRANSFERRING;
+        subscribe->transfer = call;
+        subscribe->transfers = true;
+        subscribe->handles++;
+        replica_operate(subscribe->options.replica, REPLICA_TRANSFER, id, transfer_on_done,
+                        subscribe);
+    }
+}
+
+static void transfer_start(struct call *call)
+{
+    if (conn_service(call_conn(call)) != SUBSCRIBE_SERVES_ALL) {
+        /* Only after this status does an agent repeat this method, at its next server. */
+        grpc_refuse(call->stream, GRPC_RESOURCE_EXHAUSTED, replica_strerror(REPLICA_ENOLEADER),
+                    SUBSCRIBE_RETRY_MS);
+        call_free(call);
+        return;
+    }
+    call->state = CALL_WAITING;
+    replica_read(call->subscribe->options.replica, &call->read, REPLICA_DEFAULT, transfer_on_fresh,
+                 call);
+}
+
 /* --- receiving --- */
 
 void call_on_headers(struct h2_stream *stream, struct strings headers, bool last)
@@ -556,9 +651,13 @@ void call_on_headers(struct h2_stream *stream, struct strings headers, bool last
     if (h2_stream_context(stream) != NULL) {
         return; /* These are trailers. */
     }
-    if (!slice_equal(h2_header_find(headers, ":path"), SLICE_LITERAL(CALL_PATH)) ||
+    const struct slice path = h2_header_find(headers, ":path");
+    const bool transfers = slice_equal(path, SLICE_LITERAL(CALL_PATH_TRANSFER));
+
+    if (!(transfers || slice_equal(path, SLICE_LITERAL(CALL_PATH))) ||
         !slice_equal(h2_header_find(headers, ":method"), SLICE_LITERAL("POST"))) {
-        grpc_finish(stream, false, GRPC_UNIMPLEMENTED, "Proconsul serves only " CALL_PATH);
+        grpc_finish(stream, false, GRPC_UNIMPLEMENTED,
+                    "not supported by Proconsul, see docs/reference/compatibility.md");
         return;
     }
     struct call *call = calloc(1, sizeof(*call));
@@ -569,6 +668,10 @@ void call_on_headers(struct h2_stream *stream, struct strings headers, bool last
     }
     call->subscribe = conn->subscribe;
     call->stream = stream;
+    call->transfers = transfers;
+    if (transfers) {
+        buffer_append_slice(&call->token, h2_header_find(headers, "x-consul-token"));
+    }
     call->repeated = h2_header_find(headers, "grpc-previous-rpc-attempts").size > 0;
     conn->moves |= call->repeated;
     h2_stream_set_context(stream, call);
@@ -691,7 +794,9 @@ void call_on_end(struct h2_stream *stream)
     struct call *call = h2_stream_context(stream);
     const struct message_request *request = &call->request;
 
-    if (!message_get_request(buffer_slice(&call->body), &call->request)) {
+    if (call->transfers) {
+        transfer_start(call);
+    } else if (!message_get_request(buffer_slice(&call->body), &call->request)) {
         call_end(call, GRPC_INVALID_ARGUMENT, "the body is not one uncompressed SubscribeRequest");
     } else if (request->topic != TOPIC_HEALTH && request->topic != TOPIC_HEALTH_CONNECT) {
         call_end(call, GRPC_UNIMPLEMENTED, "Proconsul streams only the health of services");

@@ -42,6 +42,10 @@ struct message_request {
  * Returns false if it is malformed. */
 bool message_get_request(struct slice body, struct message_request *out);
 
+/* Decodes the untrusted body of a TransferLeader call. `*id` borrows from it, and is empty if the
+ * leader may choose. Returns false if the body is malformed. */
+bool message_get_transfer(struct slice body, struct slice *id);
+
 /* Each of these appends its field of a CheckServiceNode message. */
 void message_put_node(struct buffer *out, const struct catalog_node *node, const char *datacenter);
 void message_put_service(struct buffer *out, const struct catalog_service *service);
@@ -100,7 +104,9 @@ struct subscribe {
     bool holds;           /* Some calls may be held. */
     /* The addresses that were recently sent to other servers (subscribe.c). NULL until needed. */
     struct subscribe_refusal *refusals;
-    /* Number of libuv handles and connections that have not finished closing. */
+    bool transfers;        /* The replica is transferring the leadership for a call. */
+    struct call *transfer; /* That call, or NULL if it has ended. */
+    /* Number of libuv handles and connections that have not finished closing, plus `transfers`. */
     unsigned handles;
 };
 
@@ -122,6 +128,8 @@ struct subscribe_conn {
     bool moves; /* The agent has repeated a call, so it is one that moves by itself. */
 };
 
+/* Gives up one of subscribe->handles, and frees the service after the last one. */
+void subscribe_release(struct subscribe *subscribe);
 /* Returns what the server may serve on this connection now. */
 enum subscribe_service conn_service(const struct subscribe_conn *conn);
 /* Decides about a new subscription at a server that cannot serve. Returns true if the call may stay

@@ -56,6 +56,26 @@ bool message_get_request(struct slice body, struct message_request *out)
     return !it.failed && get_subject(subject, out);
 }
 
+bool message_get_transfer(struct slice body, struct slice *id)
+{
+    struct protobuf_field field;
+    struct slice message;
+
+    *id = SLICE_EMPTY;
+    if (!grpc_message_only(body, &message)) {
+        return false;
+    }
+    struct reader it = reader_from(message);
+
+    while (protobuf_next(&it, &field)) {
+        if (field.number == 1) {
+            *id = field.bytes;
+            it.failed = !field.delimited;
+        }
+    }
+    return !it.failed;
+}
+
 static void put_empty(struct buffer *out, uint32_t field)
 {
     protobuf_end(out, protobuf_begin(out, field));

@@ -39,7 +39,7 @@ PGBOUNCER = {
 }
 RECOMMENDED = {  # docs/how-to/patroni-settings.md
     "failsafe_mode": True,
-    "ttl": 35,
+    "ttl": 40,
     "retry_timeout": 10,
     "loop_wait": 3,
     "postgresql": {"parameters": {"wal_sender_timeout": "5s"}},

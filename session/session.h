@@ -60,7 +60,7 @@ struct session {
     uint64_t create_index;
     uint64_t modify_index;
     /* The accessor ID of the token that created or last renewed the session. It is empty without
-     * ACLs and below feature level 6. The API shows neither this field nor the next. */
+     * ACLs. The API shows neither this field nor the next. */
     struct slice accessor;
     /* If Patroni's site token created the session, the prefix of its cluster's keys. */
     struct slice scope;

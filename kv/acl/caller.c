@@ -60,7 +60,7 @@ void permissions_put_rule(struct buffer *out, enum caller_resource resource, str
 }
 
 /* The limits are encoded as rules that grant nothing, for two resources that otherwise have no
- * names. Agents of version 0.5.0 ignore such rules, but would reject any other addition. */
+ * names. */
 #define LIMIT_NODE RESOURCE_OPERATOR
 #define LIMIT_SCOPE RESOURCE_KEYRING
 

@@ -283,11 +283,8 @@ struct catalog_check primary_check_shown(unsigned flags, const struct catalog_ch
 
     if (primary_ignores_check(flags, check)) {
         shown.status = SLICE_LITERAL("passing");
-        shown.output = (flags & PRIMARY_ACCEPTING) != 0
-                           ? SLICE_LITERAL("Agent not reachable, but this instance holds the "
-                                           "Patroni leader lock and accepts connections")
-                           : SLICE_LITERAL("Agent not reachable, but this instance still renews "
-                                           "the session of its Patroni member");
+        shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
+                                     "session of its Patroni member");
     }
     return shown;
 }

@@ -39,7 +39,8 @@ enum {
 #define PRIMARY_META_MEMBER "patroni-member"
 
 /* The state of a service instance that is tied to a Patroni leader key. The values are stored and
- * appear in /v1/internal/ties/, so they must not change. */
+ * appear in /v1/internal/ties/, so they must not change. Old backups may have the value 2048,
+ * which a restore clears, so it must not be reused. */
 enum primary_flag {
     PRIMARY_DECLARED = 1, /* The service's metadata names the leader key explicitly. */
     PRIMARY_LIVE = 2,     /* A session currently locks the instance's Patroni member key. */
@@ -47,8 +48,8 @@ enum primary_flag {
     /* The instance is declared or has a leader tag, but another member holds the leader lock.
      * Lookups of the primary leave it out. */
     PRIMARY_OMITTED = 8,
-    /* The instance's node has failed in gossip, but its member still renews the tie's session,
-     * or the instance has PRIMARY_ACCEPTING. Lookups therefore ignore the critical serfHealth
+    /* The instance's node has failed in gossip, but its member still renews the tie's session.
+     * Lookups therefore ignore the critical serfHealth
      * check. */
     PRIMARY_KEPT = 16,
     /* The instance holds the leader lock, and its member key reports that it is running in a
@@ -64,12 +65,7 @@ enum primary_flag {
     PRIMARY_OUTDATED = 512,
     /* The instance's node was removed, and the instance was moved to a substitute node. */
     PRIMARY_MOVED = 1024,
-    /* A Raft leader of version 0.5.0 has found that the holder's port accepts connections. The
-     * instance gets PRIMARY_KEPT as soon as its node fails. Later leaders only clear this flag,
-     * because a demoted server accepts connections too. */
-    PRIMARY_ACCEPTING = 2048,
-    /* The node's agent is to ask for primaries to probe. This flag is sent but never stored.
-     * Agents of version 0.5.0 react to the value 4096 instead, and use another encoding. */
+    /* The node's agent is to ask for primaries to probe. This flag is sent but never stored. */
     PRIMARY_PROBES = 8192,
     /* The member key does not report a running member in the instance's role. This flag is never
      * stored either, and its changes wake no blocking query. */
@@ -180,7 +176,6 @@ enum primary_record {
     /* A Patroni member key that was locked by a token without write access to the service, and so
      * must not create a tie -> empty */
     PRIMARY_RECORD_UNTRUSTED = 'u',
-    /* The remaining records need FEATURE_LEVEL_0_5. */
     /* A member key that may tie only the instance on the node of its session -> empty */
     PRIMARY_RECORD_LOCAL = 'l',
     /* Finds the member keys for an instance: service ID, address, port, node, member key -> empty

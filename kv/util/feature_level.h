@@ -7,13 +7,14 @@
  * the configuration. */
 
 enum feature_level {
-    /* The level of the base encodings, which every version reads. A log also has this level until
-     * its first COMMAND_FEATURE_LEVEL. */
+    /* Levels 4 and 5 remain only as the version bytes of the commands that they introduced. A log
+     * also has level 4 until its first COMMAND_FEATURE_LEVEL. */
     FEATURE_LEVEL_0_4 = 4,
     FEATURE_LEVEL_0_5 = 5,
-    FEATURE_LEVEL_0_6 = 6,
-    FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_5, /* The lowest level at which a cluster can run. */
-    FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_6, /* The highest level that this version supports. */
+    FEATURE_LEVEL_0_6 = 6, /* Version 0.7.0 has this level too. */
+    FEATURE_LEVEL_0_8 = 7,
+    FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_6, /* The lowest level at which a cluster can run. */
+    FEATURE_LEVEL_MAX = FEATURE_LEVEL_0_8, /* The highest level that this version supports. */
 };
 
 /* Returns the higher of two levels. */

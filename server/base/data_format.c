@@ -164,8 +164,15 @@ int data_format_check(const char *data_dir, struct errmsg *err)
 
     if (content != DATA_NONE && format < FEATURE_LEVEL_MIN) {
         return errmsg_set(err, -1,
-                          "%.200s has not reached feature level 5: run 0.5.0 without "
+                          "%.200s has not reached feature level 6: run 0.7.0 without "
                           "feature_level_max on all servers first; see docs/how-to/upgrade.md",
+                          data_dir);
+    }
+    /* Version 0.6.0 has level 6 too. It writes this file when it stops, and 0.7.0 removes it. */
+    if (format_dir_has(data_dir, "raft/applied-index")) {
+        return errmsg_set(err, -1,
+                          "%.200s was last used by version 0.6.0: upgrade all servers to 0.7.0 "
+                          "first; see docs/how-to/upgrade.md",
                           data_dir);
     }
     format_keep_consul_out(data_dir);

@@ -294,9 +294,9 @@ static void print_cluster(const char *prefix, struct cli_contents *now, struct c
     json_decref(all);
     (void)puts(count == 0 ? " none" : "");
     if (!now->spares_patroni) {
-        (void)puts("  These keys GO BACK IN TIME, which can lose database rows. Only servers that "
-                   "all run\n"
-                   "  version 0.6.0 or later keep them. See docs/how-to/backup.md#older-servers.");
+        (void)puts("  These keys GO BACK IN TIME, which can lose database rows. Only Proconsul's "
+                   "servers at\n"
+                   "  feature level 6 or higher keep them.");
     } else if (json_object_get(current, "config") != NULL ||
                json_object_get(current, "leader") != NULL) {
         (void)puts("  The cluster keeps its current keys, so none goes back in time.");
@@ -349,8 +349,7 @@ static int print_lock_changes(const struct cli_call *call, json_t *now, json_t *
     } else if (status == 0) {
         cli_print_table(call, &table, 3);
         (void)printf("\nIf Patroni uses any of these locks, pause and stop it before you restore. "
-                     "Otherwise, two\nnodes can accept writes at the same time. See "
-                     "docs/how-to/backup.md#older-servers.\n"
+                     "Otherwise, two\nnodes can accept writes at the same time.\n"
                      "This was a dry run. Nothing was restored.\n");
     }
     buffer_deinit(&table);

@@ -45,9 +45,8 @@ bool hello_get(struct slice payload, struct link_identity *out)
     out->serf_port = reader_u16(&reader);
     out->server_port = reader_u16(&reader);
     out->cluster_id = reader_uuid(&reader);
-
-    out->supported_level = reader_done(&reader) ? FEATURE_LEVEL_0_4 : reader_u8(&reader);
-    if (reader.failed || version == 0 || out->supported_level < FEATURE_LEVEL_0_4) {
+    out->supported_level = reader_u8(&reader);
+    if (reader.failed || version == 0 || out->supported_level == 0) {
         return false;
     }
     out->id = id;

@@ -13,7 +13,7 @@
 
 /* Appends a server's hello to `out`. The fields are a u16 version, the node ID, the strings for
  * name, datacenter and address, a u16 serf port, a u16 server port, the cluster ID, and a u8 with
- * the highest feature level that the server supports. Version 0.4.0 omits the last field. A newer
+ * the highest feature level that the server supports. A newer
  * version may append fields, which older versions ignore. */
 void hello_put(struct buffer *out, const struct link_identity *self);
 /* Decodes a server's hello from untrusted input into `*out`. Returns false if it is malformed. */

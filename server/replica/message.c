@@ -277,8 +277,7 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
     report.limit_bytes = reader_u64(&reader);
     report.mismatch = reader_u8(&reader) != 0;
     report.damage = reader_u8(&reader) != 0;
-    /* The report of version 0.6.0 ends here. */
-    report.unusable = !reader_done(&reader) && reader_u8(&reader) != 0;
+    report.unusable = reader_u8(&reader) != 0;
     if (!reader.failed) {
         *out = report;
     }

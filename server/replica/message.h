@@ -248,7 +248,7 @@ void message_put_rejoin(struct buffer *out, uint64_t request, raft_term term);
 /* Decodes a MESSAGE_REJOIN. Returns false if the message is malformed. */
 bool message_get_rejoin(struct slice payload, uint64_t *request, raft_term *term);
 
-/* What a server reports about its copy of the state. Version 0.5.0 sends no such report. */
+/* What a server reports about its copy of the state. */
 struct message_state_report {
     /* The hash of the state after the entry with this index and term. The index is 0 if the sender
      * has no hash. */

@@ -104,27 +104,17 @@ static void fuzz_wrap(struct slice state, struct buffer *out)
 static void fuzz_use(struct archive *archive)
 {
     struct buffer records = {0};
-    struct restore_sum sum = {0}, reported = {0};
+    uint64_t record_count = 0;
     struct errmsg err = {""};
     int rc;
 
-    while ((rc = archive_next(archive, &records, 4096, &reported, &err)) == SNAPSHOT_OK) {
-        struct reader reader = reader_from(buffer_slice(&records));
-
+    while ((rc = archive_next(archive, &records, 1, &err)) == SNAPSHOT_OK) {
         assert(restore_records_valid(buffer_slice(&records)));
-        while (!reader_done(&reader)) {
-            const struct slice key = reader_string(&reader);
-            const struct slice value = reader_string(&reader);
-
-            assert(!reader.failed && key.size > 0);
-            restore_sum_add(&sum, (enum store_table)(unsigned char)key.data[0],
-                            slice_from(key.data + 1, key.size - 1), value);
-        }
+        record_count++; /* A chunk ends once it has a byte. */
         buffer_clear(&records);
     }
     assert(rc == SNAPSHOT_ENOTFOUND);
-    assert(sum.records == archive_record_count(archive));
-    assert(sum.hash == reported.hash);
+    assert(record_count == archive_record_count(archive));
     buffer_deinit(&records);
 }
 

@@ -30,8 +30,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     /* A member has only one port. */
     assert(!patroni_member_is_at(lines[VALUE], lines[HOST], 5432) ||
            !patroni_member_is_at(lines[VALUE], lines[HOST], 5433));
-    (void)patroni_member_leads(FEATURE_LEVEL_MIN, lines[VALUE]);
-    (void)patroni_member_leads(FEATURE_LEVEL_MAX, lines[VALUE]);
+    (void)patroni_member_leads(lines[VALUE]);
     buffer_deinit(&name);
     lines_free(lines, LINES);
     return 0;

@@ -98,18 +98,8 @@ def wait_ties(server: Agent) -> None:
     wait_for(
         "a tie", lambda: clusters(server)[member.prefix + "/leader"]["Instances"][0]["Tied"], 60
     )
-    wait_level(server)
     server.call("PUT", "/v1/catalog/deregister", {"Node": member.node})
     assert not clusters(server)
-
-
-def wait_level(server: Agent) -> None:
-    wait_for(
-        "feature level 5",
-        lambda: server.request("PUT", "/v1/operator/patroni/dismiss?key=a/leader&member=a")[0]
-        == 404,
-        60,
-    )
 
 
 def write_check(

@@ -9,7 +9,7 @@ import yaml
 
 from harness import BINARY, wait_for
 from harness.guides import GuideSite, guide, secret_in
-from harness.releases import NEW_LEVEL, former
+from harness.releases import NEW_LEVEL, OLD_LEVEL, former
 
 
 def start_by_hand(host):
@@ -18,6 +18,8 @@ def start_by_hand(host):
     config = json.loads(guide("deploy", "server.json" if server else "agent.json"))
     del config["encrypt"]
     host.configure("agent.json", {**config, **({"bind_addr": host.address} if server else {})})
+    if server:
+        host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
     host.run(guide("deploy", "start"))
 
 
@@ -145,10 +147,13 @@ def test_enable_acls_and_rotate_a_token(manual):
 
 
 def test_downgrade_and_upgrade(manual):
-    def install(binary):
+    def install(binary, trial):
         def prepare(host):
             (host.directory / "proconsul_0.deb").unlink(missing_ok=True)
             (host.directory / "proconsul_0.deb").symlink_to(manual.program(binary))
+            (host.config_dir / "trial.hcl").unlink(missing_ok=True)
+            if trial and "server" in host.roles:
+                host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
 
         manual.restart_all(guide("upgrade", "install"), prepare)
 
@@ -159,11 +164,12 @@ def test_downgrade_and_upgrade(manual):
         )[1]
 
     with manual.undisturbed():
-        current = manual.app.run("proconsul version")
-        for binary in (former(), BINARY):
-            install(binary)
-            assert (manual.app.run("proconsul version") == current) == (binary == BINARY)
-            wait_for("the feature level", lambda: level() == str(NEW_LEVEL), 60)
+        install(former(), False)
+        assert "0.7.0" in manual.app.run("proconsul version")
+        install(BINARY, True)
+        wait_for("the old level", lambda: level() == str(OLD_LEVEL), 60)
+        install(BINARY, False)
+        wait_for("the new level", lambda: level() == str(NEW_LEVEL), 60)
 
 
 def test_enable_renewal_and_backups(manual):

@@ -12,7 +12,7 @@ from harness import BINARY, CONSUL, HTTP_PORT, Site, lossy, run_program, setting
 from harness.doctor import audit, findings, finds, pair
 from harness.patroni_records import wait_ties
 from harness.peers import needs_consul
-from harness.releases import former
+from harness.releases import OLD_LEVEL, former
 from harness.shims import preload_disk, set_disk
 from harness.storage import STEADY, SmallDisk
 from harness.tls import CertificateAuthority
@@ -156,7 +156,7 @@ def test_other_versions(tmp_path):
         assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [
             agent.name
         ]
-    cluster = Site(3, STEADY)
+    cluster = Site(3, {**STEADY, "feature_level_max": OLD_LEVEL})
     new, old = cluster.servers[0], cluster.servers[2]
     old.binary = former()
     with contextlib.closing(cluster):

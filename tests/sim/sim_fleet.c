@@ -75,7 +75,7 @@ struct fleet {
     struct reconcile_orphans orphans;
     uint64_t session_check_grace_ms;
     struct buffer backup; /* records of the last backup */
-    struct restore_sum backup_sum;
+    uint64_t backup_record_count;
     /* Checks of the catalog are suspended until this time, because it may legitimately be out of
      * date. */
     uint64_t excused_ms;
@@ -126,7 +126,7 @@ static void fleet_save(struct fleet *fleet)
     struct store_txn txn;
 
     buffer_clear(&fleet->backup);
-    fleet->backup_sum = (struct restore_sum){0};
+    fleet->backup_record_count = 0;
     sim_require(&fleet->sim, store_read_begin(fleet->store, &txn) == STORE_OK, "no transaction");
     for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         struct store_scan scan;
@@ -138,7 +138,7 @@ static void fleet_save(struct fleet *fleet)
         }
         while (store_scan_next(&scan, &key, &value) == STORE_OK) {
             restore_record_put(&fleet->backup, (enum store_table)table, key, value);
-            restore_sum_add(&fleet->backup_sum, (enum store_table)table, key, value);
+            fleet->backup_record_count++;
         }
         store_scan_end(&scan);
     }
@@ -150,9 +150,10 @@ static void fleet_restore(struct fleet *fleet)
     const struct uuid id = {{(uint8_t)(1 + fleet->index % 255)}};
     struct buffer begin = {0}, add = {0}, finish = {0};
 
-    command_encode_restore(&begin, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, NULL);
-    command_encode_restore(&add, COMMAND_RESTORE_ADD, &id, buffer_slice(&fleet->backup), NULL);
-    command_encode_restore(&finish, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY, &fleet->backup_sum);
+    command_encode_restore(&begin, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, 0);
+    command_encode_restore(&add, COMMAND_RESTORE_ADD, &id, buffer_slice(&fleet->backup), 0);
+    command_encode_restore(&finish, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY,
+                           fleet->backup_record_count);
     (void)fleet_apply(fleet, &begin);
     (void)fleet_apply(fleet, &add);
     const struct command_result result = fleet_apply(fleet, &finish);

@@ -231,11 +231,8 @@ static void deletion_start(struct http_request *request, const struct deletion *
         http_reply_error(request, 409,
                          "All site tokens would stop working, because acl.tokens.site_key is set "
                          "to this key. Replace the key first, or use -force");
-    } else if (deletion->final &&
-               replica_feature_level(v1_of(request)->replica) >= FEATURE_LEVEL_0_6) {
+    } else if (deletion->final) {
         write_start(request, ACL_REVOKE, revocation, NULL);
-    } else if (deletion->site_token) {
-        write_start(request, deletion->stored ? ACL_UPDATE : ACL_CREATE, revocation, NULL);
     } else {
         write_start(request, ACL_DELETE, record, NULL);
     }

@@ -12,8 +12,7 @@
 /* Returns the accessor ID to record in a session, or an empty slice if none can be recorded. */
 static struct slice session_accessor(const struct http_request *request)
 {
-    if (request->caller.permissions == NULL ||
-        replica_feature_level(v1_of(request)->replica) < FEATURE_LEVEL_0_6) {
+    if (request->caller.permissions == NULL) {
         return SLICE_EMPTY;
     }
     return request->caller.permissions->accessor;

@@ -92,9 +92,6 @@ struct snapshot_request {
     /* set by ?takeover: the serial number that the migration record must have, or 0 */
     uint64_t takeover_serial;
     struct archive *archive;
-    /* Below feature level 6, the servers need the hash of the records that were sent. */
-    bool hashes;
-    struct restore_sum sent;
     struct uuid id;
     enum command_restore_step proposed; /* the step of the latest command */
     struct buffer records;
@@ -217,7 +214,7 @@ static void snapshot_on_work(uv_work_t *work)
         break;
     case STEP_READ:
         snapshot->rc = archive_next(snapshot->archive, &snapshot->records, SNAPSHOT_CHUNK_BYTES,
-                                    snapshot->hashes ? &snapshot->sent : NULL, &snapshot->err);
+                                    &snapshot->err);
         break;
     }
 }
@@ -375,19 +372,17 @@ static void restore_send(struct restore_proposal *proposal)
 static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step)
 {
     struct restore_proposal *proposal = restore_find(snapshot, PROPOSAL_FREE);
-    struct restore_sum sum = {archive_record_count(snapshot->archive), snapshot->sent.hash};
+    uint64_t record_count = archive_record_count(snapshot->archive);
 
     assert(proposal != NULL);
     if (snapshot->keeps_bootstrap) {
-        restore_sum_add(&sum, STORE_ACL, ACL_BOOTSTRAP_KEY,
-                        slice_from(snapshot->bootstrap, sizeof(snapshot->bootstrap)));
+        record_count++;
     }
     snapshot->proposed = step;
     proposal->snapshot = snapshot;
     buffer_clear(&proposal->command);
     command_encode_restore(&proposal->command, step, &snapshot->id,
-                           buffer_slice(&snapshot->records),
-                           step == COMMAND_RESTORE_FINISH ? &sum : NULL);
+                           buffer_slice(&snapshot->records), record_count);
     proposal->command.failed |= snapshot->records.failed;
     restore_send(proposal);
 }
@@ -657,7 +652,6 @@ static void snapshot_handle(struct http_request *request)
         !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
     snapshot->unchecked = request->caller.unrestricted;
     snapshot->takeover_serial = serial;
-    snapshot->hashes = replica_feature_level(snapshot->v1->replica) < FEATURE_LEVEL_0_6;
     snapshot->id = random_uuid();
     snapshot_start(snapshot, STEP_OPEN);
 }

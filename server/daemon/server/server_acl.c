@@ -195,7 +195,7 @@ static void site_key_store(struct server_acl *acl, struct store_txn *txn)
     acl_propose(acl, ACL_CREATE, &token, site_on_written);
 }
 
-static void site_revoke(struct server_acl *acl, enum acl_verb verb, struct slice id)
+static void site_revoke(struct server_acl *acl, struct slice id)
 {
     struct acl_record revocation = site_token_revocation(id, wall_now_ms());
     const struct uuid drawn = random_uuid();
@@ -204,7 +204,7 @@ static void site_revoke(struct server_acl *acl, enum acl_verb verb, struct slice
     uuid_format(&drawn, secret);
     revocation.name = slice_from_text(secret);
     acl->site_writes++;
-    acl_propose(acl, verb, &revocation, site_on_written);
+    acl_propose(acl, ACL_REVOKE, &revocation, site_on_written);
 }
 
 /* Stores what a new cluster lacks. The revocations precede the key in the log, so that no revoked
@@ -212,20 +212,17 @@ static void site_revoke(struct server_acl *acl, enum acl_verb verb, struct slice
 static void site_store(struct server_acl *acl)
 {
     const struct config *config = acl->options.config;
-    const bool final = replica_feature_level(acl->options.replica) >= FEATURE_LEVEL_0_6;
     struct store_txn txn;
 
     if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
         return;
     }
-    acl->site_unchecked = !final; /* The revocations become final when the level rises. */
+    acl->site_unchecked = false;
     for (size_t i = 0; i < config->revoked_token_count; i++) {
         const struct slice id = slice_from_text(config->revoked_tokens[i]);
 
-        if (final && !acl_is_revoked(&txn, id)) {
-            site_revoke(acl, ACL_REVOKE, id);
-        } else if (!acl_token_id_is_taken(&txn, id)) {
-            site_revoke(acl, ACL_CREATE, id);
+        if (!acl_is_revoked(&txn, id)) {
+            site_revoke(acl, id);
         }
     }
     site_key_store(acl, &txn);

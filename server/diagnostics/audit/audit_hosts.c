@@ -250,8 +250,8 @@ bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticke
 
 /* --- reports --- */
 
-/* The host has read its clock between the call and now, so a delay cannot cause this finding. An
- * agent of 0.5.0 reports no time. */
+/* The host has read its clock between the call and now, so a delay cannot cause this finding.
+ * `time_ms` is 0 if the report lacks it. */
 static void host_check_clock(struct audit_round *round, const struct audit_host *host,
                              json_int_t time_ms)
 {

@@ -152,7 +152,7 @@ static int cluster_read_config(struct patroni_cluster *cluster)
         (rc = cluster_get(cluster, PATRONI_FAILOVER, &facts->failover)) != STORE_OK) {
         return rc;
     }
-    cluster->health->paused = patroni_is_paused(FEATURE_LEVEL_MAX, facts->config);
+    cluster->health->paused = patroni_is_paused(facts->config);
     cluster->health->failsafe =
         patroni_json_is(patroni_json_find(facts->config, "failsafe_mode"), PATRONI_JSON_YES);
     if (cluster->out == NULL || facts->config.size == 0) {

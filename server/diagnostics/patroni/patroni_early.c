@@ -34,14 +34,12 @@ static const struct {
                             "promoted."},
     [EARLY_NO_AGENT] = {"no-agent",
                         "The synchronous standby does not use an agent on its own host."},
-    [EARLY_UPGRADING] = {"upgrading", "The servers have not reached feature level 6."},
     [EARLY_OLD_PATRONI] = {"old-patroni", "The primary must run Patroni 4.0.6 or later."},
     [EARLY_FORBIDDEN] = {"forbidden", "allow_early_failover is false on %s."},
     [EARLY_PENDING] = {"pending", "The probes have not started. If this lasts, the limit of 128 "
                                   "clusters with early failover has been reached."},
-    [EARLY_NO_RESPONSE] = {"no-report",
-                           "There is no report from %s. Check that it runs Proconsul 0.6.0 or "
-                           "later, and that its agent token may write its node."},
+    [EARLY_NO_RESPONSE] = {"no-report", "There is no report from %s. Check that it runs Proconsul, "
+                                        "and that its agent token may write its node."},
     [EARLY_UNREACHED] = {"unreached",
                          "The probes from %s have not reached both PostgreSQL and Patroni's REST "
                          "API on the primary. Check the firewall."},

@@ -71,8 +71,7 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
 
     if (member->name != hash_of(name)) {
         *member = (struct patroni_member_history){.name = hash_of(name), .phase = phase};
-        if (entry->create_index == entry->modify_index &&
-            patroni_member_replicates(FEATURE_LEVEL_MAX, entry->value)) {
+        if (entry->create_index == entry->modify_index && patroni_member_replicates(entry->value)) {
             member->changed_ms = now_ms;
         }
     }

@@ -467,11 +467,10 @@ static int naming_check_guessed_service(struct naming *naming)
 
 int patroni_check_name(struct patroni_cluster *cluster)
 {
-    struct naming naming = {
-        .cluster = cluster,
-        .names = patroni_member_is_standby_leader(FEATURE_LEVEL_MAX, cluster->holder_value)
-                     ? NAME_STANDBY_LEADER
-                     : NAME_PRIMARY | NAME_MASTER};
+    struct naming naming = {.cluster = cluster,
+                            .names = patroni_member_is_standby_leader(cluster->holder_value)
+                                         ? NAME_STANDBY_LEADER
+                                         : NAME_PRIMARY | NAME_MASTER};
     bool on = true;
     int rc = naming_read_ties(&naming);
 

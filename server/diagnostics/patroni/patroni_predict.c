@@ -99,8 +99,7 @@ static struct member member_read(const struct predict_report *report)
         .timeline = patroni_json_number(patroni_json_find(report->value, "timeline")),
         .position = patroni_json_number(patroni_json_find(report->value, "xlog_location")),
         .priority = 1,
-        .running = report->contact == PATRONI_RESPONDS &&
-                   patroni_member_replicates(FEATURE_LEVEL_MAX, report->value),
+        .running = report->contact == PATRONI_RESPONDS && patroni_member_replicates(report->value),
         .watchdog_failed = patroni_json_truthy(patroni_json_find(report->body, "watchdog_failed"))};
     const struct slice nofailover = patroni_json_find(member.tags, "nofailover");
 

@@ -33,8 +33,7 @@
 
 /* The tag that says how long a member is remembered after it has failed, as a Go duration. */
 #define GOSSIP_TAG_RECONNECT "rc_tm"
-/* The tags with the cluster ID of a Proconsul server and of a Proconsul client agent. They differ
- * because version 0.4.0 takes every member with the first tag for a server. */
+/* The tags with the cluster ID of a Proconsul server and of a Proconsul client agent. */
 #define GOSSIP_TAG_CLUSTER "cluster"
 #define GOSSIP_TAG_MEMBER_OF "member_of"
 
@@ -302,7 +301,7 @@ uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
 enum { GOSSIP_DIRECT_BYTES_MAX = 1024 };
 /* Sends `payload` in one datagram to the member `name`, which may be this one. Does nothing if the
  * member is unknown or the payload is too large. The datagram may be lost or duplicated. It is a
- * query that is not passed on, so Consul and Proconsul 0.4.0 ignore it. */
+ * query that is not passed on, so Consul ignores it. */
 void gossip_send_direct(struct gossip *gossip, struct slice name, struct slice payload);
 
 /* Returns the number of positions that gossip_at() accepts. The count includes members that have

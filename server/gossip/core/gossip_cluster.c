@@ -2,7 +2,7 @@
  * name and a gossip key, and a host of one may get an address that the other still contacts.
  *
  * A member that knows its cluster labels its messages with a part of the cluster ID. The label is
- * an additional field, which Consul and version 0.4.0 skip. A message without a label is accepted.
+ * an additional field, which Consul skips. A message without a label is accepted.
  */
 
 #include "server/gossip/core/gossip_internal.h"

@@ -136,7 +136,7 @@ int replica_catch_up_open(struct replica *replica, const struct raft_state *stat
     }
     replica_path(replica, CATCH_UP_FILE, path);
     if (access(path, F_OK) == 0) {
-        /* After a power failure, version 0.6.0 can have left the file on a single server. */
+        /* A single server has nobody to catch up with, even if the file's removal was lost. */
         const bool led_alone = state->vote == replica->id && state->configuration != NULL &&
                                state->configuration->count == 1;
 

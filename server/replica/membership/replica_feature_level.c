@@ -29,10 +29,6 @@
 
 #define LEVEL_LOG "agent.server.upgrade"
 #define REMOVED_FILE "removed-servers"
-#define OLD_ENTRY_MESSAGE                                                                          \
-    "entry %llu of the Raft log was written at feature level 4, and this version cannot apply "    \
-    "it: let version 0.5.0 replace it with a snapshot first; see "                                 \
-    "docs/how-to/upgrade.md#entries-from-level-4"
 
 static bool level_is_final(const struct replica *replica)
 {
@@ -45,6 +41,13 @@ static enum feature_level level_own(const struct replica *replica)
     const uint32_t limit = replica->options.feature_level_max;
 
     return limit != 0 && limit < FEATURE_LEVEL_MAX ? (enum feature_level)limit : FEATURE_LEVEL_MAX;
+}
+
+/* Returns true while replica_feature_level_guard may still stop this server at an entry of its own
+ * log. The level must not rise until then, because only the previous release could repair that. */
+static bool level_awaits_replay(const struct replica *replica)
+{
+    return !replica->feature_level.stored && replica->rebuild.last_index > 0;
 }
 
 /* --- removed servers --- */
@@ -217,7 +220,7 @@ void replica_feature_level_announce(struct replica *replica, raft_id to)
 {
     struct buffer *message = &replica->scratch;
 
-    if (level_is_final(replica)) {
+    if (level_is_final(replica) || level_awaits_replay(replica)) {
         return;
     }
     buffer_clear(message);
@@ -304,74 +307,24 @@ void replica_feature_level_open(struct replica *replica, const struct raft_state
     removed_load(replica);
 }
 
-/* --- entries from before the first level --- */
-
-/* Searches the log from `index` to the command that stores the first level. Unless `plain_state`
- * is set, no other command can be applied. */
-static int level_check_entries(struct replica *replica, raft_index index, bool plain_state,
-                               struct errmsg *err)
-{
-    for (; index <= wal_last_index(replica->wal); index++) {
-        struct raft_entry entry;
-
-        if (wal_entry(replica->wal, index, &entry) != WAL_OK) {
-            return errmsg_set(err, STORE_EIO, "cannot read entry %llu of the Raft log",
-                              (unsigned long long)index);
-        }
-        if (entry.type != RAFT_ENTRY_COMMAND) {
-            continue;
-        }
-        const struct slice command = slice_from(entry.data, entry.size);
-
-        if (command_type_of(command) == COMMAND_FEATURE_LEVEL) {
-            break;
-        }
-        if (command_differs_at_level_4(command, plain_state)) {
-            return errmsg_set(err, STORE_EIO, OLD_ENTRY_MESSAGE, (unsigned long long)index);
-        }
-    }
-    return 0;
-}
-
-int replica_feature_level_check_log(struct replica *replica, struct errmsg *err)
-{
-    enum feature_level level;
-    struct store_txn txn;
-    bool plain;
-
-    if (replica->snapshots.newest.index == 0) {
-        return level_check_entries(replica, 1, true, err);
-    }
-    int rc = store_read_begin(replica->store, &txn);
-
-    if (rc == STORE_OK) {
-        rc = feature_level_inspect(&txn, &level, &plain);
-        store_read_end(&txn);
-    }
-    if (rc != STORE_OK) {
-        return errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
-    }
-    /* If the newest snapshot could not be loaded, replica_feature_level_guard decides later. */
-    if (level >= FEATURE_LEVEL_MIN || replica->apply.index < replica->snapshots.newest.index) {
-        return 0;
-    }
-    return level_check_entries(replica, replica->apply.index + 1, plain, err);
-}
+/* --- entries from below the lowest level --- */
 
 int replica_feature_level_guard(const struct replica *replica, struct store_txn *txn,
                                 const struct raft_entry *entry)
 {
-    enum feature_level level;
-    bool plain;
+    bool needs_old_rules;
 
     if (replica->feature_level.stored) {
         return STORE_OK;
     }
-    const int rc = feature_level_inspect(txn, &level, &plain);
+    const int rc =
+        command_needs_old_rules(txn, slice_from(entry->data, entry->size), &needs_old_rules);
 
-    if (rc == STORE_OK && level < FEATURE_LEVEL_MIN &&
-        command_differs_at_level_4(slice_from(entry->data, entry->size), plain)) {
-        replica_fatal(OLD_ENTRY_MESSAGE, (unsigned long long)entry->index);
+    if (rc == STORE_OK && needs_old_rules) {
+        replica_fatal("entry %llu of the Raft log was written below feature level 6, and this "
+                      "version cannot apply it: let version 0.7.0 replace it with a snapshot "
+                      "first, as in docs/how-to/upgrade.md#entries-from-below-level-6",
+                      (unsigned long long)entry->index);
     }
     return rc;
 }
@@ -475,11 +428,12 @@ void replica_feature_level_start(struct replica *replica, struct buffer *out)
     if (replica_feature_level(replica) >= FEATURE_LEVEL_MAX) {
         return;
     }
-    const enum feature_level level =
-        feature_level_higher(level_limit(replica).level, FEATURE_LEVEL_MIN);
+    enum feature_level level = FEATURE_LEVEL_MIN;
 
-    /* A server of version 0.5.0 applies the rules of level 4 until a level is stored, so this
-     * command must precede all writes of clients. */
+    if (!level_awaits_replay(replica)) {
+        level = feature_level_higher(level_limit(replica).level, FEATURE_LEVEL_MIN);
+    }
+    /* A log without a level accepts no writes of clients, so this command must precede them. */
     if (level > replica->feature_level.cluster || !replica->feature_level.stored) {
         command_encode_state_limit(out, level, replica_space_new_limit(replica));
     }

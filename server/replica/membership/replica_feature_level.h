@@ -14,7 +14,8 @@ struct replica_feature_levels {
     /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
     enum feature_level cluster;
     enum feature_level saved; /* the level that this server had applied before its start */
-    bool stored; /* The store has a level. That is not so for the first entries of a log. */
+    /* The store has reached FEATURE_LEVEL_MIN. That is not so for the first entries of a log. */
+    bool stored;
     bool proposing;
     /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
     struct raft_configuration configuration; /* the last one that was searched for removals */
@@ -22,11 +23,8 @@ struct replica_feature_levels {
     char logged[REPLICA_OBSTACLE_BYTES]; /* the last logged reason why the level does not rise */
 };
 
-/* Checks at startup that this version can replay the entries that precede the log's first feature
- * level. Call it once the snapshot is loaded. Returns 0, or a store error with `err` set. */
-int replica_feature_level_check_log(struct replica *replica, struct errmsg *err);
-/* Ends the process if the command in `entry` needs the rules of level 4 in the state of `txn`. A
- * leader can send such an entry to a new server. Returns 0 or a store error. */
+/* Ends the process if the command in `entry` needs the rules of a level below FEATURE_LEVEL_MIN in
+ * the state of `txn`. Returns 0 or a store error. */
 int replica_feature_level_guard(const struct replica *replica, struct store_txn *txn,
                                 const struct raft_entry *entry);
 /* Reads the level from the store, and the removed servers from data_dir. Call it before connecting

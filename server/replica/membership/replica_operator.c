@@ -82,8 +82,8 @@ static void operator_finish(struct replica *replica, struct replica_request *req
 {
     assert(REPLICA_IS_LISTED(request));
     assert(request->from == 0 || request->state != REQUEST_SENT); /* It is forwarded only once. */
-    /* The leader and the server that forwarded the request both do this, because the other one may
-     * run version 0.4.0. */
+    /* The leader and the server that forwarded the request both do this, in case one of them fails
+     * before it has announced the removal. */
     if (failure == NULL && operator_removes(request)) {
         replica_forget_server(replica, operator_argument(request));
     }

@@ -89,8 +89,7 @@ static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
 {
     const struct session_renewal *last =
         session_timers_last_renewal(replica->sessions.timers, &tie->session);
-    /* A leader of version 0.5.0 also kept a holder for its open port, without any renewal. */
-    const bool kept = (tie->flags & (PRIMARY_KEPT | PRIMARY_ACCEPTING)) == PRIMARY_KEPT;
+    const bool kept = (tie->flags & PRIMARY_KEPT) != 0;
     struct session session;
     uint64_t offset;
 
@@ -154,10 +153,9 @@ static void primary_find_keeps(struct replica *replica, struct store_txn *txn, u
             .session = tie.session,
             .check_index = index,
             .kept = primary_holder_lives(replica, txn, &tie, index, now_ms)};
-        const bool accepting = (tie.flags & PRIMARY_ACCEPTING) != 0; /* The command clears it. */
 
-        troubled |= failed || accepting;
-        if (accepting || keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
+        troubled |= failed;
+        if (keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
             buffer_clear(&replica->command);
             command_encode_primary_keep(&replica->command, &keep);
             buffer_put_string(commands, buffer_slice(&replica->command));

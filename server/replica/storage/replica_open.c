@@ -373,13 +373,9 @@ static int open_storage(struct replica *replica, struct replica_files *files, st
 /* Creates the Raft core for the adopted files, whose log has `state`. */
 static int open_start(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
-    int rc = replica_feature_level_check_log(replica, err);
-
-    if (rc != 0) {
-        return rc;
-    }
     open_complete_state(replica, state);
-    rc = replica_catch_up_open(replica, state, err);
+    const int rc = replica_catch_up_open(replica, state, err);
+
     if (rc != 0) {
         return rc;
     }
@@ -432,9 +428,6 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (rc == 0) {
         rc = replica_acl_open(replica, err);
-    }
-    if (rc == 0 && replica->options.data_dir != NULL && !replica->rejoin.active) {
-        rc = replica_rebuild_remove_files(replica, err);
     }
     if (rc != 0) {
         return rc;

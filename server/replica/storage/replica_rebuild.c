@@ -6,46 +6,14 @@
 
 #include "server/replica/storage/replica_rebuild.h"
 
-#include <errno.h>
 #include <inttypes.h>
-#include <limits.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <unistd.h>
 
-#include "kv/util/macros.h"
-#include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/replica/replica_apply.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/storage/replica_open.h"
 #include "server/replica/storage/replica_volume.h"
-
-/* Version 0.6.0 writes this file at a clean stop. If it finds the file at its next start, it serves
- * the state as of that stop. */
-#define REBUILD_PATH "raft/applied-index"
-
-/* Version 0.5.0 kept its store in these files. It rebuilds them after a downgrade. */
-static const char *const rebuild_old_files[] = {"state/mark", "state/data.mdb", "state/data.new",
-                                                "state/lock.mdb", "state"};
-
-/* --- files --- */
-
-int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err)
-{
-    char path[PATH_MAX];
-
-    if ((unlink(replica_path(replica, REBUILD_PATH, path)) != 0 && errno != ENOENT) ||
-        (errno = file_sync_directory(replica_path(replica, "raft", path))) != 0) {
-        return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s/" REBUILD_PATH,
-                                replica->options.data_dir);
-    }
-    for (size_t i = 0; i < ARRAY_COUNT(rebuild_old_files); i++) {
-        /* The files are usually missing, and the directory may be a mount point. */
-        (void)remove(replica_path(replica, rebuild_old_files[i], path));
-    }
-    return 0;
-}
 
 /* --- startup --- */
 

@@ -28,9 +28,6 @@ int replica_rebuild_load(const struct replica *replica, struct replica_files *fi
                          struct errmsg *err);
 /* Lets the rebuild continue with the log of `files`, after the loaded snapshot. Cannot fail. */
 void replica_rebuild_begin(struct replica *replica, const struct replica_files *files);
-/* Removes the files of earlier versions, which would trust them after a downgrade. Call it before
- * an entry is applied. Returns 0, or STORE_EIO with `err` set. */
-int replica_rebuild_remove_files(const struct replica *replica, struct errmsg *err);
 /* Advances the phase. Call it at each sweep, before replica_options.on_sweep. */
 void replica_rebuild_sweep(struct replica *replica);
 /* Returns true if a sweep would advance the phase, and should therefore not wait. */

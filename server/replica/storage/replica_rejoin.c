@@ -87,7 +87,6 @@ struct rejoin_job {
         REJOIN_OPENED,  /* `files` is open. */
         REJOIN_FAILING, /* Nothing shows that the files are to blame. */
         REJOIN_DAMAGED, /* The files are unusable, although the storage can be written. */
-        REJOIN_FATAL,   /* The store has been loaded, but the server cannot continue with it. */
     } result;
     struct replica_files files;
     struct errmsg err;
@@ -175,8 +174,6 @@ static void rejoin_try_run(struct file_job *file_job)
         job->result = REJOIN_DAMAGED;
     } else if (rc != 0) {
         job->result = REJOIN_FAILING;
-    } else if (replica_rebuild_remove_files(replica, &job->err) != 0) {
-        job->result = REJOIN_FATAL;
     } else {
         job->result = REJOIN_OPENED;
     }
@@ -294,8 +291,7 @@ static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
     }
     if (replica_open_reset_log(replica, 0, job->term, &job->files, err) != 0 ||
         snapshot_dir_open(replica_path(replica, "snapshots", path), &job->files.snapshots, err) !=
-            0 ||
-        replica_rebuild_remove_files(replica, err) != 0) {
+            0) {
         return -1;
     }
     if (unlink(replica_path(replica, REJOIN_FILE, path)) != 0 ||
@@ -378,8 +374,6 @@ static void rejoin_job_done(struct file_job *file_job)
         replica_open_close_files(replica, &job->files);
     } else if (job->result == REJOIN_OPENED) {
         rejoin_end(replica, job);
-    } else if (job->result == REJOIN_FATAL) {
-        replica_fatal("%s", job->err.text);
     } else {
         rejoin_retry_later(replica, &job->err);
     }

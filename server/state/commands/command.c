@@ -248,7 +248,7 @@ static int apply_restore(struct apply *apply, const struct command *command)
         rc = restore_add(txn, apply->stamp, id, command->restore.records, err);
         break;
     case COMMAND_RESTORE_FINISH:
-        rc = restore_finish(txn, apply->index, apply->stamp, id, &command->restore.sum,
+        rc = restore_finish(txn, apply->index, apply->stamp, id, command->restore.record_count,
                             &command->restore.origin, err);
         break;
     case COMMAND_RESTORE_ABORT:
@@ -317,24 +317,14 @@ static int apply_acl_copy(struct apply *apply, const struct command *command)
     return rc == ACL_EINVAL ? apply_refused(apply) : rc;
 }
 
-static int apply_feature_level(struct apply *apply, const struct command *command,
-                               const struct primary_write *primary)
+static int apply_feature_level(struct apply *apply, const struct command *command)
 {
-    enum feature_level before;
-    int rc = feature_level_get(apply->txn, &before);
+    const int rc = feature_level_raise(apply->txn, command->feature_level);
 
-    /* A command that only changes the size limit repeats the current level. */
-    if (rc == 0 && command->feature_level > before) {
-        rc = feature_level_raise(apply->txn, command->feature_level);
+    if (rc != 0 || command->state_limit_bytes == 0) {
+        return rc;
     }
-    /* Version 0.5.0 does this at the same entry, and it changes an index even in a new cluster. */
-    if (rc == 0 && before < FEATURE_LEVEL_MIN) {
-        rc = primary_upgrade(primary);
-        rc = rc != 0 ? rc : claim_rebuild(primary);
-    }
-    return rc != 0 || command->state_limit_bytes == 0
-               ? rc
-               : state_limit_set(apply->txn, command->state_limit_bytes);
+    return state_limit_set(apply->txn, command->state_limit_bytes);
 }
 
 static int apply_type(struct apply *apply, const struct command *command,
@@ -386,7 +376,7 @@ static int apply_type(struct apply *apply, const struct command *command,
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
     case COMMAND_FEATURE_LEVEL:
         apply->result->ok = true;
-        return apply_feature_level(apply, command, primary);
+        return apply_feature_level(apply, command);
     case COMMAND_AGENT_CAS:
         apply->result->ok = true;
         return agent_cas_add(apply->txn, apply->index, &command->agent_cas);
@@ -592,28 +582,39 @@ struct slice command_deleted_key(struct slice bytes)
     return SLICE_EMPTY;
 }
 
-bool command_differs_at_level_4(struct slice bytes, bool plain_state)
+/* Returns true for the commands with which the first leader starts a log. */
+static bool type_founds_cluster(enum command_type type)
 {
-    struct command command;
+    return type == COMMAND_LEADER_START || type == COMMAND_AUTOPILOT ||
+           type == COMMAND_CLUSTER_ID || type == COMMAND_FEATURE_LEVEL;
+}
 
-    /* command_apply reports a command that it does not know. */
-    if (!command_decode(bytes, &command) || command.type == COMMAND_FEATURE_LEVEL) {
-        return false;
+int command_needs_old_rules(struct store_txn *txn, struct slice bytes, bool *needs)
+{
+    const enum command_type type = command_type_of(command_unwrap(bytes));
+    enum feature_level level;
+    struct state_size size;
+    uint64_t sessions, services;
+    int rc = feature_level_get(txn, &level);
+
+    *needs = false;
+    if (rc != STORE_OK || level >= FEATURE_LEVEL_MIN) {
+        return rc;
     }
-    if (!plain_state) {
-        return true;
+    if ((rc = store_table_count(txn, STORE_SESSION, &sessions)) != STORE_OK ||
+        (rc = store_table_count(txn, STORE_SERVICE, &services)) != STORE_OK ||
+        (rc = state_size_get(txn, &size)) != STORE_OK) {
+        return rc;
     }
-    if (command.type == COMMAND_REGISTER) {
-        return command.registration.check_count > 0 ||
-               (command.registration.has_service &&
-                primary_concerns(&command.registration.service));
+    if (level < FEATURE_LEVEL_0_5) {
+        *needs = !type_founds_cluster(type) || sessions > 0 || services > 0;
+        return STORE_OK;
     }
-    if (command.type == COMMAND_KV) {
-        return command.kv.verb == COMMAND_KV_DELETE_PREFIX;
-    }
-    if (command.type == COMMAND_REAP) {
-        return command.tombstone_index > 0;
-    }
-    return command.type == COMMAND_SESSION_CREATE || command.type == COMMAND_TXN ||
-           command.type == COMMAND_RESTORE;
+    /* Level 5 had other rules for Patroni's locks, and for restores. */
+    *needs = type == COMMAND_SESSION_CREATE || sessions > 0 || type == COMMAND_RESTORE;
+    /* It did not limit the ties of one node. A transaction can add many at once. */
+    *needs |= services >= PRIMARY_SERVICE_TIES_MAX || type == COMMAND_TXN;
+    /* It divided the reserve of a nearly full state differently. */
+    *needs |= size.bytes > size.limit_bytes / 2;
+    return STORE_OK;
 }

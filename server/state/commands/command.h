@@ -44,8 +44,6 @@
 enum {
     /* The version of a command in the base encoding, FEATURE_LEVEL_0_4. */
     COMMAND_VERSION = 1,
-    /* Release 0.4.0 wrote some commands with this version, which has the same meaning. */
-    COMMAND_VERSION_ALIAS = 2,
     /* Maximum length of a KV key. Only delete-prefix accepts an empty key. */
     COMMAND_KEY_BYTES_MAX = 64 * 1024,
     /* Maximum length of the cause given for destroying a session. */
@@ -134,7 +132,7 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
                        const struct uuid *session);
 /* Encodes the creation of a session. The caller chooses its ID, which must not be zero. */
 void command_encode_session_create(struct buffer *out, const struct session *session);
-/* Encodes a call of session_set_accessor. It needs FEATURE_LEVEL_0_6. */
+/* Encodes a call of session_set_accessor. */
 void command_encode_session_token(struct buffer *out, const struct uuid *id, struct slice accessor);
 /* Encodes the destruction of a session. `cause` is a text such as "ttl expired" that every server
  * logs. The text is truncated to COMMAND_CAUSE_BYTES_MAX. */
@@ -191,11 +189,10 @@ void command_encode_query(struct buffer *out, enum query_verb verb, const struct
 void command_encode_txn(struct buffer *out, struct slice ops);
 
 /* Encodes one step of a restore. For ADD, `records` is a chunk written by restore_record_put. For
- * FINISH, it is the output of restore_origin_encode, and `sum` is required. For the other steps
- * `records` is empty and `sum` may be NULL. */
+ * FINISH, it is the output of restore_origin_encode, and `record_count` is the number of records in
+ * all chunks. For the other steps `records` is empty. Only FINISH uses `record_count`. */
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
-                            const struct uuid *id, struct slice records,
-                            const struct restore_sum *sum);
+                            const struct uuid *id, struct slice records, uint64_t record_count);
 /* Encodes a batch of coordinates, in the format that coordinates_valid accepts. */
 void command_encode_coordinates(struct buffer *out, struct slice batch);
 
@@ -321,9 +318,10 @@ struct command_observer {
 int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct slice bytes,
                   const struct command_observer *observer, struct command_result *result);
 
-/* Returns true if the encoded command may have had another effect at level 4, whose rules this
- * version lacks. `plain_state` comes from feature_level_inspect. A command for which the result is
- * false leaves a plain state plain. */
-bool command_differs_at_level_4(struct slice bytes, bool plain_state);
+/* Sets `*needs` if the state in `txn` is below FEATURE_LEVEL_MIN, and the encoded command may have
+ * had another effect under the rules of that level, which this version lacks. A site that 0.7.0 has
+ * founded passes the lower levels in its first entries, and those do not need the old rules.
+ * Returns 0 or a store error. */
+int command_needs_old_rules(struct store_txn *txn, struct slice bytes, bool *needs);
 
 #endif

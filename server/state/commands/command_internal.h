@@ -49,7 +49,7 @@ struct command {
         struct {
             enum command_restore_step step;
             struct uuid id;
-            struct restore_sum sum;
+            uint64_t record_count;
             struct restore_origin origin;
             struct slice records;
         } restore;

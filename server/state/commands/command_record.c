@@ -185,15 +185,11 @@ void command_encode_primary_switch(struct buffer *out, bool on)
 
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep)
 {
-    encode_header_at(out, COMMAND_PRIMARY_KEEP,
-                     keep->accepting ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4);
+    encode_header(out, COMMAND_PRIMARY_KEEP);
     buffer_put_string(out, keep->node);
     buffer_put_string(out, keep->service_id);
     put_uuid(out, &keep->session);
     buffer_put_u64(out, keep->check_index);
-    if (keep->accepting) {
-        buffer_put_u8(out, true); /* Only the version of level 5 has this field. */
-    }
     buffer_put_u8(out, keep->kept);
 }
 
@@ -229,16 +225,15 @@ void command_encode_early_end(struct buffer *out, const struct early_end *end)
 }
 
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
-                            const struct uuid *id, struct slice records,
-                            const struct restore_sum *sum)
+                            const struct uuid *id, struct slice records, uint64_t record_count)
 {
     encode_header_at(out, COMMAND_RESTORE,
                      step == COMMAND_RESTORE_ADD ? restore_records_level(records)
                                                  : FEATURE_LEVEL_0_4);
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
-    buffer_put_u64(out, sum == NULL ? 0 : sum->records);
-    buffer_put_u64(out, sum == NULL ? 0 : sum->hash);
+    buffer_put_u64(out, record_count);
+    buffer_put_u64(out, 0); /* Reserved. */
     buffer_append_slice(out, records);
 }
 
@@ -468,8 +463,8 @@ static bool decode_restore(struct reader *reader, struct command *out)
     const uint8_t step = reader_u8(reader);
 
     out->restore.id = reader_uuid(reader);
-    out->restore.sum.records = reader_u64(reader);
-    out->restore.sum.hash = reader_u64(reader);
+    out->restore.record_count = reader_u64(reader);
+    (void)reader_u64(reader); /* Reserved. */
     if (reader->failed || step < COMMAND_RESTORE_BEGIN || step > COMMAND_RESTORE_ABORT ||
         uuid_is_zero(&out->restore.id)) {
         return false;
@@ -493,13 +488,12 @@ static bool decode_last_flag(struct reader *reader, bool *flag)
     return value <= 1 && reader_done(reader);
 }
 
-static bool decode_keep(struct reader *reader, uint8_t version, struct primary_keep *out)
+static bool decode_keep(struct reader *reader, struct primary_keep *out)
 {
     out->node = reader_string(reader);
     out->service_id = reader_string(reader);
     out->session = reader_uuid(reader);
     out->check_index = reader_u64(reader);
-    out->accepting = version >= FEATURE_LEVEL_0_5 && reader_u8(reader) == 1;
     return decode_last_flag(reader, &out->kept);
 }
 
@@ -516,7 +510,7 @@ static bool decode_early_end(struct reader *reader, struct early_end *out)
 
 static bool version_is_supported(uint8_t version)
 {
-    return version == COMMAND_VERSION || version == COMMAND_VERSION_ALIAS ||
+    return version == COMMAND_VERSION ||
            (version > FEATURE_LEVEL_0_4 && version <= FEATURE_LEVEL_MAX);
 }
 
@@ -600,7 +594,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_PRIMARY_SWITCH:
         return decode_last_flag(&reader, &out->primary_on);
     case COMMAND_PRIMARY_KEEP:
-        return decode_keep(&reader, version, &out->keep);
+        return decode_keep(&reader, &out->keep);
     case COMMAND_DISMISS:
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);

@@ -6,13 +6,11 @@
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/kv.h"
-#include "kv/util/hash.h"
 #include "server/state/commands/restore_internal.h"
 #include "server/state/commands/state_limit.h"
 #include "server/state/primary/claim.h"
 #include "server/state/primary/primary_write.h"
 #include "server/state/tables/acl.h"
-#include "server/state/tables/feature_level.h"
 
 bool restore_takes(enum store_table table)
 {
@@ -111,20 +109,6 @@ enum feature_level restore_records_level(struct slice records)
         }
     }
     return level;
-}
-
-void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
-                     struct slice value)
-{
-    uint64_t hash = hash_step(HASH_INITIAL, table);
-
-    hash = hash_slice(hash, key);
-    /* Hash the key's length too, so that moving bytes between key and value changes the hash. */
-    hash = hash_step(hash, key.size);
-    hash = hash_slice(hash, value);
-    sum->records++;
-    /* Adding the hashes makes the result independent of the order of the records. */
-    sum->hash += hash;
 }
 
 /* --- staging --- */
@@ -230,18 +214,6 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
     return rc != 0 ? rc : head_put(txn, &head);
 }
 
-int restore_staged_bytes(struct store_txn *txn, uint64_t *bytes)
-{
-    enum feature_level level;
-    const int rc = feature_level_get(txn, &level);
-
-    *bytes = 0;
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_6) {
-        return rc;
-    }
-    return store_staged_size_get(txn, bytes);
-}
-
 int restore_abort(struct store_txn *txn, const struct uuid *id)
 {
     struct restore_head head;
@@ -278,8 +250,7 @@ int restore_reap(struct store_txn *txn, struct session_stamp stamp)
  * once, and afterwards visits only the records that need attention. */
 struct restore_plan {
     struct buffer keys[STORE_TABLE_COUNT]; /* The keys of those records, as strings. */
-    struct restore_sum sum;                /* Of all staged records. */
-    bool hashes;                           /* sum.hash is computed. */
+    uint64_t record_count;                 /* Of all staged records. */
 };
 
 /* A position in the records of one table, either in the state or in STORE_STAGED. */
@@ -323,11 +294,7 @@ static int plan_table(struct restore_plan *plan, struct store_txn *txn,
             restore_is_patroni_key(key)) {
             buffer_put_string(keys, key);
         }
-        if (plan->hashes) {
-            restore_sum_add(&plan->sum, rules->table, key, staged.value);
-        } else {
-            plan->sum.records++;
-        }
+        plan->record_count++;
     }
     for (; old.rc == STORE_OK; cursor_next(&old)) {
         buffer_put_string(keys, old.key);
@@ -367,13 +334,11 @@ static int table_fits(struct store_txn *txn, const struct restore_table *rules, 
 }
 
 /* Fills the plan, and verifies that the staged records are consistent and complete. */
-static int plan_make(struct restore_plan *plan, struct store_txn *txn,
-                     const struct restore_sum *expected, struct errmsg *err)
+static int plan_make(struct restore_plan *plan, struct store_txn *txn, uint64_t record_count,
+                     struct errmsg *err)
 {
-    enum feature_level level;
-    int rc = feature_level_get(txn, &level);
+    int rc = STORE_OK;
 
-    plan->hashes = rc == STORE_OK && level < FEATURE_LEVEL_0_6;
     for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
         const struct restore_table *rules = &restore_tables[i];
 
@@ -382,8 +347,7 @@ static int plan_make(struct restore_plan *plan, struct store_txn *txn,
             rc = table_fits(txn, rules, buffer_slice(&plan->keys[rules->table]), err);
         }
     }
-    if (rc == STORE_OK && (plan->sum.records != expected->records ||
-                           (plan->hashes && plan->sum.hash != expected->hash))) {
+    if (rc == STORE_OK && plan->record_count != record_count) {
         return errmsg_set(err, RESTORE_EINVAL,
                           "part of the snapshot did not reach the servers; run the restore again");
     }
@@ -615,7 +579,7 @@ static int state_replace(struct store_txn *txn, const struct restore_plan *plan,
 }
 
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                   const struct uuid *id, const struct restore_sum *sum,
+                   const struct uuid *id, uint64_t record_count,
                    const struct restore_origin *origin, struct errmsg *err)
 {
     struct restore_head head = {.done = false};
@@ -627,12 +591,12 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     if (rc != 0 || head.done) {
         return rc;
     }
-    rc = restore_staged_bytes(txn, &staged_bytes);
+    rc = store_staged_size_get(txn, &staged_bytes);
     if (rc == 0 && origin->index > 0) {
         rc = origin_fits(txn, staged_bytes, err);
     }
     if (rc == 0) {
-        rc = plan_make(&plan, txn, sum, err);
+        rc = plan_make(&plan, txn, record_count, err);
     }
     if (rc == 0 && origin->index > 0) {
         rc = origin_apply(txn, origin, &index);

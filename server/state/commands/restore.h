@@ -45,7 +45,7 @@ bool restore_takes(enum store_table table);
  * restore_takes. */
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value);
 
-/* Like restore_record_put, but needs feature level 6. A KV entry that has no flags and has never
+/* Like restore_record_put, but shorter. A KV entry that has no flags and has never
  * been locked is encoded without those fields. It consists of an empty string, the entry's two
  * indexes, and a record that holds only the entry's value. */
 void restore_record_put_compact(struct buffer *out, enum store_table table, struct slice key,
@@ -55,16 +55,6 @@ bool restore_records_valid(struct slice records);
 /* Returns the highest feature level that a record in the chunk needs. Levels up to
  * FEATURE_LEVEL_MIN are not told apart. */
 enum feature_level restore_records_level(struct slice records);
-
-/* The count and checksum of all records in a restore. Initialize it to zero. From feature level 6,
- * only the count is compared: it reveals a lost chunk, and the Raft log has its own checksums. */
-struct restore_sum {
-    uint64_t records;
-    uint64_t hash;
-};
-/* Adds a record to the count and checksum in `sum`. The order of the records does not matter. */
-void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
-                     struct slice value);
 
 /* Additional data for restoring a state that is imported from Consul. Clients still hold indexes
  * that they got from Consul. All records therefore keep their indexes, and later writes get indexes
@@ -97,19 +87,16 @@ int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struc
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
                 struct slice records, struct errmsg *err);
 /* Verifies the staged records and makes them the new state. This takes time proportional to the
- * size of the old and the new state. Returns RESTORE_EINVAL if records are missing or inconsistent.
- * Repeating a successful call succeeds and has no effect. The function does not record individual
- * changes, so the caller must wake all blocking queries after the commit. */
+ * size of the old and the new state. Returns RESTORE_EINVAL if the records are inconsistent, or if
+ * there are not `record_count` of them. Repeating a successful call succeeds and has no effect. The
+ * function does not record individual changes, so the caller must wake all blocking queries after
+ * the commit. */
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                   const struct uuid *id, const struct restore_sum *sum,
+                   const struct uuid *id, uint64_t record_count,
                    const struct restore_origin *origin, struct errmsg *err);
 /* Discards the staged records if they belong to the restore `id`, or to any restore if `id` is
  * NULL. Returns 0 or a store error. */
 int restore_abort(struct store_txn *txn, const struct uuid *id);
-/* Gets the logical size of the staged records, which count against the size limit apart from the
- * state that they will replace. Below feature level 6, they count as part of the state, and the
- * size is 0. Returns 0 or a store error. */
-int restore_staged_bytes(struct store_txn *txn, uint64_t *bytes);
 /* Discards a restore that has been idle for RESTORE_IDLE_MS. Returns 0 or a store error. */
 int restore_reap(struct store_txn *txn, struct session_stamp stamp);
 

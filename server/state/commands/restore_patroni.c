@@ -11,7 +11,6 @@
 #include "server/state/commands/takeover.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim.h"
-#include "server/state/tables/feature_level.h"
 
 /* These sets are kept in STORE_STAGED, under the numbers of tables that no backup transfers. */
 #define KNOWN_CLUSTERS STORE_INDEX
@@ -282,14 +281,9 @@ int restore_spare_patroni(struct store_txn *txn, uint64_t index,
         {STORE_CHECK, visit_registration},
     };
     struct takeover takeover;
-    enum feature_level level;
-    int rc = feature_level_get(txn, &level);
-
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_6) {
-        return rc;
-    }
     /* During a migration, the copy from Consul is newer than the state that it replaces. */
-    rc = takeover_get(txn, &takeover);
+    int rc = takeover_get(txn, &takeover);
+
     if (rc != STORE_OK || takeover.phase == TAKEOVER_STANDBY ||
         takeover.phase == TAKEOVER_SWITCHING || takeover.phase == TAKEOVER_RETURNED) {
         return rc;

@@ -10,7 +10,6 @@
 #include "kv/util/macros.h"
 #include "server/state/commands/command_internal.h"
 #include "server/state/patroni/patroni.h"
-#include "server/state/tables/feature_level.h"
 
 #define STATE_LIMIT_KEY SLICE_LITERAL("state-limit")
 
@@ -410,15 +409,13 @@ int state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
     const uint64_t reserve_from = growth->before.reserve_from_bytes;
     const uint64_t reserve = limit - start;
     uint64_t bytes = 0, staged = 0, records = 0;
-    enum feature_level level;
     int rc = store_size_get(txn, &bytes);
 
     assert(growth->near_limit);
-    if (rc != STORE_OK || (rc = restore_staged_bytes(txn, &staged)) != STORE_OK ||
-        (rc = feature_level_get(txn, &level)) != STORE_OK) {
+    if (rc != STORE_OK || (rc = store_staged_size_get(txn, &staged)) != STORE_OK) {
         return rc;
     }
-    if (level >= FEATURE_LEVEL_0_6 && command->type == COMMAND_RESTORE) {
+    if (command->type == COMMAND_RESTORE) {
         /* A staged record has one more byte, and a backup of a full state must fit. */
         *fits = staged - staged / STORE_RECORD_OVERHEAD_BYTES <= reserve_from + reserve;
         return STORE_OK;
@@ -428,7 +425,7 @@ int state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
     if (*fits || bytes > reserve_from + reserve) {
         return STORE_OK;
     }
-    if (level >= FEATURE_LEVEL_0_6 && command->type == COMMAND_ACL) {
+    if (command->type == COMMAND_ACL) {
         *fits = bytes <= reserve_from + reserve / 4 * 3;
         return STORE_OK;
     }
@@ -443,7 +440,7 @@ int state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
         return rc;
     }
     rc = serves_patroni(txn, growth->command, command, fits);
-    if (rc != STORE_OK || !*fits || level < FEATURE_LEVEL_0_6) {
+    if (rc != STORE_OK || !*fits) {
         return rc;
     }
     return allowance_fits(txn, growth->command, command, reserve, fits);

@@ -8,7 +8,7 @@
  * A command that does not enlarge the state is never refused. Neither is one for which
  * command_grows is false. The last part of the limit is a reserve. Its first half is open to
  * updates of existing catalog and ACL records, and all of it to Patroni (command_serves_patroni).
- * From feature level 6, three quarters of it are open to all ACL changes, each Patroni cluster has
+ * Three quarters of it are open to all ACL changes, each Patroni cluster has
  * an allowance, and the records of a restore count apart from the state that they will replace.
  *
  * These rules must not change without a new feature level. */

@@ -2,8 +2,6 @@
 
 #include "server/state/patroni/patroni.h"
 
-#include <ctype.h>
-
 #include "kv/util/decimal.h"
 #include "server/state/patroni/patroni_json.h"
 
@@ -87,60 +85,11 @@ void patroni_service_name(struct buffer *out, struct slice scope)
 
 /* --- the value of a member key --- */
 
-/* Returns the string member `name` of a JSON object without decoding escapes, or an empty slice.
- * If `bare` is set, a value without quotes, such as true or 1, is returned too. Members of nested
- * objects, such as Patroni's tags, are skipped. This reader accepts malformed JSON. It remains only
- * because servers must get the same results as version 0.5.0 at feature level 5. */
-static struct slice level_5_value(struct slice json, const char *name, bool bare)
-{
-    /* The previous JSON string, which is the member's name when a value follows. */
-    struct slice last = SLICE_EMPTY;
-    bool is_value = false;
-    long depth = 0;
-
-    for (size_t i = 0; i < json.size; i++) {
-        const char c = json.data[i];
-
-        if (c == '"') {
-            const size_t begin = ++i;
-
-            while (i < json.size && json.data[i] != '"') {
-                i += json.data[i] == '\\' ? 2 : 1;
-            }
-            if (i >= json.size) {
-                break;
-            }
-            const struct slice text = slice_from(json.data + begin, i - begin);
-
-            if (depth == 1 && is_value && slice_equal(last, slice_from_text(name))) {
-                return text;
-            }
-            last = text;
-        } else if (bare && is_value && depth == 1 && isalnum((unsigned char)c) &&
-                   slice_equal(last, slice_from_text(name))) {
-            const size_t begin = i;
-
-            while (i < json.size && isalnum((unsigned char)json.data[i])) {
-                i++;
-            }
-            return slice_from(json.data + begin, i - begin);
-        } else if (c == ':' || c == ',') {
-            is_value = c == ':';
-        } else {
-            depth += (c == '{' || c == '[') - (c == '}' || c == ']');
-        }
-    }
-    return SLICE_EMPTY;
-}
-
 /* Returns a string in a member key without decoding escapes, or an empty slice. A conn_url has
  * escapes if the database's name is not ASCII. Patroni writes the fields that matter here first, so
  * long or unusual tags cannot hide them. */
-static struct slice member_text(enum feature_level level, struct slice json, const char *name)
+static struct slice member_text(struct slice json, const char *name)
 {
-    if (level < FEATURE_LEVEL_0_6) {
-        return level_5_value(json, name, false);
-    }
     const struct slice value = patroni_json_get_first(json, name);
 
     if (!slice_starts_with(value, SLICE_LITERAL("\""))) {
@@ -166,10 +115,9 @@ static struct slice url_address(struct slice url)
     return slice_from(rest.data + begin, end - begin);
 }
 
-bool patroni_member_endpoint(enum feature_level level, struct slice value, struct slice *host,
-                             uint32_t *port)
+bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port)
 {
-    return patroni_url_endpoint(member_text(level, value, "conn_url"), host, port);
+    return patroni_url_endpoint(member_text(value, "conn_url"), host, port);
 }
 
 bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port)
@@ -202,16 +150,16 @@ bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
     struct slice own_host;
     uint32_t own_port;
 
-    return patroni_member_endpoint(FEATURE_LEVEL_MAX, value, &own_host, &own_port) &&
+    return patroni_member_endpoint(value, &own_host, &own_port) &&
            slice_equal_nocase(own_host, host) &&
            (own_port == PATRONI_NO_PORT ? 0 : own_port) == port;
 }
 
-bool patroni_member_leads(enum feature_level level, struct slice value)
+bool patroni_member_leads(struct slice value)
 {
-    const struct slice role = member_text(level, value, "role");
+    const struct slice role = member_text(value, "role");
 
-    return slice_equal(member_text(level, value, "state"), SLICE_LITERAL("running")) &&
+    return slice_equal(member_text(value, "state"), SLICE_LITERAL("running")) &&
            (slice_equal(role, SLICE_LITERAL("primary")) ||
             slice_equal(role, SLICE_LITERAL("master")) ||
             slice_equal(role, SLICE_LITERAL("standby_leader")));
@@ -226,29 +174,28 @@ static bool is_one_of(struct slice text, const char *const *words)
     return *words != NULL;
 }
 
-bool patroni_member_writes(enum feature_level level, struct slice value, bool holds_lock)
+bool patroni_member_writes(struct slice value, bool holds_lock)
 {
     static const char *const read_only[] = {"standby_leader", "demoted", NULL};
     static const char *const writing[] = {"primary", "master", "promoted", NULL};
     static const char *const down[] = {"stopping", "stopped", "crashed", "start failed", NULL};
-    const struct slice role = member_text(level, value, "role");
+    const struct slice role = member_text(value, "role");
 
-    return holds_lock
-               ? !is_one_of(role, read_only)
-               : is_one_of(role, writing) && !is_one_of(member_text(level, value, "state"), down);
+    return holds_lock ? !is_one_of(role, read_only)
+                      : is_one_of(role, writing) && !is_one_of(member_text(value, "state"), down);
 }
 
-bool patroni_member_replicates(enum feature_level level, struct slice value)
+bool patroni_member_replicates(struct slice value)
 {
     static const char *const up[] = {"running", "streaming", NULL};
 
-    return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("replica")) &&
-           is_one_of(member_text(level, value, "state"), up);
+    return slice_equal(member_text(value, "role"), SLICE_LITERAL("replica")) &&
+           is_one_of(member_text(value, "state"), up);
 }
 
-bool patroni_member_is_standby_leader(enum feature_level level, struct slice value)
+bool patroni_member_is_standby_leader(struct slice value)
 {
-    return slice_equal(member_text(level, value, "role"), SLICE_LITERAL("standby_leader"));
+    return slice_equal(member_text(value, "role"), SLICE_LITERAL("standby_leader"));
 }
 
 uint64_t patroni_member_version(struct slice value)
@@ -262,16 +209,13 @@ uint64_t patroni_member_version(struct slice value)
     return PATRONI_VERSION(parts[0], parts[1], parts[2]);
 }
 
-struct slice patroni_member_address(enum feature_level level, struct slice value)
+struct slice patroni_member_address(struct slice value)
 {
-    return url_address(member_text(level, value, "conn_url"));
+    return url_address(member_text(value, "conn_url"));
 }
 
-bool patroni_is_paused(enum feature_level level, struct slice value)
+bool patroni_is_paused(struct slice value)
 {
-    if (level < FEATURE_LEVEL_0_6) {
-        return patroni_json_is(level_5_value(value, "pause", true), PATRONI_JSON_YES);
-    }
     return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
 }
 

@@ -3,16 +3,12 @@
 
 /* Recognizes the keys, sessions and values that Patroni writes. The functions accept any bytes, and
  * their results borrow from their arguments. They allocate nothing, because a failed allocation
- * must not make one server read a value differently from the others.
- *
- * `level` selects how JSON is read. The state machine passes the cluster's feature level, and other
- * callers pass FEATURE_LEVEL_MAX. */
+ * must not make one server read a value differently from the others. */
 
 #include <stdbool.h>
 #include <stdint.h>
 
 #include "kv/util/buffer.h"
-#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 
 /* A Patroni cluster's KV keys share a prefix. The leader key is that prefix followed by
@@ -39,8 +35,7 @@ bool patroni_session_matches(struct slice session_name, struct slice prefix, str
                              struct slice *scope);
 /* Reads the host and port of the conn_url in `value`, the JSON in a Patroni member key. If the URL
  * has no port, `*port` is PATRONI_NO_PORT. Returns false if there is no such URL. */
-bool patroni_member_endpoint(enum feature_level level, struct slice value, struct slice *host,
-                             uint32_t *port);
+bool patroni_member_endpoint(struct slice value, struct slice *host, uint32_t *port);
 /* Like patroni_member_endpoint, for the text of any URL. */
 bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port);
 /* Returns true if Patroni registers the member whose key has this `value` with this host and port.
@@ -48,25 +43,25 @@ bool patroni_url_endpoint(struct slice url, struct slice *host, uint32_t *port);
 bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port);
 /* Returns true if `value`, the JSON in a Patroni member key, has the state "running" and the role
  * "primary", "master" or "standby_leader". */
-bool patroni_member_leads(enum feature_level level, struct slice value);
+bool patroni_member_leads(struct slice value);
 /* Appends the service name that Patroni derives from `scope`, the name of its cluster. `scope` is
  * expected to be ASCII. Sets out->failed if memory runs out. */
 void patroni_service_name(struct buffer *out, struct slice scope);
 
 /* Returns true if the member whose key has the JSON `value` may be accepting writes. A member that
  * holds the lock may, even if it still reports the role "replica". */
-bool patroni_member_writes(enum feature_level level, struct slice value, bool holds_lock);
+bool patroni_member_writes(struct slice value, bool holds_lock);
 /* Returns true if `value`, the JSON in a member key, describes a running replica. */
-bool patroni_member_replicates(enum feature_level level, struct slice value);
+bool patroni_member_replicates(struct slice value);
 /* Returns true if `value`, the JSON in a member key, has the role "standby_leader". */
-bool patroni_member_is_standby_leader(enum feature_level level, struct slice value);
+bool patroni_member_is_standby_leader(struct slice value);
 #define PATRONI_VERSION(major, minor, patch) (((major) * 1000U + (minor)) * 1000U + (patch))
 /* Returns the PATRONI_VERSION in `value`, the JSON in a member key, or 0 if it has none. */
 uint64_t patroni_member_version(struct slice value);
 /* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */
-struct slice patroni_member_address(enum feature_level level, struct slice value);
+struct slice patroni_member_address(struct slice value);
 /* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */
-bool patroni_is_paused(enum feature_level level, struct slice value);
+bool patroni_is_paused(struct slice value);
 /* Appends `config`, the JSON in a "config" key, with "pause" turned on. Sets out->failed if memory
  * runs out. */
 void patroni_config_pause(struct buffer *out, struct slice config);

@@ -97,8 +97,7 @@ int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice 
 
 /* Sets `*paused` if `key` is the key of a running member, and either that key or the cluster's
  * configuration says so. The member's own view matters if the cluster has just been resumed. */
-static int member_is_paused(struct store_txn *txn, enum feature_level level, struct slice key,
-                            bool *paused)
+static int member_is_paused(struct store_txn *txn, struct slice key, bool *paused)
 {
     struct slice prefix = SLICE_EMPTY, name;
     struct patroni_member member;
@@ -111,14 +110,13 @@ static int member_is_paused(struct store_txn *txn, enum feature_level level, str
     }
     if (rc == STORE_OK) {
         rc = patroni_get(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
-        *paused |= patroni_is_paused(level, member.value) ||
-                   (rc == STORE_OK && patroni_is_paused(level, config.value));
+        *paused |=
+            patroni_is_paused(member.value) || (rc == STORE_OK && patroni_is_paused(config.value));
     }
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-int patroni_session_is_paused(struct store_txn *txn, enum feature_level level,
-                              const struct uuid *session, bool *paused)
+int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session, bool *paused)
 {
     struct store_scan scan;
     struct slice key, value;
@@ -132,8 +130,7 @@ int patroni_session_is_paused(struct store_txn *txn, enum feature_level level,
     for (int i = 0; i < SESSION_KEYS_MAX && rc == STORE_OK &&
                     (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
          i++) {
-        rc = slice_take_prefix(&key, id) ? member_is_paused(txn, level, key, paused)
-                                         : STORE_ECORRUPT;
+        rc = slice_take_prefix(&key, id) ? member_is_paused(txn, key, paused) : STORE_ECORRUPT;
     }
     store_scan_end(&scan);
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;

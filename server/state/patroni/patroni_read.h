@@ -43,7 +43,6 @@ struct patroni_member {
 int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
                        struct patroni_member *out);
 /* Sets `*paused` if the session belongs to a Patroni member whose cluster is paused. */
-int patroni_session_is_paused(struct store_txn *txn, enum feature_level level,
-                              const struct uuid *session, bool *paused);
+int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session, bool *paused);
 
 #endif

@@ -5,7 +5,6 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
-#include "server/state/tables/feature_level.h"
 
 enum { CLAIM_KEY_HEAD_BYTES = 3 };
 
@@ -221,7 +220,6 @@ static enum claim_state member_evaluate_silent(const struct claim *claim, struct
 static int member_update(const struct cluster *cluster, struct slice member, bool *running)
 {
     struct patroni_member report;
-    enum feature_level level;
     struct claim old;
     struct slice holder = SLICE_EMPTY;
     int rc = patroni_member_get(cluster->write->txn, cluster->prefix, member, &report);
@@ -230,9 +228,6 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
     rc = store_ignore_missing(rc);
     rc = rc != STORE_OK ? rc : member_get_claim(cluster, member, &old);
     rc = rc != STORE_OK ? rc : cluster_get_holder(cluster, &holder);
-    if (rc == STORE_OK) {
-        rc = feature_level_get(cluster->write->txn, &level);
-    }
     if (rc != STORE_OK) {
         return rc;
     }
@@ -240,11 +235,11 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
 
     if (*running) {
         /* Patroni promotes right after it takes the lock, and may hang before it reports that. */
-        claim.state = patroni_member_writes(level, report.value, slice_equal(holder, member))
+        claim.state = patroni_member_writes(report.value, slice_equal(holder, member))
                           ? CLAIM_ACTIVE
                           : CLAIM_NONE;
         claim.node = journal_cut(report.node);
-        claim.address = journal_cut(patroni_member_address(level, report.value));
+        claim.address = journal_cut(patroni_member_address(report.value));
     } else {
         claim.state = member_evaluate_silent(&old, holder);
     }

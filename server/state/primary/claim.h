@@ -60,8 +60,8 @@ bool claim_record_valid(struct slice key, struct slice value);
 /* Updates the claims to match the changes that a command has made. `mark` is what
  * store_changes_mark returned before the command ran. */
 int claim_follow(const struct primary_write *write, size_t mark);
-/* Updates the claims of all running members. Call it after a restore, and when the feature level
- * has risen: an idle primary does not write its keys again. */
+/* Updates the claims of all running members. Call it after a restore, because an idle
+ * primary does not write its keys again. */
 int claim_rebuild(const struct primary_write *write);
 
 /* An operator's request to end a warning. An empty `member` stands for CLAIM_REPLICATED. */

@@ -44,7 +44,6 @@ enum early_reason {
     EARLY_NO_SYNC,
     EARLY_NO_SUCCESSOR,
     EARLY_NO_AGENT,
-    EARLY_UPGRADING, /* The conditions of version 0.5.0 hold, but the feature level is below 6. */
     EARLY_OLD_PATRONI,
     /* Only early_status reports the remaining reasons. */
     EARLY_FORBIDDEN,
@@ -105,7 +104,6 @@ enum early_phase {
     EARLY_PHASE_SILENT,    /* The prober `detail` does not report. */
     EARLY_PHASE_UNREACHED, /* The prober `detail` has not reached the primary. */
     EARLY_PHASE_ARMED,
-    /* The remaining phases need FEATURE_LEVEL_0_6. */
     EARLY_PHASE_UNFENCED, /* The standby's agent `detail` has not observed the fence. */
     EARLY_PHASE_RETAKEN,  /* The primary has recently lost the lock and taken it again. */
     EARLY_PHASES

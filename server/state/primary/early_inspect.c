@@ -10,7 +10,6 @@
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
-#include "server/state/tables/feature_level.h"
 
 #define SETTING "early_failover"
 
@@ -21,7 +20,6 @@ struct keys {
     struct store_txn *txn;
     struct slice leader_key, prefix;
     struct kv_entry config, sync, failover, leader;
-    enum feature_level level;
     struct session session; /* the lock's session, once inspect_primary has found it */
     int error;              /* the first store error other than STORE_ENOTFOUND */
 };
@@ -56,7 +54,6 @@ static bool keys_begin(struct keys *keys, struct store_txn *txn, struct slice le
 
 static void keys_read_rest(struct keys *keys)
 {
-    (void)found(keys, feature_level_get(keys->txn, &keys->level)); /* keys->error has a failure. */
     keys->sync = keys_get(keys, PATRONI_SYNC);
     keys->failover = keys_get(keys, PATRONI_FAILOVER);
     keys->leader = keys_get(keys, PATRONI_LEADER);
@@ -118,9 +115,8 @@ static bool commits_wait(const struct keys *keys)
     static const char *const sections[] = {"parameters", "parameters_primary", "parameters_replica",
                                            "parameters_standby_leader", "recovery_conf"};
     const struct slice postgresql = patroni_json_get(keys->config.value, "postgresql");
-    const size_t count = keys->level < FEATURE_LEVEL_0_6 ? 1 : ARRAY_COUNT(sections);
 
-    for (size_t i = 0; i < count; i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(sections); i++) {
         const struct slice section = patroni_json_get(postgresql, sections[i]);
 
         if (!is_unset_or(patroni_json_get_nocase(section, "synchronous_commit"),
@@ -226,7 +222,7 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
         !found(keys, session_get(keys->txn, &keys->leader.session, &session)) ||
         session.ttl_ms == 0 || !patroni_session_matches(session.name, keys->prefix, name, &scope) ||
         !found(keys, patroni_member_get(keys->txn, keys->prefix, name, &member)) ||
-        !patroni_json_is_object(member.value) || !patroni_member_leads(keys->level, member.value)) {
+        !patroni_json_is_object(member.value) || !patroni_member_leads(member.value)) {
         return EARLY_NO_PRIMARY;
     }
     if (!slice_take_suffix(&before, scope) ||
@@ -234,7 +230,7 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
         return EARLY_CITUS;
     }
     /* The member's own view matters if the configuration has just changed. */
-    if (patroni_member_is_standby_leader(keys->level, member.value)) {
+    if (patroni_member_is_standby_leader(member.value)) {
         return EARLY_STANDBY_CLUSTER;
     }
     if (!is_unset_or(patroni_json_get(member.value, "pause"), PATRONI_JSON_NO)) {
@@ -270,14 +266,14 @@ static struct slice sync_text(const struct keys *keys, const char *name)
     return patroni_json_text(patroni_json_get(keys->sync.value, name));
 }
 
-static bool member_may_be_promoted(const struct keys *keys, struct slice member)
+static bool member_may_be_promoted(struct slice member)
 {
     const struct slice tags = patroni_json_get(member, "tags");
     const struct slice nofailover = patroni_json_get(tags, "nofailover");
     const struct slice priority = patroni_json_get(tags, "failover_priority");
 
     /* Patroni converts this tag with Python's bool(), for which the string "false" is true. */
-    return patroni_json_is_object(member) && patroni_member_replicates(keys->level, member) &&
+    return patroni_json_is_object(member) && patroni_member_replicates(member) &&
            is_unset_or(patroni_json_get(member, "pause"), PATRONI_JSON_NO) &&
            (nofailover.size == 0 || slice_equal(nofailover, SLICE_LITERAL("false"))) &&
            (priority.size == 0 || thousandths(priority) >= 1000);
@@ -332,7 +328,7 @@ static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *
         if ((tie.flags & (PRIMARY_LIVE | PRIMARY_HOLDER)) != PRIMARY_LIVE ||
             !sync_lists(standbys, tie.member) || plan_has_standby(plan, tie.node) ||
             !found(keys, patroni_member_get(keys->txn, keys->prefix, tie.member, &member)) ||
-            !member_may_be_promoted(keys, member.value)) {
+            !member_may_be_promoted(member.value)) {
             continue;
         }
         reason = EARLY_NO_AGENT;
@@ -381,17 +377,14 @@ static bool patroni_keeps_fence(struct slice member)
 
 /* Returns the highest CreateIndex of the other sessions that have the name of the lock's session,
  * or 0. Patroni creates one when it restarts. A session on another node may belong to anyone, and
- * counts only in the commands of version 0.5.0. */
+ * does not count. */
 static uint64_t namesake_index(struct keys *keys)
 {
     struct session_scan scan;
     struct session other;
     uint64_t index = 0;
-    const int rc = keys->level < FEATURE_LEVEL_0_6
-                       ? session_scan_begin(&scan, keys->txn)
-                       : session_scan_begin_node(&scan, keys->txn, keys->session.node);
 
-    if (!found(keys, rc)) {
+    if (!found(keys, session_scan_begin_node(&scan, keys->txn, keys->session.node))) {
         return 0;
     }
     while (found(keys, session_scan_next(&scan, &other))) {
@@ -410,9 +403,6 @@ static enum early_reason inspect_evidence(struct keys *keys, struct early_plan *
     struct early_target *target = &plan->target;
     struct kv_entry member;
 
-    if (keys->level < FEATURE_LEVEL_0_6) {
-        return EARLY_UPGRADING;
-    }
     if (!found(keys, patroni_get(keys->txn, keys->prefix, PATRONI_MEMBERS, keys->leader.value,
                                  &member)) ||
         !patroni_keeps_fence(member.value)) {
@@ -520,11 +510,7 @@ int early_end_apply(const struct primary_write *write, uint64_t term, const stru
 
     *session = (struct uuid){{0}};
     inspect_all(&keys, write->txn, end->leader_key, &plan);
-    /* Below feature level 6, the command comes from a leader of version 0.5.0. */
-    const bool ready = plan.reason == EARLY_READY ||
-                       (plan.reason == EARLY_UPGRADING && namesake_index(&keys) == 0);
-
-    if (keys.error != STORE_OK || !ready) {
+    if (keys.error != STORE_OK || plan.reason != EARLY_READY) {
         return keys.error;
     }
     const int rc = early_record_get(write->txn, end->leader_key, &record);

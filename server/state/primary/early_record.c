@@ -93,9 +93,9 @@ static bool tie_is_contradicted(struct store_txn *txn, const struct primary_tie 
         return false;
     }
     if ((tie->flags & PRIMARY_REPLICA) != 0) {
-        return !patroni_member_replicates(FEATURE_LEVEL_MAX, member.value);
+        return !patroni_member_replicates(member.value);
     }
-    return !patroni_member_leads(FEATURE_LEVEL_MAX, member.value);
+    return !patroni_member_leads(member.value);
 }
 
 int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsigned *flags)

@@ -121,7 +121,7 @@ static int cluster_read_remote(const struct cluster *cluster, const struct prima
     if (remote) {
         const bool current = flags_claim_leader(tie->flags)
                                  ? (tie->flags & PRIMARY_LEADING) != 0
-                                 : patroni_member_replicates(member->level, member->value);
+                                 : patroni_member_replicates(member->value);
 
         tie->flags |= PRIMARY_REMOTE | (current ? 0 : PRIMARY_OUTDATED);
     }
@@ -147,11 +147,9 @@ static int cluster_read_member(const struct cluster *cluster, struct primary_tie
         rc = declared ? primary_member_get(cluster->update, buffer_slice(&key), &member)
                       : primary_member_match(cluster->update, buffer_slice(&key), tie, &member);
     }
-    tie->flags &=
-        PRIMARY_INSTANCE_FLAGS | PRIMARY_KEEPING_FLAGS | PRIMARY_REMOTE | PRIMARY_OUTDATED;
+    tie->flags &= PRIMARY_INSTANCE_FLAGS | PRIMARY_KEPT | PRIMARY_REMOTE | PRIMARY_OUTDATED;
     if (rc == STORE_OK && (!declared || slice_equal_nocase(member.node, tie->node))) {
-        tie->flags |=
-            PRIMARY_LIVE | (patroni_member_leads(member.level, member.value) ? PRIMARY_LEADING : 0);
+        tie->flags |= PRIMARY_LIVE | (patroni_member_leads(member.value) ? PRIMARY_LEADING : 0);
         *session = member.session;
         if (!declared) {
             rc = cluster_read_remote(cluster, &member, tie);
@@ -297,11 +295,10 @@ static int cluster_evaluate(const struct cluster *cluster, struct primary_tie *t
         }
     }
     tie->session = cluster_keeping_session(cluster, tie, member_session);
-    if (uuid_is_zero(&tie->session) || !uuid_equal(&tie->session, &session_before) ||
-        (tie->flags & (PRIMARY_ACCEPTING | PRIMARY_HOLDER)) == PRIMARY_ACCEPTING) {
-        tie->flags &= ~(unsigned)PRIMARY_KEEPING_FLAGS;
+    if (uuid_is_zero(&tie->session) || !uuid_equal(&tie->session, &session_before)) {
+        tie->flags &= ~(unsigned)PRIMARY_KEPT;
     }
-    if (rc == STORE_OK && (tie->flags & PRIMARY_KEEPING_FLAGS) != 0) {
+    if (rc == STORE_OK && (tie->flags & PRIMARY_KEPT) != 0) {
         rc = node_failed_index(cluster->txn, tie->node, &failed_index);
     }
     tie->flags =
@@ -379,10 +376,7 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
         (keep->kept && (failed_index == 0 || failed_index != keep->check_index))) {
         return store_ignore_missing(rc);
     }
-    const bool accepting = keep->accepting && (tie.flags & PRIMARY_HOLDER) != 0;
-
-    tie.flags &= ~(unsigned)PRIMARY_KEEPING_FLAGS;
-    tie.flags |= accepting ? PRIMARY_ACCEPTING : 0;
-    tie.flags |= keep->kept || (accepting && failed_index != 0) ? PRIMARY_KEPT : 0;
+    tie.flags &= ~(unsigned)PRIMARY_KEPT;
+    tie.flags |= keep->kept ? PRIMARY_KEPT : 0;
     return primary_tie_put(&update, tie);
 }

@@ -2,8 +2,6 @@
 
 #include "server/state/primary/primary_internal.h"
 
-#include "server/state/tables/feature_level.h"
-
 enum {
     /* A search for the copies of an instance examines this many instances of the service, and
      * returns this many copies. Patroni leaves at most one copy on each server. */
@@ -150,10 +148,9 @@ int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, 
     struct primary_scan scan;
     struct primary_tie other;
     size_t of_kind = 0, of_service = 0, of_node = 0;
-    enum feature_level level;
-    int rc = feature_level_get(txn, &level);
+    int rc = primary_scan_cluster(&scan, txn, tie->leader_key);
 
-    if (rc != STORE_OK || (rc = primary_scan_cluster(&scan, txn, tie->leader_key)) != STORE_OK) {
+    if (rc != STORE_OK) {
         return rc;
     }
     while ((rc = primary_scan_next(&scan, &other)) == STORE_OK) {
@@ -166,7 +163,7 @@ int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, 
     primary_scan_end(&scan);
     *fits = of_kind < PRIMARY_CLUSTER_TIES_MAX && of_service < PRIMARY_SERVICE_TIES_MAX;
     /* One host must not take all ties of a cluster that it does not belong to. */
-    if (level >= FEATURE_LEVEL_0_6 && of_node >= PRIMARY_SERVICE_TIES_MAX) {
+    if (of_node >= PRIMARY_SERVICE_TIES_MAX) {
         *fits = false;
     }
     return store_ignore_missing(rc);

@@ -11,8 +11,6 @@
 enum {
     /* The flags that follow from the instance's registration. The others depend on the keys. */
     PRIMARY_INSTANCE_FLAGS = PRIMARY_DECLARED | PRIMARY_TAGGED | PRIMARY_REPLICA | PRIMARY_MOVED,
-    /* The flags that the Raft leader sets with primary_keep_apply. */
-    PRIMARY_KEEPING_FLAGS = PRIMARY_KEPT | PRIMARY_ACCEPTING,
     /* Names may contain "/members/", so a member key can be split in several ways. Only this many
      * are tried. */
     PRIMARY_SPLITS_MAX = 2,
@@ -36,7 +34,6 @@ struct primary_member {
     struct slice scope;
     struct slice node;
     struct slice value;
-    enum feature_level level; /* The level at which `value` must be read. */
     struct uuid session;
 };
 

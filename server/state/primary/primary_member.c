@@ -4,7 +4,6 @@
 
 #include "kv/kv.h"
 #include "server/state/patroni/patroni.h"
-#include "server/state/tables/feature_level.h"
 
 enum {
     /* Only this much of a member key's value is read. Patroni writes conn_url, state and role
@@ -78,14 +77,14 @@ int primary_member_get(const struct primary_update *update, struct slice key,
     if (value.size > MEMBER_VALUE_BYTES_MAX) {
         out->value.size = MEMBER_VALUE_BYTES_MAX;
     }
-    return feature_level_get(update->txn, &out->level);
+    return STORE_OK;
 }
 
 /* Reads the address and port with which Patroni registers the member. If connect_address has no
  * port, the registered port is 0. */
 static bool member_address(const struct primary_member *member, struct primary_tie *out)
 {
-    if (!patroni_member_endpoint(member->level, member->value, &out->address, &out->port)) {
+    if (!patroni_member_endpoint(member->value, &out->address, &out->port)) {
         return false;
     }
     if (out->port == PATRONI_NO_PORT) {

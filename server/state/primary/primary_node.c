@@ -275,7 +275,7 @@ static int instance_departs(struct store_txn *txn, uint64_t index, struct primar
     }
     buffer_put_string(moving, tie.service_id);
     /* The moved instance recalls this record, so that it does not wait for another renewal. */
-    record.tie.flags = tie.flags & PRIMARY_KEEPING_FLAGS;
+    record.tie.flags = tie.flags & PRIMARY_KEPT;
     record.tie.node = substitute;
     if (moving->failed) {
         return STORE_ENOMEM;

@@ -9,7 +9,7 @@
 #include "server/state/tables/catalog_change.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
-enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEEPING_FLAGS };
+enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT };
 
 int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes)
 {
@@ -95,9 +95,7 @@ static int tie_announce(const struct primary_update *update, const struct primar
         tie_report(update, JOURNAL_PRIMARY_OMITTED, JOURNAL_NO_CAUSE, tie);
     }
     if ((changed & tie->flags & PRIMARY_KEPT) != 0) {
-        tie_report(update, JOURNAL_PRIMARY_KEPT,
-                   (tie->flags & PRIMARY_ACCEPTING) != 0 ? JOURNAL_PORT_OPEN : JOURNAL_NO_CAUSE,
-                   tie);
+        tie_report(update, JOURNAL_PRIMARY_KEPT, JOURNAL_NO_CAUSE, tie);
     }
     store_note(update->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
     store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);

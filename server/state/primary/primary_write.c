@@ -220,18 +220,11 @@ static int visit_member_key(struct store_txn *txn, struct slice key, struct slic
     return primary_is_member_key(locked) ? primary_member_update(context, locked) : STORE_OK;
 }
 
-/* The state of primary_rebuild. */
-struct rebuild {
-    struct primary_update update;
-    bool restored;
-};
-
 /* Handles one stored tie. Adds it to the list of ties of its leader key, and then updates or
  * removes it to match the service instance. */
 static int visit_tie(struct store_txn *txn, struct slice key, struct slice value, void *context)
 {
-    struct rebuild *rebuild = context;
-    struct primary_update *update = &rebuild->update;
+    struct primary_update *update = context;
     struct primary_tie tie;
     bool fits = true;
 
@@ -241,7 +234,7 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
     }
     /* In a backup, PRIMARY_KEPT means that the session was still being renewed when the backup was
      * taken, which says nothing about the present. */
-    tie.flags &= rebuild->restored ? ~(unsigned)PRIMARY_KEEPING_FLAGS : ~0U;
+    tie.flags &= ~(unsigned)PRIMARY_KEPT;
     int rc = primary_instance_fits(txn, &tie, &fits);
 
     rc = rc != STORE_OK ? rc : primary_tie_list(txn, &tie);
@@ -264,16 +257,15 @@ static int visit_instance(struct store_txn *txn, struct slice key, struct slice 
     return primary_concerns(&service) ? primary_instance_update_key(context, key) : STORE_OK;
 }
 
-static int rebuild_all(const struct primary_write *write, bool restored)
+int primary_rebuild(const struct primary_write *write)
 {
     static const char derived[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
                                    PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
     static const char ties = PRIMARY_RECORD_TIE;
-    struct rebuild rebuild = {.restored = restored};
-    struct primary_update *update = &rebuild.update;
+    struct primary_update update;
     struct store_txn *txn = write->txn;
     bool on;
-    int rc = update_begin(update, write, &on);
+    int rc = update_begin(&update, write, &on);
 
     store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
     if (rc != STORE_OK || !on) {
@@ -284,25 +276,15 @@ static int rebuild_all(const struct primary_write *write, bool restored)
         rc = store_visit(txn, STORE_PRIMARY, slice_from(&derived[i], 1), visit_delete, NULL);
     }
     if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, update);
+        rc = store_visit(txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, &update);
     }
     if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_PRIMARY, slice_from(&ties, 1), visit_tie, &rebuild);
+        rc = store_visit(txn, STORE_PRIMARY, slice_from(&ties, 1), visit_tie, &update);
     }
     if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_SERVICE, SLICE_EMPTY, visit_instance, update);
+        rc = store_visit(txn, STORE_SERVICE, SLICE_EMPTY, visit_instance, &update);
     }
-    return primary_update_finish(update, rc);
-}
-
-int primary_rebuild(const struct primary_write *write)
-{
-    return rebuild_all(write, true);
-}
-
-int primary_upgrade(const struct primary_write *write)
-{
-    return rebuild_all(write, false);
+    return primary_update_finish(&update, rc);
 }
 
 int primary_switch(const struct primary_write *write, bool on)

@@ -13,7 +13,6 @@
 
 #include "kv/acl/caller.h"
 #include "kv/catalog/primary.h"
-#include "kv/util/feature_level.h"
 #include "server/state/tables/journal.h"
 
 /* A callback that logs a JOURNAL_PRIMARY_* event, such as an instance no longer being listed as the
@@ -39,8 +38,6 @@ int primary_switch(const struct primary_write *write, bool on);
 int primary_rebuild(const struct primary_write *write);
 /* Returns true if a STORE_PRIMARY record from a backup is well-formed. */
 bool primary_record_valid(struct slice key, struct slice value);
-/* Recomputes all ties when the cluster stores its first feature level. */
-int primary_upgrade(const struct primary_write *write);
 
 /* --- removed nodes --- */
 
@@ -67,8 +64,7 @@ int primary_expire(struct store_txn *txn, uint64_t wall_ms);
 /* --- keeping an instance whose node has failed --- */
 
 /* The Raft leader's finding about a tied instance whose node has failed in gossip: `kept` is true
- * if its member still renews the tie's session. `accepting` is true if the instance is the holder's
- * and its port accepts connections. That may be found before the node has failed. */
+ * if its member still renews the tie's session. */
 struct primary_keep {
     struct slice node;
     struct slice service_id;
@@ -77,9 +73,8 @@ struct primary_keep {
      * finding. */
     uint64_t check_index;
     bool kept;
-    bool accepting;
 };
-/* Sets or clears the instance's flags PRIMARY_ACCEPTING and PRIMARY_KEPT, which makes the instance
+/* Sets or clears the instance's flag PRIMARY_KEPT, which makes the instance
  * count as healthy despite a critical serfHealth check. Changes nothing if `keep` is out of date,
  * because it refers to another session or to an earlier failure of the node. */
 int primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep);

@@ -526,8 +526,7 @@ const struct snapshot_meta *archive_meta(const struct archive *archive)
     return &archive->reader.meta;
 }
 
-int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max,
-                 struct restore_sum *sum, struct errmsg *err)
+int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, struct errmsg *err)
 {
     const size_t before = out->size;
     enum store_table table = STORE_META;
@@ -540,12 +539,7 @@ int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max,
             struct errmsg reported;
 
             (void)archive_repair(archive, table, &value, &reported);
-            if (sum == NULL) {
-                restore_record_put_compact(out, table, key, value);
-            } else {
-                restore_record_put(out, table, key, value);
-                restore_sum_add(sum, table, key, value);
-            }
+            restore_record_put_compact(out, table, key, value);
             out->failed |= archive->repaired.failed;
         }
     }

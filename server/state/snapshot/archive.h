@@ -108,12 +108,10 @@ struct slice archive_description(const struct archive *archive);
 /* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The
  * result is valid until archive_free. */
 const struct snapshot_meta *archive_meta(const struct archive *archive);
-/* Appends the next records to `out`, about `bytes_max` bytes in total. Below feature level 6,
- * they are encoded with restore_record_put and added to `sum`. From that level, `sum` is NULL and
- * restore_record_put_compact is used. Tables that a restore does not replace are skipped. Returns
+/* Appends the next records to `out`, about `bytes_max` bytes in total. They are encoded with
+ * restore_record_put_compact. Tables that a restore does not replace are skipped. Returns
  * SNAPSHOT_ENOTFOUND when no records are left. */
-int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max,
-                 struct restore_sum *sum, struct errmsg *err);
+int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, struct errmsg *err);
 /* Returns the next record without skipping any table. Use this function to inspect an archive, and
  * archive_next to restore one. `*key` and `*value` are valid until the next call. Returns
  * SNAPSHOT_ENOTFOUND after the last record. */

@@ -12,7 +12,6 @@
 
 #include "kv/util/ascii.h"
 #include "kv/util/macros.h"
-#include "server/state/tables/feature_level.h"
 #include "server/state/tables/restore_record.h"
 #include "server/state/tables/site_token.h"
 
@@ -803,12 +802,8 @@ static void lasting_add(void *context, const struct acl_record *token)
 
 int acl_lasting_save(struct store_txn *txn, struct buffer *out)
 {
-    enum feature_level level;
-    int rc = feature_level_get(txn, &level);
+    const int rc = acl_visit(txn, ACL_TOKEN, lasting_add, out);
 
-    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_6) {
-        rc = acl_visit(txn, ACL_TOKEN, lasting_add, out);
-    }
     return out->failed ? STORE_ENOMEM : rc;
 }
 

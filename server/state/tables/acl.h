@@ -144,7 +144,7 @@ enum acl_verb {
      * do not exist. A record without a secret means that no management token is configured. */
     ACL_INITIALIZE,
     /* Replaces the token with the record's ID by a revocation, or stores one if there is no such
-     * token. The record's secret is used only in that case. Needs FEATURE_LEVEL_0_6. */
+     * token. The record's secret is used only in that case. */
     ACL_REVOKE,
 };
 
@@ -177,7 +177,7 @@ int acl_set_bootstrapped(struct store_txn *txn, uint64_t index);
  * them for a failed allocation and frees them. */
 struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
                                      struct buffer *compiled);
-/* Appends the tokens that outlast a restore to `out`. From feature level 6, these are revocations
+/* Appends the tokens that outlast a restore to `out`. These are revocations
  * and site keys. Returns 0 or a store error. */
 int acl_lasting_save(struct store_txn *txn, struct buffer *out);
 /* Stores the output of acl_lasting_save in the restored state, whose own revocations take

@@ -18,8 +18,4 @@ int feature_level_get(struct store_txn *txn, enum feature_level *out);
  * error. */
 int feature_level_raise(struct store_txn *txn, enum feature_level level);
 
-/* Like feature_level_get. Also sets `*plain` if the level is 4 and the state has no session, no
- * check of a service, and no instance that could be tied to a Patroni leader key. */
-int feature_level_inspect(struct store_txn *txn, enum feature_level *level, bool *plain);
-
 #endif

@@ -15,7 +15,6 @@
 #include "kv/acl/caller.h"
 #include "kv/catalog/catalog.h"
 #include "kv/journal_hook.h"
-#include "kv/util/feature_level.h"
 
 enum {
     /* Maximum size of the journal in the store. Beyond it, the oldest entries are dropped. */
@@ -59,7 +58,7 @@ enum journal_kind {
     JOURNAL_PRIMARY_OMITTED,
     JOURNAL_PRIMARY_ADMITTED,
     JOURNAL_PRIMARY_KEPT,
-    JOURNAL_PRIMARY_REMOVED, /* This kind and the following ones need FEATURE_LEVEL_0_5. */
+    JOURNAL_PRIMARY_REMOVED,
     /* The next four kinds concern a former primary that has not reported its demotion (claim.h). */
     JOURNAL_FORMER_SILENT,
     JOURNAL_FORMER_DEMOTED,
@@ -84,9 +83,9 @@ enum journal_cause {
     JOURNAL_HANDED_OVER,
     JOURNAL_CONNECTION_LOST,
     JOURNAL_SILENCE,
-    JOURNAL_NOT_DEMOTED, /* This cause and the following ones need FEATURE_LEVEL_0_5. */
+    JOURNAL_NOT_DEMOTED,
     JOURNAL_EARLY_FAILOVER,
-    JOURNAL_PORT_OPEN,
+    JOURNAL_PORT_OPEN, /* It is no longer written, but a journal or a backup may still have it. */
     JOURNAL_CAUSES
 };
 

@@ -7,7 +7,6 @@
 #include "kv/kv.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/acl.h"
-#include "server/state/tables/feature_level.h"
 #include "server/state/tables/journal.h"
 #include "session/session.h"
 
@@ -72,12 +71,10 @@ static void describe_check(struct journal_entry *entry, const struct catalog_che
  * nothing when it is stopped during a pause, so such an expiry need not be a failure. */
 static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
 {
-    enum feature_level level;
     bool paused;
 
     return recorder_of(txn)->evidence.cause == JOURNAL_TTL_EXPIRED &&
-           recorder_found(txn, feature_level_get(txn, &level)) &&
-           recorder_found(txn, patroni_session_is_paused(txn, level, session, &paused)) && paused;
+           recorder_found(txn, patroni_session_is_paused(txn, session, &paused)) && paused;
 }
 
 /* Fills in the reason why the session is ending. */

@@ -65,8 +65,8 @@ bool site_token_id_is_reserved(struct slice accessor);
  * checksum, so that a mistyped one is not mistaken for a token that can be revoked. */
 bool site_token_id_is_issued(struct store_txn *txn, struct slice accessor);
 
-/* Returns the record for ACL_REVOKE, to which the caller adds a random secret. Below feature level
- * 6, ACL_CREATE with this record revokes a site token. `now_ms` is Unix time. */
+/* Returns the record for ACL_REVOKE, to which the caller adds a random secret.
+ * `now_ms` is Unix time. */
 struct acl_record site_token_revocation(struct slice accessor, uint64_t now_ms);
 /* Lists the Patroni clusters whose lock holders may depend on the token or site key `accessor`.
  * Appends their key prefixes to the empty `out`, separated by commas. With `members`, also appends

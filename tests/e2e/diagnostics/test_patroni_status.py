@@ -10,7 +10,7 @@ from harness import Site, wait_for
 from harness.acl import grant
 from harness.browser import Browser
 from harness.catalog import hold
-from harness.patroni_records import MemberRecords, clusters, wait_level, wait_ties
+from harness.patroni_records import MemberRecords, clusters, wait_ties
 
 pytestmark = pytest.mark.default
 
@@ -239,7 +239,6 @@ def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path
     with Site(3, {"primary_follows_lock": False}) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
-        wait_level(leader)
         old, new = primary(leader, "pg", 1), MemberRecords(leader, "pg", 2)
         assert problems_of(old) == "rule-off"
         old.expire()

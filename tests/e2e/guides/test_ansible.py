@@ -16,12 +16,11 @@ from harness import PATIENT, ROOT, database, run_program, systemd, wait_for
 from harness.database import CREATE_TABLE, Inserter
 from harness.guides import TUTORIAL, GuideHost, GuideSite, guide
 from harness.network import SUBNET
-from harness.releases import build_release
+from harness.releases import former
 from images import build_image
 
 pytestmark = pytest.mark.deep
 
-RELEASE_0_6_0 = "9e9dac64fe47a1fbb4c36911e67bcd2a0f20d9c5"
 # The last two arguments are the host and the command. Status 255 means that it is unreachable.
 SSH = """#!/bin/sh
 shift $(($# - 2))
@@ -196,12 +195,11 @@ def test_three_commands_give_eleven_empty_hosts_their_agents(image):
             assert (host.config_dir / "host.hcl").stat().st_mode & 0o777 == 0o600
 
 
-def test_upgrade_a_site_of_0_6_0(image):
-    former = build_release(RELEASE_0_6_0)
+def test_upgrade_a_site_of_the_last_release(image):
     with ManagedSite(image) as site:
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
-            install -s {site.program(former)} former/usr/bin/proconsul
+            install -s {site.program(former())} former/usr/bin/proconsul
             sed -i 's/^Version: .*/&~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {site.site.dir}/former.deb"""
         )

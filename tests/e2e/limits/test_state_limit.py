@@ -2,7 +2,7 @@
 needs."""
 import pytest
 
-from harness import Site, wait_for
+from harness import Site
 from harness.patroni_records import MemberRecords
 
 
@@ -73,7 +73,6 @@ def test_a_large_tree_is_deleted_in_steps():
     with Site(2, {"performance": {"raft_multiplier": 5}}) as cluster:
         leader = cluster.wait_leader()
         follower = cluster.others(leader)[0]
-        wait_for("feature level 6", lambda: "feature level is 6" in leader.log(), 60)
         for first in range(0, 65536 + 128, 128):
             keys = [{"KV": {"Verb": "set", "Key": "t/%d" % (first + n)}} for n in range(128)]
             leader.call("PUT", "/v1/txn", keys)

@@ -163,23 +163,3 @@ def test_a_lost_majority_that_includes_the_primary_and_its_standby(group):
     wait_log(survivor, "not the healthiest node")
     follow(survivor, "recovery", "accept-loss")
     check_primary(group, survivor)
-
-
-def test_older_servers_need_a_copy_of_the_current_keys():
-    with Site(1, {"feature_level_max": 5}, parent_dir="/dev/shm") as cluster:
-        group = PatroniCluster(cluster, cluster.servers, pgbouncer=False)
-        node = group.members[0]
-        node.start()
-        wait_log(node, "the leader with the lock")
-        follow(node, "backup", "save")
-        run(node, PATRONICTL + "edit-config --force -s maximum_lag_on_syncnode=1073741824")
-        sql(node, "CREATE TABLE orders AS SELECT generate_series(1, 100); SELECT 1")
-        assert "GO BACK IN TIME" in follow(node, "backup", "dry-run", "pause")
-        node.stop()
-        follow(node, "backup", "export-keys", "restore")
-        assert "maximum_lag_on_syncnode" not in key(node, "config")
-        follow(node, "backup", "import-keys")
-        node.start()
-        wait_log(node, "the leader with the lock")
-        follow(node, "backup", "resume")
-        check_primary(group, node)

@@ -1,6 +1,5 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
-release in one cluster. Both have the same feature level, so the tests of a rising level use the
-last release of the level before."""
+release in one cluster."""
 import pathlib
 import re
 import shutil
@@ -12,12 +11,11 @@ import pytest
 from harness import BINARY, SERVER_PORT, Site, wait_for
 from harness.patroni_records import MemberRecords
 from harness.raft import DELEGATES, RETURNS, take_snapshot
-from harness.releases import NEW_LEVEL, OLD_LEVEL, build_release, data_format, former
+from harness.releases import NEW_LEVEL, OLD_LEVEL, data_format, former
 from harness.storage import TEXT, flip_in_memory
 
 pytestmark = pytest.mark.deep
 
-OLD_LEVEL_RELEASE = "74df645ad672edcf7b140d8810b35d85a9f67549"  # 0.5.0
 CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
 # Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
 AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
@@ -26,11 +24,6 @@ SHORT_LOG = {
     "raft_snapshot_interval": "100ms",
     "raft_trailing_logs": 5,
 }
-
-
-@pytest.fixture(name="older", scope="module")
-def build_old_level_release():
-    return build_release(OLD_LEVEL_RELEASE)
 
 
 def restart(server, binary, **settings):
@@ -128,8 +121,8 @@ def lock(server, key="leader"):
 
 
 def test_every_server_can_return_to_the_last_release_with_its_data():
-    with Site(3, CALM, binary=former()) as cluster:
-        wait_raised(cluster.servers)
+    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=former()) as cluster:
+        cluster.wait_members()
         one, two, three = cluster.servers
         session = lock(one)
 
@@ -153,8 +146,8 @@ def test_every_server_can_return_to_the_last_release_with_its_data():
         assert three.get_json("/v1/kv/leader")[0]["Session"] == session
 
 
-def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(older):
-    with Site(3, CALM, binary=older) as cluster:
+def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
+    with Site(3, CALM, binary=former()) as cluster:
         cluster.wait_members()
         one, two, three = cluster.servers
         session = lock(one)
@@ -176,7 +169,7 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(older
         switch(three, BINARY)
         wait_held(cluster, "server server-1 has feature_level_max set")
         for server in reversed(cluster.servers):
-            switch(server, older)
+            switch(server, former())
         cluster.wait_equal()
 
         for server in cluster.servers:
@@ -189,8 +182,8 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data(older
         switch(one, BINARY, feature_level_max=OLD_LEVEL)
         assert level(one) == NEW_LEVEL and "which never falls" in recent_log(one)
         one.stop()
-        assert "written by a later version" in refusal(one, older)
-    with Site(1, binary=older) as cluster:
+        assert "written by a later version" in refusal(one, former())
+    with Site(1, binary=former()) as cluster:
         wait_for(
             "a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200
         )
@@ -205,8 +198,8 @@ def test_all_writes_are_accepted_while_a_server_is_down():
             wait_for("all kinds of write", lambda: accepts_unusual_writes(server), 30)
 
 
-def test_the_last_old_server_can_return_after_autopilot_has_removed_it(older):
-    with Site(3, AUTOPILOT, binary=older) as cluster:
+def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
+    with Site(3, AUTOPILOT, binary=former()) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
 
@@ -219,17 +212,24 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it(older):
         wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
         upgrade_the_others()
         wait_held(cluster, "server server-3 was removed recently")
-        restart(last, older)
+        restart(last, former())
         wait_for("its vote", lambda: last.name in voters(others[0]), 90)
         restart(last, BINARY)
         wait_raised(cluster.servers)
 
 
-def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(older):
-    """Its log starts at level 4. The last server returns empty, and receives that log."""
-    with Site(3, CALM, binary=older) as cluster:
+@pytest.mark.parametrize("first_level", [5, OLD_LEVEL])
+def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(first_level):
+    """The last release starts at level 5 if a server is late. The last server returns empty, and
+    receives that log."""
+    with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
+        last.store("early", "value")
+        cluster.extra = CALM
+        for server in cluster.servers:
+            restart(server, former())
+        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
         session = lock(last)
         for server in others:
             server.stop()
@@ -244,27 +244,20 @@ def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(older):
         assert not any("snapshot taken" in server.log() for server in cluster.servers)
 
 
-def test_an_older_release_can_join_a_cluster_that_this_version_has_started(older):
+def test_an_older_release_can_join_a_cluster_that_this_version_has_started():
     with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}) as cluster:
         cluster.wait_members()
         one, _, last = cluster.servers
-        # A new port changes the check's index at level 5, but not at level 4.
-        for port in (1, 2):
-            node = {
-                "Node": "n",
-                "Address": "192.0.2.1",
-                "Service": {"Service": "web", "Port": port},
-                "Check": {"Name": "c", "ServiceID": "web"},
-            }
-            one.call("PUT", "/v1/catalog/register", node)
+        MemberRecords(one, "pg", 1, "primary").lead()
+        assert accepts_unusual_writes(one)
         last.stop()
         erase(last)
-        restart(last, older)
+        restart(last, former())
         cluster.wait_equal()
 
 
-def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(older):
-    with Site(1, {"feature_level_max": 4}, binary=older) as cluster:
+def test_locks_from_level_5_are_refused_until_a_snapshot_replaces_them():
+    with Site(1, {"feature_level_max": 5}, binary=former()) as cluster:
         cluster.wait_members()
         cluster.extra = {}
         server = cluster.servers[0]
@@ -273,18 +266,19 @@ def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(older):
         for number in range(30):
             server.store("filler", str(number))
         server.stop()
-        assert "has not reached feature level 5" in refusal(server, BINARY)
+        assert "has not reached feature level 6" in refusal(server, BINARY)
 
-        restart(server, older)
-        wait_for("level 5", lambda: data_format(server) == OLD_LEVEL, 60)
+        restart(server, former())
+        wait_for("level 6", lambda: data_format(server) == OLD_LEVEL, 60)
         server.stop()
-        assert "was written at feature level 4" in refusal(server, BINARY)
+        assert "was written below feature level 6" in refusal(server, BINARY)
 
-        restart(server, older)
+        # That start has elected the server, and must have left a log that the last release applies.
+        restart(server, former())
         joiner = cluster.add_server({"bootstrap_expect": 0})
-        assert "was written at feature level 4" in refusal(joiner, BINARY)
+        assert "was written below feature level 6" in refusal(joiner, BINARY)
 
-        restart(server, older, **SHORT_LOG)
+        restart(server, former(), **SHORT_LOG)
         wait_for("a snapshot", lambda: "snapshot taken" in recent_log(server), 60)
         erase(joiner)
         restart(joiner, BINARY, bootstrap_expect=0)
@@ -297,8 +291,8 @@ def test_entries_from_level_4_are_refused_until_a_snapshot_replaces_them(older):
 @pytest.mark.parametrize(
     "command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"]
 )
-def test_an_old_server_that_an_operator_has_removed_does_not_count(older, command):
-    with Site(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=older) as cluster:
+def test_an_old_server_that_an_operator_has_removed_does_not_count(command):
+    with Site(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former()) as cluster:
         cluster.wait_members()
         *others, last = cluster.servers
         for server in others:
@@ -436,7 +430,7 @@ def test_servers_that_rebuild_in_different_ways_have_the_same_hash():
         assert not re.search("differ|malformed", first.log() + second.log())
 
 
-def test_a_backup_with_ties_can_be_restored_beside_an_older_server(older):
+def test_a_backup_with_ties_can_be_restored_beside_an_older_server():
     with Site(1) as cluster:
         server = cluster.servers[0]
         for name in "ab":
@@ -455,7 +449,7 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(older):
         )
         assert accepts_unusual_writes(server)
         backup = server.request("GET", "/v1/snapshot")[2]
-    with Site(3, {**CALM, "primary_follows_lock": False}, binary=older) as cluster:
+    with Site(3, {**CALM, "primary_follows_lock": False}, binary=former()) as cluster:
         cluster.wait_members()
         *upgraded, last = cluster.servers
         for server in upgraded:
@@ -471,22 +465,12 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server(older):
         cluster.wait_equal()
 
 
-def test_a_backup_of_version_0_3_can_be_restored():
-    backup = pathlib.Path(__file__).with_name("backup-0.3.0.snap").read_bytes()
-    with Site(1) as cluster:
-        server = cluster.servers[0]
-        wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200, 60)
-        session = server.get_json("/v1/kv/service/pg/leader")[0]["Session"]
-        assert server.get_json("/v1/session/info/" + session)[0]["Name"] == "pg-a"
-        assert server.get_json("/v1/health/service/pg")[0]["Service"]["Tags"] == ["master"]
-
-
 @pytest.mark.parametrize(
     "content, message",
     [
         ("99\n", "written by a later version"),
-        ("4\n", "has not reached feature level 5"),
-        (None, "has not reached feature level 5"),
+        ("5\n", "has not reached feature level 6"),
+        (None, "has not reached feature level 6"),
     ],
 )
 def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(content, message):

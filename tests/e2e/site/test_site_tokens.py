@@ -50,14 +50,13 @@ def test_a_token_writes_services_only_on_its_own_node(site):
         assert site.put(own, "agent/service/register", {"Name": name}) == 403
 
 
-@pytest.mark.parametrize("origin", ["site token", "ordinary token", "level 5"])
+@pytest.mark.parametrize("origin", ["site token", "ordinary token"])
 def test_a_token_changes_only_the_sessions_of_its_scope(origin):
-    with generated_site(extra={"feature_level_max": 5} if origin == "level 5" else {}) as site:
+    with generated_site() as site:
         own, other = site.secret("db1", "pg-b"), site.secret("db1", "pg")
         sessions = [site.lead(None if origin == "ordinary token" else own, "pg-b")]
         if origin == "site token":
             sessions.append(site.session(own, "pg-db1"))
-        site.cluster.extra.pop("feature_level_max", None)
         site.restart()
         site.replace_tokens("db1")
         for session in sessions:
@@ -295,7 +294,8 @@ def test_a_primary_survives_an_upgrade_new_tokens_and_a_downgrade():
         for member in group.members:
             member.consul_settings["token"] = site.secret(member.agent.name, SCOPE)
 
-    with generated_site(3, SCOPE, binary=releases.former()) as site:
+    trial = {"feature_level_max": releases.OLD_LEVEL}
+    with generated_site(3, SCOPE, extra=trial, binary=releases.former()) as site:
         group = PatroniCluster(site.cluster, site.agents, pgbouncer=False)
         use_tokens()
         for member in group.members:

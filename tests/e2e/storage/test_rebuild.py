@@ -2,7 +2,6 @@
 state that is older than one that it has served."""
 import pathlib
 import shutil
-import struct
 
 import pytest
 
@@ -45,18 +44,6 @@ def test_a_server_that_lost_its_files_does_not_deny_that_names_exist(pair):
     shutil.rmtree(server.data_dir)
     start(server)
     assert lookups(server) == (None, None)
-
-
-@pytest.mark.parametrize("name", ["raft/applied-index", "state/data.mdb"])
-def test_the_files_of_earlier_versions_are_removed_and_not_trusted(pair, name):
-    server, _ = pair
-    server.stop()
-    path = pathlib.Path(server.data_dir, name)
-    path.parent.mkdir(exist_ok=True)
-    path.write_bytes(struct.pack("<qq", 2, ~2))
-    start(server)
-    assert lookups(server) == (None, None)
-    assert not path.exists()
 
 
 def test_an_operator_can_diagnose_a_crashed_server_without_a_quorum():

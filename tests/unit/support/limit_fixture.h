@@ -68,7 +68,7 @@ static inline void machine_commit(struct machine *machine)
     assert_int_equal(store_write_begin(machine->store, &machine->txn), 0);
 }
 
-/* Opens a machine with ties enabled. A `limit_bytes` of 0 leaves it at feature level 4. */
+/* Opens a machine with ties enabled. A `limit_bytes` of 0 sets no limit. */
 static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
 {
     const struct store_options options = {.bytes_max = (size_t)1 << 30, .unlimited = true};
@@ -77,7 +77,7 @@ static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
     assert_int_equal(store_open(&options, &machine->store, NULL), 0);
     assert_int_equal(store_write_begin(machine->store, &machine->txn), 0);
     if (limit_bytes > 0) {
-        command_encode_state_limit(&machine->command, FEATURE_LEVEL_0_5, limit_bytes);
+        command_encode_state_limit(&machine->command, FEATURE_LEVEL_MAX, limit_bytes);
         assert_true(machine_apply(machine));
     }
     command_encode_primary_switch(&machine->command, true);

@@ -165,7 +165,6 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
     struct buffer records = {0}, command = {0};
     struct command_result result;
     struct snapshot_meta meta;
-    struct restore_sum sum = {0};
     struct archive *archive;
     struct errmsg err = {""};
     uint64_t bytes;
@@ -186,12 +185,13 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
         buffer_clear(&records);
         buffer_clear(&command);
         if (step == COMMAND_RESTORE_ADD) {
-            rc = archive_next(archive, &records, SIZE_MAX, &sum, &err);
+            rc = archive_next(archive, &records, SIZE_MAX, &err);
             assert(rc == SNAPSHOT_OK || rc == SNAPSHOT_ENOTFOUND);
         } else if (step == COMMAND_RESTORE_FINISH) {
             restore_origin_encode(&records, &import.archive.origin);
         }
-        command_encode_restore(&command, step, &id, buffer_slice(&records), &sum);
+        command_encode_restore(&command, step, &id, buffer_slice(&records),
+                               archive_record_count(archive));
         fake_apply(&fixture->replica, &command, &result);
     }
     consul_import_report(&import, report);

@@ -420,7 +420,7 @@ static bool call_convert(const struct rpc *rpc, struct call *call)
 }
 
 /* Returns true if the response to the token check lets the call continue. A datacenter that runs
- * Consul or Proconsul 0.4.0 lacks that endpoint. */
+ * Consul lacks that endpoint. */
 static bool call_is_permitted(const struct call *call)
 {
     const unsigned status = http_response_status(call->response);

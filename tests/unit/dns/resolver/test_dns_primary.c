@@ -13,7 +13,7 @@
  *                                   `local` with permission only for the session's node
  *   lock KEY SESSION VALUE          lock a key
  *   put KEY VALUE, del KEY          write or delete a key
- *   keep NODE ID SESSION 0|1|port   the leader's finding for an instance whose node has failed
+ *   keep NODE ID SESSION 0|1        the leader's finding for an instance whose node has failed
  *   server NODE N, agent NODE N     gossip reports a server, or an agent registers, with the ID N
  *   swap NODE ID                    in one transaction, remove an instance and change the node's ID
  *   gone NODE, left NODE            the leader removes a member, without or with its sessions
@@ -167,17 +167,6 @@ static struct script {
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; check n1 serfHealth passing;" A_FAILS "ask master -"},
     {"keeping ends with the lock",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; del " P "/leader; ask master -"},
-    {"an open port keeps the holder from the moment of the failure",
-     "on;" PAIR "check n1 serfHealth passing; keep n1 pg/a pg-a port;" A_FAILS
-     "ask master 1; keep n1 pg/a pg-a 0; ask master -;"
-     "keep n1 pg/a pg-a port; ask master 1; check n1 pg/a critical; ask master -"},
-    {"an open port keeps only the holder",
-     "on;" PAIR A_FAILS "keep n1 pg/a pg-a port; del " P "/leader; ask master -"},
-    {"an open port does not keep a replica behind a load balancer",
-     "on;" BALANCED "check s2 serfHealth critical; keep s2 pg/b pg-b port; ask replica -"},
-    {"a restore forgets an open port",
-     "on;" PAIR "check n1 serfHealth passing; keep n1 pg/a pg-a port; save; restore;" A_FAILS
-     "ask master -"},
     {"a restore ends keeping",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; save; restore; ask master -"},
 
@@ -301,7 +290,7 @@ struct run {
     struct dns_resolver *cached, *plain;
     struct dns_zone *cached_zone, *plain_zone;
     struct buffer command, log, backup;
-    struct restore_sum sum;
+    uint64_t record_count;
     uint64_t index;
     bool no_port;
     char *words[8];
@@ -519,8 +508,7 @@ static void encode_keep(struct run *run)
                                                        .service_id = word(run, 2),
                                                        .session = session_id(word(run, 3)),
                                                        .check_index = check.modify_index,
-                                                       .kept = run->words[4][0] == '1',
-                                                       .accepting = run->words[4][0] == 'p'});
+                                                       .kept = run->words[4][0] == '1'});
     store_read_end(&txn);
 }
 
@@ -528,12 +516,12 @@ static void encode_restore(struct run *run)
 {
     const struct uuid id = {{(uint8_t)run->index}};
 
-    command_encode_restore(&run->command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, NULL);
+    command_encode_restore(&run->command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, 0);
     run_apply(run);
-    command_encode_restore(&run->command, COMMAND_RESTORE_ADD, &id, buffer_slice(&run->backup),
-                           NULL);
+    command_encode_restore(&run->command, COMMAND_RESTORE_ADD, &id, buffer_slice(&run->backup), 0);
     run_apply(run);
-    command_encode_restore(&run->command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY, &run->sum);
+    command_encode_restore(&run->command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY,
+                           run->record_count);
 }
 
 static void run_save(struct run *run)
@@ -547,7 +535,7 @@ static void run_save(struct run *run)
         assert_int_equal(store_scan_begin(&scan, &txn, table, SLICE_EMPTY), 0);
         while (restore_takes(table) && store_scan_next(&scan, &key, &value) == 0) {
             restore_record_put(&run->backup, table, key, value);
-            restore_sum_add(&run->sum, table, key, value);
+            run->record_count++;
         }
         store_scan_end(&scan);
     }
@@ -860,8 +848,7 @@ static void conn_url_is_read_as_patroni_reads_it(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct slice host;
         uint32_t port;
-        const bool found = patroni_member_endpoint(FEATURE_LEVEL_MAX,
-                                                   slice_from_text(cases[i].value), &host, &port);
+        const bool found = patroni_member_endpoint(slice_from_text(cases[i].value), &host, &port);
 
         if (found != (cases[i].host != NULL) ||
             (found &&

@@ -430,7 +430,7 @@ static void an_outdated_write_is_sent_again_without_a_delay(void **state)
     struct buffer command = {0};
 
     wait_idle(fixture);
-    command_encode_feature_level(&command, FEATURE_LEVEL_0_5);
+    command_encode_feature_level(&command, FEATURE_LEVEL_MAX);
     apply(fixture, &command);
     http_fixture_deny(&fixture->http, "root");
     strcpy(fixture->http.config.acl.tokens[ACL_USE_DEFAULT], "root");
@@ -565,7 +565,7 @@ static void assert_role(struct fixture *fixture, const char *tag)
 
 struct backup {
     struct buffer records;
-    struct restore_sum sum;
+    uint64_t record_count;
 };
 
 /* Returns a copy of the catalog's nodes, services and checks for backup_restore(). The caller frees
@@ -584,7 +584,7 @@ static struct backup backup_save(struct fixture *fixture)
         assert_int_equal(store_scan_begin(&scan, &txn, tables[i], SLICE_EMPTY), STORE_OK);
         while (store_scan_next(&scan, &key, &value) == STORE_OK) {
             restore_record_put(&backup.records, tables[i], key, value);
-            restore_sum_add(&backup.sum, tables[i], key, value);
+            backup.record_count++;
         }
         store_scan_end(&scan);
     }
@@ -599,12 +599,12 @@ static void backup_restore(struct fixture *fixture, const struct backup *backup,
     struct buffer command = {0};
     struct buffer attested = {0};
 
-    command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, NULL);
+    command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, 0);
     apply(fixture, &command);
-    command_encode_restore(&command, COMMAND_RESTORE_ADD, &id, buffer_slice(&backup->records),
-                           NULL);
+    command_encode_restore(&command, COMMAND_RESTORE_ADD, &id, buffer_slice(&backup->records), 0);
     apply(fixture, &command);
-    command_encode_restore(&command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY, &backup->sum);
+    command_encode_restore(&command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY,
+                           backup->record_count);
     if (journal) {
         command_encode_attested(&attested, &evidence, buffer_slice(&command));
     }

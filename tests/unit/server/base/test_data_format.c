@@ -27,6 +27,8 @@ static void consul_is_kept_out_of_the_directories_that_proconsul_accepts(void **
     } cases[] = {
         {"new", "true", NULL, true},
         {"of 0.7.0", "echo 6 >format; touch raft/1.wal", NULL, true},
+        {"below level 6", "echo 5 >format; touch raft/1.wal", "run 0.7.0", false},
+        {"of 0.6.0", "echo 6 >format; touch raft/1.wal raft/applied-index", "to 0.7.0", false},
         {"the file cannot be written", "echo 6 >format; touch raft/1.wal; mkdir mdb.tmp", NULL,
          false},
         {"Consul's", "touch raft/raft.db", foreign, false},

@@ -55,7 +55,7 @@ static void site_open(struct site *site, size_t clusters_max)
 
 static void site_upgrade(struct site *site)
 {
-    command_encode_feature_level(&site->command, FEATURE_LEVEL_0_5);
+    command_encode_feature_level(&site->command, FEATURE_LEVEL_MAX);
     apply(site);
 }
 

@@ -35,11 +35,7 @@ static void a_hello_has_the_cluster_id_and_the_supported_feature_level(void **st
     assert_string_equal(heard.name, speaker.name);
     assert_int_equal(heard.server_port, speaker.server_port);
     assert_int_equal(heard.supported_level, FEATURE_LEVEL_MAX);
-    /* A hello of version 0.4.0 ends before the feature level. */
-    assert_true(hello_get(slice_from(hello.data, hello.size - 1), &heard));
-    assert_int_equal(heard.supported_level, FEATURE_LEVEL_0_4);
-    assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
-    assert_false(hello_get(slice_from(hello.data, hello.size - 2), &heard));
+    assert_false(hello_get(slice_from(hello.data, hello.size - 1), &heard));
     /* A hello from a newer version may have additional fields, which must be ignored. */
     buffer_append_char(&hello, 0);
     assert_true(hello_get(buffer_slice(&hello), &heard));

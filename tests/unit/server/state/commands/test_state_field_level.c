@@ -95,7 +95,7 @@ static void a_restore_needs_the_level_of_its_records(void **state)
         catalog_record_encode(&value, cases[i].schema, cases[i].record);
         assert_true(restore_record_put_named(&chunk, cases[i].table, node.name, cases[i].id,
                                              buffer_slice(&value)));
-        command_encode_restore(&command, COMMAND_RESTORE_ADD, &id, buffer_slice(&chunk), NULL);
+        command_encode_restore(&command, COMMAND_RESTORE_ADD, &id, buffer_slice(&chunk), 0);
         assert_true(command_valid(buffer_slice(&command)));
         assert_int_equal(command_feature_level(buffer_slice(&command)), FEATURE_LEVEL_0_5);
         buffer_deinit(&value);

@@ -129,7 +129,7 @@ static void a_full_state_refuses_only_what_enlarges_it(void **state)
     assert_int_equal(fixture_checksum(&machine.txn), checksum);
 
     /* A lower limit leaves the state far above it. */
-    command_encode_state_limit(&machine.command, FEATURE_LEVEL_0_5, SMALL_LIMIT / 2);
+    command_encode_state_limit(&machine.command, FEATURE_LEVEL_MAX, SMALL_LIMIT / 2);
     assert_true(machine_apply(&machine));
     assert_true(put(&machine, text("old"), 999));
     assert_true(run_txn(&machine, swap, 2, 1));
@@ -208,7 +208,7 @@ static void a_limit_below_the_size_leaves_a_reserve(void **state)
     (void)state;
     machine_open(&machine, SMALL_LIMIT);
     assert_true(add_checks(&machine, passing, 0, 1) && put(&machine, text("k"), 2 * LOWER_LIMIT));
-    command_encode_state_limit(&machine.command, FEATURE_LEVEL_0_5, LOWER_LIMIT);
+    command_encode_state_limit(&machine.command, FEATURE_LEVEL_MAX, LOWER_LIMIT);
     assert_true(machine_apply(&machine));
     assert_false(put(&machine, text("other"), 1));
     assert_true(add_checks(
@@ -227,17 +227,17 @@ static void the_first_limit_counts_the_existing_records(void **state)
     machine_open(&machine, 0);
     assert_true(put(&machine, text("a"), FILLER_BYTES_MAX) && put(&machine, filler(999), 400000));
     machine_commit(&machine);
-    command_encode_state_limit(&machine.command, FEATURE_LEVEL_0_5, SMALL_LIMIT);
+    command_encode_state_limit(&machine.command, FEATURE_LEVEL_MAX, SMALL_LIMIT);
     assert_true(machine_apply(&machine));
     assert_false(put(&machine, text("b"), 1));
     machine_close(&machine);
 }
 
-static void stage(struct restore_sum *sum, struct buffer *chunk, enum store_table table,
+static void stage(uint64_t *record_count, struct buffer *chunk, enum store_table table,
                   struct slice key, struct buffer *record)
 {
     restore_record_put(chunk, table, key, buffer_slice(record));
-    restore_sum_add(sum, table, key, buffer_slice(record));
+    (*record_count)++;
     buffer_clear(record);
 }
 
@@ -247,11 +247,11 @@ static bool import_checks(struct machine *machine, size_t count)
     const struct uuid id = id_of(count);
     const struct restore_origin origin = {.index = 100};
     struct buffer chunk = {0}, record = {0}, packed = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
 
     catalog_node_encode(&record,
                         &(struct catalog_node){.name = NODE, .create_index = 1, .modify_index = 1});
-    stage(&sum, &chunk, STORE_NODE, NODE, &record);
+    stage(&record_count, &chunk, STORE_NODE, NODE, &record);
     catalog_service_encode(&record,
                            &(struct catalog_service){.node = NODE,
                                                      .id = text("s"),
@@ -259,7 +259,7 @@ static bool import_checks(struct machine *machine, size_t count)
                                                      .tags = list_of(&packed, filler(100000)),
                                                      .create_index = 1,
                                                      .modify_index = 1});
-    stage(&sum, &chunk, STORE_SERVICE, SLICE_LITERAL("n\0s"), &record);
+    stage(&record_count, &chunk, STORE_SERVICE, SLICE_LITERAL("n\0s"), &record);
     for (size_t i = 0; i < count; i++) {
         const char key[] = {'n', '\0', (char)('a' + i)};
 
@@ -268,15 +268,15 @@ static bool import_checks(struct machine *machine, size_t count)
                                                               .service_id = text("s"),
                                                               .create_index = 1,
                                                               .modify_index = 1});
-        stage(&sum, &chunk, STORE_CHECK, slice_from(key, sizeof(key)), &record);
+        stage(&record_count, &chunk, STORE_CHECK, slice_from(key, sizeof(key)), &record);
     }
-    command_encode_restore(&machine->command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, NULL);
+    command_encode_restore(&machine->command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, 0);
     assert_true(machine_apply(machine));
-    command_encode_restore(&machine->command, COMMAND_RESTORE_ADD, &id, buffer_slice(&chunk), NULL);
+    command_encode_restore(&machine->command, COMMAND_RESTORE_ADD, &id, buffer_slice(&chunk), 0);
     assert_true(machine_apply(machine));
     restore_origin_encode(&record, &origin);
     command_encode_restore(&machine->command, COMMAND_RESTORE_FINISH, &id, buffer_slice(&record),
-                           &sum);
+                           record_count);
     buffer_deinit(&chunk);
     buffer_deinit(&record);
     buffer_deinit(&packed);
@@ -306,11 +306,10 @@ static void an_import_counts_the_copies_of_tags(void **state)
     machine_close(&machine);
 }
 
-static void open_full_at_level_6(struct machine *machine)
+static void open_full(struct machine *machine)
 {
     machine_open(machine, SMALL_LIMIT);
-    command_encode_feature_level(&machine->command, FEATURE_LEVEL_0_6);
-    assert_true(machine_apply(machine) && add_checks(machine, passing, 0, 1));
+    assert_true(add_checks(machine, passing, 0, 1));
     assert_true(put(machine, text("service/pg/history"), SMALL_LIMIT / 8));
     fill(machine);
 }
@@ -321,7 +320,7 @@ static void one_cluster_cannot_use_up_the_reserve(void **state)
     size_t session = 10;
 
     (void)state;
-    open_full_at_level_6(&machine);
+    open_full(&machine);
     while (add_session(&machine, session, numbered("bad-", session).data, NULL) &&
            write_key(&machine, COMMAND_KV_LOCK, numbered("service/bad/members/", session),
                      filler(300), session)) {
@@ -399,7 +398,7 @@ static void no_kind_of_record_lets_a_scope_use_up_the_reserve(void **state)
         struct machine machine;
         size_t number = 10;
 
-        open_full_at_level_6(&machine);
+        open_full(&machine);
         assert_true(flood_sessions(&machine, 9));
         while (floods[i](&machine, number)) {
             number++;
@@ -421,7 +420,7 @@ static void a_token_can_be_revoked_when_no_other_fits(void **state)
     struct machine machine;
 
     (void)state;
-    open_full_at_level_6(&machine);
+    open_full(&machine);
     do {
         const struct uuid next = id_of(machine.index);
 
@@ -440,7 +439,7 @@ static void a_restore_counts_apart_from_a_full_state(void **state)
     struct machine machine;
 
     (void)state;
-    open_full_at_level_6(&machine);
+    open_full(&machine);
     assert_false(import_checks(&machine, 20));
     /* The records of that attempt are still staged, and take nothing from the reserve. */
     assert_true(patroni_joins(&machine, 1, "new-a", "service/new/members/a"));
@@ -644,7 +643,9 @@ static void move_a_lock_with_many_ties(struct machine *machine, size_t n)
                                                 .meta =
                                                     strings_from_packed(buffer_slice(&packed), 4)};
 
-        encode_checks(&machine->command, NODE, &service, passing, 0, 0);
+        /* One node may have only half of a cluster's ties. */
+        encode_checks(&machine->command, i % 2 == 0 ? NODE : text("other"), &service, passing, 0,
+                      0);
         assert_true(machine_apply(machine));
         assert_true(add_session(machine, i, numbered("pg-m", i).data, NULL));
         assert_true(write_key(machine, COMMAND_KV_LOCK, numbered("service/pg/members/m", i),

@@ -80,8 +80,8 @@ static void make_state(struct fixture *fixture)
     buffer_deinit(&batch);
 }
 
-/* Collects the records that a snapshot archive of the store would contain, and their checksum. */
-static void dump(struct fixture *fixture, struct buffer *records, struct restore_sum *sum)
+/* Collects the records that a snapshot archive of the store would contain, and counts them. */
+static void dump(struct fixture *fixture, struct buffer *records, uint64_t *record_count)
 {
     struct store_txn txn;
 
@@ -96,7 +96,7 @@ static void dump(struct fixture *fixture, struct buffer *records, struct restore
         assert_int_equal(store_scan_begin(&scan, &txn, (enum store_table)table, SLICE_EMPTY), 0);
         while (store_scan_next(&scan, &key, &value) == 0) {
             restore_record_put(records, (enum store_table)table, key, value);
-            restore_sum_add(sum, (enum store_table)table, key, value);
+            (*record_count)++;
         }
         store_scan_end(&scan);
     }
@@ -106,11 +106,11 @@ static void dump(struct fixture *fixture, struct buffer *records, struct restore
 
 static struct command_result step(struct fixture *fixture, uint64_t index,
                                   enum command_restore_step what, const struct uuid *id,
-                                  struct slice records, const struct restore_sum *sum)
+                                  struct slice records, uint64_t record_count)
 {
     struct buffer command = {0};
 
-    command_encode_restore(&command, what, id, records, sum);
+    command_encode_restore(&command, what, id, records, record_count);
     assert_int_equal(command_replaces_state(buffer_slice(&command)),
                      what == COMMAND_RESTORE_FINISH);
     const struct command_result result = apply(fixture, index, &command);
@@ -131,7 +131,7 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
 {
     struct fixture fixture;
     struct buffer records = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
     struct store_txn txn;
     struct session session;
     struct catalog_node node;
@@ -143,14 +143,15 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     (void)state;
     fixture_open(&fixture);
     make_state(&fixture);
-    dump(&fixture, &records, &sum);
+    dump(&fixture, &records, &record_count);
     put(&fixture, 20, "a", "new");
     put(&fixture, 21, "b", "gone after it");
     register_service(&fixture, 22, "N2", "Web");
 
-    (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-    (void)step(&fixture, 31, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
-    assert_true(step(&fixture, 32, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+    (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    (void)step(&fixture, 31, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
+    assert_true(
+        step(&fixture, 32, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
 
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_true(slice_equal(entry(&txn, "a").value, text("old")));
@@ -201,7 +202,7 @@ static void indexes_from_another_log_are_lowered(void **state)
 {
     struct fixture from, to;
     struct buffer records = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
     struct store_txn txn;
     struct kv_entry found;
 
@@ -209,10 +210,10 @@ static void indexes_from_another_log_are_lowered(void **state)
     fixture_open(&from);
     fixture_open(&to);
     put(&from, 1000, "a", "x");
-    dump(&from, &records, &sum);
-    (void)step(&to, 1, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-    (void)step(&to, 2, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
-    assert_true(step(&to, 3, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+    dump(&from, &records, &record_count);
+    (void)step(&to, 1, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    (void)step(&to, 2, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
+    assert_true(step(&to, 3, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
     assert_int_equal(store_read_begin(to.store, &txn), 0);
     found = entry(&txn, "a");
     assert_int_equal(found.create_index, 3);
@@ -227,7 +228,7 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
 {
     struct fixture fixture;
     struct buffer records = {0}, only_service = {0};
-    struct restore_sum sum = {0}, service_sum = {0};
+    uint64_t record_count = 0;
     struct command_result result;
     struct store_txn txn;
     struct slice key, value;
@@ -236,39 +237,38 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     (void)state;
     fixture_open(&fixture);
     make_state(&fixture);
-    dump(&fixture, &records, &sum);
+    dump(&fixture, &records, &record_count);
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_int_equal(store_scan_begin(&scan, &txn, STORE_SERVICE, SLICE_EMPTY), 0);
     assert_int_equal(store_scan_next(&scan, &key, &value), 0);
     restore_record_put(&only_service, STORE_SERVICE, key, value);
-    restore_sum_add(&service_sum, STORE_SERVICE, key, value);
     store_scan_end(&scan);
     const struct kv_entry before = entry(&txn, "a");
     store_read_end(&txn);
 
-    (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-    result = step(&fixture, 31, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum);
+    (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    result = step(&fixture, 31, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count);
     assert_int_equal(result.status, COMMAND_REFUSED);
     assert_string_equal(result.error.text,
                         "part of the snapshot did not reach the servers; run the restore again");
 
     /* A snapshot that contains a service without its node must be rejected. */
-    (void)step(&fixture, 32, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&only_service), NULL);
-    result = step(&fixture, 33, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &service_sum);
+    (void)step(&fixture, 32, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&only_service), 0);
+    result = step(&fixture, 33, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, 1);
     assert_int_equal(result.status, COMMAND_REFUSED);
 
     /* Start a second restore, which cancels the first. */
-    (void)step(&fixture, 34, COMMAND_RESTORE_BEGIN, &other_id, SLICE_EMPTY, NULL);
-    result = step(&fixture, 35, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
+    (void)step(&fixture, 34, COMMAND_RESTORE_BEGIN, &other_id, SLICE_EMPTY, 0);
+    result = step(&fixture, 35, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
     assert_int_equal(result.status, COMMAND_REFUSED);
     assert_string_equal(result.error.text,
                         "the restore was cancelled because another restore has started");
     /* An abort command affects only the restore whose ID it names. Aborting the cancelled first
      * restore does nothing, and aborting the second makes its finish command fail. */
-    (void)step(&fixture, 36, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, NULL);
-    (void)step(&fixture, 37, COMMAND_RESTORE_ADD, &other_id, buffer_slice(&records), NULL);
-    (void)step(&fixture, 38, COMMAND_RESTORE_ABORT, &other_id, SLICE_EMPTY, NULL);
-    result = step(&fixture, 39, COMMAND_RESTORE_FINISH, &other_id, SLICE_EMPTY, &sum);
+    (void)step(&fixture, 36, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, 0);
+    (void)step(&fixture, 37, COMMAND_RESTORE_ADD, &other_id, buffer_slice(&records), 0);
+    (void)step(&fixture, 38, COMMAND_RESTORE_ABORT, &other_id, SLICE_EMPTY, 0);
+    result = step(&fixture, 39, COMMAND_RESTORE_FINISH, &other_id, SLICE_EMPTY, record_count);
     assert_int_equal(result.status, COMMAND_REFUSED);
 
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
@@ -290,7 +290,7 @@ static void every_arrangement_of_differences_is_restored(void **state)
     for (unsigned cases = 0; cases < 256; cases++) {
         struct fixture from, to;
         struct buffer records = {0};
-        struct restore_sum sum = {0};
+        uint64_t record_count = 0;
         struct store_txn txn;
 
         fixture_open(&from);
@@ -305,10 +305,11 @@ static void every_arrangement_of_differences_is_restored(void **state)
                 put(&to, 1 + i, keys[i], kind == SAME ? "saved" : "later");
             }
         }
-        dump(&from, &records, &sum);
-        (void)step(&to, 7, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-        (void)step(&to, 8, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
-        assert_true(step(&to, 9, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+        dump(&from, &records, &record_count);
+        (void)step(&to, 7, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+        (void)step(&to, 8, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
+        assert_true(
+            step(&to, 9, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
         assert_int_equal(store_read_begin(to.store, &txn), 0);
         for (unsigned i = 0; i < 4; i++) {
             const uint64_t indexes[] = {[SAVED] = 9, [CURRENT] = 0, [SAME] = 1 + i, [CHANGED] = 9};
@@ -332,7 +333,7 @@ static void two_nodes_of_one_id_are_refused(void **state)
     static const char *const names[] = {"x", "y"};
     struct fixture fixture;
     struct buffer records = {0}, record = {0}, command = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
 
     (void)state;
     fixture_open(&fixture);
@@ -345,13 +346,13 @@ static void two_nodes_of_one_id_are_refused(void **state)
         buffer_clear(&record);
         catalog_node_encode(&record, &node);
         restore_record_put(&records, STORE_NODE, text(names[i]), buffer_slice(&record));
-        restore_sum_add(&sum, STORE_NODE, text(names[i]), buffer_slice(&record));
+        record_count++;
     }
-    (void)step(&fixture, 1, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-    (void)step(&fixture, 2, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
+    (void)step(&fixture, 1, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    (void)step(&fixture, 2, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
     for (uint64_t index = 3; index < 5; index++) {
         const struct command_result result =
-            step(&fixture, index, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum);
+            step(&fixture, index, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count);
         assert_int_equal(result.status, COMMAND_REFUSED);
         assert_string_equal(result.error.text, "the snapshot contains two nodes with the same ID");
     }
@@ -372,24 +373,25 @@ static void restore_steps_are_idempotent(void **state)
 {
     struct fixture fixture;
     struct buffer records = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
     struct store_txn txn;
 
     (void)state;
     fixture_open(&fixture);
     make_state(&fixture);
-    dump(&fixture, &records, &sum);
+    dump(&fixture, &records, &record_count);
     for (uint64_t i = 0; i < 2; i++) {
-        (void)step(&fixture, 30 + i, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
+        (void)step(&fixture, 30 + i, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
     }
     for (uint64_t i = 0; i < 2; i++) {
-        (void)step(&fixture, 40 + i, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records),
-                   NULL);
+        (void)step(&fixture, 40 + i, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
     }
-    assert_true(step(&fixture, 50, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+    assert_true(
+        step(&fixture, 50, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
     put(&fixture, 51, "a", "written after it");
-    (void)step(&fixture, 52, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
-    assert_true(step(&fixture, 53, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+    (void)step(&fixture, 52, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
+    assert_true(
+        step(&fixture, 53, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_true(slice_equal(entry(&txn, "a").value, text("written after it")));
     store_read_end(&txn);
@@ -401,16 +403,16 @@ static void abandoned_restores_are_discarded(void **state)
 {
     struct fixture fixture;
     struct buffer records = {0}, command = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
     struct store_txn txn;
     uint64_t count;
 
     (void)state;
     fixture_open(&fixture);
     make_state(&fixture);
-    dump(&fixture, &records, &sum);
-    (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-    (void)step(&fixture, 31, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
+    dump(&fixture, &records, &record_count);
+    (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    (void)step(&fixture, 31, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
     for (uint64_t index = 32; index <= 31 + RESTORE_IDLE_MS / 1000; index += 100) {
         command_encode_reap(&command, 1);
         (void)apply(&fixture, index, &command);
@@ -449,7 +451,7 @@ static void commands_with_malformed_records_are_invalid(void **state)
         buffer_clear(&command);
         restore_record_put(&records, cases[i].table, text(cases[i].key), text(cases[i].value));
         command_encode_restore(&command, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records),
-                               NULL);
+                               0);
         assert_false(command_valid(buffer_slice(&command)));
     }
     buffer_deinit(&records);
@@ -464,9 +466,9 @@ static uint64_t checksum_when_staged(struct slice records)
     uint64_t checksum, bytes, staged_bytes;
 
     fixture_open(&fixture);
-    (void)step(&fixture, 2, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
-    assert_true(step(&fixture, 3, COMMAND_RESTORE_ADD, &restore_id, records, NULL).ok);
-    assert_true(step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, records, NULL).ok);
+    (void)step(&fixture, 2, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    assert_true(step(&fixture, 3, COMMAND_RESTORE_ADD, &restore_id, records, 0).ok);
+    assert_true(step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, records, 0).ok);
     assert_int_equal(store_compact(fixture.store), 0);
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_int_equal(store_checksum(&txn, &checksum), 0);
@@ -476,7 +478,7 @@ static uint64_t checksum_when_staged(struct slice records)
     assert_true(staged_bytes > records.size);
     const uint64_t other_bytes = bytes - staged_bytes;
 
-    (void)step(&fixture, 5, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, NULL);
+    (void)step(&fixture, 5, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, 0);
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_int_equal(store_size_get(&txn, &bytes), 0);
     assert_int_equal(store_staged_size_get(&txn, &staged_bytes), 0);
@@ -528,7 +530,7 @@ static void overlong_names_outside_keys_can_be_restored(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
     struct buffer record = {0}, checks = {0}, command = {0}, records = {0};
-    struct restore_sum sum = {0};
+    uint64_t record_count = 0;
     struct fixture fixture;
     struct catalog_check check = {.id = text("c"), .name = text("c")};
 
@@ -545,12 +547,12 @@ static void overlong_names_outside_keys_can_be_restored(void **state)
     fixture_open(&fixture);
     command_encode_register(&command, &registration);
     assert_true(apply(&fixture, 2, &command).ok);
-    dump(&fixture, &records, &sum);
-    assert_int_equal(sum.records, 2);
-    (void)step(&fixture, 3, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
+    dump(&fixture, &records, &record_count);
+    assert_int_equal(record_count, 2);
+    (void)step(&fixture, 3, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+    assert_true(step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0).ok);
     assert_true(
-        step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL).ok);
-    assert_true(step(&fixture, 5, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum).ok);
+        step(&fixture, 5, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
     buffer_deinit(&record);
     buffer_deinit(&checks);
     buffer_deinit(&command);

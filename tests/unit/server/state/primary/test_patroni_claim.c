@@ -9,7 +9,7 @@
 #include "tests/unit/support/unit.h"
 
 /* A script has steps that are separated by semicolons. Members are single letters. */
-#define PAIR "level; join a; lead a; say a primary running; join b; "
+#define PAIR "join a; lead a; say a primary running; join b; "
 #define FAILOVER PAIR "expire a; lead b; say b primary running; "
 
 static const struct {
@@ -20,7 +20,7 @@ static const struct {
     const char *journal; /* The entries about former primaries and pauses. */
 } cases[] = {
     {"healthy", PAIR, "2a", ""},
-    {"one member", "level; join a; lead a", "a", ""},
+    {"one member", "join a; lead a", "a", ""},
     {"the lock is still free", PAIR "expire a", "?a2", ""},
     {"frozen", FAILOVER, "2bA", "silent "},
     {"the successor goes too", FAILOVER "expire b", "?b2A", "silent "},
@@ -42,7 +42,7 @@ static const struct {
     {"a replica dies", PAIR "expire b", "2a", ""},
     {"a standby leader accepts no writes", PAIR "say a standby_leader running; expire a; lead b",
      "2b", ""},
-    {"another program's election", "level; session a; lead a; expire a; session b; lead b", "", ""},
+    {"another program's election", "session a; lead a; expire a; session b; lead b", "", ""},
     {"dismissed", FAILOVER "dismiss a; say b primary running", "2b", "silent dismissed "},
     {"a running member cannot be dismissed", PAIR "dismiss a; dismiss c", "2a", ""},
     {"one member is accepted", PAIR "expire b; dismiss; say a primary running", "a", ""},
@@ -52,11 +52,7 @@ static const struct {
      "silent "},
     {"stopped during a pause", PAIR "put config {\"pause\":true}; expire b", "2a",
      "paused paused "},
-    {"level 5 reads malformed JSON as 0.5.0 does", PAIR "put config {\"pause\":true; expire b",
-     "2a", "paused paused "},
-    {"level 6 does not", PAIR "upgrade; put config {\"pause\":true; expire b", "2a", ""},
-    {"a pause at level 6", PAIR "upgrade; put config {\"pause\":true}; expire b", "2a",
-     "paused paused "},
+    {"malformed JSON is no pause", PAIR "put config {\"pause\":true; expire b", "2a", ""},
     {"resumed", PAIR "put config {\"pause\":false,\"x\":{\"pause\":true}}; expire b", "2a", ""},
 };
 
@@ -127,12 +123,6 @@ static void run_step(struct run *run, const char *step)
     } else if (strcmp(verb, "dismiss") == 0) {
         (void)snprintf(key, sizeof(key), "%s/leader", run->prefix);
         command_encode_dismiss(&run->command, &(struct claim_dismissal){text(key), text(name)});
-        run_apply(run, JOURNAL_NO_CAUSE);
-    } else if (strcmp(verb, "upgrade") == 0) {
-        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_6);
-        run_apply(run, JOURNAL_NO_CAUSE);
-    } else if (strcmp(verb, "level") == 0) {
-        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_5);
         run_apply(run, JOURNAL_NO_CAUSE);
     }
 }
@@ -254,12 +244,10 @@ static void settings_are_read_as_patroni_reads_them(void **state)
 
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(on); i++) {
-        assert_true(patroni_is_paused(FEATURE_LEVEL_MIN, text(on[i])));
-        assert_true(patroni_is_paused(FEATURE_LEVEL_MAX, text(on[i])));
+        assert_true(patroni_is_paused(text(on[i])));
     }
     for (size_t i = 0; i < ARRAY_COUNT(off); i++) {
-        assert_false(patroni_is_paused(FEATURE_LEVEL_MIN, text(off[i])));
-        assert_false(patroni_is_paused(FEATURE_LEVEL_MAX, text(off[i])));
+        assert_false(patroni_is_paused(text(off[i])));
     }
     assert_int_equal(patroni_sync_mode(text("{\"synchronous_mode\":\"quorum\"}")),
                      PATRONI_SYNC_QUORUM);

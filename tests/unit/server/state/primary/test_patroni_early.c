@@ -160,12 +160,12 @@ static void run_join(struct run *run, const char *name, const char *value)
 }
 
 /* Creates a cluster with the primary a, the synchronous standby b and the replica c. */
-static void run_begin(struct run *run, const char *prefix, enum feature_level level)
+static void run_begin(struct run *run, const char *prefix)
 {
     *run = (struct run){.prefix = prefix};
     fixture_open(&run->fixture);
     fixture_begin(&run->fixture);
-    command_encode_feature_level(&run->command, level);
+    command_encode_feature_level(&run->command, FEATURE_LEVEL_MAX);
     assert_true(run_apply(run));
     command_encode_primary_switch(&run->command, true);
     assert_true(run_apply(run));
@@ -204,7 +204,7 @@ static struct early_end run_arm(struct run *run)
 {
     const struct early_plan plan = run_inspect(run, LEADER_KEY);
 
-    assert_true(plan.reason == EARLY_READY || plan.reason == EARLY_UPGRADING);
+    assert_int_equal(plan.reason, EARLY_READY);
     run_record(run, EARLY_PHASE_ARMED, plan.target.id);
     return (struct early_end){.leader_key = LEADER_KEY,
                               .term = 1,
@@ -236,7 +236,7 @@ static void a_foreign_declaration_does_not_change_the_plan(void **state)
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    run_begin(&run, "service/pg");
     const struct early_end end = run_arm(&run);
 
     for (const char *member = "abc"; *member != '\0'; member++) {
@@ -271,7 +271,7 @@ static void the_command_tests_every_condition_again(void **state)
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct run run;
 
-        run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+        run_begin(&run, "service/pg");
         struct early_end end = run_arm(&run);
 
         run_put(&run, cases[i].key, cases[i].value, 0);
@@ -293,7 +293,7 @@ static void an_outdated_decision_has_no_effect(void **state)
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    run_begin(&run, "service/pg");
     const struct early_end end = run_arm(&run);
     struct early_end others[] = {end, end, end, end, end};
 
@@ -332,33 +332,13 @@ static void a_write_after_the_decision_voids_it(void **state)
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    run_begin(&run, "service/pg");
     for (size_t i = 0; i < ARRAY_COUNT(writes); i++) {
         const struct early_end end = run_arm(&run);
 
         run_put(&run, writes[i][0], writes[i][1], 0);
         assert_false(run_ends(&run, &end));
     }
-    run_end(&run);
-}
-
-/* During an upgrade, the servers of both versions must apply the command alike. */
-static void the_conditions_of_the_previous_version_apply_at_its_level(void **state)
-{
-    struct run run;
-
-    (void)state;
-    run_begin(&run, "service/pg", FEATURE_LEVEL_0_5);
-    const struct early_end end = run_arm(&run);
-
-    run_put(&run, "members/a", VERSION("3.0.2"), 0);
-    run_put(&run, "config", LOCAL_IN("recovery_conf"), 0);
-    assert_int_equal(run_inspect(&run, LEADER_KEY).reason, EARLY_UPGRADING);
-    run_session(&run, 'x', "a", "c");
-    assert_false(run_ends(&run, &end));
-    command_encode_session_destroy(&run.command, &(struct uuid){{'x'}}, SLICE_EMPTY);
-    assert_true(run_apply(&run));
-    assert_true(run_ends(&run, &end));
     run_end(&run);
 }
 
@@ -400,7 +380,7 @@ static void a_citus_group_waits_for_the_ttl(void **state)
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg/1", FEATURE_LEVEL_0_6);
+    run_begin(&run, "service/pg/1");
     assert_int_equal(run_inspect(&run, text("service/pg/1/leader")).reason, EARLY_CITUS);
     run_end(&run);
 }
@@ -418,7 +398,7 @@ static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **sta
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    run_begin(&run, "service/pg");
     run_put(&run, "config", CONFIG(",'synchronous_mode_strict':true"), 0);
     assert_false(run_waits(&run, "c"));
     const struct early_end end = run_arm(&run);
@@ -467,7 +447,7 @@ static void the_status_ignores_a_record_about_another_primary(void **state)
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+    run_begin(&run, "service/pg");
     const uint64_t id = run_inspect(&run, LEADER_KEY).target.id;
 
     for (size_t i = 0; i < ARRAY_COUNT(phases); i++) {
@@ -506,7 +486,7 @@ static void a_server_probes_for_a_standby_only_on_the_same_host(void **state)
             .service = {.id = text(CATALOG_CONSUL_SERVICE_ID), .name = text("consul")}};
         struct run run;
 
-        run_begin(&run, "service/pg", FEATURE_LEVEL_0_6);
+        run_begin(&run, "service/pg");
         command_encode_register(&run.command, &registration);
         assert_true(run_apply(&run));
         registration.service = (struct catalog_service){.id = text("pg/b"),
@@ -528,7 +508,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_command_tests_every_condition_again),
         cmocka_unit_test(an_outdated_decision_has_no_effect),
         cmocka_unit_test(a_write_after_the_decision_voids_it),
-        cmocka_unit_test(the_conditions_of_the_previous_version_apply_at_its_level),
         cmocka_unit_test(the_fence_is_read_from_the_rest_api),
         cmocka_unit_test(a_citus_group_waits_for_the_ttl),
         cmocka_unit_test(only_a_replica_that_cannot_lead_waits_for_the_next_holder),

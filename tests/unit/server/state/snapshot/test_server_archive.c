@@ -85,7 +85,7 @@ static void saved_archives_can_be_read_back(void **state)
     struct fixture fixture;
     struct buffer bytes = {0}, records = {0};
     struct archive *archive = NULL;
-    struct restore_sum sum = {0}, reported = {0};
+    uint64_t record_count = 0;
     struct errmsg err = {""};
     int rc;
 
@@ -96,21 +96,13 @@ static void saved_archives_can_be_read_back(void **state)
         fail_msg("%s", err.text);
     }
     assert_int_equal(archive_record_count(archive), 2);
-    while ((rc = archive_next(archive, &records, 1, &reported, &err)) == SNAPSHOT_OK) {
-        struct reader reader = reader_from(buffer_slice(&records));
-
+    while ((rc = archive_next(archive, &records, 1, &err)) == SNAPSHOT_OK) {
         assert_true(restore_records_valid(buffer_slice(&records)));
-        while (!reader_done(&reader)) {
-            const struct slice key = reader_string(&reader);
-            const struct slice value = reader_string(&reader);
-            restore_sum_add(&sum, (enum store_table)key.data[0],
-                            slice_from(key.data + 1, key.size - 1), value);
-        }
+        record_count++; /* A chunk ends once it has a byte. */
         buffer_clear(&records);
     }
     assert_int_equal(rc, SNAPSHOT_ENOTFOUND);
-    assert_int_equal(sum.records, archive_record_count(archive));
-    assert_true(sum.hash == reported.hash);
+    assert_int_equal(record_count, archive_record_count(archive));
     archive_free(archive);
     buffer_deinit(&records);
     buffer_deinit(&bytes);

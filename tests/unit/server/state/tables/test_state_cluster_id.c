@@ -63,7 +63,6 @@ static void the_first_command_sets_the_id(void **state)
 static void a_restore_keeps_the_id(void **state)
 {
     const struct uuid restore = {{9}};
-    const struct restore_sum sum = {0};
     struct buffer command = {0};
     struct fixture fixture;
 
@@ -75,9 +74,9 @@ static void a_restore_keeps_the_id(void **state)
     assert_true(apply_id(&fixture, 2, &first));
     command_encode_kv(&command, COMMAND_KV_SET, text("k"), text("v"), 0, 0, NULL);
     assert_true(apply(&fixture, 3, &command));
-    command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &restore, SLICE_EMPTY, NULL);
+    command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &restore, SLICE_EMPTY, 0);
     assert_true(apply(&fixture, 4, &command));
-    command_encode_restore(&command, COMMAND_RESTORE_FINISH, &restore, SLICE_EMPTY, &sum);
+    command_encode_restore(&command, COMMAND_RESTORE_FINISH, &restore, SLICE_EMPTY, 0);
     assert_true(apply(&fixture, 5, &command));
     expect_id(&fixture, &first);
     fixture_close(&fixture);

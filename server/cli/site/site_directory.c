@@ -98,9 +98,10 @@ bool site_load(struct site *site)
     }
     if (!site_has_file(site, SITE_DESCRIPTION) && !site_has_file(site, SITE_CHECKSUMS) &&
         site_has_file(site, "site.hcl")) {
-        return site_convert(site) ||
-               site_error(site, "%s\nCannot convert %s. Correct its files, and repeat the command",
-                          site_format(site, "%s", site->err.text), site->dir);
+        return site_error(site,
+                          "%s has no " SITE_DESCRIPTION ". If version 0.6.0 or earlier wrote it, "
+                          "first convert it with `proconsul site generate` of version 0.7.0",
+                          site->dir);
     }
     if (!site_has_file(site, SITE_DESCRIPTION) || !site_has_file(site, SITE_SECRETS)) {
         return site_error(site,
@@ -215,14 +216,13 @@ static bool file_delete(struct site *site, const char *name)
     return true;
 }
 
-/* Copies are made of the edited files. A conversion copies every file that it changes. */
+/* Copies are made of the edited files. */
 static bool write_all(struct site *site, const char *saved)
 {
     json_t *checksums = site_keep(site, json_object()), *content;
-    json_t *copies = site->converted ? site->changes : site->edited;
     const char *name;
 
-    json_object_foreach(copies, name, content)
+    json_object_foreach(site->edited, name, content)
     {
         if (json_is_string(content) &&
             !file_update(site, site_format(site, "%s/%s", saved, name), content)) {

@@ -44,7 +44,6 @@ struct site {
     json_t *extras;    /* file name -> content, for files that are written but not tracked */
     json_t *changes;   /* file name -> present content or null, for files that will change */
     json_t *edited;    /* the members of `changes` that differ from their checksums */
-    bool converted;    /* The directory was written by version 0.6.0 or earlier. */
 };
 
 /* --- site_values.c --- */
@@ -128,8 +127,6 @@ bool site_secrets_update(struct site *site);
 void site_retire_tokens(struct site *site, const char *host);
 /* Returns the accessor ID in the secret of a site token, or NULL for any other text. */
 const char *site_accessor(struct site *site, const char *secret);
-/* Adds the services that the secret of a host's token names to the list "services" of `host`. */
-void site_add_token_services(struct site *site, json_t *host, const char *secret);
 /* Returns true if no server of the description has this address. */
 bool site_is_former_server(const struct site *site, const char *address);
 
@@ -152,7 +149,7 @@ bool site_read(struct site *site, const char *name, bool required, json_t **cont
 const char *site_checksum(struct site *site, const json_t *content);
 /* Locks the directory against other commands, and reads the description if there is one. */
 bool site_open(struct site *site);
-/* Calls site_open, and reads the rest of an existing site. Converts an old directory in memory. */
+/* Calls site_open, and reads the rest of an existing site. */
 bool site_load(struct site *site);
 /* Generates the files, and fills site->changes. Fails for an edited file, except with -overwrite.
  */
@@ -160,10 +157,8 @@ bool site_plan(struct site *site);
 /* Calls site_plan, writes the changes except with -dry-run, and prints the report. */
 bool site_commit(struct site *site);
 
-/* --- site_convert.c, site_report.c and site_remove.c --- */
+/* --- site_report.c and site_remove.c --- */
 
-/* Derives the description, the secrets and the checksums from the files of version 0.6.0. */
-bool site_convert(struct site *site);
 /* Prints what site->changes means for each host, and what else the operator has to do. `saved` is
  * the path of the copies of overwritten files. */
 void site_report(struct site *site, const char *saved);

@@ -161,11 +161,7 @@ void site_report(struct site *site, const char *saved)
     const char *name;
     json_t *value;
 
-    if (site->converted) {
-        (void)printf("==> Converted %s, and saved its former files in %s.\n    Check the ports and "
-                     "databases in " SITE_DESCRIPTION " before you install a pgbouncer.ini.\n",
-                     site->dir, saved);
-    } else if (json_object_size(site->checksums) == 0) {
+    if (json_object_size(site->checksums) == 0) {
         (void)printf("==> %s holds all secrets of the site. Keep it in a safe place.\n", site->dir);
     }
     json_object_foreach(site->edited, name, value)

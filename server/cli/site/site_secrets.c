@@ -63,7 +63,7 @@ bool site_secrets_open(struct site *site)
         return site_error(site,
                           "Cannot use the secrets in %s: the gossip key must come from `proconsul "
                           "keygen`, and the management token and the site key must be UUIDs",
-                          site_path(site, site->converted ? "*.hcl" : SITE_SECRETS));
+                          site_path(site, SITE_SECRETS));
     }
     return map_open(site, "tokens", &site->tokens) && map_open(site, "unused", &site->unused) &&
            map_open(site, "revoked", &site->revoked) && map_open(site, "servers", &site->servers);
@@ -156,7 +156,8 @@ static bool token_ensure(struct site *site, json_t *surplus, const char *owner, 
     return true;
 }
 
-void site_add_token_services(struct site *site, json_t *host, const char *secret)
+/* Adds the services that the secret of a host's token names to the list "services" of `host`. */
+static void add_token_services(struct site *site, json_t *host, const char *secret)
 {
     char services[256];
 
@@ -172,8 +173,7 @@ static const char *host_services(struct site *site, const char *name, const json
     const char *service;
     size_t count = 0;
 
-    site_add_token_services(site, old,
-                            json_get_text(site->tokens, site_format(site, "%s/agent", name)));
+    add_token_services(site, old, json_get_text(site->tokens, site_format(site, "%s/agent", name)));
     while ((service = site_item(host, "services", count)) != NULL &&
            site_list_has(old, "services", service)) {
         count++;

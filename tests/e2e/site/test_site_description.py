@@ -1,10 +1,8 @@
 """Tests that all files of a site follow from its description. No test here starts an agent."""
 import concurrent.futures
 import json
-import pathlib
 import re
 import shutil
-import subprocess
 
 import pytest
 
@@ -13,7 +11,6 @@ from harness.site_files import SERVERS, site, succeed, tree
 
 pytestmark = pytest.mark.default
 
-HERE = pathlib.Path(__file__).parent
 EXAMPLE = blocks("reference/site.md")["description.hcl"]
 
 
@@ -62,20 +59,6 @@ def create_example(tmp_path):
     assert "Restore the missing file" in directory.refuse("generate")
     directory.run("create")
     return directory
-
-
-@pytest.fixture(name="old")
-def unpack_old_site(tmp_path):
-    """Version 0.6.0 wrote the archive with these commands. Its PEM files are placeholders.
-
-    create -server s1=10.0.0.1 -database s1 -scope shop -service b,a -namespace /pg/prod/
-           -app app,gone
-    add -server s2=10.0.0.2,s3=10.0.0.3
-    add -replace s1 -database s1,db -scope billing
-    remove -offline gone
-    """
-    subprocess.run(["tar", "xf", HERE / "site-0.6.0.tar.gz"], cwd=tmp_path, check=True)
-    return Directory(tmp_path)
 
 
 def test_all_files_follow_from_the_sources(example):
@@ -259,39 +242,8 @@ def test_concurrent_commands_lose_no_host(example):
     assert example.read("description.hcl").count("new-") == 8
 
 
-def test_a_conversion_keeps_tokens_and_revocations(old):
-    before, tokens = tree(old.path), old.tokens()
-    old.run("generate -dry-run")
-    assert tree(old.path) == before
-    output = old.run("generate")
-    after = tree(old.path)
-    assert old.tokens() == tokens and "edited" not in output
-    for name, text in before.items():
-        assert text in (after.get(name), after.get("saved/1/" + name)), name
-    assert re.findall(r"517e\S+", output) == before["replaced/s1/token-ids"].split()
-    for secret in re.findall(r'"[\w+/=-]{36,}"', before["server.hcl"] + before["site.hcl"]):
-        assert secret in after["hosts/s2/server.hcl"] + after["hosts/s2/site.hcl"]
-    assert "bootstrap_expect = 1" not in str(tree(old.path / "hosts"))
-    assert not old.routes("app") and "pgbouncer-billing.ini" not in after
-    old.edit('["b", "a"]', '["a", "b"]')
-    assert not actions(old.run("generate"))
-
-
-def test_a_conversion_reports_edited_files(old):
-    edits = {
-        "hosts/db/host.hcl": ("node_name", 'log_level = "debug"\nnode_name'),
-        "hosts/db/patroni-billing.yml": ("2s", "5s"),
-        "server.hcl": ("48", "96"),
-        "hosts/s2/server.hcl": ("min_quorum = 1", "min_quorum = 1, cleanup_dead_servers = false"),
-        "pgbouncer-billing.ini": ("5432", "5433"),
-    }
-    for name, edit in edits.items():
-        old.edit(*edit, name)
-    old.edit('"10.0.0.1"', '"10.0.0.1", "10.0.0.9"', "site.hcl")
-    old.write("hosts/db/mine.hcl", "# Mine")
-    before = tree(old.path)
-    assert set(re.findall(r"site/(\S+) has been edited", old.refuse("add -app a"))) == set(edits)
-    assert "10.0.0.9" in old.run("generate -overwrite")
-    assert all(old.read("saved/1/" + name) == before[name] for name in edits)
-    assert old.read("hosts/db/mine.hcl") == "# Mine"
-    assert {route[1:3] for route in old.routes("app")} == {("shop", "5432"), ("billing", "5433")}
+def test_a_directory_without_a_description_must_be_converted_by_the_last_release(example):
+    for name in ("description.hcl", "secrets.json", "checksums.json"):
+        (example.path / name).unlink()
+    assert "`proconsul site generate` of version 0.7.0" in example.refuse("generate")
+    assert example.refuse("create -server s1=10.0.0.1")

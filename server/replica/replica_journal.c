@@ -114,7 +114,7 @@ void replica_attest(struct replica *replica, struct slice command,
         struct journal_entry entry = journal_signed(replica, evidence);
 
         if (journal_precedes_switchover(replica, command)) {
-            entry.since_ms = JOURNAL_NOT_DUE;
+            entry.cause = JOURNAL_NOT_DUE;
         }
         command_encode_attested(&attested, &entry, command);
         command = attested.failed ? command : buffer_slice(&attested);

@@ -83,6 +83,18 @@ const char *const journal_field_names[JOURNAL_FIELDS] = {
  * A record consists of the kind, the cause, the index and the two times. Each nonempty text follows
  * as its field number, size and bytes. */
 
+/* JOURNAL_NOT_DUE has no number in the format. It is encoded as this since_ms, in the evidence and
+ * in all entries of its command. */
+enum { NOT_DUE_SINCE_MS = 1 };
+
+static uint64_t encoded_since_ms(const struct journal_entry *entry)
+{
+    if (entry->cause == JOURNAL_NOT_DUE) {
+        return NOT_DUE_SINCE_MS;
+    }
+    return entry->since_ms;
+}
+
 struct slice journal_cut(struct slice text)
 {
     return text.size > JOURNAL_TEXT_BYTES_MAX ? slice_from(text.data, JOURNAL_TEXT_BYTES_MAX)
@@ -91,11 +103,14 @@ struct slice journal_cut(struct slice text)
 
 void journal_encode(struct buffer *out, const struct journal_entry *entry)
 {
+    const enum journal_cause cause =
+        entry->cause == JOURNAL_NOT_DUE ? JOURNAL_NO_CAUSE : entry->cause;
+
     buffer_put_u8(out, (uint8_t)entry->kind);
-    buffer_put_u8(out, (uint8_t)entry->cause);
+    buffer_put_u8(out, (uint8_t)cause);
     buffer_put_u64(out, entry->index);
     buffer_put_u64(out, entry->time_ms);
-    buffer_put_u64(out, entry->since_ms);
+    buffer_put_u64(out, encoded_since_ms(entry));
     for (int field = 0; field < JOURNAL_FIELDS; field++) {
         const struct slice text = journal_cut(entry->text[field]);
 
@@ -105,6 +120,16 @@ void journal_encode(struct buffer *out, const struct journal_entry *entry)
             buffer_append_slice(out, text);
         }
     }
+}
+
+void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
+                           const struct journal_entry *evidence)
+{
+    struct journal_entry effect = *entry;
+
+    effect.time_ms = evidence->time_ms;
+    effect.since_ms = encoded_since_ms(evidence);
+    journal_encode(out, &effect);
 }
 
 bool journal_decode(struct slice bytes, struct journal_entry *out)
@@ -124,7 +149,14 @@ bool journal_decode(struct slice bytes, struct journal_entry *out)
             out->text[field] = reader_bytes(&it, reader_u8(&it));
         }
     }
-    return reader_done(&it) && out->kind < JOURNAL_KINDS && out->cause < JOURNAL_CAUSES;
+    if (!reader_done(&it) || out->kind >= JOURNAL_KINDS || out->cause >= JOURNAL_CAUSES) {
+        return false;
+    }
+    if (out->kind == JOURNAL_EVIDENCE && out->since_ms == NOT_DUE_SINCE_MS) {
+        out->cause = JOURNAL_NOT_DUE;
+        out->since_ms = 0;
+    }
+    return true;
 }
 
 bool journal_record_decode(struct slice key, struct slice value, struct journal_entry *out)
@@ -134,7 +166,7 @@ bool journal_record_decode(struct slice key, struct slice value, struct journal_
     }
     memcpy(&out->id, key.data, key.size);
     out->id = be64toh(out->id);
-    if (out->since_ms == JOURNAL_NOT_DUE) {
+    if (out->since_ms == NOT_DUE_SINCE_MS) {
         out->since_ms = 0;
         if (out->cause == JOURNAL_SWITCHOVER) {
             out->cause = JOURNAL_STEPPED_DOWN;

@@ -86,7 +86,10 @@ enum journal_cause {
     JOURNAL_NOT_DEMOTED,
     JOURNAL_EARLY_FAILOVER,
     JOURNAL_PORT_OPEN, /* It is no longer written, but a journal or a backup may still have it. */
-    JOURNAL_CAUSES
+    JOURNAL_CAUSES,
+    /* Only a command's evidence has this cause: a switchover is scheduled, but is not yet due. A
+     * leader key that the command deletes is then read as JOURNAL_STEPPED_DOWN. */
+    JOURNAL_NOT_DUE,
 };
 
 enum journal_field {
@@ -134,6 +137,10 @@ struct slice journal_cut(struct slice text);
 /* Appends the entry, without its ID, to `out`, and truncates long texts. Sets out->failed if memory
  * runs out. */
 void journal_encode(struct buffer *out, const struct journal_entry *entry);
+/* Like journal_encode, for an effect of the command that has this evidence. The entry gets the
+ * evidence's times instead of its own. */
+void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
+                           const struct journal_entry *evidence);
 /* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
  * false if the entry is malformed. */
 bool journal_decode(struct slice bytes, struct journal_entry *out);
@@ -149,11 +156,6 @@ static inline bool journal_is_of_former(enum journal_kind kind)
 {
     return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
 }
-
-/* As the since_ms of a command's evidence, this says that a scheduled switchover is not yet due.
- * The state machine stores the cause JOURNAL_SWITCHOVER regardless, as version 0.6.0 does, and
- * journal_record_decode corrects it. */
-enum { JOURNAL_NOT_DUE = 1 };
 
 /* The Status of an entry about an expired session whose Patroni cluster was paused. */
 #define JOURNAL_PAUSED SLICE_LITERAL("paused")

@@ -45,7 +45,6 @@ static void recorder_add(struct store_txn *txn, struct journal_entry *entry)
         return;
     }
     entry->time_ms = evidence->time_ms;
-    entry->since_ms = evidence->since_ms;
     for (int field = JOURNAL_ADDRESS; field < JOURNAL_FIELDS; field++) {
         entry->text[field] = evidence->text[field];
     }
@@ -53,7 +52,7 @@ static void recorder_add(struct store_txn *txn, struct journal_entry *entry)
         recorder_found(txn, acl_get(txn, ACL_TOKEN, evidence->text[JOURNAL_ACCESSOR], &token))) {
         entry->text[JOURNAL_TOKEN] = token.description;
     }
-    journal_encode(&record, entry);
+    journal_encode_effect(&record, entry, evidence);
     buffer_put_string(&recorder->entries, buffer_slice(&record));
     recorder->entries.failed |= record.failed;
     buffer_deinit(&record);

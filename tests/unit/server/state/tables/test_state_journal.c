@@ -94,12 +94,41 @@ static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
     buffer_deinit(&twice);
 }
 
+/* Servers of the previous release must store the same bytes. */
+static void a_switchover_that_is_not_due_keeps_its_encoding(void **state)
+{
+    const struct journal_entry evidence = {.cause = JOURNAL_NOT_DUE};
+    const uint64_t id = 0;
+    struct journal_entry entry = {.kind = JOURNAL_LOCK_LOST, .cause = JOURNAL_SWITCHOVER}, read;
+    struct buffer bytes = {0}, expected = {0};
+
+    (void)state;
+    journal_encode(&bytes, &evidence);
+    journal_encode(&expected, &(struct journal_entry){.since_ms = 1});
+    assert_true(slice_equal(buffer_slice(&bytes), buffer_slice(&expected)));
+    assert_true(journal_decode(buffer_slice(&bytes), &read));
+    assert_true(read.cause == JOURNAL_NOT_DUE && read.since_ms == 0);
+
+    buffer_clear(&bytes);
+    buffer_clear(&expected);
+    journal_encode_effect(&bytes, &entry, &evidence);
+    entry.since_ms = 1;
+    journal_encode(&expected, &entry);
+    assert_true(slice_equal(buffer_slice(&bytes), buffer_slice(&expected)));
+    assert_true(journal_record_decode(slice_from((const char *)&id, sizeof(id)),
+                                      buffer_slice(&bytes), &read));
+    assert_true(read.cause == JOURNAL_STEPPED_DOWN && read.since_ms == 0);
+    buffer_deinit(&bytes);
+    buffer_deinit(&expected);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_pages_stay_within_the_bound_whatever_the_sizes),
         cmocka_unit_test(old_entries_expire_but_a_clock_jump_removes_few),
         cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
+        cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -265,14 +265,14 @@ static bool kv_lock_session(struct http_request *request, const char *name, bool
     return false;
 }
 
-uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
-                       const struct uuid *session)
+enum lock_trust v1_lock_trust(const struct http_request *request, struct slice key,
+                              const struct uuid *session)
 {
     struct store_txn txn;
-    uint64_t trust = PRIMARY_LOCK_UNTRUSTED;
+    enum lock_trust trust = LOCK_UNTRUSTED;
 
     if (request->caller.unrestricted || !primary_is_member_key(key)) {
-        return 0;
+        return LOCK_TRUSTED;
     }
     if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
         trust = primary_lock_trust(&txn, &request->caller, key, session);
@@ -281,11 +281,33 @@ uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
     return trust;
 }
 
+static void kv_acquire(struct http_request *request, uint64_t flags)
+{
+    struct uuid session = {0};
+
+    if (!http_may(request, RESOURCE_KEY, request->rest, ACCESS_WRITE) ||
+        !kv_lock_session(request, "acquire", true, &session)) {
+        return;
+    }
+    const enum lock_trust trust = v1_lock_trust(request, request->rest, &session);
+    struct buffer *command = http_command(request);
+
+    command_encode_lock(command, request->rest, request->body, flags, &session, trust);
+    http_write_start(request, command, NULL);
+}
+
+static void kv_release(struct http_request *request, uint64_t flags)
+{
+    struct uuid session = {0};
+
+    if (http_may(request, RESOURCE_KEY, request->rest, ACCESS_WRITE) &&
+        kv_lock_session(request, "release", false, &session)) {
+        kv_propose(request, COMMAND_KV_UNLOCK, flags, 0, &session);
+    }
+}
+
 static void kv_put(struct http_request *request)
 {
-    const bool acquire = http_has_param(request, "acquire");
-    const bool release = http_has_param(request, "release");
-    struct uuid session = {0};
     uint64_t flags;
     uint64_t cas;
 
@@ -293,16 +315,14 @@ static void kv_put(struct http_request *request)
         !http_check_datacenter(request, 0)) {
         return;
     }
-    if (acquire || release) {
-        if (http_may(request, RESOURCE_KEY, request->rest, ACCESS_WRITE) &&
-            kv_lock_session(request, acquire ? "acquire" : "release", acquire, &session)) {
-            kv_propose(request, acquire ? COMMAND_KV_LOCK : COMMAND_KV_UNLOCK, flags,
-                       acquire ? v1_lock_trust(request, request->rest, &session) : 0, &session);
-        }
+    if (http_has_param(request, "acquire")) {
+        kv_acquire(request, flags);
+    } else if (http_has_param(request, "release")) {
+        kv_release(request, flags);
     } else if (http_has_param(request, "cas")) {
-        kv_propose(request, COMMAND_KV_CAS, flags, cas, &session);
+        kv_propose(request, COMMAND_KV_CAS, flags, cas, NULL);
     } else {
-        kv_propose(request, COMMAND_KV_SET, flags, 0, &session);
+        kv_propose(request, COMMAND_KV_SET, flags, 0, NULL);
     }
 }
 

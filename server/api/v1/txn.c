@@ -120,7 +120,7 @@ static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice ve
         op->verb = TXN_GET_OR_EMPTY;
     }
     if (op->verb == TXN_LOCK && uuid_parse(op->session, &session)) {
-        op->index = v1_lock_trust(read->request, op->key, &session);
+        op->trust = v1_lock_trust(read->request, op->key, &session);
     }
     op->verb_text = op->verb == TXN_UNKNOWN ? verb : SLICE_EMPTY;
     read->writes = read->writes || txn_verb_writes(op->kind, op->verb);

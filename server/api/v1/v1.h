@@ -184,12 +184,10 @@ void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event);
 bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
                   struct slice name);
 
-/* Returns the value for the compare-and-set index of an operation that locks `key`. A lock does not
- * need that field, so it carries a flag instead. Locking a Patroni member key can tie a service
- * instance to a Patroni leader key, which can hide the instance. The result is that of
- * primary_lock_trust. */
-uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
-                       const struct uuid *session);
+/* Returns the result of primary_lock_trust for the request's lock on `key`, or LOCK_UNTRUSTED if
+ * the store cannot be read. */
+enum lock_trust v1_lock_trust(const struct http_request *request, struct slice key,
+                              const struct uuid *session);
 
 /* Adds {"Node":...,"Service":...,"Checks":...} to a listing, unless the request's health filter,
  * such as ?passing, excludes the instance. Returns 0 or a store error. */

@@ -77,7 +77,7 @@ static int apply_lock(struct apply *apply, const struct command *command)
     }
     assert(rc != 0 || !granted || !delayed);
     apply->result->ok = granted;
-    return rc == 0 && granted ? primary_lock_granted(apply->txn, command->kv.key, command->kv.cas)
+    return rc == 0 && granted ? primary_lock_granted(apply->txn, command->kv.key, command->kv.trust)
                               : rc;
 }
 

@@ -124,12 +124,15 @@ void command_encode_feature_level(struct buffer *out, enum feature_level level);
 /* Like command_encode_feature_level, but the command also sets the size limit of the state. `level`
  * may be the current level. */
 void command_encode_state_limit(struct buffer *out, enum feature_level level, uint64_t limit_bytes);
-/* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. For a lock, `cas` may
- * be a result of primary_lock_trust, which limits the instances that the key may tie to a
- * Patroni cluster. `session` is used by lock and unlock, and may otherwise be NULL. */
+/* Encodes a KV write. For the CAS verbs, `cas` is the expected ModifyIndex. `session` is used by
+ * lock and unlock, and may otherwise be NULL. For a lock, `cas` must be 0, which gives
+ * LOCK_TRUSTED. */
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
                        struct slice value, uint64_t flags, uint64_t cas,
                        const struct uuid *session);
+/* Encodes a COMMAND_KV_LOCK of a client. `trust` comes from primary_lock_trust. */
+void command_encode_lock(struct buffer *out, struct slice key, struct slice value, uint64_t flags,
+                         const struct uuid *session, enum lock_trust trust);
 /* Encodes the creation of a session. The caller chooses its ID, which must not be zero. */
 void command_encode_session_create(struct buffer *out, const struct session *session);
 /* Encodes a call of session_set_accessor. */

@@ -24,7 +24,8 @@ struct command {
         struct {
             enum command_kv_verb verb;
             uint64_t flags;
-            uint64_t cas;
+            uint64_t cas;          /* Only the CAS verbs have this field, */
+            enum lock_trust trust; /* and only a lock has this one. */
             struct uuid session;
             struct slice key;
             struct slice value;

@@ -5,6 +5,7 @@
 #include "kv/catalog/catalog_fields.h"
 #include "server/state/commands/catalog_register.h"
 #include "server/state/commands/command_internal.h"
+#include "server/state/commands/lock_record.h"
 #include "server/state/tables/coordinate.h"
 #include "server/state/tables/facts.h"
 
@@ -61,6 +62,12 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
     put_uuid(out, session != NULL ? session : &none);
     buffer_put_string(out, key);
     buffer_put_string(out, value);
+}
+
+void command_encode_lock(struct buffer *out, struct slice key, struct slice value, uint64_t flags,
+                         const struct uuid *session, enum lock_trust trust)
+{
+    command_encode_kv(out, COMMAND_KV_LOCK, key, value, flags, lock_trust_encode(trust), session);
 }
 
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
@@ -426,6 +433,10 @@ static bool decode_kv(struct reader *reader, struct command *out)
         return false;
     }
     out->kv.verb = (enum command_kv_verb)verb;
+    if (out->kv.verb == COMMAND_KV_LOCK) {
+        out->kv.trust = lock_trust_decode(out->kv.cas);
+        out->kv.cas = 0;
+    }
     return out->kv.key.size <= COMMAND_KEY_BYTES_MAX &&
            (out->kv.key.size > 0 || out->kv.verb == COMMAND_KV_DELETE_PREFIX);
 }

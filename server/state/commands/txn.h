@@ -13,6 +13,7 @@
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
+#include "server/state/primary/primary_write.h"
 #include "session/session.h"
 
 enum {
@@ -65,6 +66,7 @@ struct txn_op {
     uint64_t flags;
     struct slice session;       /* The session ID as the client sent it. */
     struct slice session_fault; /* For lock: why the session ID is malformed, or empty. */
+    enum lock_trust trust;      /* For lock: the result of primary_lock_trust. */
     /* The record for a node, service or check operation. A service or check record includes its
      * node's name. txn_op_next leaves these members unset for TXN_KV. */
     struct catalog_node node;

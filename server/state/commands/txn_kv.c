@@ -68,7 +68,7 @@ static int txn_kv_lock(struct txn_run_state *run, const struct txn_op *op)
         return TXN_REFUSE(run, {"failed to lock key ", op->key},
                           {delayed ? " due to lock delay" : ", lock is already held", TXN_NO_NAME});
     }
-    const int marked = primary_lock_granted(run->txn, op->key, op->index);
+    const int marked = primary_lock_granted(run->txn, op->key, op->trust);
 
     return marked != 0 ? marked : txn_kv_written(run, op->key);
 }

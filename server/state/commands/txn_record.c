@@ -1,6 +1,7 @@
 /* Encoding and decoding of transaction operations and responses. */
 
 #include "kv/util/macros.h"
+#include "server/state/commands/lock_record.h"
 #include "server/state/commands/txn_internal.h"
 
 #include <assert.h>
@@ -71,7 +72,11 @@ void txn_op_encode(struct buffer *out, const struct txn_op *op)
     buffer_put_u8(out, (uint8_t)op->kind);
     buffer_put_u8(out, (uint8_t)op->verb);
     buffer_put_string(out, op->verb_text);
-    buffer_put_u64(out, op->index);
+    if (op->verb == TXN_LOCK) {
+        buffer_put_u64(out, lock_trust_encode(op->trust));
+    } else {
+        buffer_put_u64(out, op->index);
+    }
     switch (op->kind) {
     case TXN_KV:
         buffer_put_u64(out, op->flags);
@@ -133,6 +138,10 @@ bool txn_op_next(struct reader *it, struct txn_op *op)
     }
     op->kind = (enum txn_kind)kind;
     op->verb = (enum txn_verb)verb;
+    if (op->verb == TXN_LOCK) {
+        op->trust = lock_trust_decode(op->index);
+        op->index = 0;
+    }
     return true;
 }
 

@@ -95,8 +95,8 @@ static bool member_address(const struct primary_member *member, struct primary_t
 
 /* --- trust --- */
 
-uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, struct slice key,
-                            const struct uuid *session)
+enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *caller,
+                                   struct slice key, const struct uuid *session)
 {
     char id[PRIMARY_ID_BYTES_MAX];
     struct catalog_service service;
@@ -105,13 +105,13 @@ uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, 
     struct buffer name = {0};
 
     if (caller->unrestricted || !primary_is_member_key(key)) {
-        return 0;
+        return LOCK_TRUSTED;
     }
     if (session_get(txn, session, &found) != STORE_OK) {
-        return PRIMARY_LOCK_UNTRUSTED;
+        return LOCK_UNTRUSTED;
     }
     if (!member_of_session(key, &found, SIZE_MAX, &member)) {
-        return 0;
+        return LOCK_TRUSTED;
     }
     patroni_service_name(&name, member.scope);
     const bool anywhere =
@@ -121,11 +121,11 @@ uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, 
 
     buffer_deinit(&name);
     if (rc == STORE_OK && caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE)) {
-        return anywhere ? 0 : PRIMARY_LOCK_LOCAL;
+        return anywhere ? LOCK_TRUSTED : LOCK_TRUSTED_LOCALLY;
     }
     /* If the session's node has no such instance, Patroni's registration is still to come or is on
      * another node. It then has the service name that Patroni derives from the scope. */
-    return rc == STORE_ENOTFOUND && anywhere ? 0 : PRIMARY_LOCK_UNTRUSTED;
+    return rc == STORE_ENOTFOUND && anywhere ? LOCK_TRUSTED : LOCK_UNTRUSTED;
 }
 
 bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session)
@@ -165,7 +165,7 @@ static int mark_set(struct store_txn *txn, enum primary_record mark, struct slic
                : store_delete(txn, STORE_PRIMARY, at);
 }
 
-int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas)
+int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust)
 {
     bool on = false;
     int rc = primary_is_member_key(key) ? primary_is_on(txn, &on) : STORE_OK;
@@ -173,11 +173,11 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas)
     if (rc != STORE_OK || !on) {
         return rc;
     }
-    rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, cas == PRIMARY_LOCK_UNTRUSTED, true);
+    rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, trust == LOCK_UNTRUSTED, true);
     if (rc != STORE_OK) {
         return rc;
     }
-    return mark_set(txn, PRIMARY_RECORD_LOCAL, key, cas == PRIMARY_LOCK_LOCAL, true);
+    return mark_set(txn, PRIMARY_RECORD_LOCAL, key, trust == LOCK_TRUSTED_LOCALLY, true);
 }
 
 /* Returns STORE_ENOTFOUND unless the member key may tie the instance in `tie`. For other nodes than

@@ -81,27 +81,29 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
 
 /* --- permissions --- */
 
-/* The server that accepts a lock operation puts one of these values, or 0, in its compare-and-set
- * index. A lock has no other use for that field. The first says that the client may not write the
- * service that the locked Patroni member key describes. The second says that it may write the
- * instance on the session's node, but not the service that Patroni would register elsewhere. */
-#define PRIMARY_LOCK_UNTRUSTED UINT64_MAX
-#define PRIMARY_LOCK_LOCAL (UINT64_MAX - 1)
-/* Returns one of the values above for a lock on `key` by `caller`, or 0 if nothing is restricted.
- * Locking a member key ties the member's service instance to a leader key. Without this check,
- * anyone who may write some keys could tie an instance to a leader key of their own, and so hide
- * the instance. The result is PRIMARY_LOCK_UNTRUSTED if the state in `txn` cannot be read or does
- * not have the session. */
-uint64_t primary_lock_trust(struct store_txn *txn, const struct caller *caller, struct slice key,
-                            const struct uuid *session);
+/* Which instances the client that locks a Patroni member key may tie with it. The server that
+ * accepts the request decides this, and the command carries the result. */
+enum lock_trust {
+    LOCK_TRUSTED, /* Nothing is restricted. */
+    /* The client may write the instance on the session's node, but not the service that Patroni
+     * would register elsewhere. */
+    LOCK_TRUSTED_LOCALLY,
+    LOCK_UNTRUSTED, /* The client may not write the service that the key describes. */
+};
+/* Returns the trust in a lock on `key` by `caller`. Locking a member key ties the member's service
+ * instance to a leader key. Without this check, anyone who may write some keys could tie an
+ * instance to a leader key of their own, and so hide the instance. The result is LOCK_UNTRUSTED if
+ * the state in `txn` cannot be read or does not have the session. */
+enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *caller,
+                                   struct slice key, const struct uuid *session);
 /* Returns true if the state in `txn` does not have the session. The server must then catch up with
  * the leader before it calls primary_lock_trust. */
 bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session);
 /* Call this after granting a lock on `key`. If the key is a Patroni member key, stores which
- * instances it may tie. `cas` is the operation's compare-and-set index. */
-int primary_lock_granted(struct store_txn *txn, struct slice key, uint64_t cas);
+ * instances it may tie. */
+int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust);
 /* Returns true if `key` has the form of a Patroni member key, PREFIX/members/NAME. For other keys,
- * primary_lock_trust always returns 0. */
+ * primary_lock_trust always returns LOCK_TRUSTED. */
 bool primary_is_member_key(struct slice key);
 /* Sets `*exists` if a locked member key may tie an instance with this service ID. That is never the
  * case while the rule is off. */

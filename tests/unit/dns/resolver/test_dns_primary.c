@@ -481,7 +481,7 @@ static void encode_session(struct run *run)
                                          .ttl_ms = 15000});
 }
 
-static void encode_member(struct run *run, uint64_t cas)
+static void encode_member(struct run *run, enum lock_trust trust)
 {
     const struct uuid id = session_id(word(run, 2));
     char value[256];
@@ -491,8 +491,7 @@ static void encode_member(struct run *run, uint64_t cas)
                    "\"role\":\"%s\"}",
                    run->words[3], run->no_port ? "" : ":5432",
                    run->words[4] == NULL ? "replica" : run->words[4]);
-    command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), slice_from_text(value), 0, cas,
-                      &id);
+    command_encode_lock(&run->command, word(run, 1), slice_from_text(value), 0, &id, trust);
 }
 
 static void encode_keep(struct run *run)
@@ -680,9 +679,9 @@ static void run_encode(struct run *run)
     } else if (is(run, "end")) {
         command_encode_session_destroy(&run->command, &id, SLICE_EMPTY);
     } else if (is(run, "member") || is(run, "rogue")) {
-        encode_member(run, is(run, "rogue") ? PRIMARY_LOCK_UNTRUSTED : 0);
+        encode_member(run, is(run, "rogue") ? LOCK_UNTRUSTED : LOCK_TRUSTED);
     } else if (is(run, "local")) {
-        encode_member(run, PRIMARY_LOCK_LOCAL);
+        encode_member(run, LOCK_TRUSTED_LOCALLY);
     } else if (is(run, "server") || is(run, "agent")) {
         encode_arrival(run, is(run, "server"));
     } else if (is(run, "gone") || is(run, "left")) {

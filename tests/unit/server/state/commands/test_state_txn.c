@@ -265,9 +265,42 @@ static void a_malformed_list_of_operations_is_refused(void **state)
     buffer_deinit(&ops);
 }
 
+/* Servers of the previous release read the trust from the compare-and-set index. */
+static void the_trust_of_a_lock_keeps_its_encoding(void **state)
+{
+    static const uint64_t numbers[] = {
+        [LOCK_TRUSTED] = 0, [LOCK_TRUSTED_LOCALLY] = UINT64_MAX - 1, [LOCK_UNTRUSTED] = UINT64_MAX};
+    const struct slice key = SLICE_LITERAL("k");
+    const struct uuid session = {{1}};
+
+    (void)state;
+    for (enum lock_trust trust = LOCK_TRUSTED; trust <= LOCK_UNTRUSTED; trust++) {
+        struct txn_op op = {.kind = TXN_KV, .verb = TXN_LOCK, .key = key, .trust = trust};
+        struct buffer bytes = {0}, expected = {0};
+
+        txn_op_encode(&bytes, &op);
+        struct reader it = reader_from(buffer_slice(&bytes)), fields = it;
+
+        assert_true(txn_op_next(&it, &op));
+        assert_true(op.trust == trust && op.index == 0);
+        (void)reader_bytes(&fields, 2); /* the kind and the verb */
+        (void)reader_string(&fields);
+        assert_true(reader_u64(&fields) == numbers[trust]);
+
+        buffer_clear(&bytes);
+        command_encode_lock(&bytes, key, SLICE_EMPTY, 0, &session, trust);
+        command_encode_kv(&expected, COMMAND_KV_LOCK, key, SLICE_EMPTY, 0, numbers[trust],
+                          &session);
+        assert_true(slice_equal(buffer_slice(&bytes), buffer_slice(&expected)));
+        buffer_deinit(&bytes);
+        buffer_deinit(&expected);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_trust_of_a_lock_keeps_its_encoding),
         cmocka_unit_test(keys_change_together_or_not_at_all),
         cmocka_unit_test(an_undone_node_delete_ends_no_session),
         cmocka_unit_test(a_malformed_list_of_operations_is_refused),

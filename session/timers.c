@@ -207,6 +207,12 @@ struct session_renewal *session_timers_last_renewal(struct session_timers *timer
     return timer == NULL ? NULL : timer->renewal;
 }
 
+const struct session_timer *session_timers_at(const struct session_timers *timers, size_t position)
+{
+    assert(position < timers->count);
+    return timers->heap[position];
+}
+
 struct session_timer *session_timers_first(struct session_timers *timers)
 {
     return timers->count == 0 ? NULL : timers->heap[0];

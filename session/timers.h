@@ -52,6 +52,9 @@ void session_timers_remove(struct session_timers *timers, const struct uuid *id)
 struct session_timer *session_timers_find(struct session_timers *timers, const struct uuid *id);
 /* Like session_timers_find, but returns the timer that expires next. */
 struct session_timer *session_timers_first(struct session_timers *timers);
+/* Like session_timers_first, for a `position` below session_timers_count. The order is that of a
+ * binary heap, so the timers that expire soon tend to come first. */
+const struct session_timer *session_timers_at(const struct session_timers *timers, size_t position);
 
 /* The details of a session's last renewal. They are reported if the session expires, to help
  * explain why. */

@@ -72,6 +72,8 @@ enum message_type {
     MESSAGE_AGENT_HEARTBEATS,
     /* A request to replace unusable files, or the leader's permission (replica_rejoin.c). */
     MESSAGE_REJOIN,
+    /* The leader's timers that expire next, encoded as in MESSAGE_TIMERS (replica_deadlines.c). */
+    MESSAGE_DEADLINES,
 };
 
 enum {

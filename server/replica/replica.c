@@ -12,6 +12,7 @@
 #include "server/replica/primary/replica_probe.h"
 #include "server/replica/replica_agents.h"
 #include "server/replica/replica_apply.h"
+#include "server/replica/replica_deadlines.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_read.h"
@@ -169,6 +170,7 @@ void replica_free(struct replica *replica)
     replica_failure_report_deinit(replica);
     replica_agents_deinit(replica);
     replica_journal_deinit(replica);
+    replica_deadlines_deinit(replica);
     replica_write_deinit(replica);
     buffer_deinit(&replica->scratch);
     buffer_deinit(&replica->command);

@@ -325,6 +325,11 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
 /* Drops the waiting renewal that has this `context`, without calling its callback. The leader may
  * still renew the session. Returns false if there is no such renewal. */
 bool replica_session_cancel(struct replica *replica, const void *context);
+/* Sets `*remaining_ms` to the time after which a session expires unless it is renewed. Returns
+ * false if that is not known. A follower knows it only for about 100 sessions that expire next, and
+ * learns of a renewal up to a second late. Use the result only for display. */
+bool replica_session_remaining(const struct replica *replica, const struct uuid *id,
+                               uint64_t *remaining_ms);
 
 /* --- early failover --- */
 

@@ -43,6 +43,7 @@
 #include "server/replica/replica_acl.h"
 #include "server/replica/replica_agents.h"
 #include "server/replica/replica_apply.h"
+#include "server/replica/replica_deadlines.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_metrics.h"
 #include "server/replica/replica_pace.h"
@@ -148,13 +149,14 @@ struct replica {
 
     /* Any file may read the following fields. Only the file named beside a field may change it.
      * tests/check_includes.py verifies this. */
-    struct replica_writes writes;                   /* replica_write.c */
-    struct replica_reads reads;                     /* replica_read.c */
-    struct replica_apply apply;                     /* replica_apply.c */
-    struct replica_rebuild rebuild;                 /* replica_rebuild.c */
-    struct replica_compare compare;                 /* replica_compare.c */
-    struct replica_worker_job *worker_job;          /* replica_worker.c */
-    struct replica_sessions sessions;               /* replica_session.c */
+    struct replica_writes writes;          /* replica_write.c */
+    struct replica_reads reads;            /* replica_read.c */
+    struct replica_apply apply;            /* replica_apply.c */
+    struct replica_rebuild rebuild;        /* replica_rebuild.c */
+    struct replica_compare compare;        /* replica_compare.c */
+    struct replica_worker_job *worker_job; /* replica_worker.c */
+    struct replica_sessions sessions;      /* replica_session.c */
+    struct replica_deadlines deadlines;
     struct replica_succession succession;           /* replica_succession.c */
     struct replica_snapshots snapshots;             /* replica_snapshot.c */
     struct replica_sends sends;                     /* replica_snapshot_send.c */

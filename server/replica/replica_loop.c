@@ -20,6 +20,7 @@
 #include "server/replica/replica_acl.h"
 #include "server/replica/replica_agents.h"
 #include "server/replica/replica_apply.h"
+#include "server/replica/replica_deadlines.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_pace.h"
@@ -115,6 +116,7 @@ static void replica_sweep(struct replica *replica, uint64_t now_ms)
     replica_feature_level_sweep(replica);
     replica_acl_sweep(replica, now_ms);
     replica_journal_sweep(replica, now_ms);
+    replica_deadlines_sweep(replica, now_ms);
     replica_primary_sweep(replica, now_ms);
     replica_probe_sweep(replica, now_ms);
     replica_early_sweep(replica);

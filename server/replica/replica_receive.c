@@ -13,6 +13,7 @@
 #include "server/replica/primary/replica_early.h"
 #include "server/replica/primary/replica_probe.h"
 #include "server/replica/replica_agents.h"
+#include "server/replica/replica_deadlines.h"
 #include "server/replica/replica_internal.h"
 #include "server/replica/replica_journal.h"
 #include "server/replica/replica_metrics.h"
@@ -151,6 +152,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_SNAPSHOT_CHUNK:
         replica_on_snapshot_chunk(replica, from, payload);
+        break;
+    case MESSAGE_DEADLINES:
+        replica_on_deadlines(replica, from, payload);
         break;
     case MESSAGE_REJOIN:
         replica_on_rejoin(replica, from, payload);

@@ -3,9 +3,7 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
-#include "server/base/duration.h"
 #include "server/base/json.h"
-#include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
@@ -17,7 +15,6 @@ enum {
         6,        /* the table's heading, the servers, two counts of omissions, two blank lines */
     ROWS_MIN = 6, /* The problems leave space for this many clusters. */
     LABEL_COLUMNS = 20,
-    RELATED_MAX = 3,    /* A host's problem quotes this many related ones, and counts the rest. */
     NAME_COLUMNS = 18,  /* The table shortens longer names. */
     FIXED_COLUMNS = 50, /* the columns STATUS, SINCE and LAST CHANGE, and the gaps */
 };
@@ -33,49 +30,6 @@ static int status_number(const char *status)
         number++;
     }
     return number;
-}
-
-static struct duration_text age_of(const json_t *object, const char *name)
-{
-    uint64_t ms;
-
-    if (!wall_parse(json_get_slice(object, name), &ms)) {
-        return (struct duration_text){"-"};
-    }
-    return duration_round(duration_since_ms(ms, wall_now_ms()));
-}
-
-/* Appends `label` and the lag of a running member, or else its state. */
-static void put_lag(struct buffer *out, const json_t *member, const char *label)
-{
-    static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB", "EB"};
-    uint64_t lag = json_get_u64(member, "LagBytes");
-    size_t unit = 0;
-
-    if (strcmp(json_get_text(member, "State"), "running") != 0) {
-        buffer_printf(out, " %s", json_get_text(member, "State"));
-    } else if (json_object_get(member, "LagBytes") != NULL) {
-        for (; lag >= 1024; lag /= 1024) {
-            unit++;
-        }
-        buffer_printf(out, "%s %u %s", label, (unsigned)lag, units[unit]);
-    }
-}
-
-static void put_change(struct buffer *out, const json_t *cluster)
-{
-    const json_t *change = json_object_get(cluster, "LastChange");
-    const json_t *seconds = json_object_get(change, "OutageSeconds");
-
-    if (!json_is_object(change)) {
-        buffer_append_text(out, change != NULL ? "none" : "-");
-    } else if (seconds == NULL) {
-        buffer_printf(out, "no primary for %s", age_of(change, "Time").text);
-    } else {
-        buffer_printf(out, "%s, %c%s down", json_get_text(change, "Kind"),
-                      json_is_true(json_object_get(change, "AtLeast")) ? '>' : '~',
-                      duration_round((uint64_t)(1000 * json_number_value(seconds))).text);
-    }
 }
 
 /* --- the site --- */
@@ -94,30 +48,49 @@ static void put_cell(struct buffer *table, struct slice text, size_t width)
     }
 }
 
+/* Appends a cell with as many whole replicas as fit into `width` bytes, and counts the rest. */
+static void put_replicas(struct buffer *table, const json_t *replicas, size_t width)
+{
+    const size_t count = json_array_size(replicas), start = table->size;
+    size_t shown = 0;
+
+    for (; shown < count; shown++) {
+        const char *separator = shown > 0 ? ", " : "";
+        const char *replica = json_slice(json_array_get(replicas, shown)).data;
+        size_t needed = table->size - start + strlen(separator) + strlen(replica);
+
+        if (shown + 1 < count) {
+            needed += (size_t)snprintf(NULL, 0, ", +%zu", count - shown - 1);
+        }
+        if (needed > width) {
+            break;
+        }
+        buffer_printf(table, "%s%s", separator, replica);
+    }
+    if (shown == 0 && count > 0) {
+        buffer_printf(table, "%zu %s", count, count == 1 ? "replica" : "replicas");
+    } else if (shown < count) {
+        buffer_printf(table, ", +%zu", count - shown);
+    }
+    buffer_append_char(table, '\0');
+}
+
+/* Returns the text `name` of `object`, or `otherwise`. Servers of version 0.7.0 send no texts. */
+static struct slice text_or(const json_t *object, const char *name, struct slice otherwise)
+{
+    return json_object_get(object, name) != NULL ? json_get_slice(object, name) : otherwise;
+}
+
 static void put_row(struct buffer *table, const json_t *cluster, size_t replica_columns)
 {
-    const json_t *members = json_object_get(cluster, "Members");
-    const struct slice holder = json_get_slice(cluster, "Holder");
-    const char *severity = json_get_text(cluster, "Severity");
-    const bool paused = json_is_true(json_object_get(cluster, "Paused"));
-    struct buffer text = {0};
+    const json_t *row = json_object_get(cluster, "Row");
 
     put_cell(table, json_get_slice(cluster, "Name"), NAME_COLUMNS);
-    cli_put_cell(table, paused && status_number(severity) == 0 ? "paused" : severity);
-    put_cell(table, holder.size > 0 ? holder : SLICE_LITERAL("none"), NAME_COLUMNS);
-    cli_put_cell(table, age_of(cluster, "Since").text);
-    for (size_t i = 0; i < json_array_size(members); i++) {
-        const json_t *member = json_array_get(members, i);
-
-        if (!slice_equal(json_get_slice(member, "Name"), holder)) {
-            buffer_printf(&text, "%s%s", text.size > 0 ? ", " : "", json_get_text(member, "Name"));
-            put_lag(&text, member, "");
-        }
-    }
-    put_cell(table, text.size > 0 ? buffer_slice(&text) : SLICE_LITERAL("none"), replica_columns);
-    put_change(table, cluster);
-    buffer_append_char(table, '\0');
-    buffer_deinit(&text);
+    cli_put_cell(table, text_or(row, "Status", json_get_slice(cluster, "Severity")).data);
+    put_cell(table, text_or(row, "Primary", json_get_slice(cluster, "Holder")), NAME_COLUMNS);
+    cli_put_cell(table, json_get_text(row, "Since"));
+    put_replicas(table, json_object_get(row, "Replicas"), replica_columns);
+    cli_put_cell(table, json_get_text(row, "LastChange"));
 }
 
 static size_t column_width(const json_t *clusters, const char *name)
@@ -159,21 +132,9 @@ static void print_clusters(const struct cli_call *call, const json_t *site, size
 /* Appends a blank line and the problem. Returns the number of lines. */
 static size_t put_problem(struct buffer *out, const json_t *problem)
 {
-    const json_t *related = json_object_get(problem, "Related");
-    struct buffer text = {0};
-
-    buffer_append_slice(&text, json_get_slice(problem, "Summary"));
-    for (size_t i = 0; i < json_array_size(related) && i < RELATED_MAX; i++) {
-        buffer_printf(&text, " %s", json_get_text(json_array_get(related, i), "Summary"));
-    }
-    if (json_array_size(related) > RELATED_MAX) {
-        buffer_printf(&text, " (And %zu more.)", json_array_size(related) - RELATED_MAX);
-    }
     buffer_append_char(out, '\n');
-    const size_t lines = 1 + cli_put_finding(out, problem, buffer_slice(&text));
-
-    buffer_deinit(&text);
-    return lines;
+    return 1 + cli_put_finding(out, problem,
+                               text_or(problem, "Text", json_get_slice(problem, "Summary")));
 }
 
 /* Appends the most severe problems that fit into `lines_max`. Returns their number of lines. */
@@ -238,7 +199,7 @@ static void print_cluster(const json_t *cluster)
     static const char *const questions[][2] = {{"Commits", "Commits: "},
                                                {"FailsOver", "Would fail over: "},
                                                {"LosesCommits", "Would lose commits: "}};
-    const json_t *change = json_object_get(cluster, "LastChange");
+    const json_t *details = json_object_get(cluster, "Details");
     const json_t *item;
     struct buffer text = {0};
     size_t i;
@@ -246,28 +207,16 @@ static void print_cluster(const json_t *cluster)
     buffer_printf(&text, "%s (%s)", json_get_text(cluster, "Name"),
                   json_get_text(cluster, "Status"));
     print_field("Cluster: ", &text);
-    json_array_foreach(json_object_get(cluster, "Members"), i, item)
+    if (details == NULL) { /* The server has version 0.7.0. */
+        cli_print_paragraph("Primary: ", LABEL_COLUMNS, json_get_slice(cluster, "Holder"));
+    }
+    json_array_foreach(details, i, item)
     {
-        const bool leads =
-            slice_equal(json_get_slice(item, "Name"), json_get_slice(cluster, "Holder"));
+        char label[LABEL_COLUMNS + 1];
 
-        buffer_printf(&text, "%s on %s: %s", json_get_text(item, "Name"),
-                      json_get_text(item, "Node"), json_get_text(item, "Role"));
-        put_lag(&text, item, ", lag");
-        buffer_append_text(&text,
-                           json_object_get(item, "Synchronous") != NULL ? ", synchronous" : "");
-        print_field(leads ? "Primary: " : "Member: ", &text);
+        (void)snprintf(label, sizeof(label), "%s: ", json_get_text(item, "Label"));
+        cli_print_paragraph(label, LABEL_COLUMNS, json_get_slice(item, "Text"));
     }
-    json_array_foreach(json_object_get(cluster, "FormerPrimaries"), i, item)
-    {
-        cli_print_paragraph("Former primary: ", LABEL_COLUMNS, json_get_slice(item, "Name"));
-    }
-    put_change(&text, cluster);
-    if (json_is_object(change)) {
-        buffer_printf(&text, ", %s ago: %s", age_of(change, "Time").text,
-                      json_get_text(change, "Reason"));
-    }
-    print_field("Last change: ", &text);
     for (i = 0; i < ARRAY_COUNT(questions); i++) {
         item = json_object_get(json_object_get(cluster, "Prediction"), questions[i][0]);
         buffer_printf(&text, "%s. %s %s", json_get_text(item, "Answer"),

@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "kv/kv.h"
+#include "server/api/v1/site_status_text.h"
 #include "server/api/v1/v1.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -11,6 +13,7 @@
 #include "server/diagnostics/explain/history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
+#include "session/session.h"
 
 enum { STATUS_CLUSTERS_MAX = 50 }; /* The worst clusters are listed, and the rest are counted. */
 
@@ -138,6 +141,41 @@ static void report_add_cluster(struct report *report, json_t *cluster)
     }
 }
 
+/* Returns true if a check or the failure detection has lost contact with the lock's holder. */
+static bool holder_is_unreachable(const json_t *cluster)
+{
+    const json_t *commits = json_object_get(json_object_get(cluster, "Prediction"), "Commits");
+    const json_t *problems = json_object_get(cluster, "Problems");
+
+    for (size_t i = 0; i < json_array_size(problems); i++) {
+        if (has_text(json_array_get(problems, i), "Status", "not-in-dns")) {
+            return true;
+        }
+    }
+    return has_text(commits, "Reason", "primary-unreachable");
+}
+
+/* Adds LockExpiresSeconds if the holder is silent, and if the caller may see its session. */
+static void report_add_expiry(const struct report *report, struct store_txn *txn, json_t *cluster)
+{
+    struct kv_entry lock;
+    struct session session;
+    uint64_t remaining_ms;
+
+    if (json_object_get(cluster, "HolderNode") == NULL || report->scan.view.outdated ||
+        kv_get(txn, json_get_slice(cluster, "LeaderKey"), &lock) != STORE_OK ||
+        !slice_equal(lock.value, json_get_slice(cluster, "Holder")) ||
+        session_get(txn, &lock.session, &session) != STORE_OK ||
+        !replica_session_remaining(v1_of(report->request)->replica, &session.id, &remaining_ms)) {
+        return;
+    }
+    /* A session lasts for twice its TTL, and should be renewed within the first half. */
+    if (remaining_ms < session.ttl_ms || holder_is_unreachable(cluster)) {
+        (void)json_object_set_new(cluster, "LockExpiresSeconds",
+                                  json_real((double)remaining_ms / 1000));
+    }
+}
+
 /* --- the response --- */
 
 static json_t *servers_summary(const struct replica *replica)
@@ -224,19 +262,28 @@ static void report_put_summary(const struct report *report, struct buffer *text)
     }
 }
 
-static int report_put(struct report *report, struct buffer *out)
+static int report_put(struct report *report, struct store_txn *txn, struct buffer *out)
 {
     const struct v1 *v1 = v1_of(report->request);
     const struct patroni_counts *counts = &report->scan.counts;
     bool complete = counts->hidden == 0 && replica_fitness(v1->replica) == REPLICA_FIT;
     json_t *clusters = json_loadb(report->listed.data, report->listed.size, JSON_ALLOW_NUL, NULL);
+    const bool whole_site = http_param_value(report->request, "cluster").size == 0;
+    const uint64_t now_ms = wall_now_ms();
     struct buffer summary = {0};
 
     for (size_t i = 0; i < json_array_size(clusters); i++) {
-        report_add_cluster(report, json_array_get(clusters, i));
-        complete = complete && !has_text(json_array_get(clusters, i), "Severity", "unknown");
+        json_t *cluster = json_array_get(clusters, i);
+
+        report_add_cluster(report, cluster);
+        report_add_expiry(report, txn, cluster);
+        site_status_add_row(cluster, now_ms);
+        if (!whole_site) {
+            site_status_add_details(cluster, now_ms);
+        }
+        complete = complete && !has_text(cluster, "Severity", "unknown");
     }
-    if (http_param_value(report->request, "cluster").size == 0) {
+    if (whole_site) {
         report_add_findings(report);
     }
     report_put_summary(report, &summary);
@@ -249,6 +296,7 @@ static int report_put(struct report *report, struct buffer *out)
 
     for (size_t i = 0; i < json_array_size(report->problems); i++) {
         raise_severity(root, "Status", json_array_get(report->problems, i));
+        site_status_add_problem_text(json_array_get(report->problems, i));
     }
     char *text = json_dumps(root, JSON_COMPACT | JSON_REAL_PRECISION(12));
     const bool failed = text == NULL || report->listed.failed || report->worst_key.failed;
@@ -330,11 +378,11 @@ static int status_chunk(struct http_request *request, struct store_txn *txn,
     }
     if (txn == NULL) {
         buffer_append_text(&report->listed, "[]");
-        return report_put(report, chunk->out);
+        return report_put(report, txn, chunk->out);
     }
     const int rc = patroni_scan_step(&report->scan, &report->listed, &chunk->done);
 
-    return rc == STORE_OK && chunk->done ? report_put(report, chunk->out) : rc;
+    return rc == STORE_OK && chunk->done ? report_put(report, txn, chunk->out) : rc;
 }
 
 void v1_site_status(struct http_request *request)

@@ -1,6 +1,8 @@
 /* Evaluates one Patroni cluster from the keys that Patroni writes (patroni/dcs/__init__.py,
  * versions 3 and 4). */
 
+#include <stdlib.h>
+
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
@@ -184,6 +186,49 @@ struct predict_report *patroni_report_of(struct patroni_cluster *cluster, struct
     return &facts->reports[facts->count++];
 }
 
+/* Appends the member's tags. Each value is given as JSON text, because Patroni treats the string
+ * "false" differently from false. */
+static void put_tags(struct buffer *out, struct slice value)
+{
+    const struct slice text = patroni_json_find(value, "tags");
+    json_t *tags = json_loadb(text.data, text.size, 0, NULL);
+    const char *name;
+    json_t *tag;
+
+    if (json_object_size(tags) > 0) {
+        json_member_open(out, "Tags", '{');
+        json_object_foreach(tags, name, tag)
+        {
+            char *json = json_dumps(tag, JSON_COMPACT | JSON_ENCODE_ANY);
+
+            json_member_named(out, slice_from_text(name));
+            json_put_string(out, slice_from_text(json != NULL ? json : "?"));
+            free(json);
+        }
+        buffer_append_char(out, '}');
+    }
+    json_decref(tags);
+}
+
+/* Appends the optional fields of the member key `value` that `patronictl list` shows. */
+static void put_member_details(struct buffer *out, struct slice value)
+{
+    const struct slice replication =
+        patroni_json_text(patroni_json_find(value, "replication_state"));
+    const uint64_t timeline = patroni_json_number(patroni_json_find(value, "timeline"));
+
+    if (replication.size > 0) {
+        json_member_string(out, "ReplicationState", replication);
+    }
+    if (timeline > 0 && timeline <= UINT32_MAX) {
+        json_member_u64(out, "Timeline", timeline);
+    }
+    if (patroni_json_truthy(patroni_json_find(value, "pending_restart"))) {
+        json_member_bool(out, "PendingRestart", true);
+    }
+    put_tags(out, value);
+}
+
 static void cluster_put_member(const struct patroni_cluster *cluster,
                                const struct predict_report *member)
 {
@@ -195,6 +240,7 @@ static void cluster_put_member(const struct patroni_cluster *cluster,
     json_member_string(out, "Role", patroni_json_text(patroni_json_get(member->value, "role")));
     json_member_string(out, "State", patroni_json_text(patroni_json_get(member->value, "state")));
     cluster_put_node(cluster, "Node", member->node);
+    put_member_details(out, member->value);
     if (!slice_equal(member->name, cluster->holder) && facts->count < PREDICT_MEMBERS_MAX) {
         const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
         const uint64_t leader = patroni_json_number(patroni_json_get(facts->status, "optime"));

@@ -12,7 +12,7 @@ import pytest
 
 from harness import BINARY, HTTP_PORT, Site, wait_for
 from harness.browser import Browser
-from harness.patroni_records import MemberRecords
+from harness.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy
 
 TELEMETRY = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 
@@ -107,6 +107,57 @@ def test_a_large_site_fits_the_screen_with_the_worst_first(one):
         promote(new)
     assert re.search("60 of 60 .* of which 0 are ok.* more problems", screen(one, 2))
     assert one.get_json("/v1/operator/status?index=99999&wait=1ms")["ClusterCount"] == 60
+
+
+@pytest.mark.default
+def test_one_cluster_shows_what_patronictl_list_does(one):
+    primary, replica = healthy(one, "shop")
+    primary.report("primary", **LEADER, pending_restart=True)
+    tags = {"nofailover": "false", "nosync": True}
+    replica.report("replica", **REPLICA | {"xlog_location": 97 * MIB, "tags": tags})
+    MemberRecords(one, "shop", 3).report("replica", "stopped")
+    text = " ".join(one.cli("status", "shop").stdout.split())
+    assert "Primary: pg1 on shop-1: primary, running, timeline 2, pending restart Member" in text
+    assert "pg2 on shop-2: replica, streaming, timeline 2, lag 3 MB" in text
+    assert 'tags nofailover="false" nosync=true Member: pg3 on shop-3: replica, stopped' in text
+
+
+@pytest.mark.default
+def test_the_replicas_are_shortened_between_members(one):
+    healthy(one, "shop")
+    for number in range(3, 12):
+        MemberRecords(one, "shop", number).report("replica", **REPLICA)
+    _, replica = pair(one, "long")
+    replica.expire()
+    replica.name = "x" * 50
+    replica.start("replica")
+    rows = {line.split()[0]: line for line in one.cli("status").stdout.splitlines() if line}
+    assert "  pg10 0 B, pg11 0 B, pg2 0 B, +7  " in rows["shop"] and "  1 replica  " in rows["long"]
+
+
+@pytest.mark.system
+def test_every_server_says_when_the_lock_of_a_silent_holder_expires():
+    with Site(3) as cluster:
+        leader = cluster.wait_leader()
+        holder = MemberRecords(leader, "shop", 1, "primary")
+        holder.expire()
+        holder.session = holder.write(
+            "session/create", Name="shop-pg1", Node=holder.node, Checks=[], TTL="80s"
+        )["ID"]
+        holder.report("primary")
+        holder.lead()
+        assert "expires" not in leader.cli("status", "shop").stdout
+        begun = time.monotonic()
+        holder.write("session/renew/" + holder.session)
+        holder.register("primary", failure="i/o timeout")
+
+        def remaining(server):
+            text = server.cli("status", "shop").stdout
+            return re.search(r"Lock: +It expires in (\d+) s, unless pg1 renews it", text)
+
+        for server in cluster.servers:
+            seconds = int(wait_for("the expiry", lambda: remaining(server), 60)[1])
+            assert 155 - (time.monotonic() - begun) <= seconds <= 160
 
 
 @pytest.mark.default
@@ -263,7 +314,7 @@ def test_the_first_screen_of_the_web_ui_shows_ten_clusters(one):
         page.picture("healthy")
         old.expire()
         promote(new)
-        page.sees("failover, about", ".clusters tr:first-child")
+        page.sees("failover, ~", ".clusters tr:first-child")
         page.picture("now")
         assert len(page.texts(".clusters tbody tr")) == 10
         assert page.execute_script(

@@ -1,0 +1,245 @@
+/* Turns the fields of the status into the texts that people read. */
+
+#include "server/api/v1/site_status_text.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#include "server/base/duration.h"
+#include "server/base/json.h"
+#include "server/base/wall.h"
+
+enum { RELATED_MAX = 3 }; /* A problem quotes this many related ones, and counts the rest. */
+
+static bool has_text(const json_t *object, const char *name, const char *text)
+{
+    return strcmp(json_get_text(object, name), text) == 0;
+}
+
+/* Returns the text as an owned JSON string, and frees the buffer. */
+static json_t *take_text(struct buffer *text)
+{
+    const struct slice bytes = buffer_slice(text);
+    json_t *string = json_stringn(bytes.data, bytes.size);
+
+    buffer_deinit(text);
+    return string;
+}
+
+/* Returns how long ago the time in the member `name` was, or "-" if there is none. */
+static struct duration_text age_of(const json_t *object, const char *name, uint64_t now_ms)
+{
+    uint64_t ms;
+
+    if (!wall_parse(json_get_slice(object, name), &ms)) {
+        return (struct duration_text){"-"};
+    }
+    return duration_round(duration_since_ms(ms, now_ms));
+}
+
+static struct duration_text round_seconds(const json_t *seconds)
+{
+    return duration_round((uint64_t)(1000 * json_number_value(seconds)));
+}
+
+static void put_size(struct buffer *out, uint64_t bytes)
+{
+    static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB", "EB"};
+    size_t unit = 0;
+
+    for (; bytes >= 1024; bytes /= 1024) {
+        unit++;
+    }
+    buffer_printf(out, "%" PRIu64 " %s", bytes, units[unit]);
+}
+
+static bool is_holder(const json_t *cluster, const json_t *member)
+{
+    return slice_equal(json_get_slice(member, "Name"), json_get_slice(cluster, "Holder"));
+}
+
+/* --- the last change --- */
+
+/* Appends the kind and the length of an incident. It is null if there has been none, and NULL if
+ * that is not known. */
+static void put_incident(struct buffer *out, const json_t *incident, uint64_t now_ms)
+{
+    const json_t *seconds = json_object_get(incident, "OutageSeconds");
+    const char *sign = json_is_true(json_object_get(incident, "AtLeast")) ? ">" : "~";
+
+    if (incident == NULL) {
+        buffer_append_text(out, "-");
+    } else if (json_is_null(incident)) {
+        buffer_append_text(out, "none");
+    } else if (seconds == NULL) {
+        buffer_printf(out, "no primary for %s", age_of(incident, "Time", now_ms).text);
+    } else {
+        buffer_printf(out, "%s, %s%s down", json_get_text(incident, "Kind"), sign,
+                      round_seconds(seconds).text);
+    }
+}
+
+static const json_t *last_incident(const json_t *cluster)
+{
+    return json_object_get(cluster, "LastChange");
+}
+
+/* --- the row --- */
+
+/* Returns the replica's name with its lag, or with its state if it is not running. */
+static json_t *replica_cell(const json_t *member)
+{
+    struct buffer text = {0};
+
+    buffer_append_slice(&text, json_get_slice(member, "Name"));
+    if (!has_text(member, "State", "running")) {
+        buffer_printf(&text, " %s", json_get_text(member, "State"));
+    } else if (json_object_get(member, "LagBytes") != NULL) {
+        buffer_append_char(&text, ' ');
+        put_size(&text, json_get_u64(member, "LagBytes"));
+    }
+    return take_text(&text);
+}
+
+void site_status_add_row(json_t *cluster, uint64_t now_ms)
+{
+    const json_t *members = json_object_get(cluster, "Members");
+    const char *status = json_get_text(cluster, "Severity");
+    const char *primary = "none";
+    json_t *replicas = json_array();
+    struct buffer change = {0};
+
+    if (has_text(cluster, "Severity", "ok") && json_is_true(json_object_get(cluster, "Paused"))) {
+        status = "paused";
+    }
+    if (json_object_get(cluster, "Holder") != NULL) {
+        primary = json_get_text(cluster, "Holder");
+    }
+    for (size_t i = 0; i < json_array_size(members); i++) {
+        if (!is_holder(cluster, json_array_get(members, i))) {
+            (void)json_array_append_new(replicas, replica_cell(json_array_get(members, i)));
+        }
+    }
+    if (json_array_size(replicas) == 0) {
+        (void)json_array_append_new(replicas, json_string("none"));
+    }
+    put_incident(&change, last_incident(cluster), now_ms);
+    (void)json_object_set_new(cluster, "Row",
+                              json_pack("{s:s,s:s,s:s,s:o,s:o}", "Status", status, "Primary",
+                                        primary, "Since", age_of(cluster, "Since", now_ms).text,
+                                        "Replicas", replicas, "LastChange", take_text(&change)));
+}
+
+/* --- the details --- */
+
+/* Adds a line, and frees `text`. */
+static void add_line(json_t *lines, const char *label, struct buffer *text)
+{
+    (void)json_array_append_new(lines,
+                                json_pack("{s:s,s:o}", "Label", label, "Text", take_text(text)));
+}
+
+static void put_tags(struct buffer *out, const json_t *member)
+{
+    const char *separator = ", tags ";
+    const char *name;
+    json_t *value;
+
+    json_object_foreach(json_object_get(member, "Tags"), name, value)
+    {
+        buffer_printf(out, "%s%s=%s", separator, name, json_slice(value).data);
+        separator = " ";
+    }
+}
+
+/* Appends what `patronictl list` shows about a member. Like that command, it prefers the state of
+ * the replication to that of PostgreSQL. */
+static void put_member(struct buffer *out, const json_t *member)
+{
+    const char *state = json_get_text(member, "State");
+
+    if (has_text(member, "State", "running") && !has_text(member, "ReplicationState", "")) {
+        state = json_get_text(member, "ReplicationState");
+    }
+    buffer_append_slice(out, json_get_slice(member, "Name"));
+    if (json_object_get(member, "Node") != NULL) {
+        buffer_printf(out, " on %s", json_get_text(member, "Node"));
+    }
+    buffer_printf(out, ": %s, %s", json_get_text(member, "Role"), state);
+    if (json_object_get(member, "Timeline") != NULL) {
+        buffer_printf(out, ", timeline %" PRIu64, json_get_u64(member, "Timeline"));
+    }
+    if (has_text(member, "State", "running") && json_object_get(member, "LagBytes") != NULL) {
+        buffer_append_text(out, ", lag ");
+        put_size(out, json_get_u64(member, "LagBytes"));
+    }
+    if (json_is_true(json_object_get(member, "Synchronous"))) {
+        buffer_append_text(out, ", synchronous");
+    }
+    if (json_is_true(json_object_get(member, "PendingRestart"))) {
+        buffer_append_text(out, ", pending restart");
+    }
+    put_tags(out, member);
+}
+
+static void add_lock_line(json_t *lines, const json_t *cluster)
+{
+    const json_t *seconds = json_object_get(cluster, "LockExpiresSeconds");
+    struct buffer text = {0};
+
+    if (seconds == NULL) {
+        return;
+    }
+    buffer_printf(&text, "It expires in %s, unless %s renews it.", round_seconds(seconds).text,
+                  json_get_text(cluster, "Holder"));
+    if (has_text(json_object_get(cluster, "EarlyFailover"), "State", "armed")) {
+        buffer_append_text(&text, " Early failover can end it sooner.");
+    }
+    add_line(lines, "Lock", &text);
+}
+
+void site_status_add_details(json_t *cluster, uint64_t now_ms)
+{
+    const json_t *incident = last_incident(cluster);
+    json_t *lines = json_array();
+    struct buffer text = {0};
+    const json_t *item;
+    size_t i;
+
+    json_array_foreach(json_object_get(cluster, "Members"), i, item)
+    {
+        put_member(&text, item);
+        add_line(lines, is_holder(cluster, item) ? "Primary" : "Member", &text);
+    }
+    json_array_foreach(json_object_get(cluster, "FormerPrimaries"), i, item)
+    {
+        buffer_append_slice(&text, json_get_slice(item, "Name"));
+        add_line(lines, "Former primary", &text);
+    }
+    add_lock_line(lines, cluster);
+    put_incident(&text, incident, now_ms);
+    if (json_is_object(incident)) {
+        buffer_printf(&text, ", %s ago: %s", age_of(incident, "Time", now_ms).text,
+                      json_get_text(incident, "Reason"));
+    }
+    add_line(lines, "Last change", &text);
+    (void)json_object_set_new(cluster, "Details", lines);
+}
+
+/* --- problems --- */
+
+void site_status_add_problem_text(json_t *problem)
+{
+    const json_t *related = json_object_get(problem, "Related");
+    const size_t count = json_array_size(related);
+    struct buffer text = {0};
+
+    buffer_append_slice(&text, json_get_slice(problem, "Summary"));
+    for (size_t i = 0; i < count && i < RELATED_MAX; i++) {
+        buffer_printf(&text, " %s", json_get_text(json_array_get(related, i), "Summary"));
+    }
+    if (count > RELATED_MAX) {
+        buffer_printf(&text, " (And %zu more.)", count - RELATED_MAX);
+    }
+    (void)json_object_set_new(problem, "Text", take_text(&text));
+}

@@ -18,7 +18,7 @@ METRIC(AGENT_TLS_FAULTS, GAUGE, "agent.tls.faults", "",
 METRIC(AUTOPILOT_FAILURE_TOLERANCE, GAUGE, "autopilot.failure_tolerance", "",
        "Number of servers that can fail without loss of quorum")
 METRIC(AUTOPILOT_HEALTHY, GAUGE, "autopilot.healthy", "",
-       "1 if all servers are healthy, otherwise 0; reported by the leader")
+       "1 if all servers are healthy, otherwise 0")
 METRIC(BACKUP_AGE, GAUGE, "backup.age", "",
        "Seconds since this server's last scheduled backup; 0 if backups are disabled")
 METRIC(BACKUP_FAILURES, COUNTER, "backup.failures", "", "Scheduled backups that failed")

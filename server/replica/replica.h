@@ -351,7 +351,8 @@ uint64_t replica_read_hold_ms(struct replica *replica, struct slice node, struct
 /* --- operator requests to the leader --- */
 
 enum replica_operation {
-    /* gets autopilot's health report; decode the result with replica_health_decode */
+    /* gets autopilot's health report; decode the result with replica_health_decode. With any
+     * argument, a server without a leader gives its own report, in which no server is healthy. */
     REPLICA_HEALTH = 1,
     /* removes a server from the Raft configuration; the argument is its node ID */
     REPLICA_REMOVE_ID,

@@ -32,6 +32,12 @@ static void replica_metrics_health(struct replica *replica, struct metrics *metr
     struct buffer bytes = {0};
     struct replica_health health;
 
+    /* A follower leaves the report to its leader. */
+    if (replica->role != RAFT_LEADER && replica->leader != 0) {
+        metrics_gauge_end(metrics, METRIC_AUTOPILOT_HEALTHY);
+        metrics_gauge_end(metrics, METRIC_AUTOPILOT_FAILURE_TOLERANCE);
+        return;
+    }
     replica_health_encode(replica, &bytes);
     if (!bytes.failed && replica_health_decode(buffer_slice(&bytes), &health)) {
         metrics_gauge(metrics, METRIC_AUTOPILOT_HEALTHY, health.healthy ? 1 : 0);
@@ -103,8 +109,8 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_SERVER_IS_LEADER, replica->role == RAFT_LEADER);
     metrics_gauge(metrics, METRIC_RAFT_TERM, (double)raft_term_now(replica->raft));
     metrics_gauge(metrics, METRIC_RAFT_PEERS, (double)raft_configuration(replica->raft)->count);
+    replica_metrics_health(replica, metrics);
     if (replica->role == RAFT_LEADER) {
-        replica_metrics_health(replica, metrics);
         replica_metrics_contact(replica, metrics);
     }
     metrics_gauge(
@@ -132,8 +138,6 @@ void replica_metrics(struct replica *replica)
 /* Only the leader can compute these gauges, so they are removed when this server loses
  * leadership. */
 static const enum metric leader_gauges[] = {
-    METRIC_AUTOPILOT_HEALTHY,
-    METRIC_AUTOPILOT_FAILURE_TOLERANCE,
     METRIC_RAFT_COMMIT_NUM_LOGS,
     METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
 };

@@ -167,8 +167,8 @@ static int autopilot_run_configuration(struct http_request *request, struct stor
     return 0;
 }
 
-/* The body of PUT /v1/operator/autopilot/configuration. As in Consul, a missing member is 0 or
- * false. */
+/* The body of PUT /v1/operator/autopilot/configuration. As in Consul 1.16, a missing member gets
+ * its default. */
 struct autopilot_body {
     bool cleanup_dead_servers;
     bool disable_upgrade_migration;
@@ -200,7 +200,11 @@ static const struct json_field autopilot_fields[] = {
 static bool autopilot_from_body(const json_t *root, struct autopilot_config *out,
                                 struct errmsg *err)
 {
-    struct autopilot_body body = {.redundancy_zone_tag = SLICE_EMPTY,
+    struct autopilot_body body = {.cleanup_dead_servers = true,
+                                  .last_contact_threshold_ns = AUTOPILOT_LAST_CONTACT_NS,
+                                  .max_trailing_logs = AUTOPILOT_TRAILING_LOGS,
+                                  .server_stabilization_time_ns = AUTOPILOT_STABILIZATION_NS,
+                                  .redundancy_zone_tag = SLICE_EMPTY,
                                   .upgrade_version_tag = SLICE_EMPTY};
 
     memset(out, 0, sizeof(*out));
@@ -232,6 +236,18 @@ static bool autopilot_from_body(const json_t *root, struct autopilot_config *out
     return true;
 }
 
+/* An agent of Consul 1.8 passes a partial update on with zeros for the missing members. With these
+ * two at zero, no server would count as healthy. */
+static void autopilot_complete(struct autopilot_config *config)
+{
+    if (config->last_contact_threshold_ns == 0) {
+        config->last_contact_threshold_ns = AUTOPILOT_LAST_CONTACT_NS;
+    }
+    if (config->max_trailing_logs == 0) {
+        config->max_trailing_logs = AUTOPILOT_TRAILING_LOGS;
+    }
+}
+
 static void autopilot_put_configuration(struct http_request *request)
 {
     struct autopilot_config config;
@@ -257,6 +273,9 @@ static void autopilot_put_configuration(struct http_request *request)
     }
     if (!http_check_datacenter(request, 0)) {
         return;
+    }
+    if (http_is_call(request)) {
+        autopilot_complete(&config);
     }
     command_encode_autopilot(command, with_cas ? AUTOPILOT_SET_CAS : AUTOPILOT_SET, cas, &config);
     http_write_start(request, command, NULL);
@@ -343,11 +362,18 @@ static void health_on_response(struct http_request *request, struct slice respon
     buffer_deinit(&out);
 }
 
+static void health_submit(struct http_request *request, struct operator_call *call)
+{
+    const bool stale = http_has_param(request, "stale");
+
+    operator_submit(request, REPLICA_HEALTH, stale ? SLICE_LITERAL("stale") : SLICE_EMPTY, call);
+}
+
 static void autopilot_health(struct http_request *request)
 {
     static struct operator_call responded = {health_on_response};
 
-    operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
+    health_submit(request, &responded);
 }
 
 /* --- Autopilot state, which is the health in the format of Consul 1.9 and later --- */
@@ -456,7 +482,7 @@ static void autopilot_state(struct http_request *request)
 {
     static struct operator_call responded = {state_on_response};
 
-    operator_submit(request, REPLICA_HEALTH, SLICE_EMPTY, &responded);
+    health_submit(request, &responded);
 }
 
 /* --- Usage: node and service counts (Consul 1.14 and later) --- */

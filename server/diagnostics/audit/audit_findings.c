@@ -80,6 +80,10 @@ static const struct kind {
          "The server on %n is in bootstrap mode, although there are several servers.",
          "With an empty data_dir and no retry_join, it would grant locks by itself. Remove "
          "bootstrap, set bootstrap_expect to the number of servers, and restart it."},
+    [AUDIT_AUTOPILOT_STRICT] =
+        {"autopilot-too-strict", WARNING, QUICK | PUBLIC,
+         "Autopilot may never promote a new server, because its configuration is too strict.",
+         "Run `proconsul operator autopilot set-config %s`."},
     [AUDIT_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
                             "Disk writes on %n are stalled.",
                             "Check the kernel log and the storage of data_dir."},

@@ -3,16 +3,19 @@
 
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/cluster/forward/router.h"
 #include "server/config/config.h"
 #include "server/diagnostics/audit/audit_internal.h"
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
+#include "server/state/tables/autopilot.h"
 
 enum {
     SLOW_SYNC_US = 50 * 1000, /* the threshold of the alert ProconsulSlowDisk */
     /* A smaller lag may only mean that a server's status is slightly old. */
     BEHIND_ENTRIES = 100 * 1000,
+    CONTACT_MS_MIN = 50, /* A healthy follower is silent for this long between heartbeats. */
 };
 
 static const struct audit_subject site = {0};
@@ -173,6 +176,31 @@ static void check_datacenters(const struct router *router, struct audit_findings
     }
 }
 
+/* Before 0.8.0, and in Consul 1.8, a partial update set the other members to zero. */
+static void check_autopilot(const struct audit_options *options, struct audit_findings *findings)
+{
+    struct autopilot_config config;
+    struct store_txn txn;
+
+    if (store_read_begin(replica_store(options->replica), &txn) != STORE_OK) {
+        return; /* The later checks report the store's error. */
+    }
+    const int rc = autopilot_get(&txn, &config);
+
+    store_read_end(&txn);
+    if (rc != STORE_OK) {
+        return;
+    }
+    const int64_t contact_ms =
+        config.last_contact_threshold_ns / NS_PER_MS * options->config->raft_multiplier;
+
+    if (contact_ms < CONTACT_MS_MIN || config.max_trailing_logs == 0) {
+        audit_add(findings, AUDIT_AUTOPILOT_STRICT, site,
+                  "-last-contact-threshold=%dms -max-trailing-logs=%d",
+                  (int)(AUTOPILOT_LAST_CONTACT_NS / NS_PER_MS), AUTOPILOT_TRAILING_LOGS);
+    }
+}
+
 void audit_check_servers(const struct audit_options *options, struct audit_findings *findings)
 {
     struct replica_vitals servers[REPLICA_HEALTH_MAX];
@@ -191,5 +219,6 @@ void audit_check_servers(const struct audit_options *options, struct audit_findi
     check_versions(findings, servers, count);
     check_members(options->membership, findings);
     check_bootstrap(options->membership, findings, count);
+    check_autopilot(options, findings);
     check_datacenters(options->router, findings);
 }

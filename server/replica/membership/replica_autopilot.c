@@ -287,14 +287,21 @@ raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms
 
 /* --- the health report --- */
 
+/* Returns autopilot's data about a server. Returns NULL unless this server is the leader, because
+ * health means keeping up with a leader. */
+static const struct replica_watched *health_find(struct replica *replica, raft_id id)
+{
+    return replica->role == RAFT_LEADER ? autopilot_find(replica, id) : NULL;
+}
+
 static void health_put_server(struct replica *replica, const struct raft_server *server,
                               struct buffer *out, uint64_t now_ms)
 {
     const struct member *member = replica_member(replica, server->id);
-    const struct replica_watched *watched = autopilot_find(replica, server->id);
+    const struct replica_watched *watched = health_find(replica, server->id);
     struct replica_server_info info;
     struct raft_progress progress;
-    const bool self = server->id == replica->id;
+    const bool leads = server->id == replica->id && replica->role == RAFT_LEADER;
 
     (void)replica_server_info(server, &info); /* A failure leaves `info` empty. */
     autopilot_progress(replica, server->id, now_ms, &progress);
@@ -302,7 +309,7 @@ static void health_put_server(struct replica *replica, const struct raft_server 
     buffer_put_string(out, slice_from_text(member != NULL ? member->name : info.name));
     buffer_put_string(out, slice_from_text(info.address));
     buffer_put_u8(out, member == NULL ? 0 : (uint8_t)member->status);
-    buffer_put_u8(out, self);
+    buffer_put_u8(out, leads);
     buffer_put_u8(out, server->voter);
     buffer_put_u8(out, watched != NULL && watched->healthy);
     buffer_put_u64(out, progress.last_contact_ms);
@@ -319,10 +326,8 @@ void replica_health_encode(struct replica *replica, struct buffer *out)
     size_t healthy_voters = 0;
     size_t healthy = 0;
 
-    assert(replica->role == RAFT_LEADER); /* Only the leader knows the progress of the others. */
     for (size_t i = 0; i < configuration->count; i++) {
-        const struct replica_watched *watched =
-            autopilot_find(replica, configuration->servers[i].id);
+        const struct replica_watched *watched = health_find(replica, configuration->servers[i].id);
         const bool voter = configuration->servers[i].voter;
 
         if (watched != NULL && watched->healthy) {
@@ -333,7 +338,7 @@ void replica_health_encode(struct replica *replica, struct buffer *out)
     }
     const size_t quorum = voters / 2 + 1;
 
-    buffer_put_u8(out, healthy == configuration->count);
+    buffer_put_u8(out, healthy > 0 && healthy == configuration->count);
     buffer_put_u32(out, healthy_voters > quorum ? (uint32_t)(healthy_voters - quorum) : 0);
     buffer_put_u32(out, (uint32_t)configuration->count);
     for (size_t i = 0; i < configuration->count; i++) {

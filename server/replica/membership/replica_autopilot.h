@@ -59,7 +59,8 @@ raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_
 raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms);
 /* Returns whether a server has been dead for server_stabilization_time. */
 bool replica_autopilot_is_dead(struct replica *replica, raft_id id);
-/* Appends the autopilot health report in the format that replica_health_decode reads. */
+/* Appends the autopilot health report in the format that replica_health_decode reads. A server
+ * other than the leader reports no server as healthy. */
 void replica_health_encode(struct replica *replica, struct buffer *out);
 
 #endif

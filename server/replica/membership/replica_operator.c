@@ -194,7 +194,7 @@ static void operator_health(struct replica *replica, struct replica_request *req
 {
     struct buffer response = {0};
 
-    if (replica->autopilot.term != replica->term) {
+    if (replica->role == RAFT_LEADER && replica->autopilot.term != replica->term) {
         /* Autopilot has no health data for this term yet. The request stays queued and is
          * retried. */
         return;
@@ -370,6 +370,9 @@ static void operator_tick(struct replica *replica, struct replica_request *reque
                                     SLICE_EMPTY);
             TAILQ_REMOVE(&replica->operators.requests, request, entry);
             free(request);
+        } else if (request->operation == REPLICA_HEALTH && request->argument_size > 0 &&
+                   replica->leader == 0) {
+            operator_health(replica, request);
         } else {
             operator_forward(replica, request);
         }

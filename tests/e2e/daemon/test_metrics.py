@@ -172,6 +172,15 @@ def test_leader_metrics_end_with_leadership():
         }
         assert "consul_autopilot_healthy" not in exposed(leader)
 
+        # The last server must report the loss of the quorum, because nobody else can.
+        down.kill()
+        heir.kill()
+        wait_for("bad health", lambda: gauges(leader).get("consul.autopilot.healthy") == 0, 60)
+        status, _, body = leader.request("GET", "/v1/operator/autopilot/health?stale")
+        assert status == 429
+        flags = [(one["Healthy"], one["Leader"]) for one in json.loads(body)["Servers"]]
+        assert flags == [(False, False)] * 3
+
 
 def test_the_standard_process_metrics_are_exported():
     with Site(size=1, extra=TELEMETRY) as cluster:

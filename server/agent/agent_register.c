@@ -491,7 +491,7 @@ int agent_check_add_json(struct agent *agent, const struct agent_client *client,
     }
     if (rc == AGENT_OK && check.service_id.size > 0 &&
         agent_service_find(agent, check.service_id) == NULL) {
-        rc = agent_refuse(err, AGENT_EINTERNAL, "ServiceID", check.service_id, " does not exist");
+        rc = agent_refuse(err, AGENT_ENOTFOUND, "ServiceID", check.service_id, " does not exist");
     }
     if (rc != AGENT_OK) {
         return rc;

@@ -22,7 +22,9 @@ static const struct cli_option kv_get_options[] = {
 static const struct cli_option kv_put_options[] = {
     {"acquire", CLI_SWITCH, NULL, "Acquires the lock on the key. Requires -session."},
     {"base64", CLI_SWITCH, NULL, "Decodes DATA from base64."},
-    {"cas", CLI_SWITCH, NULL, "Writes only if the key's ModifyIndex equals -modify-index."},
+    {"cas", CLI_SWITCH, NULL,
+     "Writes only if the key's ModifyIndex equals -modify-index. Without an index, or with 0, the "
+     "key must not exist."},
     {"flags", CLI_UINT, NULL, "Application-defined number to store with the value."},
     {"modify-index", CLI_UINT, NULL, "Expected ModifyIndex of the key, for -cas."},
     {"release", CLI_SWITCH, NULL, "Releases the lock on the key. Requires -session."},

@@ -44,8 +44,7 @@ bool cli_read_data(const char *argument, struct buffer *out)
 /* --- reading --- */
 
 /* Sends a GET request for `path` and frees the `path` buffer. Returns a new array of entries or
- * keys, which may be empty. On failure, prints an error and returns NULL. As in Consul's client,
- * the message for an HTTP error contains only the status code. */
+ * keys, which may be empty. On failure, prints an error and returns NULL. */
 static json_t *kv_list(const struct cli_call *call, struct buffer *path)
 {
     struct cli_response response = {0};
@@ -53,10 +52,7 @@ static json_t *kv_list(const struct cli_call *call, struct buffer *path)
     json_t *list = cli_read(call, path, 0, &response, &err);
 
     if (list == NULL) {
-        (void)(response.status != 0 && response.status != 200
-                   ? cli_fail("Error querying Consul agent: Unexpected response code: %d",
-                              response.status)
-                   : cli_fail("Error querying Consul agent: %s", err.text));
+        (void)cli_fail("Error querying Consul agent: %s", err.text);
     }
     return list;
 }
@@ -105,7 +101,7 @@ static int kv_print(struct buffer *text)
 int cli_kv_get(const struct cli_call *call)
 {
     const bool keys = cli_option_on(call, "keys");
-    const bool recurse = cli_option_on(call, "recurse") && !keys;
+    const bool recurse = cli_option_on(call, "recurse");
     const bool detailed = cli_option_on(call, "detailed");
     const bool base64 = cli_option_on(call, "base64");
     const char *separator = cli_option(call, "separator");
@@ -118,7 +114,9 @@ int cli_kv_get(const struct cli_call *call)
         return cli_fail("Error! Missing KEY argument");
     }
     cli_put_key(&path, key);
-    if (keys) {
+    if (keys && recurse) {
+        buffer_append_text(&path, "?keys=");
+    } else if (keys) {
         buffer_append_text(&path, "?keys=&separator=");
         cli_put_escaped(&path, separator == NULL ? "/" : separator);
     } else if (recurse) {
@@ -240,7 +238,6 @@ int cli_kv_put(const struct cli_call *call)
     struct buffer data = {0};
     struct buffer path = {0};
     struct errmsg err = {""};
-    const uint64_t index = cli_option_uint(call, "modify-index", 0);
     const uint64_t flags = cli_option_uint(call, "flags", 0);
 
     if (call->argc == 0) {
@@ -248,9 +245,6 @@ int cli_kv_put(const struct cli_call *call)
     }
     if (call->argc > 2) {
         return cli_fail("Error! Too many arguments (expected 1 or 2, got %d)", call->argc);
-    }
-    if (cli_option_on(call, "cas") && index == 0) {
-        return cli_fail("Must specify -modify-index with -cas!");
     }
     if (locks && (session == NULL || session[0] == 0)) {
         return cli_fail("Error! Missing -session (required with -acquire and -release)");
@@ -273,7 +267,10 @@ int cli_kv_put(const struct cli_call *call)
     }
     if (write->flag != NULL) {
         buffer_printf(&path, "%c%s=", flags != 0 ? '&' : '?', write->flag);
-        cli_put_escaped(&path, cli_option(call, write->argument));
+        const char *argument = cli_option(call, write->argument);
+
+        /* Only -modify-index can be missing. The index 0 requires that the key does not exist. */
+        cli_put_escaped(&path, argument != NULL ? argument : "0");
     }
     const int rc = cli_write(call, "PUT", &path, buffer_slice(&data), &err);
     buffer_deinit(&data);

@@ -138,6 +138,8 @@ struct definition_request {
         DEFINITION_FIELD("TCP", JSON_FIELD_STRING, tcp),                                           \
         DEFINITION_FIELD("TLSServerName", JSON_FIELD_STRING, tls_server_name),                     \
         DEFINITION_FIELD("TCPUseTLS", JSON_FIELD_BOOL, tcp_use_tls),                               \
+        DEFINITION_FIELD("GRPC", JSON_FIELD_STRING, grpc),                                         \
+        DEFINITION_FIELD("GRPCUseTLS", JSON_FIELD_BOOL, grpc_use_tls),                             \
         DEFINITION_FIELD("UDP", JSON_FIELD_STRING, udp),                                           \
         DEFINITION_FIELD("OSService", JSON_FIELD_STRING, os_service),                              \
         DEFINITION_FIELD("SessionName", JSON_FIELD_STRING, session_name),                          \
@@ -152,8 +154,6 @@ static const struct json_field definition_fields[] = {
     DEFINITION_FIELD("ScriptArgs", JSON_FIELD_STRINGS, script_args),
     DEFINITION_FIELD("DockerContainerID", JSON_FIELD_STRING, docker),
     DEFINITION_FIELD("Shell", JSON_FIELD_STRING, shell),
-    DEFINITION_FIELD("GRPC", JSON_FIELD_STRING, grpc),
-    DEFINITION_FIELD("GRPCUseTLS", JSON_FIELD_BOOL, grpc_use_tls),
     DEFINITION_FIELD("H2PING", JSON_FIELD_STRING, h2ping),
     DEFINITION_FIELD("H2PingUseTLS", JSON_FIELD_BOOL, h2ping_use_tls),
     DEFINITION_FIELD("DisableRedirects", JSON_FIELD_BOOL, disable_redirects),

@@ -274,7 +274,7 @@ static void definitions_are_refused_with_consuls_messages(void **state)
         {"bad status", "{\"Name\":\"c\",\"TTL\":\"10s\",\"Status\":\"x\"}", "Bad check status",
          true, AGENT_EINVAL},
         {"no such service", "{\"Name\":\"c\",\"TTL\":\"10s\",\"ServiceID\":\"none\"}",
-         "ServiceID \"none\" does not exist", true, AGENT_EINTERNAL},
+         "ServiceID \"none\" does not exist", true, AGENT_ENOTFOUND},
     };
     struct fixture *fixture = *state;
 

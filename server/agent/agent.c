@@ -41,6 +41,7 @@ void agent_set_config(struct agent *agent, const struct config *config)
     agent->output_bytes_max = config->reloadable.check_output_bytes_max > 0
                                   ? config->reloadable.check_output_bytes_max
                                   : PROBE_OUTPUT_BYTES_DEFAULT;
+    agent->uses_own_tls = config->reloadable.tls_for_checks;
     agent->discard_output = config->reloadable.discard_check_output;
     agent->scripts = (struct agent_scripts){.remote = config->reloadable.script_checks,
                                             .local = config->reloadable.local_script_checks};

@@ -74,8 +74,8 @@ struct agent_options {
     const struct config *config;
     const char *node_id;
     uint64_t open_files; /* open file limit for check scripts, or 0 to inherit this process's */
-    /* If enable_agent_tls_for_checks is set, points to the agent's current TLS context, which HTTPS
-     * checks then use. Otherwise NULL. */
+    /* Points to the agent's current TLS context, which checks use if enable_agent_tls_for_checks is
+     * set. It may be NULL if that key is never set. */
     struct tls_context *const *tls;
     struct agent_catalog catalog;
     /* Called on the event loop when the catalog has caught up with this node's services and check
@@ -197,8 +197,8 @@ int agent_service_register(struct agent *agent, const struct agent_client *clien
 int agent_service_deregister(struct agent *agent, const struct agent_client *client,
                              struct slice id, struct errmsg *err);
 /* Adds or replaces a check. `definition` is the parsed request body and is borrowed for the call. A
- * replaced check retains its status and output. Returns AGENT_OK, or AGENT_EINVAL, AGENT_EDENIED or
- * AGENT_EINTERNAL with Consul's message in `err`. */
+ * replaced check retains its status and output. Returns AGENT_OK, or AGENT_EINVAL, AGENT_EDENIED,
+ * AGENT_ENOTFOUND or AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_check_register(struct agent *agent, const struct agent_client *client,
                          const json_t *definition, struct errmsg *err);
 /* Removes a check. Returns AGENT_OK, or AGENT_EDENIED, AGENT_ENOTFOUND or AGENT_EINTERNAL

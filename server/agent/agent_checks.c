@@ -246,7 +246,7 @@ static void agent_check_set_target(const struct agent_check *check, struct probe
 
 static struct slice agent_check_server_name(const struct agent_check *check)
 {
-    const char *own = check->agent->own_tls != NULL ? check->agent->config->tls_server_name : NULL;
+    const char *own = check->agent->uses_own_tls ? check->agent->config->tls_server_name : NULL;
 
     return check->spec.tls_server_name.size > 0 || own == NULL ? check->spec.tls_server_name
                                                                : slice_from_text(own);
@@ -262,7 +262,7 @@ struct probe_spec agent_check_probe_spec(const struct agent_check *check)
         .timeout_ms = timeout_ms == 0 ? AGENT_CHECK_TIMEOUT_MS_DEFAULT : timeout_ms,
         .output_bytes_max = agent_check_output_bytes_max(check),
         .disable_redirects = check->spec.disable_redirects,
-        .tls = check->agent->own_tls != NULL ? *check->agent->own_tls : check->agent->tls,
+        .tls = check->agent->uses_own_tls ? *check->agent->own_tls : check->agent->tls,
         .tls_skip_verify = check->spec.tls_skip_verify,
         .tls_server_name = agent_check_server_name(check),
     };

@@ -239,9 +239,8 @@ struct agent {
     bool discard_output;
     struct agent_scripts scripts;
     struct tls_context *tls; /* system CA certificates for HTTPS checks; NULL until loaded */
-    /* Points to the agent's own TLS context if enable_agent_tls_for_checks is set, and is otherwise
-     * NULL. HTTPS checks then use that context instead of the `tls` field. */
-    struct tls_context *const *own_tls;
+    struct tls_context *const *own_tls; /* agent_options.tls */
+    bool uses_own_tls; /* enable_agent_tls_for_checks: checks use `own_tls` instead of `tls` */
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
     bool tls_ready;     /* Loading the CA certificates has finished. If it failed, `tls` is NULL. */
     size_t alias_count; /* number of running alias checks */

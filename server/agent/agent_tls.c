@@ -58,7 +58,7 @@ bool agent_tls_prepare(struct agent *agent)
 
 struct tls_context *agent_check_tls(struct agent *agent)
 {
-    if (agent->own_tls != NULL) {
+    if (agent->uses_own_tls) {
         return *agent->own_tls;
     }
     return agent_tls_prepare(agent) ? agent->tls : NULL;

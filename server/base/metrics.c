@@ -162,26 +162,52 @@ int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name
     return number;
 }
 
+static void metrics_free_filters(char **filters, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        free(filters[i]);
+    }
+    free(filters);
+}
+
+int metrics_set_filters(struct metrics *metrics, const char *const *filters, size_t count)
+{
+    if (metrics == NULL) {
+        return 0;
+    }
+    char **copies = calloc(count + 1, sizeof(*copies));
+
+    if (copies == NULL) {
+        return -1;
+    }
+    for (size_t i = 0; i < count; i++) {
+        assert(filters[i][0] == '+' || filters[i][0] == '-');
+        copies[i] = strdup(filters[i]);
+        if (copies[i] == NULL) {
+            metrics_free_filters(copies, i);
+            return -1;
+        }
+    }
+    metrics_free_filters(metrics->filters, metrics->filter_count);
+    metrics->filters = copies;
+    metrics->filter_count = count;
+    for (int i = 0; i < atomic_load(&metrics->count); i++) {
+        metrics->entries[i]->enabled = metrics_filter(metrics, metrics->entries[i]->name);
+    }
+    return 0;
+}
+
 static int metrics_set_options(struct metrics *metrics, const struct metrics_options *options)
 {
     metrics->prefix = strdup(options->prefix);
     metrics->node = strdup(options->node);
     metrics->hostname = options->hostname == NULL ? NULL : strdup(options->hostname);
     metrics->filter_default = options->filter_default;
-    metrics->filters = calloc(options->filter_count + 1, sizeof(*metrics->filters));
-    if (metrics->prefix == NULL || metrics->node == NULL || metrics->filters == NULL ||
+    if (metrics->prefix == NULL || metrics->node == NULL ||
         (options->hostname != NULL && metrics->hostname == NULL)) {
         return -1;
     }
-    for (size_t i = 0; i < options->filter_count; i++) {
-        assert(options->filters[i][0] == '+' || options->filters[i][0] == '-');
-        metrics->filters[i] = strdup(options->filters[i]);
-        if (metrics->filters[i] == NULL) {
-            return -1;
-        }
-        metrics->filter_count++;
-    }
-    return 0;
+    return metrics_set_filters(metrics, options->filters, options->filter_count);
 }
 
 int metrics_new(const struct metrics_options *options, uint64_t now_ms, struct metrics **out)
@@ -214,10 +240,7 @@ void metrics_free(struct metrics *metrics)
     for (int i = 0; i < atomic_load(&metrics->count); i++) {
         metrics_entry_free(metrics->entries[i]);
     }
-    for (size_t i = 0; i < metrics->filter_count; i++) {
-        free(metrics->filters[i]);
-    }
-    free(metrics->filters);
+    metrics_free_filters(metrics->filters, metrics->filter_count);
     free(metrics->prefix);
     free(metrics->node);
     free(metrics->hostname);

@@ -53,6 +53,10 @@ int metrics_new(const struct metrics_options *options, uint64_t now_ms, struct m
 /* Frees the registry. No other thread may still be using it. */
 void metrics_free(struct metrics *metrics);
 
+/* Replaces metrics_options.filters with copies of `filters`. Returns 0, or -1 when out of memory,
+ * in which case nothing changes. */
+int metrics_set_filters(struct metrics *metrics, const char *const *filters, size_t count);
+
 /* Adds a metric at run time, for example one per HTTP endpoint. `name` and `label` have the same
  * form as in metrics_table.h and are copied. `help` must outlive the registry. Returns the metric's
  * number. Returns -1 if the registry is full, the name is too long or memory runs out. The

@@ -190,6 +190,12 @@ int cli_services_deregister(const struct cli_call *call)
 
 /* --- validate --- */
 
+static void validate_on_log(void *context, const struct log_event *event)
+{
+    (void)context;
+    (void)fprintf(stderr, "Warning: %s\n", event->text);
+}
+
 int cli_validate(const struct cli_call *call)
 {
     const char *format = cli_option_text(call, "config-format");
@@ -200,6 +206,14 @@ int cli_validate(const struct cli_call *call)
 
     if (call->argc == 0) {
         return cli_fail("Must specify at least one config file or directory");
+    }
+    for (int i = 0; format == NULL && i < call->argc; i++) {
+        struct errmsg err;
+
+        if (config_check_extension(call->argv[i], &err) != 0) {
+            return cli_fail("Config validation failed: %s, unless -config-format is given",
+                            err.text);
+        }
     }
     char **argv = calloc(count, sizeof(argv[0]));
     char *format_copy = format == NULL ? NULL : strdup(format);
@@ -216,9 +230,11 @@ int cli_validate(const struct cli_call *call)
         argv[argc++] = file_flag;
         argv[argc++] = call->argv[i];
     }
-    /* Loading the configuration logs warnings about keys that have no effect in Proconsul. Suppress
-     * them, because they are not errors. */
+    /* Print the warnings that an agent would log, but not in the format of a log. */
     log_level_set(LOG_ERROR);
+    if (!cli_option_on(call, "quiet")) {
+        log_tap_set(validate_on_log, NULL, LOG_WARN);
+    }
     struct config *config = cli_load_config(argc, argv, false, "Config validation failed: ");
 
     free(argv);

@@ -60,6 +60,23 @@ static bool config_has_suffix(const char *name, const char *suffix)
     return slice_take_suffix(&rest, slice_from_text(suffix));
 }
 
+static bool config_has_extension(const char *path)
+{
+    return config_has_suffix(path, ".json") || config_has_suffix(path, ".hcl");
+}
+
+int config_check_extension(const char *path, struct errmsg *err)
+{
+    struct stat status;
+
+    /* Reading the file reports a missing one. */
+    if (config_has_extension(path) || stat(path, &status) != 0 || S_ISDIR(status.st_mode)) {
+        return 0;
+    }
+    return errmsg_set(err, -1, "file %.300s has an unknown extension; it must be .hcl or .json",
+                      path);
+}
+
 /* Reads a whole file into `text`. Fails if the file exceeds CONFIG_FILE_BYTES_MAX. */
 static int config_read_text(const char *path, struct buffer *text, struct errmsg *err)
 {
@@ -85,8 +102,7 @@ static int config_read_file(struct config_settings *settings, const char *path, 
 {
     struct buffer text = {0};
 
-    if (settings->format == CONFIG_BY_NAME && !config_has_suffix(path, ".json") &&
-        !config_has_suffix(path, ".hcl")) {
+    if (settings->format == CONFIG_BY_NAME && !config_has_extension(path)) {
         /* The guides keep certificates and keys next to the configuration. */
         if (!config_has_suffix(path, ".pem")) {
             buffer_printf(&settings->skipped, " %s", path);
@@ -302,7 +318,7 @@ json_t *config_read_services(const char *path, struct errmsg *err)
         return NULL;
     }
     settings.quiet = true;
-    if (config_read_source(&settings, path, err) == 0 &&
+    if (config_check_extension(path, err) == 0 && config_read_source(&settings, path, err) == 0 &&
         config_first_problem(&settings.problems, err) == 0) {
         services = json_incref(settings.services);
     }

@@ -44,6 +44,8 @@ struct config_backup {
 /* The settings that a reload applies. Services, checks and DNS have their own reload code. Any
  * other setting takes effect only after a restart. */
 struct config_reloadable {
+    /* enable_agent_tls_for_checks: health checks use the agent's TLS certificates */
+    bool tls_for_checks;
     struct config_backup backup;
     enum log_level log_level;
     /* number of new Raft log entries that trigger a snapshot; default 16384 */
@@ -252,8 +254,6 @@ struct config {
     /* the TLS settings of the HTTPS port and the server port, as they were at startup */
     struct config_tls tls_https, tls_rpc;
     struct config_auto_encrypt auto_encrypt;
-    /* enable_agent_tls_for_checks: health checks use the agent's TLS certificates */
-    bool tls_for_checks;
     /* server_name: the name that health checks over TLS expect in a certificate. If NULL, the host
      * in the check's address is used. */
     char *tls_server_name;
@@ -301,6 +301,9 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
 /* Returns the "file:line:column" of the definition at `position` in `list`, which is "services" or
  * "checks". The string is borrowed from `config`, and is empty if the location is unknown. */
 const char *config_origin(const struct config *config, const char *list, size_t position);
+/* Returns -1 with a message in `err` if `path` is a file that an agent without -config-format would
+ * skip because of its extension. Otherwise returns 0. */
+int config_check_extension(const char *path, struct errmsg *err);
 /* Reads the service definitions from a file or a directory, for registration through the API.
  * Returns a JSON array that the caller releases with json_decref, or NULL with a message in
  * `err`. */

@@ -46,7 +46,7 @@ static void build_role(struct config_builder *builder)
         builder_fail(builder, "'bootstrap_expect > 0' requires 'server = true'");
     } else if (config->bootstrap && !config->server) {
         builder_fail(builder, "'bootstrap = true' requires 'server = true'");
-    } else if (expect > 0 && config->bootstrap) {
+    } else if (expect > 1 && config->bootstrap) {
         builder_fail(builder,
                      "'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive");
     } else if (expect > CONFIG_BOOTSTRAP_EXPECT_MAX) {
@@ -62,6 +62,13 @@ static void build_role(struct config_builder *builder)
  * HTTP port can then run programs on this host. */
 static void build_script_warnings(const struct config_builder *builder)
 {
+    /* Consul would refuse the scripts in files, but such a configuration has started Proconsul. */
+    if (builder->config->reloadable.script_checks && !builder->settings->quiet &&
+        !builder_bool(builder, "enable_local_script_checks", true)) {
+        log_write(LOG_WARN, "agent",
+                  "enable_local_script_checks = false has no effect, because enable_script_checks "
+                  "is true");
+    }
     if (builder->config->reloadable.script_checks && !builder->settings->quiet &&
         (!builder->config->acl.enabled || builder->config->acl.allow)) {
         log_write(

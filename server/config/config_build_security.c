@@ -164,8 +164,27 @@ static bool tls_only_1_3(struct config_builder *builder, struct slice version)
     return false;
 }
 
-/* Builds the TLS settings of one port. `verify_key` is Consul 1.8's key for enabling
- * verify_incoming on that port only. */
+/* Returns verify_incoming for one port. `verify_key` is Consul 1.8's key for that port. As in
+ * Consul 1.16, both spellings for the port take precedence over the setting for all ports. */
+static bool tls_verifies_incoming(const struct config_builder *builder, const char *port,
+                                  const char *verify_key)
+{
+    const bool general = builder_bool(builder, "tls.defaults.verify_incoming",
+                                      builder_bool(builder, "verify_incoming", false));
+    const bool legacy = builder_bool(builder, verify_key, general);
+    char path[64];
+
+    (void)snprintf(path, sizeof(path), "%sverify_incoming", port);
+    if (general && !legacy && builder_get(builder, path) == NULL && !builder->settings->quiet) {
+        log_write(LOG_WARN, "agent",
+                  "%s = false overrides verify_incoming = true; remove it if that port must "
+                  "require client certificates",
+                  verify_key);
+    }
+    return builder_bool(builder, path, legacy);
+}
+
+/* Builds the TLS settings of one port. */
 static void build_tls(struct config_builder *builder, const char *port, const char *verify_key,
                       struct config_tls *tls)
 {
@@ -175,8 +194,7 @@ static void build_tls(struct config_builder *builder, const char *port, const ch
     tls->key_file = tls_copy(builder, tls_get(builder, port, "key_file"));
     tls->cipher_suites = tls_copy(builder, tls_get(builder, port, "tls_cipher_suites"));
     tls->only_1_3 = tls_only_1_3(builder, json_slice(tls_get(builder, port, "tls_min_version")));
-    tls->verify_incoming = json_is_true(tls_get(builder, port, "verify_incoming")) ||
-                           builder_bool(builder, verify_key, false);
+    tls->verify_incoming = tls_verifies_incoming(builder, port, verify_key);
     tls->automatic =
         (builder->config->auto_encrypt.tls || builder->config->auto_encrypt.ca_key_file != NULL) &&
         tls->cert_file == NULL;
@@ -246,9 +264,13 @@ static void build_tls_ports(struct config_builder *builder)
     rpc->verify_server_hostname =
         json_is_true(tls_get(builder, internal, "verify_server_hostname"));
     /* A server that requires TLS on incoming connections also uses TLS on outgoing ones. Otherwise
-     * other servers with the same configuration would reject its connections. */
+     * other servers with the same configuration would reject its connections. Servers before 0.8.0
+     * require TLS if either spelling says so. */
+    const bool peers_verify = json_is_true(tls_get(builder, internal, "verify_incoming")) ||
+                              builder_bool(builder, "verify_incoming_rpc", false);
+
     rpc->verify_outgoing = json_is_true(tls_get(builder, internal, "verify_outgoing")) ||
-                           rpc->verify_server_hostname || (config->server && rpc->verify_incoming);
+                           rpc->verify_server_hostname || (config->server && peers_verify);
     if (rpc->verify_outgoing && rpc->ca_file == NULL && rpc->ca_path == NULL) {
         builder_fail(builder, "VerifyOutgoing set, and no CA certificate provided!");
     }

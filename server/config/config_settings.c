@@ -400,7 +400,8 @@ static int config_read_weights(const struct config_location *location, const cha
         return errmsg_set(err, -1, "'%s%s' expected a map, got '%s'", location->prefix, name,
                           config_type_name(value));
     }
-    json_t *weights = json_object();
+    /* As in Consul, a weight that a file omits is 1, whereas the API takes it for 0. */
+    json_t *weights = json_pack("{s:i, s:i}", "passing", 1, "warning", 1);
     json_object_foreach(value, member, number)
     {
         (void)snprintf(path, sizeof(path), "weights.%.128s", member);

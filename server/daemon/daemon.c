@@ -263,7 +263,7 @@ int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalo
         .config = daemon->config,
         .node_id = daemon->node_id_text,
         .open_files = daemon->open_files_before,
-        .tls = daemon->config->tls_for_checks ? &daemon->trust.certified : NULL,
+        .tls = &daemon->trust.certified,
         .catalog = *catalog,
         .on_synced = daemon_on_synced,
         .on_unsynced = daemon_on_unsynced,
@@ -316,6 +316,19 @@ static void daemon_adopt_dns(struct config *running, struct config *loaded)
     loaded->dns_recursors = recursors;
 }
 
+/* Takes node_meta from `config`, which gets the old value. */
+static void daemon_reload_meta(struct daemon *daemon, struct config *config)
+{
+    json_t *old = daemon->config->node_meta;
+
+    daemon->config->node_meta = config->node_meta;
+    config->node_meta = old;
+    if (daemon->agent != NULL && old != daemon->config->node_meta &&
+        !json_equal(old, daemon->config->node_meta)) {
+        agent_catalog_changed(daemon->agent); /* The comparison sends the node again. */
+    }
+}
+
 int daemon_reload(void *context, struct errmsg *err)
 {
     struct daemon *daemon = context;
@@ -361,6 +374,8 @@ int daemon_reload(void *context, struct errmsg *err)
     daemon->config->checks = config->checks;
     daemon->config->reloadable = config->reloadable;
     daemon_adopt_dns(daemon->config, config);
+    daemon_reload_meta(daemon, config);
+    daemon_metrics_reload(daemon, config);
     daemon_reload_http(daemon, config);
     daemon_files_reload(daemon, config);
     daemon_watches_set(daemon, daemon->stopping ? NULL : config);

@@ -53,6 +53,8 @@ void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice 
 /* --- daemon_metrics.c --- */
 
 int daemon_metrics_start(struct daemon *daemon, struct errmsg *err);
+/* Applies telemetry.prefix_filter. `config` gets the old list, and frees it. */
+void daemon_metrics_reload(struct daemon *daemon, struct config *config);
 /* Updates the gauges that describe the components. Called when a client requests metrics and before
  * an interval ends. All components must be running. `context` is the daemon. */
 void daemon_metrics_read(void *context);

@@ -47,6 +47,23 @@ int daemon_metrics_start(struct daemon *daemon, struct errmsg *err)
     return 0;
 }
 
+void daemon_metrics_reload(struct daemon *daemon, struct config *config)
+{
+    char **old = daemon->config->metrics_filters;
+    const size_t old_count = daemon->config->metrics_filter_count;
+
+    if (metrics_set_filters(daemon->metrics, (const char *const *)config->metrics_filters,
+                            config->metrics_filter_count) != 0) {
+        log_write(LOG_ERROR, "agent",
+                  "cannot apply telemetry.prefix_filter; reload again: out of memory");
+        return;
+    }
+    daemon->config->metrics_filters = config->metrics_filters;
+    daemon->config->metrics_filter_count = config->metrics_filter_count;
+    config->metrics_filters = old;
+    config->metrics_filter_count = old_count;
+}
+
 static void metrics_read_runtime(struct metrics *metrics)
 {
     const struct mallinfo2 heap = mallinfo2();

@@ -44,8 +44,8 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
      * in any case and let it trust the system's CAs. */
     if (certificates_read_port(&config->tls_https, false, &out->https, err) != 0 ||
         certificates_read_port(
-            rpc, config->tls_for_checks && rpc->ca_file == NULL && rpc->ca_path == NULL, &out->rpc,
-            err) != 0 ||
+            rpc, config->reloadable.tls_for_checks && rpc->ca_file == NULL && rpc->ca_path == NULL,
+            &out->rpc, err) != 0 ||
         daemon_ca_key_read(config, out, err) != 0) {
         daemon_certificates_free(out);
         return -1;
@@ -279,8 +279,11 @@ void daemon_security_reload(struct daemon *daemon, struct config *config,
     const struct acl_settings before = daemon->config->acl;
     char **revoked = daemon->config->revoked_tokens;
     const size_t revoked_count = daemon->config->revoked_token_count;
+    char *server_name = daemon->config->tls_server_name;
 
-    /* The old list is freed with `config`. */
+    /* The old name and the old list are freed with `config`. */
+    daemon->config->tls_server_name = config->tls_server_name;
+    config->tls_server_name = server_name;
     daemon->config->revoked_tokens = config->revoked_tokens;
     daemon->config->revoked_token_count = config->revoked_token_count;
     config->revoked_tokens = revoked;
@@ -288,7 +291,15 @@ void daemon_security_reload(struct daemon *daemon, struct config *config,
     secrets_guard(config);
     certificates_take(daemon, config, certificates);
     memcpy(daemon->config->acl.tokens, config->acl.tokens, sizeof(config->acl.tokens));
-    tokens_apply_persisted(daemon);
+    daemon->config->acl.persist = config->acl.persist;
+    if (!config->acl.persist) {
+        json_decref(daemon->tokens);
+        daemon->tokens = NULL;
+    } else if (!before.persist && daemon->config->data_dir != NULL) {
+        tokens_load(daemon);
+    } else {
+        tokens_apply_persisted(daemon);
+    }
     if (redial || daemon->config->revoked_token_count > 0 ||
         memcmp(before.tokens, daemon->config->acl.tokens, sizeof(before.tokens)) != 0) {
         credentials_changed(daemon, redial);

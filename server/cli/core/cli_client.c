@@ -71,7 +71,7 @@ static bool client_is_true(const char *value)
 static int client_secure(const struct cli_call *call, bool secure, struct cli_endpoint *out,
                          struct errmsg *err)
 {
-    const struct tls_options options = {
+    struct tls_options options = {
         .ca_file = client_setting(call, "ca-file", "CONSUL_CACERT"),
         .ca_directory = client_setting(call, "ca-path", "CONSUL_CAPATH"),
         .certificate_file = client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"),
@@ -80,6 +80,11 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_en
     const char *name = client_setting(call, "tls-server-name", "CONSUL_TLS_SERVER_NAME");
     const char *verify = getenv("CONSUL_HTTP_SSL_VERIFY");
 
+    /* The environment must not add CAs to those that an option names. */
+    if (cli_option_text(call, "ca-file") != NULL || cli_option_text(call, "ca-path") != NULL) {
+        options.ca_file = cli_option_text(call, "ca-file");
+        options.ca_directory = cli_option_text(call, "ca-path");
+    }
     if ((options.certificate_file == NULL) != (options.key_file == NULL)) {
         return errmsg_set(err, -1, "both client cert and client key must be provided");
     }
@@ -159,14 +164,17 @@ static int client_find(const struct cli_call *call, struct cli_endpoint *out, st
     return client_secure(call, secure, out, err);
 }
 
-/* Copies the ACL token to `out`, or an empty string if there is none. A token file takes precedence
- * over -token and CONSUL_HTTP_TOKEN. */
+/* Copies the ACL token to `out`, or an empty string if there is none. As in Consul 1.15, the order
+ * is -token-file, -token, CONSUL_HTTP_TOKEN_FILE and CONSUL_HTTP_TOKEN. */
 static int client_token(const struct cli_call *call, char *out, struct errmsg *err)
 {
     const char *token = client_setting(call, "token", "CONSUL_HTTP_TOKEN");
     const char *path = client_setting(call, "token-file", "CONSUL_HTTP_TOKEN_FILE");
     ssize_t size = 0;
 
+    if (cli_option_text(call, "token") != NULL) {
+        path = cli_option_text(call, "token-file");
+    }
     if (path != NULL) {
         const int fd = open(path, O_RDONLY | O_CLOEXEC);
 

@@ -15,6 +15,8 @@ import threading
 import pytest
 
 from harness import BINARY, Site, run_program, wait_for
+from harness.doctor import findings, finds
+from harness.wire import Caller
 
 # Typical configuration files for these Consul releases, in the style that packages and deployment
 # tools write them.
@@ -71,6 +73,31 @@ def test_hcl_of_consuls_releases_is_valid(directory, release):
     (directory / "consul.hcl").write_text(RELEASES[release])
     done = run("validate", directory)
     assert done.returncode == 0 and done.stdout.count("no effect") <= 1, done.stdout
+
+
+def test_validate_prints_the_warnings_of_an_agent(directory):
+    (directory / "acl.conf").write_text("acl { enabled = true }")
+    (directory / "more.hcl").write_text('discovery_max_stale = "1h"')
+    done = run("validate", directory)
+    assert done.returncode == 0
+    assert re.search(r"^Warning: skipping files.*acl\.conf$", done.stdout, re.M)
+    assert re.search(r"^Warning: .*without effect.*discovery_max_stale$", done.stdout, re.M)
+    assert run("validate", "-quiet", directory).stdout == ""
+
+
+def test_doctor_reports_an_autopilot_that_cannot_promote(server):
+    path = "/v1/operator/autopilot/configuration"
+    server.call("PUT", path, {"LastContactThreshold": "0s", "MaxTrailingLogs": 0})
+    advice = finds(server, "autopilot-too-strict", exactly=False)["autopilot-too-strict"]["Advice"]
+    assert server.cli(*advice.split("`")[1].split()[1:]).returncode == 0
+    wait_for("the repair", lambda: "autopilot-too-strict" not in findings(server), 60)
+
+
+def test_a_partial_autopilot_update_through_consul_1_8_keeps_promotions(server):
+    zeros = {"LastContactThreshold": 0, "MaxTrailingLogs": 0, "MinQuorum": 3}
+    Caller(server)("Operator.AutopilotSetConfiguration", Config=zeros)
+    stored = server.get_json("/v1/operator/autopilot/configuration")
+    assert [stored[name] for name in zeros] == ["200ms", 250, 3]
 
 
 @pytest.mark.parametrize("command", (["validate"], ["agent", "-config-dir"]))

@@ -208,7 +208,37 @@ def probe(server, path):
                 ]
             ),
         )
+
+    def rack():
+        return server.get_json("/v1/catalog/nodes?node-meta=rack:r2")
+
+    def keeps_token():
+        """Sets the default token that is in use anyway, and looks for it in data_dir."""
+        server.call("PUT", "/v1/agent/token/default", {"Token": ""})
+        return os.path.exists(os.path.join(server.config()["data_dir"], "acl-tokens.json"))
+
+    def check_of_own_port():
+        """The system's CAs do not know this agent's certificate."""
+        url = "https://%s:8501/v1/status/leader" % server.address
+        service = {"Name": "tls", "Check": {"HTTP": url, "Interval": "1s"}}
+        if "tls" not in server.get_json("/v1/agent/services"):
+            server.call("PUT", "/v1/agent/service/register", service)
+        return server.get_json("/v1/agent/checks")["service:tls"]["Status"]
+
     return {
+        "node_meta": ({"acl.tokens.agent": MASTER}, {path: {"rack": "r2"}}, rack),
+        "telemetry.prefix_filter": (
+            {},
+            {path: ["-consul.raft"]},
+            lambda: server.gauge("consul.raft.term") is None,
+        ),
+        "server_name": ({}, {path: "a.example"}, host_is_accepted),
+        "acl.enable_token_persistence": ({}, {path: True}, keeps_token),
+        "enable_agent_tls_for_checks": (
+            {"server_name": "localhost"},
+            {path: True},
+            check_of_own_port,
+        ),
         "acl.tokens.dns": ({}, {path: MASTER}, lambda: server.rcode("consul.service.consul")),
         "acl.tokens.config_file_service_registration": (
             {"service.name": "filed"},

@@ -9,7 +9,7 @@ import uuid
 
 import pytest
 
-from harness import PATIENT, Site, wait_for
+from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.acl import settings
 from harness.server_port import as_agent, as_server, knock
 from harness.tls import GOSSIP_KEY, HTTPS, STRICT, CertificateAuthority, https
@@ -77,7 +77,7 @@ def test_a_client_without_tls_gets_an_error_or_times_out(strict):
             assert client.makefile("rb").read() == response
 
 
-def test_the_command_line_and_checks_present_client_certificates(strict, ours):
+def test_the_command_line_and_checks_present_client_certificates(strict, ours, tmp_path):
     server, files = strict.servers[0], ours.files("cli")
     url = "https://%s:8501" % server.address
     options = ["-http-addr", url, "-ca-file", ours.ca]
@@ -86,6 +86,22 @@ def test_the_command_line_and_checks_present_client_certificates(strict, ours):
     for verb in ("save", "restore"):
         arguments = [*options, "-tls-server-name", "server.dc1.consul", "backup.snap"]
         server.cli("snapshot", verb, *arguments, check=True)
+    # A CA in the environment is not trusted in addition to those of an option.
+    others = tmp_path / "others"
+    others.mkdir()
+    CertificateAuthority(others)
+    (others / "consul-agent-ca-key.pem").unlink()
+    command = [
+        BINARY,
+        "members",
+        "-tls-server-name",
+        "server.dc1.consul",
+        *options[:2],
+        *options[4:],
+    ]
+    environment = os.environ | {"CONSUL_CACERT": ours.ca}
+    assert run_program(command, env=environment).returncode == 0
+    assert "x509" in run_program([*command, "-ca-path", others], env=environment).stderr
     check = {"Name": "own", "HTTP": url + "/v1/status/leader", "Interval": "1s"}
     server.call("PUT", "/v1/agent/check/register", check)
     wait_for(

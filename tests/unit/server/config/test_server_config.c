@@ -524,6 +524,40 @@ static void test_rates_are_unlimited_by_default(void **state)
     }
 }
 
+static void test_a_ports_verify_incoming_overrides_the_general_one(void **state)
+{
+    static const struct {
+        const char *settings;
+        bool https, rpc, outgoing;
+    } cases[] = {
+        {"verify_incoming = true, verify_incoming_https = false", false, true, true},
+        {"verify_incoming = true, tls { https { verify_incoming = false } }", false, true, true},
+        {"verify_incoming_https = true, tls { https { verify_incoming = false } }", false, false,
+         false},
+        {"verify_incoming_rpc = true, tls { defaults { verify_incoming = false } }", false, true,
+         true},
+        /* The other servers may run 0.7.0, which requires TLS with these settings. */
+        {"verify_incoming = true, verify_incoming_rpc = false", true, false, true},
+    };
+
+    (void)state;
+    (void)write_file("tls.json",
+                     "{" BASE ", \"ca_file\": \"a\", \"cert_file\": \"b\", \"key_file\": \"c\"}");
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct config *config = NULL;
+        struct errmsg err;
+
+        print_message("%s\n", cases[i].settings);
+        (void)write_file("verify.hcl", cases[i].settings);
+        assert_int_equal(load("-config-file @/tls.json -config-file @/verify.hcl", &config, &err),
+                         0);
+        assert_int_equal(config->tls_https.verify_incoming, cases[i].https);
+        assert_int_equal(config->tls_rpc.verify_incoming, cases[i].rpc);
+        assert_int_equal(config->tls_rpc.verify_outgoing, cases[i].outgoing);
+        config_free(config);
+    }
+}
+
 static void test_dev_is_one_server_on_the_loopback(void **state)
 {
     struct config *config = NULL;
@@ -840,6 +874,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_config_files_are_accepted_or_refused_with_a_reason),
         cmocka_unit_test(test_flags_follow_go_syntax),
         cmocka_unit_test(test_defaults_are_consuls),
+        cmocka_unit_test(test_a_ports_verify_incoming_overrides_the_general_one),
         cmocka_unit_test(test_a_recursors_entry_may_list_several_addresses),
         cmocka_unit_test(test_a_zero_recursor_timeout_means_the_default),
         cmocka_unit_test(test_rates_are_unlimited_by_default),

@@ -92,7 +92,8 @@ struct daemon_auto_encrypt {
     struct buffer certificate, key; /* what has been issued to this agent */
     struct buffer server_cas;       /* the servers' CAs, if this client agent has none configured */
     struct buffer agent_cas;        /* the CAs that sign agents' certificates */
-    bool verify_server_hostname;    /* The servers have this setting, so the agent adopts it. */
+    uint64_t ca_change_ms; /* on a server, the Unix time at which another of them signs, or 0 */
+    bool verify_server_hostname;       /* The servers have this setting, so the agent adopts it. */
     bool rpc_has_file, https_has_file; /* The port has a cert_file, which takes precedence. */
     struct buffer ca_key; /* the key with which this server signs its own certificate */
     uint64_t renew_ms;    /* the Unix time at which this server signs a new one */
@@ -180,8 +181,8 @@ void daemon_announce_leader(struct daemon *daemon);
 
 /* Makes the TLS listeners accept client certificates that the CAs in the PEM text `cas` have
  * signed. Such a certificate never counts as a server's. Copies `cas`. Returns false if memory runs
- * out. `context` is the daemon. */
-bool daemon_trust_agents(void *context, struct slice cas);
+ * out. `context` is the daemon. `change_ms` is stored as daemon_auto_encrypt.ca_change_ms. */
+bool daemon_trust_agents(void *context, struct slice cas, uint64_t change_ms);
 /* Uses the issued certificate for new connections on every port that has no cert_file. Copies
  * `issued`. Returns 0, or -1 with `err` set if the certificate cannot be used. */
 int daemon_use_issued(struct daemon *daemon, const struct issued_certificate *issued,

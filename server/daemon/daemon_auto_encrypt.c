@@ -50,11 +50,12 @@ static int daemon_auto_encrypt_apply(struct daemon *daemon, struct errmsg *err)
     return rc;
 }
 
-bool daemon_trust_agents(void *context, struct slice cas)
+bool daemon_trust_agents(void *context, struct slice cas, uint64_t change_ms)
 {
     struct daemon *daemon = context;
     struct errmsg err;
 
+    daemon->auto_encrypt.ca_change_ms = change_ms;
     return keep(&daemon->auto_encrypt.agent_cas, cas) &&
            daemon_auto_encrypt_apply(daemon, &err) == 0;
 }

@@ -1,5 +1,7 @@
 /* Monitors the certificates that this agent uses, and reports their problems. */
 
+#include "kv/util/units.h"
+#include "server/base/wall.h"
 #include "server/daemon/daemon_internal.h"
 
 enum { DAY_S = 24 * 3600 };
@@ -25,6 +27,24 @@ static void report_add(const struct daemon *daemon, struct certificate_report *r
     report->items[report->count++] = status;
 }
 
+/* Reports it if the CA for agents' certificates changes soon. The servers and agents follow by
+ * themselves, but a Patroni that rejects its agent's next certificate demotes the primary. */
+static void report_add_agent_ca(const struct daemon *daemon, struct certificate_report *report)
+{
+    const int64_t left_s =
+        ((int64_t)daemon->auto_encrypt.ca_change_ms - (int64_t)wall_now_ms()) / MS_PER_S;
+
+    if (left_s > 0 && left_s < CERTIFICATE_WARN_DAYS * DAY_S) {
+        report->items[report->count++] = (struct certificate_status){
+            .port = "https",
+            .ca = true,
+            .seconds_left = left_s,
+            .state = CERTIFICATE_EXPIRING,
+            .problem = "the CA of auto_encrypt expires soon; give its successor to the HTTPS "
+                       "clients of the client agents, see docs/how-to/security.md"};
+    }
+}
+
 static void report_build(const struct daemon *daemon, struct certificate_report *report)
 {
     const struct trust *trust = &daemon->trust;
@@ -44,6 +64,7 @@ static void report_build(const struct daemon *daemon, struct certificate_report 
         report_add(daemon, report, daemon->https.context,
                    (struct certificate_status){"https", .ca = true}, false, NULL);
     }
+    report_add_agent_ca(daemon, report);
 }
 
 static void status_log(const struct certificate_status *status)

@@ -300,6 +300,23 @@ static size_t store_add(X509_STORE *store, struct slice pem)
     return count;
 }
 
+/* Returns the remaining certificates of `in` as an owned list, or NULL if memory runs out. */
+static STACK_OF(X509) * chain_read(BIO *in)
+{
+    STACK_OF(X509) *chain = sk_X509_new_null();
+    X509 *next;
+
+    while (chain != NULL && (next = PEM_read_bio_X509(in, NULL, tls_no_password, NULL)) != NULL) {
+        if (sk_X509_push(chain, next) <= 0) {
+            X509_free(next);
+            sk_X509_pop_free(chain, X509_free);
+            return NULL;
+        }
+    }
+    ERR_clear_error(); /* OpenSSL reports the end of the text as an error. */
+    return chain;
+}
+
 int tls_context_use(struct tls_context *context, struct slice certificate, struct slice key,
                     struct errmsg *err)
 {
@@ -309,9 +326,11 @@ int tls_context_use(struct tls_context *context, struct slice certificate, struc
                        : PEM_read_bio_X509(certificate_in, NULL, tls_no_password, NULL);
     EVP_PKEY *pair =
         key_in == NULL ? NULL : PEM_read_bio_PrivateKey(key_in, NULL, tls_no_password, NULL);
-    const bool good = parsed != NULL && pair != NULL &&
-                      SSL_CTX_use_cert_and_key(context->ssl, parsed, pair, NULL, 1) == 1;
+    STACK_OF(X509) *chain = parsed == NULL ? NULL : chain_read(certificate_in);
+    const bool good = chain != NULL && pair != NULL &&
+                      SSL_CTX_use_cert_and_key(context->ssl, parsed, pair, chain, 1) == 1;
 
+    sk_X509_pop_free(chain, X509_free);
     X509_free(parsed);
     EVP_PKEY_free(pair);
     BIO_free(certificate_in);

@@ -46,7 +46,7 @@ void tls_context_free(struct tls_context *context);
 /* --- certificates of auto_encrypt. The arguments are PEM text and are borrowed for the call. Only
  * new sessions are affected. The functions return 0, or -1 with `err` set. --- */
 
-/* Replaces this side's certificate and key. */
+/* Replaces this side's certificate and key. Intermediate CAs may follow the certificate. */
 int tls_context_use(struct tls_context *context, struct slice certificate, struct slice key,
                     struct errmsg *err);
 /* Adds trusted CAs. Fails if `cas` holds none. */

@@ -1,4 +1,5 @@
 """Requests and uses certificates of auto_encrypt, as a Consul client agent does."""
+import datetime
 import socket
 import ssl
 from collections.abc import Iterable
@@ -12,7 +13,7 @@ from .acl import MASTER
 from .agent import SERVER_PORT
 from .site import Site
 from .waiting import wait_for
-from .wire import Refused, rpc
+from .wire import Refused, archive, rpc
 
 
 URI = "spiffe://unknown/agent/client/dc/dc1/id/a1"
@@ -37,6 +38,44 @@ def request(
     # The server must not copy this.
     made = made.add_extension(x509.BasicConstraints(True, None), True)
     return made.sign(key, hashes.SHA256()).public_bytes(PEM).decode(), key_pem(key)
+
+
+def secondary_archive(days: int) -> tuple[bytes, str]:
+    """Returns a snapshot of a secondary Consul datacenter whose intermediate CA expires in `days`,
+    and the root CA in PEM format."""
+    now = datetime.datetime.utcnow()
+    keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("root", "secondary")}
+
+    def name_of(text: str) -> x509.Name:
+        return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
+
+    def issue(name: str, days: int) -> str:
+        start, end = now - datetime.timedelta(1), now + datetime.timedelta(days)
+        key, serial = keys[name].public_key(), x509.random_serial_number()
+        made = x509.CertificateBuilder(name_of("root"), name_of(name), key, serial, start, end)
+        made = made.add_extension(x509.BasicConstraints(True, None), True)
+        made = made.add_extension(x509.SubjectKeyIdentifier(name.encode()), False)
+        made = made.add_extension(x509.AuthorityKeyIdentifier(b"root", None, None), False)
+        return str(made.sign(keys["root"], hashes.SHA256()).public_bytes(PEM).decode())
+
+    root, own, key = issue("root", 3000), issue("secondary", days), key_pem(keys["secondary"])
+    records = [
+        (13, {"Active": True, "RootCert": root, "ExternalTrustDomain": "old"}),
+        (14, {"RootCert": root, "IntermediateCert": own, "PrivateKey": key}),
+    ]
+    return archive(records), root
+
+
+def https_trusts(address: str, cas: str) -> bool:
+    """Returns whether a client with the CAs in this PEM text accepts an agent's HTTPS port."""
+    context = ssl.create_default_context(cadata=cas)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    with socket.create_connection((address, 8501), 20) as plain:
+        try:
+            context.wrap_socket(plain, server_hostname="localhost").close()
+        except ssl.SSLCertVerificationError:
+            return False
+    return True
 
 
 def connect(cluster: Site, pem: str | None = None, protocol: bytes = b"\0") -> ssl.SSLSocket:

@@ -89,6 +89,11 @@ class Member:
         """The current process of Patroni, or the last one."""
         return self.host.programs["patroni"]
 
+    def use_https(self, ca_file: str | os.PathLike[str]) -> None:
+        """Makes Patroni use its agent's HTTPS port, and verify it with the CAs in this file."""
+        address = "%s:8501" % self.agent.address
+        self.consul_settings.update(host=address, scheme="https", verify=True, cacert=str(ca_file))
+
     # --- the processes ---
 
     def config(self) -> Config:

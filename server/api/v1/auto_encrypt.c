@@ -4,22 +4,10 @@
  * Signing reads only the local store and needs no leader, so an agent can restart during an
  * election or while the cluster has lost its quorum. */
 
+#include "server/api/consul/snapshot/consul_ca.h"
 #include "server/api/v1/v1.h"
 #include "server/base/wall.h"
-#include "server/net/pki/pki.h"
 #include "server/net/port.h"
-#include "server/state/tables/agent_ca.h"
-
-/* Returns the newest CA that can sign a certificate for its full lifetime, or NULL. */
-static const struct agent_ca *signer_of(const struct agent_cas *cas, const struct config *config)
-{
-    for (const struct agent_ca *ca = cas->items; ca < cas->items + cas->count; ca++) {
-        if (pki_ca_can_sign(ca->certificate, ca->key, config->auto_encrypt.lifetime_s)) {
-            return ca;
-        }
-    }
-    return NULL;
-}
 
 static void put_time(struct buffer *out, const char *name, uint64_t ms)
 {
@@ -28,37 +16,25 @@ static void put_time(struct buffer *out, const char *name, uint64_t ms)
     json_member_text(out, name, wall_format(ms, text));
 }
 
-/* Appends Consul's IndexedCARoots. A Consul agent renews its certificate early if SigningKeyID of
- * the active root differs from the certificate's authority key identifier. */
-static void put_roots(struct buffer *out, const struct agent_cas *cas,
-                      const struct agent_ca *signer)
+/* Appends Consul's IndexedCARoots. `ca` is NULL if none of `cas` can sign. */
+static void put_roots(struct buffer *out, const struct agent_cas *cas, const struct consul_ca *ca)
 {
     char domain[AGENT_CA_DOMAIN_BYTES_MAX + sizeof(".consul")];
-    struct pki_facts facts;
 
     json_open(out, '{');
     json_member_u64(out, "Index", cas->index > 0 ? cas->index : 1);
     json_member_bool(out, "KnownLeader", true);
-    if (signer == NULL || !pki_describe(signer->certificate, &facts)) {
+    if (ca == NULL) {
         json_member_json(out, "Roots", "null}");
         return;
     }
     (void)snprintf(domain, sizeof(domain), "%.*s.consul", (int)cas->domain.size, cas->domain.data);
-    json_member_text(out, "ActiveRootID", facts.id);
+    json_member_text(out, "ActiveRootID", ca->active_facts->id);
     json_member_text(out, "TrustDomain", domain);
     json_member_open(out, "Roots", '[');
-    for (const struct agent_ca *ca = cas->items; ca < cas->items + cas->count; ca++) {
-        if (pki_describe(ca->certificate, &facts)) {
-            json_next(out);
-            buffer_append_char(out, '{');
-            json_member_text(out, "ID", facts.id);
-            json_member_text(out, "Name", "Consul CA Root Cert");
-            json_member_text(out, "SigningKeyID", facts.key_id);
-            json_member_string(out, "ExternalTrustDomain", cas->domain);
-            put_time(out, "NotBefore", facts.not_before_ms);
-            put_time(out, "NotAfter", facts.not_after_ms);
-            json_member_string(out, "RootCert", ca->certificate);
-            json_member_bool(out, "Active", ca == signer);
+    for (size_t i = 0; i < cas->count; i++) {
+        if (ca->is_root[i]) {
+            consul_ca_put_root(out, ca, i);
             buffer_append_char(out, '}');
         }
     }
@@ -69,11 +45,13 @@ static int roots_run(struct http_request *request, struct store_txn *txn,
                      struct http_read_result *result)
 {
     struct agent_cas cas;
+    struct consul_ca ca;
     const int rc = agent_cas_get(txn, &cas);
+    const bool signs = consul_ca_read(&cas, v1_of(request)->config->auto_encrypt.lifetime_s, &ca);
 
     result->status = 200;
     result->index = cas.index;
-    put_roots(&result->body, &cas, signer_of(&cas, v1_of(request)->config));
+    put_roots(&result->body, &cas, signs ? &ca : NULL);
     return rc;
 }
 
@@ -86,20 +64,24 @@ static void auto_encrypt_roots(struct http_request *request)
 }
 
 /* Issues the certificate and appends Consul's IssuedCert. Returns 0, or -1 with `err` set. */
-static int put_issued(struct buffer *out, const struct v1 *v1, const struct agent_cas *cas,
-                      const struct agent_ca *signer, const struct pki_request *csr,
-                      struct errmsg *err)
+static int put_issued(struct buffer *out, const struct v1 *v1, const struct consul_ca *ca,
+                      const struct pki_request *csr, struct errmsg *err)
 {
-    const struct pki_issuer issuer = {.certificate = signer->certificate,
-                                      .key = signer->key,
-                                      .domain = cas->domain,
+    const struct pki_issuer issuer = {.certificate = ca->signer->certificate,
+                                      .key = ca->signer->key,
+                                      .domain = ca->cas->domain,
                                       .server_name = v1->trust->server_name,
                                       .seconds = v1->config->auto_encrypt.lifetime_s};
     struct buffer certificate = {0}, uri = {0};
     struct pki_facts facts;
     int rc = pki_issue(&issuer, csr, &certificate, &uri, err);
 
-    if (rc == 0 && (uri.failed || !pki_describe(buffer_slice(&certificate), &facts))) {
+    /* The agent's clients trust only the root, so it must present the intermediate CA too. */
+    if (ca->signer != ca->active) {
+        buffer_append_slice(&certificate, ca->signer->certificate);
+    }
+    if (rc == 0 &&
+        (uri.failed || certificate.failed || !pki_describe(buffer_slice(&certificate), &facts))) {
         rc = errmsg_set(err, -1, "out of memory");
     } else if (rc == 0) {
         buffer_append_char(out, '{');
@@ -126,20 +108,20 @@ static int put_issued(struct buffer *out, const struct v1 *v1, const struct agen
 static int put_signed(struct buffer *out, const struct v1 *v1, const struct agent_cas *cas,
                       const struct pki_request *csr, bool bare, struct errmsg *err)
 {
-    const struct agent_ca *signer = signer_of(cas, v1->config);
     struct buffer manual = {0};
+    struct consul_ca ca;
 
-    if (signer == NULL) {
+    if (!consul_ca_read(cas, v1->config->auto_encrypt.lifetime_s, &ca)) {
         return errmsg_set(err, -1,
                           "the servers have no CA for agents yet; the leader creates one when it "
                           "has auto_encrypt.allow_tls and all servers support it");
     }
     if (bare) {
-        return put_issued(out, v1, cas, signer, csr, err);
+        return put_issued(out, v1, &ca, csr, err);
     }
     buffer_append_char(out, '{');
     json_member(out, "ConnectCARoots");
-    put_roots(out, cas, signer);
+    put_roots(out, cas, &ca);
     tls_context_write_authorities(v1->trust->certified, &manual);
     json_member_open(out, "ManualCARoots", '[');
     json_put_string(out, buffer_slice(&manual));
@@ -148,7 +130,7 @@ static int put_signed(struct buffer *out, const struct v1 *v1, const struct agen
     buffer_deinit(&manual);
     json_member_bool(out, "VerifyServerHostname", v1->trust->verify_server_hostname);
     json_member(out, "IssuedCert");
-    const int rc = put_issued(out, v1, cas, signer, csr, err);
+    const int rc = put_issued(out, v1, &ca, csr, err);
 
     buffer_append_char(out, '}');
     return rc;

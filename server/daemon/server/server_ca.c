@@ -2,17 +2,18 @@
 
 #include "server/daemon/server/server_ca.h"
 
+#include "kv/util/units.h"
+#include "server/api/consul/snapshot/consul_ca.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
-#include "server/net/pki/pki.h"
-#include "server/state/tables/agent_ca.h"
+#include "server/net/pki/certificate_report.h"
 
 enum {
     /* How often a server checks whether the CA for agents' certificates expires soon. */
     CA_CHECK_MS = 3600 * 1000,
-    /* The leader replaces the CA for agents' certificates this long before it becomes unable to
-     * sign one for its full lifetime. */
-    CA_RENEW_S = 30 * 24 * 3600,
+    /* The leader creates the next CA this long before the present one becomes unable to sign a
+     * certificate for its full lifetime. The next CA thus exists when the warnings begin. */
+    CA_RENEW_S = (CERTIFICATE_WARN_DAYS + 1) * 24 * 3600,
 };
 
 /* Reads the CAs and passes them to the TLS listeners. After a failure, `due_ms` stays in the past,
@@ -20,7 +21,10 @@ enum {
 static void ca_refresh(struct server_ca *ca)
 {
     const struct server_ca_options *options = &ca->options;
+    const uint64_t lifetime_s = options->config->auto_encrypt.lifetime_s;
     struct buffer roots = {0};
+    uint64_t change_ms = 0;
+    struct consul_ca present;
     struct agent_cas cas;
     struct store_txn txn;
 
@@ -37,13 +41,14 @@ static void ca_refresh(struct server_ca *ca)
         buffer_append_slice(&roots, item->certificate);
         buffer_append_char(&roots, '\n');
         ca->usable =
-            ca->usable ||
-            pki_ca_can_sign(item->certificate, item->key,
-                            (uint64_t)options->config->auto_encrypt.lifetime_s + CA_RENEW_S);
+            ca->usable || pki_ca_can_sign(item->certificate, item->key, lifetime_s + CA_RENEW_S);
+    }
+    if (consul_ca_read(&cas, lifetime_s, &present)) {
+        change_ms = present.signer_facts->not_after_ms - lifetime_s * MS_PER_S;
     }
     store_read_end(&txn);
-    if (rc == STORE_OK && !roots.failed && options->trust(options->context, buffer_slice(&roots)) &&
-        ca->watched) {
+    if (rc == STORE_OK && !roots.failed &&
+        options->trust(options->context, buffer_slice(&roots), change_ms) && ca->watched) {
         ca->due_ms = uv_now(options->loop) + CA_CHECK_MS;
     }
     buffer_deinit(&roots);
@@ -70,6 +75,29 @@ static void ca_on_proposed(void *context, enum replica_error error,
     }
 }
 
+/* Encodes the addition of a new CA. It goes behind the CA that signs now, because the clients of
+ * the agents' HTTPS ports must first learn to trust it. Appends nothing if the store fails. */
+static void ca_encode(const struct server_ca *ca, const char *domain, struct agent_ca created,
+                      struct buffer *command)
+{
+    struct agent_cas stored, added = {.domain = slice_from_text(domain)};
+    struct consul_ca present;
+    struct store_txn txn;
+
+    if (store_read_begin(replica_store(ca->options.replica), &txn) != STORE_OK) {
+        return;
+    }
+    if (agent_cas_get(&txn, &stored) == STORE_OK) {
+        if (consul_ca_read(&stored, ca->options.config->auto_encrypt.lifetime_s, &present)) {
+            added.domain = stored.domain;
+            added.items[added.count++] = *present.signer;
+        }
+        added.items[added.count++] = created;
+        command_encode_agent_cas(command, &added);
+    }
+    store_read_end(&txn);
+}
+
 static void ca_create(struct server_ca *ca)
 {
     const struct uuid id = random_uuid();
@@ -81,11 +109,8 @@ static void ca_create(struct server_ca *ca)
     if (pki_ca_create(domain, &certificate, &key, &err) != 0) {
         log_write(LOG_ERROR, "agent.server", "%s", err.text);
     } else {
-        command_encode_agent_cas(
-            &command,
-            &(struct agent_cas){.domain = slice_from_text(domain),
-                                .count = 1,
-                                .items = {{buffer_slice(&certificate), buffer_slice(&key)}}});
+        ca_encode(ca, domain, (struct agent_ca){buffer_slice(&certificate), buffer_slice(&key)},
+                  &command);
     }
     if (command.size > 0 && !command.failed) {
         ca->proposing = true;

@@ -3,7 +3,8 @@
 
 /* A server's background work for auto_encrypt.allow_tls. Every server makes its TLS listeners
  * accept the certificates that the cluster has issued to agents. The leader creates a CA if the
- * cluster has none that can sign, which also replaces a CA before it expires. */
+ * cluster has none that can sign for another month. That CA takes over when the present one can no
+ * longer sign. */
 
 #include "kv/watch.h"
 #include "server/config/config.h"
@@ -16,8 +17,9 @@ struct server_ca_options {
     struct replica *replica;
     struct watch_table *watches;
     void *context;
-    /* Makes the TLS listeners trust the CAs in the PEM text `cas`. Returns false on failure. */
-    bool (*trust)(void *context, struct slice cas);
+    /* Makes the TLS listeners trust the CAs in the PEM text `cas`. `change_ms` is the Unix time at
+     * which another CA begins to sign, or 0 if none signs. Returns false on failure. */
+    bool (*trust)(void *context, struct slice cas, uint64_t change_ms);
 };
 
 /* A zeroed struct means that the work has not started, and all functions accept that state. */

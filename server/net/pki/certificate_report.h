@@ -14,7 +14,8 @@
 enum {
     /* A certificate that does not renew itself is reported this long before it expires. */
     CERTIFICATE_WARN_DAYS = 30,
-    CERTIFICATE_REPORT_MAX = 4, /* a certificate and a CA for each of the two ports */
+    /* A certificate and a CA for each of the two ports, and the CA of auto_encrypt. */
+    CERTIFICATE_REPORT_MAX = 5,
 };
 
 enum certificate_state {

@@ -114,6 +114,7 @@ bool pki_describe(struct slice certificate, struct pki_facts *out)
     if (good) {
         format_id(slice_from((const char *)digest, size), out->id);
         format_id(string_slice(X509_get0_subject_key_id(parsed)), out->key_id);
+        format_id(string_slice(X509_get0_authority_key_id(parsed)), out->issuer_key_id);
         format_id(string_slice(X509_get0_serialNumber(parsed)), out->serial);
         out->not_before_ms = unix_ms(X509_get0_notBefore(parsed));
         out->not_after_ms = unix_ms(X509_get0_notAfter(parsed));

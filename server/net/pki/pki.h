@@ -24,8 +24,9 @@ enum {
 
 /* What the RPC replies say about a certificate. */
 struct pki_facts {
-    char id[PKI_ID_BYTES];     /* the SHA-1 fingerprint, by which Consul names a CA */
-    char key_id[PKI_ID_BYTES]; /* the subject key identifier */
+    char id[PKI_ID_BYTES];            /* the SHA-1 fingerprint, by which Consul names a CA */
+    char key_id[PKI_ID_BYTES];        /* the subject key identifier */
+    char issuer_key_id[PKI_ID_BYTES]; /* the authority key identifier; may be empty */
     char serial[PKI_ID_BYTES];
     uint64_t not_before_ms, not_after_ms; /* Unix times */
 };

@@ -17,7 +17,7 @@
 #define AGENT_CA_KEY SLICE_LITERAL("agent-ca") /* the record's key in STORE_SETTING */
 
 enum {
-    /* Maximum number of CAs for agents' certificates. Adding one more drops the oldest. */
+    /* Maximum number of CAs for agents' certificates. Adding one more drops the last. */
     AGENT_CAS_MAX = 8,
     AGENT_CA_PEM_BYTES_MAX = 16 * 1024, /* Maximum size of such a CA's certificate or key. */
     AGENT_CA_DOMAIN_BYTES_MAX = 64,     /* Maximum length of the cluster's SPIFFE trust domain. */
@@ -28,7 +28,7 @@ struct agent_ca {
     struct slice key;         /* PEM; empty if this CA is trusted but cannot sign */
 };
 
-/* A list of CAs, newest first. All slices are borrowed. */
+/* A list of CAs. The first that can sign does so. All slices are borrowed. */
 struct agent_cas {
     uint64_t index;      /* the Raft index of the last change */
     struct slice domain; /* the SPIFFE trust domain without ".consul"; may be empty */

@@ -1,6 +1,7 @@
 """Tests auto_encrypt: servers sign the certificates of client agents, both Proconsul's and
 Consul's. The requests of Consul's agents are replayed from a recording of Consul 1.10."""
 import datetime
+import pathlib
 import re
 import shutil
 import socket
@@ -14,7 +15,22 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from harness import PATIENT, Site, blocks, setting_up, wait_for
 from harness.acl import MASTER, settings
-from harness.auto_encrypt import PEM, URI, call, connect, enroll, is_trusted, key_pem, request, sign
+from harness.auto_encrypt import (
+    PEM,
+    URI,
+    call,
+    connect,
+    enroll,
+    https_trusts,
+    is_trusted,
+    key_pem,
+    request,
+    secondary_archive,
+    sign,
+)
+from harness.doctor import finds
+from harness.patroni import PatroniCluster
+from harness.shims import preload_clock, set_clock
 from harness.tls import GOSSIP_KEY, CertificateAuthority
 from harness.wire import Refused, archive, vector
 
@@ -179,6 +195,113 @@ def test_a_restore_adds_the_snapshots_ca_and_keeps_the_clusters_own(files):
         backup = first.servers[0].request("GET", "/v1/snapshot")[2]
         assert second.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200
         assert all(is_trusted(second, pem) for pem in (before, after, own))
+
+
+def restore_secondary(cluster, days):
+    """Gives the site the CA of a secondary Consul datacenter, and returns the root CA."""
+    enroll(cluster)  # The site's own CA exists first, as in a migration.
+    data, root = secondary_archive(days)
+    assert cluster.servers[0].request("PUT", "/v1/snapshot", data)[0] == 200
+    return root
+
+
+def certify(agent):
+    """Starts or restarts a client agent, and waits for its new certificate."""
+    agent.kill()
+    agent.extra |= {"cert_file": None, "key_file": None, "ports": {"https": 8501}}
+    agent.extra["auto_encrypt"] = {"tls": True, "ip_san": [agent.address]}
+    agent.start()
+    wait_for(
+        "a certificate",
+        lambda: "received a certificate" in agent.log().rpartition("---- started")[2],
+        60,
+    )
+
+
+def fetch_cas(cluster):
+    """Writes agent-ca.pem as the guide says, and returns its text."""
+    script = blocks("how-to/security.md")["agent-ca"]
+    script = script.replace("127.0.0.1", cluster.servers[0].address)
+    subprocess.run(["sh", "-ec", script], cwd=cluster.dir, check=True, timeout=60)
+    return pathlib.Path(cluster.dir, "agent-ca.pem").read_text(encoding="ascii")
+
+
+def outlive_ca(cluster):
+    """Makes new certificates outlast a CA with 20 days left, which therefore stops signing."""
+    cluster.extra["connect"] = {"ca_config": {"leaf_cert_ttl": "720h"}}
+    cluster.servers[0].stop()
+    cluster.start()
+
+
+def test_a_secondary_datacenter_keeps_its_intermediate_ca_and_announces_the_next(files):
+    """Regression test: the import dropped that CA, so the agents' clients rejected them."""
+    with site(files, 1) as cluster:
+        server, agent = cluster.servers[0], cluster.add_agent()
+        root = restore_secondary(cluster, 20)
+        certify(agent)
+        assert https_trusts(agent.address, root)
+        active = [one for one in server.get_json("/v1/connect/ca/roots")["Roots"] if one["Active"]]
+        assert [(one["RootCert"], one["SigningKeyID"]) for one in active] == [
+            (root, b"secondary".hex(":"))
+        ]
+        finding = finds(server, "certificate-expiring", exactly=False)["certificate-expiring"]
+        assert "CA of auto_encrypt" in finding["Advice"] and "16 full days" in finding["Advice"]
+
+        both = fetch_cas(cluster)
+        outlive_ca(cluster)
+        certify(agent)
+        assert https_trusts(agent.address, both) and not https_trusts(agent.address, root)
+
+
+def test_a_new_ca_does_not_sign_while_the_present_one_can(files):
+    """Regression test: the new CA signed at once, before any client could trust it."""
+
+    def roots():
+        return cluster.servers[0].get_json("/v1/connect/ca/roots")["Roots"]
+
+    with Site(1, {**files, "auto_encrypt": {"allow_tls": True}}, prepare=preload_clock) as cluster:
+        (first,) = wait_for("the first CA", roots)
+        cluster.servers[0].stop()
+        set_clock(cluster.servers[0], 3650 - 20)
+        cluster.start()
+        wait_for("the next CA", lambda: len(roots() or []) == 2)
+        assert [one["ID"] for one in roots() if one["Active"]] == [first["ID"]]
+
+
+def test_an_export_for_consul_has_the_ca_and_its_key(files):
+    with site(files, 1) as first, site(files, 1) as second:
+        root = restore_secondary(first, 300)
+        enroll(second)
+        data = first.servers[0].request("GET", "/v1/snapshot?format=consul")[2]
+        assert second.servers[0].request("PUT", "/v1/snapshot", data)[0] == 200
+        certify(second.add_agent())
+        assert https_trusts(second.agents[0].address, root)
+
+
+@pytest.mark.deep
+def test_patroni_keeps_its_primary_when_the_agents_ca_is_replaced(files):
+    with site(files, 1) as cluster:
+        root, agent = restore_secondary(cluster, 20), cluster.add_agent()
+        certify(agent)
+        trusted = pathlib.Path(cluster.dir, "agent-ca.pem")
+        trusted.write_text(root, encoding="ascii")
+        group = PatroniCluster(cluster, [agent], pgbouncer=False)
+        (primary,) = group.members
+        primary.use_https(trusted)
+        primary.dcs_settings |= {"ttl": 60, "retry_timeout": 25}  # outlasts the server's restart
+        with setting_up():
+            group.start()
+            wait_for("the lock", group.holder, 180)
+        lock = cluster.servers[0].get_json("/v1/kv/service/patroni/leader")
+
+        fetch_cas(cluster)
+        outlive_ca(cluster)
+        certify(agent)
+        assert not https_trusts(agent.address, root)
+        cycles = primary.log().count("leader with the lock")
+        wait_for("Patroni", lambda: primary.log().count("leader with the lock") > cycles + 2, 120)
+        assert cluster.servers[0].get_json("/v1/kv/service/patroni/leader") == lock
+        assert "demot" not in primary.log().lower()
 
 
 def test_a_client_without_a_token_can_verify_an_agents_https_port(cluster, tmp_path):

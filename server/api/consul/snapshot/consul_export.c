@@ -4,18 +4,32 @@
  * to. */
 
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "kv/kv.h"
 #include "kv/util/macros.h"
+#include "server/api/consul/snapshot/consul_ca.h"
 #include "server/api/consul/snapshot/consul_state.h"
 #include "server/base/json.h"
 #include "server/base/pack.h"
+#include "server/state/commands/validate.h"
 #include "server/state/json/acl_json.h"
 #include "server/state/json/catalog_json.h"
 #include "server/state/json/query_json.h"
 #include "server/state/json/record_json.h"
 #include "server/state/json/record_pack.h"
 #include "server/state/json/session_json.h"
+
+/* The names under which Consul's built-in CA looks for its key in a primary and in a secondary
+ * datacenter. They are the SHA-256 hashes of ",,true" and ",,false". Later releases rename them. */
+#define CA_KEY_ID_PRIMARY                                                                          \
+    "07:80:c8:de:f6:41:86:29:8f:9c:b8:17:d6:48:c2:d5:"                                             \
+    "c5:5c:7f:0c:03:f7:cf:97:5a:a7:c1:68:aa:23:ae:81"
+#define CA_KEY_ID_SECONDARY                                                                        \
+    "ad:4a:c6:ab:ef:63:c9:60:1a:51:7f:19:62:e3:e9:d9:"                                             \
+    "0e:76:55:10:6e:74:24:69:28:a1:6c:b8:b9:8f:fd:89"
+
+enum { CA_LEAF_LIFETIME_S = 72 * 3600 }; /* Consul's default for leaf_cert_ttl */
 
 struct exporter {
     struct store_txn txn;
@@ -76,6 +90,24 @@ static bool is_idle_server(struct store_txn *txn, struct slice node)
     return rc == STORE_ENOTFOUND;
 }
 
+/* Appends a service without the fields of the service mesh, which Proconsul never validated. */
+static void put_service(struct buffer *json, struct catalog_service service)
+{
+    json_t *extra = validate_parse_extra(service.extra);
+
+    /* The members may be missing. */
+    (void)json_object_del(extra, "Proxy");
+    (void)json_object_del(extra, "Connect");
+    char *text = json_dumps(extra, JSON_COMPACT);
+
+    json->failed |= extra != NULL && text == NULL;
+    service.kind = SLICE_EMPTY;
+    service.extra = text == NULL ? SLICE_EMPTY : slice_from_text(text);
+    catalog_json_service_exact(json, &service);
+    free(text);
+    json_decref(extra);
+}
+
 /* Appends a registration of a node alone, or of a node with one service or one check. */
 static bool put_registration(struct exporter *exporter, struct slice name,
                              const struct catalog_service *service, struct catalog_check *check)
@@ -104,12 +136,8 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     json_member_u64(json, "CreateIndex", node.create_index);
     json_member_u64(json, "ModifyIndex", node.modify_index);
     if (service != NULL) {
-        struct catalog_service plain = *service;
-
-        /* Omit the service mesh fields, because Proconsul never validated them. */
-        plain.kind = plain.extra = SLICE_EMPTY;
         json_member(json, "Service");
-        catalog_json_service_exact(json, &plain);
+        put_service(json, *service);
     } else if (check != NULL) {
         check->node = node.name;
         json_member(json, "Check");
@@ -219,6 +247,60 @@ static int put_table(struct exporter *exporter, enum store_table table, struct s
     return rc;
 }
 
+/* Completes the JSON object in exporter->json with its indexes, and appends it as a record. Consul
+ * numbers its certificates from the index of the CA's key, so a high index repeats no number. */
+static bool put_ca_record(struct exporter *exporter, enum consul_type type)
+{
+    json_member_u64(&exporter->json, "CreateIndex", exporter->meta->index);
+    json_member_u64(&exporter->json, "ModifyIndex", exporter->meta->index);
+    buffer_append_char(&exporter->json, '}');
+    const bool ok = put_record(exporter, type);
+
+    buffer_clear(&exporter->json);
+    return ok;
+}
+
+/* Exports the CAs of auto_encrypt as Consul's built-in CA with its default settings. Consul then
+ * accepts the agents' certificates, and issues new ones that their clients trust. */
+static int put_cas(struct exporter *exporter)
+{
+    struct buffer *json = &exporter->json;
+    struct agent_cas cas;
+    struct consul_ca ca;
+    bool ok = true;
+
+    if (agent_cas_get(&exporter->txn, &cas) != STORE_OK) {
+        return SNAPSHOT_EIO;
+    }
+    if (cas.domain.size == 0 || !consul_ca_read(&cas, CA_LEAF_LIFETIME_S, &ca)) {
+        return SNAPSHOT_OK;
+    }
+    buffer_clear(json);
+    for (size_t i = 0; ok && i < cas.count; i++) {
+        if (ca.is_root[i]) {
+            consul_ca_put_root(json, &ca, i);
+            ok = put_ca_record(exporter, CONSUL_CA_ROOT);
+        }
+    }
+    json_open(json, '{');
+    json_member_string(json, "RootCert", ca.active->certificate);
+    json_member_string(json, "PrivateKey", ca.signer->key);
+    if (ca.signer == ca.active) {
+        json_member_text(json, "ID", CA_KEY_ID_PRIMARY);
+    } else {
+        json_member_text(json, "ID", CA_KEY_ID_SECONDARY);
+        json_member_string(json, "IntermediateCert", ca.signer->certificate);
+    }
+    ok = ok && put_ca_record(exporter, CONSUL_CA_KEY);
+
+    json_open(json, '{');
+    json_member_string(json, "ClusterID", cas.domain);
+    json_member_text(json, "Provider", "consul");
+    json_member_json(json, "Config", "{\"LeafCertTTL\":\"72h\",\"IntermediateCertTTL\":\"8760h\"}");
+    ok = ok && put_ca_record(exporter, CONSUL_CA_CONFIG);
+    return ok ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+}
+
 /* Exports the whole state except the nodes' network coordinates, which the agents report again
  * within a minute. */
 static int put_state(struct exporter *exporter)
@@ -245,6 +327,9 @@ static int put_state(struct exporter *exporter)
     }
     for (size_t i = 0; rc == SNAPSHOT_OK && i < ARRAY_COUNT(tables); i++) {
         rc = put_table(exporter, tables[i], SLICE_EMPTY);
+    }
+    if (rc == SNAPSHOT_OK) {
+        rc = put_cas(exporter);
     }
     return exporter->out.failed ? SNAPSHOT_ENOMEM : rc;
 }

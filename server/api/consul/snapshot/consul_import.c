@@ -292,20 +292,23 @@ static bool take_autopilot(struct record *record)
 }
 
 /* Imports a root certificate or a key of Consul's Connect CA, which signs the certificates of
- * auto_encrypt. The active root goes first, so that it goes on signing. The key of an intermediate
- * CA is left out. Its root is then only trusted, and the cluster's own CA signs. */
+ * auto_encrypt. The active root goes first, so that it goes on signing. In a secondary datacenter,
+ * the key belongs to an intermediate CA, which goes first for the same reason. */
 static bool take_agent_ca(struct record *record)
 {
-    const struct slice in = record->packed;
+    const struct slice in = record->packed, intermediate = pack_text(in, "IntermediateCert");
     struct agent_cas *all = &record->import->agent_cas;
     struct agent_cas one = {.domain = pack_text(in, "ExternalTrustDomain"),
                             .count = 1,
                             .items = {{pack_text(in, "RootCert"), pack_text(in, "PrivateKey")}}};
 
-    if (one.items[0].certificate.size == 0 || pack_text(in, "IntermediateCert").size > 0) {
+    if (one.items[0].certificate.size == 0) {
         return true;
     }
-    if (pack_number(in, "Active") != 0) {
+    if (intermediate.size > 0) {
+        one.items[0].certificate = intermediate;
+    }
+    if (intermediate.size > 0 || pack_number(in, "Active") != 0) {
         agent_cas_merge(&one, all);
         *all = one;
     } else {

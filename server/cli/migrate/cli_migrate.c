@@ -526,6 +526,17 @@ static int migrate(struct migration *migration, bool switches)
 
 /* --- going back --- */
 
+static const char *primary_datacenter(const struct migration *migration)
+{
+    return migration_text(migration->record, "Settings.primary_datacenter");
+}
+
+static bool is_secondary(const struct migration *migration)
+{
+    return !migration_is(json_array_get(migration->members, 0), "Tags.dc",
+                         primary_datacenter(migration));
+}
+
 /* Checks that the -from server belongs to an unused Consul cluster that can take the site over. */
 static bool back_preflight(struct migration *migration)
 {
@@ -581,12 +592,15 @@ static bool back_preflight(struct migration *migration)
                          "agents may ignore the name of a Consul server that was expelled; give "
                          "the Consul servers node names that this site has not used");
     }
-    if (json_is_true(migration_at(self, "DebugConfig.AutoEncryptAllowTLS"))) {
-        migration_object(migration, "certificates",
-                         "the CA of auto_encrypt is not copied to Consul, so each agent that uses "
-                         "it may fail until it is restarted");
-    }
     migration_check_settings(migration, true);
+    migration_check_certificates_back(migration);
+    if (is_secondary(migration) && migration_has_setting(migration, "auto_encrypt.allow_tls") &&
+        !migration_check_secondary_ca(migration, primary_datacenter(migration))) {
+        return false;
+    }
+    if (!migration_check_losses(migration)) {
+        return false;
+    }
     if (migration->obstacles == 0 &&
         !migration_check_empty(migration, phase_is(migration, "returning"))) {
         return false;
@@ -651,17 +665,6 @@ static void refute_departures(struct migration *migration)
         migration_say(migration, "Next: run `consul join` on each Consul server, with the address "
                                  "of an agent. The -from server could not join every server");
     }
-}
-
-static const char *primary_datacenter(const struct migration *migration)
-{
-    return migration_text(migration->record, "Settings.primary_datacenter");
-}
-
-static bool is_secondary(const struct migration *migration)
-{
-    return !migration_is(json_array_get(migration->members, 0), "Tags.dc",
-                         primary_datacenter(migration));
 }
 
 /* Explains why the new Consul servers have rejected the token. Their store is empty, so they know

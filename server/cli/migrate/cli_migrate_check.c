@@ -3,6 +3,7 @@
  * be determined is an obstacle too. */
 
 #include <arpa/inet.h>
+#include <float.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <strings.h>
@@ -108,7 +109,10 @@ static const struct {
     {"consul-data", NULL},
     {"expelled-names", NULL},
     {"federation", NULL},
+    {"newer-fields", NULL},
     {"recent-writes", NULL},
+    {"secondary-ca", NULL},
+    {"site-tokens", NULL},
 };
 
 /* --- reading and reporting --- */
@@ -140,6 +144,26 @@ int migration_status(const json_t *member)
 bool migration_is_new_server(const json_t *member)
 {
     return migration_at(member, "Tags.cluster") != NULL;
+}
+
+long migration_release(const char *version)
+{
+    enum { AFTER_1_X = 1000 };
+    char *minor;
+    const long major = strtol(version, &minor, 10);
+
+    if (*minor != '.' || major < 1) {
+        return 0;
+    }
+    if (major > 1) {
+        return AFTER_1_X;
+    }
+    return strtol(minor + 1, NULL, 10);
+}
+
+bool migration_has_setting(const struct migration *migration, const char *name)
+{
+    return json_is_true(json_object_get(migration_at(migration->record, "Settings"), name));
 }
 
 static void print_time(const struct migration *migration)
@@ -225,6 +249,9 @@ static json_t *setting_convert(const json_t *value, const json_t *like)
     if (json_is_number(like) && json_is_string(value) && duration_parse(text, &ns, NULL)) {
         return json_real(ns == 0 ? CONSUL_SESSION_TTL_MIN_S : (double)ns / NS_PER_S);
     }
+    if (json_is_number(like) && json_number_value(value) >= DBL_MAX) {
+        return json_integer(-1); /* Later releases spell "no limit" as the largest number. */
+    }
     if (json_is_string(like) && json_is_string(value)) {
         return json_stringn(text.data,
                             text.size - (text.size > 0 && text.data[text.size - 1] == '.'));
@@ -265,13 +292,24 @@ static json_t *setting_of_consul(const struct migration *migration, const struct
     return value;
 }
 
+/* A network has many spellings. Consul reports 10.0.0.1/8 as 10.0.0.0/8, for example. */
+static bool items_equal(const json_t *one, const json_t *other)
+{
+    struct cidr first, second;
+
+    if (cidr_parse(json_slice(one).data, &first) && cidr_parse(json_slice(other).data, &second)) {
+        return first.bits == second.bits && cidr_has(&first, second.ip, second.ip_size);
+    }
+    return json_equal(one, other) != 0;
+}
+
 static bool list_includes(const json_t *all, const json_t *some)
 {
     size_t found = 0;
 
     for (size_t i = 0; i < json_array_size(some); i++) {
         for (size_t j = 0; j < json_array_size(all) && found == i; j++) {
-            found += json_equal(json_array_get(some, i), json_array_get(all, j)) != 0;
+            found += items_equal(json_array_get(some, i), json_array_get(all, j));
         }
     }
     return found == json_array_size(some);
@@ -363,8 +401,7 @@ void migration_check_default_token(struct migration *migration)
 {
     char there[64], here[64];
 
-    if (json_is_false(
-            json_object_get(migration_at(migration->record, "Settings"), "acl.enabled"))) {
+    if (!migration_has_setting(migration, "acl.enabled")) {
         return;
     }
     default_token_of(&migration->consul, there, sizeof(there));
@@ -417,8 +454,6 @@ static const char *member_objection(const struct migration *migration, const jso
     const json_t *keyless = json_object_get(values, "consul_agent_cidrs");
     const char *address = migration_text(member, "Addr");
     const char *partition = migration_text(member, "Tags.ap");
-    char *minor;
-    const long major = strtol(migration_text(member, "Tags.build"), &minor, 10);
 
     if (json_array_size(allowed) > 0 && !networks_have(allowed, address)) {
         return "its address is not in rpc_allowed_cidrs";
@@ -431,7 +466,7 @@ static const char *member_objection(const struct migration *migration, const jso
         (partition[0] != '\0' && strcmp(partition, "default") != 0)) {
         return "it is in a segment or partition of Consul Enterprise";
     }
-    if (*minor != '.' || major < 1 || (major == 1 && strtol(minor + 1, NULL, 10) < 8)) {
+    if (migration_release(migration_text(member, "Tags.build")) < 8) {
         return "its version is unknown or older than Consul 1.8";
     }
     return NULL;
@@ -522,6 +557,18 @@ static void check_new_servers(struct migration *migration, const json_t *consul_
     json_decref(known);
 }
 
+/* Returns whether `server` of another datacenter may use auto_encrypt with an intermediate CA from
+ * this one. Its own settings are unknown, but that needs TLS there, and Connect here. */
+static bool needs_this_ca(const struct migration *migration, const json_t *server)
+{
+    const json_t *self = migration->consul_self;
+
+    return !migration_is_new_server(server) && migration_is(server, "Tags.use_tls", "1") &&
+           json_is_true(migration_at(self, "DebugConfig.ConnectEnabled")) &&
+           migration_is(self, "Config.Datacenter",
+                        migration_text(migration->record, "Settings.primary_datacenter"));
+}
+
 static bool check_federation(struct migration *migration)
 {
     json_t *servers = cli_fetch(&migration->consul, "/v1/agent/members?wan=1", &migration->err);
@@ -548,6 +595,12 @@ static bool check_federation(struct migration *migration)
             migration_object(migration, "federation", "server %s (%s) would be cut off: %s",
                              migration_text(server, "Name"), migration_text(server, "Addr"),
                              objection);
+        }
+        if (needs_this_ca(migration, server)) {
+            migration_object(migration, "secondary-ca",
+                             "server %s could no longer renew its CA, which it needs if it has "
+                             "auto_encrypt.allow_tls; migrate %s first",
+                             migration_text(server, "Name"), datacenter);
         }
         json_decref(wanted);
     }

@@ -43,6 +43,11 @@ bool migration_is(const json_t *value, const char *path, const char *text);
 int migration_status(const json_t *member);
 /* Returns whether an element of /v1/agent/members is a Proconsul server. */
 bool migration_is_new_server(const json_t *member);
+/* Returns N for the text of the Consul release 1.N, or 0 if the text is not a version. A release
+ * after 1.x gives a number above any N. */
+long migration_release(const char *version);
+/* Returns whether the switch `name` is on in Proconsul's settings. */
+bool migration_has_setting(const struct migration *migration, const char *name);
 
 /* Prints a line prefixed with the elapsed seconds. */
 void migration_say(const struct migration *migration, const char *format, ...)
@@ -71,6 +76,15 @@ bool migration_servers_are_seen(struct migration *migration);
  * with a message in `err` if a request fails. */
 bool migration_check_members(struct migration *migration);
 
+/* --- cli_migrate_back.c --- These functions return false with a message in `err` if a request
+ * fails. */
+
+/* Reports each record that the release of the Consul server would lose, or lose a field of. */
+bool migration_check_losses(struct migration *migration);
+/* Reports it if Consul could not keep the CA of auto_encrypt in this secondary datacenter.
+ * `primary` is the name of the primary datacenter. */
+bool migration_check_secondary_ca(struct migration *migration, const char *primary);
+
 /* --- cli_migrate_ready.c --- */
 
 /* Returns true if the switch can begin. Otherwise prints the steps that the operator must take
@@ -81,6 +95,8 @@ bool migration_is_ready(struct migration *migration, bool switches);
 
 /* Reports each Proconsul server whose certificate Consul's agents may reject. */
 void migration_check_certificates(struct migration *migration);
+/* Reports each server in `target_servers` whose certificate the agents may reject. */
+void migration_check_certificates_back(struct migration *migration);
 
 /* --- cli_migrate_copy.c --- These functions return false with a message in `err` on failure. */
 

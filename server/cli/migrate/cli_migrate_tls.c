@@ -1,4 +1,4 @@
-/* Checks for the `migrate` command that the Proconsul servers have certificates like Consul's. No
+/* Checks for the `migrate` command that the new servers have certificates like the old ones'. No
  * endpoint shows a server's certificate or an agent's CAs, so the command compares the certificates
  * that the server ports present. Nothing is sent over these connections. */
 
@@ -74,61 +74,87 @@ static X509 *certificate_fetch(const json_t *member)
     return certificate;
 }
 
-/* Returns why an agent that accepts the certificate `consul` may reject `proconsul`, or NULL. */
-static const char *certificate_objection(X509 *consul, X509 *proconsul, const char *server_name)
+/* Returns why an agent that accepts the certificate `old` may reject `new`, or NULL. */
+static const char *certificate_objection(X509 *old, X509 *new, const char *server_name)
 {
-    if (proconsul == NULL) {
+    if (new == NULL) {
         return "its server port presents no certificate";
     }
-    const ASN1_OCTET_STRING *there = X509_get0_authority_key_id(consul);
-    const ASN1_OCTET_STRING *here = X509_get0_authority_key_id(proconsul);
+    const ASN1_OCTET_STRING *there = X509_get0_authority_key_id(old);
+    const ASN1_OCTET_STRING *here = X509_get0_authority_key_id(new);
 
-    if (X509_NAME_cmp(X509_get_issuer_name(consul), X509_get_issuer_name(proconsul)) != 0 ||
+    if (X509_NAME_cmp(X509_get_issuer_name(old), X509_get_issuer_name(new)) != 0 ||
         (there != NULL && here != NULL && ASN1_OCTET_STRING_cmp(there, here) != 0)) {
-        return "its certificate has another issuer than Consul's";
+        return "its certificate has another issuer than that of the present servers";
     }
-    if (X509_check_host(consul, server_name, 0, 0, NULL) == 1 &&
-        X509_check_host(proconsul, server_name, 0, 0, NULL) != 1) {
+    if (X509_check_host(old, server_name, 0, 0, NULL) == 1 &&
+        X509_check_host(new, server_name, 0, 0, NULL) != 1) {
         return "its certificate lacks the name server.DATACENTER.DOMAIN";
     }
-    return X509_cmp_current_time(X509_get0_notAfter(proconsul)) > 0 ? NULL
-                                                                    : "its certificate has expired";
+    return X509_cmp_current_time(X509_get0_notAfter(new)) > 0 ? NULL
+                                                              : "its certificate has expired";
+}
+
+static bool is_consul_server(const json_t *member)
+{
+    return migration_is(member, "Tags.role", "consul") && !migration_is_new_server(member);
+}
+
+/* Compares the certificate of the server `present` with that of each live member that `replaces`
+ * it. */
+static void certificates_compare(struct migration *migration, const json_t *present,
+                                 const json_t *members, bool (*replaces)(const json_t *member))
+{
+    X509 *old = certificate_fetch(present);
+    char server_name[512];
+
+    if (old == NULL) {
+        migration_object(migration, "certificates",
+                         "the server %s uses TLS, but its certificate could not be read from %s, "
+                         "port %s",
+                         migration_text(present, "Name"), migration_text(present, "Addr"),
+                         migration_text(present, "Tags.port"));
+        return;
+    }
+    (void)snprintf(server_name, sizeof(server_name), "server.%s.%s",
+                   migration_text(migration->consul_self, "Config.Datacenter"),
+                   migration_text(migration->record, "Settings.domain"));
+    for (size_t i = 0; i < json_array_size(members); i++) {
+        const json_t *member = json_array_get(members, i);
+
+        if (replaces(member) && migration_status(member) == SERF_ALIVE) {
+            X509 *new = certificate_fetch(member);
+            const char *objection = certificate_objection(old, new, server_name);
+
+            if (objection != NULL) {
+                migration_object(migration, "certificates",
+                                 "agents that use TLS may reject the server %s: %s",
+                                 migration_text(member, "Name"), objection);
+            }
+            X509_free(new);
+        }
+    }
+    X509_free(old);
 }
 
 void migration_check_certificates(struct migration *migration)
 {
-    const json_t *self = migration->consul_self;
-    char server_name[512];
+    const json_t *consul = migration_at(migration->consul_self, "Member");
 
-    if (!migration_is(self, "Member.Tags.use_tls", "1")) {
-        return;
+    if (migration_is(consul, "Tags.use_tls", "1")) {
+        certificates_compare(migration, consul, migration->members, migration_is_new_server);
     }
-    X509 *consul = certificate_fetch(migration_at(self, "Member"));
+}
 
-    if (consul == NULL) {
-        migration_object(migration, "certificates",
-                         "Consul uses TLS, but its certificate could not be read from %s, port %s",
-                         migration_text(self, "Member.Addr"),
-                         migration_text(self, "Member.Tags.port"));
-        return;
-    }
-    (void)snprintf(server_name, sizeof(server_name), "server.%s.%s",
-                   migration_text(self, "Config.Datacenter"),
-                   migration_text(migration->record, "Settings.domain"));
+void migration_check_certificates_back(struct migration *migration)
+{
     for (size_t i = 0; i < json_array_size(migration->members); i++) {
         const json_t *member = json_array_get(migration->members, i);
 
-        if (migration_is_new_server(member) && migration_status(member) == SERF_ALIVE) {
-            X509 *proconsul = certificate_fetch(member);
-            const char *objection = certificate_objection(consul, proconsul, server_name);
-
-            if (objection != NULL) {
-                migration_object(migration, "certificates",
-                                 "agents that use TLS may reject the Proconsul server %s: %s",
-                                 migration_text(member, "Name"), objection);
-            }
-            X509_free(proconsul);
+        if (migration_is_new_server(member) && migration_status(member) == SERF_ALIVE &&
+            migration_is(member, "Tags.use_tls", "1")) {
+            certificates_compare(migration, member, migration->target_servers, is_consul_server);
+            return;
         }
     }
-    X509_free(consul);
 }

@@ -28,6 +28,7 @@ from harness import (
     SERVER_PORT,
     Process,
     Site,
+    acl,
     run_program,
     wait_for,
 )
@@ -142,7 +143,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
         self.unreachable = []  # A request to join one of these addresses gets no response.
         self.denies = None  # A path that gets status 403.
         self.late = set()  # The paths that were requested after the server left.
-        self.leader = self.address
+        self.leader, self.version = self.address, "1.8.7"
         self.value, self.restored, self.records, self.agents, self.wan, self.tags = (
             None,
             None,
@@ -164,7 +165,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
 
     def describe(self):
         return {
-            "Config": {"NodeName": "old", "Datacenter": "dc1", "Version": "1.8.7"},
+            "Config": {"NodeName": "old", "Datacenter": "dc1", "Version": self.version},
             "DebugConfig": self.config,
             "Member": {
                 "Addr": self.address,
@@ -459,6 +460,59 @@ def test_unreachable_agents_do_not_keep_consuls_servers_apart_after_going_back(p
         assert ("run `consul join`" in output) != peer_responds
 
 
+def test_going_back_reports_what_the_release_of_consul_would_lose():
+    settings = acl.settings({"initial_management": MASTER})
+    settings["http_config"] = {"allow_write_http_from": ["127.0.0.1/8"]}
+    with Site(1, settings, prepare=plain_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        cluster.wait_members()
+        # These are a later release's spellings of Proconsul's settings.
+        fake.config.update(RPCRateLimit=sys.float_info.max, AllowWriteHTTPFrom=["127.0.0.0/8"])
+        fake.config.update(ACLsEnabled=True, ACLDefaultPolicy="deny")
+        fake.apart, fake.lists, fake.breaks = True, {}, True
+
+        def obstacles(version):
+            fake.version = version
+            output = run("back", server)[1]
+            assert "Proconsul serves the site" in output or "Nothing was changed" in output
+            return sorted(re.findall("Cannot migrate.*-accept-loss=(.*)[)]", output))
+
+        assert obstacles("1.16.4") == [] and fake.restored
+        fake.restored = None
+        templates = {"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]}
+        server.call("PUT", "/v1/acl/token", templates)
+        server.call("PUT", "/v1/acl/role", {"Name": "dns", **templates})
+        service = {"Service": "web", "Locality": {"Region": "north"}}
+        node = {"Node": "external", "Address": "192.0.2.1", "Service": service}
+        server.call("PUT", "/v1/catalog/register", node)
+        server.call("PUT", "/v1/session/create")
+        assert obstacles("1.21.4") == ["server-nodes"]
+        assert obstacles("1.16.4") == ["server-nodes"] + 2 * ["templated-policies"]
+        assert obstacles("1.8.7")[0] == "newer-fields" and fake.restored is None
+
+        server.stop()
+        cluster.extra["acl"]["tokens"]["site_key"] = MASTER[:-1] + "9"
+        cluster.start()
+        wait_for("the site key", lambda: "site-tokens" in obstacles("1.21.4"), 60)
+
+
+@pytest.mark.parametrize("primary", ("dc1", "dc2"))
+def test_a_consul_secondary_that_may_use_auto_encrypt_is_an_obstacle_for_its_primary(primary):
+    settings = {"primary_datacenter": primary}
+    with Site(1, settings, prepare=new_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server, fake.config["PrimaryDatacenter"] = cluster.servers[0], primary
+        fake.start()
+        assert run("join", server)[0] == 0
+        for connect_is_on, tags in itertools.product((False, True), ({}, {"use_tls": "1"})):
+            fake.config["ConnectEnabled"] = connect_is_on
+            fake.wan = [agent("x.dc2", "127.0.0.9", ALIVE, dc="dc2", **tags)]
+            output = run("rehearse", server, " -accept-loss=federation")[1]
+            expected = primary == "dc1" and connect_is_on and bool(tags)
+            assert ("add -accept-loss=secondary-ca" in output) == expected, output
+        accepted = " -accept-loss=federation -accept-loss=secondary-ca"
+        assert "Ready" in run("rehearse", server, accepted)[1]
+
+
 def test_a_switch_stops_if_another_consul_server_takes_over():
     with Site(1, prepare=new_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server, fake.heir = cluster.servers[0], True
@@ -648,13 +702,8 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
             lambda: newcomer.cli("join", server.address).returncode == 0,
             10,
         )
-        fake.apart = fake.config["AutoEncryptAllowTLS"] = True
-        output = run("back", server)[1]
-        assert (
-            "that was expelled" in output
-            and "the CA of auto_encrypt" in output
-            and fake.restored is None
-        )
+        fake.apart = True
+        assert "that was expelled" in run("back", server)[1] and fake.restored is None
 
 
 @pytest.mark.parametrize("recorded", (False, True))

@@ -100,9 +100,10 @@ def tunnel(listener, target, delay_s):
 
 class ConsulSite:
     """`old` are the Consul servers, and `new` the Proconsul servers. `servers` are those that serve
-    the site. The file `transcript` has the commands that were run."""
+    the site. The file `transcript` has the commands that were run. With `auto_encrypt`, the client
+    agents get their certificates from the servers, and Patroni uses their HTTPS ports."""
 
-    def __init__(self, size=3, datacenter="dc1", primary=None):
+    def __init__(self, size=3, datacenter="dc1", primary=None, auto_encrypt=False):
         tokens = {"agent": HOST, "default": HOST, "replication" if primary else "master": MASTER}
         extra = {
             "datacenter": datacenter,
@@ -116,7 +117,7 @@ class ConsulSite:
         self.site = site = Site(size, extra, CONSUL)
         site.token, self.extra, self.agents = MASTER, site.extra, site.agents
         self.old, self.new, self.primary, self.group = list(site.servers), [], primary, None
-        self.servers = self.old
+        self.servers, self.auto_encrypt = self.old, auto_encrypt
         self.transcript = pathlib.Path(site.dir, "transcript.log")
         LOGS.paths.add(str(self.transcript))
         # Consul's leader, and the socket of a tunnel to its HTTP port
@@ -159,27 +160,41 @@ class ConsulSite:
 
     def server_settings(self, peers):
         defaults = dict.fromkeys(("performance", "autopilot", "ports"))
+        if self.auto_encrypt:
+            defaults["auto_encrypt"] = {"allow_tls": True}
         return defaults | self.certificate("server") | {"retry_join": peers}
 
-    def start_agents(self, count):
+    def start_agents(self, count, extra=None):
         settings = {**self.extra["acl"], "tokens": {"agent": HOST, "default": HOST}}
         for number in range(101, 101 + count):
-            self.site.add_agent(
-                {**self.certificate("client"), "acl": settings}, number=number
-            ).start()
+            own = {**self.certificate("client"), "acl": settings, **(extra or {})}
+            agent = self.site.add_agent(own, number=number)
+            if self.auto_encrypt:
+                agent.extra |= dict.fromkeys(("cert_file", "key_file", "verify_incoming_rpc"))
+                agent.extra["auto_encrypt"] = {"tls": True, "ip_san": [agent.address]}
+                agent.ports["https"] = 8501
+            agent.start()
         with setting_up():
             for agent in self.agents:
                 wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 120)
         return self.agents
 
-    def start_patroni(self, agents):
+    def root_ca(self):
+        """Returns the active root CA of auto_encrypt in PEM format."""
+        roots = self.servers[0].get_json("/v1/connect/ca/roots")["Roots"]
+        return next(root["RootCert"] for root in roots if root["Active"])
+
+    def start_patroni(self, agents, synchronous=False):
         """Starts one Patroni for each agent, and returns the primary, which is the first."""
         self.group = group = PatroniCluster(self.site, agents)
         for node in group.members:
             node.consul_settings["token"] = HOST
             del node.consul_settings["service_check_interval"]
-            for name in ("ttl", "loop_wait", "retry_timeout", "synchronous_mode"):
+            for name in ("ttl", "loop_wait", "retry_timeout"):
                 del node.dcs_settings[name]
+            node.dcs_settings["synchronous_mode"] = synchronous
+            if self.auto_encrypt:
+                node.use_https(node.host.write("agent-ca.pem", self.root_ca()))
         with setting_up():
             group.members[0].start()
             wait_for("the primary", lambda: self.locks(agents[0]).get("leader"), 240)
@@ -252,6 +267,8 @@ class ConsulSite:
         )
         script = re.sub(r"\b10\.0\.0\.1\b", lambda _: self.source.address, script)
         env = {"CONSUL_HTTP_ADDR": "%s:%d" % (host.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": MASTER}
+        if "patronictl" in script:
+            del env["CONSUL_HTTP_ADDR"]  # It would override Patroni's configuration.
         return ["sh", "-ec", script], {"cwd": self.site.dir, "env": os.environ | env}
 
     def shell(self, script, host):

@@ -1,5 +1,6 @@
 """Follows the migration guides with real Consul and real Patroni. tests/bench/migration repeats the
 first test."""
+import itertools
 import os
 import re
 import signal
@@ -17,13 +18,18 @@ from consul_site import (
     undisturbed,
 )
 from harness import BINARY, CONSUL, StallMeter, blocks, wait_for
-from harness.patroni import SCOPE
+from harness.auto_encrypt import https_trusts
+from harness.database import CREATE_TABLE, TIMEOUTS, Inserter, connect
+from harness.guides import lookup
+from harness.patroni import MASTER_NAME, SCOPE
 from harness.peers import needs_consul
+from small_site import migrate_small_site
 
 pytestmark = needs_consul
 DATACENTERS = blocks("how-to/migrate-datacenters.md")
 # A lookup may fail while the data is copied back, but its result must not be wrong or empty.
 IN_STANDBY = None, "SERVFAIL"
+ALIVE, LEAVING = 1, 2  # statuses of a member
 
 
 def test_patroni_does_not_notice_a_migration():
@@ -48,59 +54,12 @@ def test_the_servers_complete_the_switch_if_the_command_is_killed():
     print("longest pause: %.1f s" % migrate_under_patroni(interrupted_switch).longest)
 
 
-def test_patroni_on_the_consul_servers_hosts_keeps_its_primary():
-    with ConsulSite() as site:
-        key = site.find_leader_and_key()
-        # The worst case: the primary's Consul server leaves early.
-        hosts = sorted(site.old, key=lambda one: one is site.source)
-        primary = site.start_patroni(hosts)
-        connection, postmaster = primary.connect(), primary.postmaster()
-        site.add_new_servers(key, [10 + one.number for one in hosts], GUIDE["beside.hcl"])
-        for server, consul in zip(site.new, hosts):
-            server.host.address = consul.address
-            server.extra["retry_join"] = [one.address + ":8311" for one in hosts]
-            server.start()
-        wait_for(
-            "a leader",
-            lambda: " leader "
-            in site.shell(
-                "proconsul operator raft list-peers -http-addr 127.0.0.1:8510", site.source
-            ).stdout,
-            120,
-        )
-        site.run("beside-join", site.source)
-        output = site.run("beside-rehearse", site.source)
-        assert "patronictl pause" in output and "consul leave" not in output
-        site.run("pause", site.source)
-        began = time.monotonic()
-        site.remove_followers("beside-rehearse", site.source)
-        site.run("beside-switch", site.source)
-        site.source.process.wait_exit(0)
-        for server in site.new:
-            server.stop()
-            lines = GUIDE["beside.hcl"].splitlines(True)
-            server.arguments = [
-                "-hcl",
-                "".join(one for one in lines if not re.search("http|dns", one)),
-            ]
-            server.start()
-            wait_for(
-                "the server",
-                lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1,
-                120,
-            )
-        wait_for(
-            "the name", lambda: site.group.resolve(server=site.new[1]) == [primary.address], 120
-        )
-        print("without names for at most %.0f s" % (time.monotonic() - began))
-        site.wait_patroni(site.new[0])
-        site.run("resume", site.source)
-        assert (
-            site.group.primaries(30),
-            primary.postmaster(),
-            "demot" in primary.log().lower(),
-        ) == ([primary], postmaster, False), "the primary was disturbed"
-        connection.cursor().execute("CREATE TABLE still_the_primary ()")
+def test_patroni_on_the_consul_servers_hosts_keeps_its_primary_and_its_name():
+    """A lookup may fail while an agent restarts, but never gives another address.
+    tests/bench/migration-names compares the times."""
+    hosts = migrate_small_site()
+    print(hosts)
+    assert set().union(*hosts) <= {"timeout", "SERVFAIL", "REFUSED", "NXDOMAIN"}, hosts
 
 
 def switch(site):
@@ -115,7 +74,7 @@ def switch(site):
 def replace_agent(site, agent, binary):
     """Follows step 5, or step 2 of "Go back to Consul" as far as it concerns the agent."""
     agent.kill()
-    if binary == CONSUL:
+    if (agent.binary, binary) == (BINARY, CONSUL):
         site.run("back-agent", agent)
     agent.binary = binary
     agent.extra["retry_join"] = [server.address for server in site.servers]
@@ -142,8 +101,11 @@ def finish_going_back(site):
     """Follows the steps after `migrate -back`."""
 
     def sees_all_servers(host):
-        alive = {one["Name"] for one in host.get_json("/v1/agent/members") if one["Status"] == 1}
-        return alive >= {server.name for server in site.old}
+        """Consul goes on using a server that it shows as leaving. A host that has missed the
+        server's denial shows that until its next exchange of members, for up to 30 seconds."""
+        members = host.get_json("/v1/agent/members")
+        used = {one["Name"] for one in members if one["Status"] in (ALIVE, LEAVING)}
+        return used >= {server.name for server in site.old}
 
     # The servers have their former names. Without help, Consul can take a minute to accept them.
     with StallMeter() as stalls:
@@ -153,6 +115,7 @@ def finish_going_back(site):
     for server in site.new:
         site.run("back-leave", server)
         server.process.wait_exit(0)
+    site.servers = site.old
     wait_for(
         "the key",
         lambda: site.agents[0].request("GET", "/v1/kv/written?raw")[2] == b"in Proconsul",
@@ -188,8 +151,91 @@ def test_patroni_keeps_its_primary_when_the_site_goes_back_to_consul():
                 finish_going_back(site)
 
 
-def migrate_datacenter(site, other):
-    """Follows steps 1 to 3 of "Migrate one datacenter at a time"."""
+def restart_with_certificate(site, agent, root):
+    """Restarts an agent with the present servers in retry_join. It gets a new certificate, which
+    clients must accept under the CA `root`."""
+    replace_agent(site, agent, CONSUL)
+    assert https_trusts(agent.address, root)
+
+
+def wait_named(site, primary):
+    for agent in site.agents:
+        wait_for(
+            "%s to name %s" % (agent.name, primary.name),
+            lambda: lookup(agent.address, MASTER_NAME, 2) == [primary.address],
+            60,
+        )
+
+
+def fail_over(site, old, writer):
+    """Kills the primary and brings it back as a replica. Returns the new primary."""
+    site.group.wait_replicas(1)
+    wait_named(site, old)
+    old.die()
+    new = site.group.wait_primary(other_than=old)
+    wait_named(site, new)
+    writer.wait_progress()
+    old.start()
+    site.group.wait_replicas(1)
+    return new
+
+
+def test_streaming_agents_with_auto_encrypt_follow_a_failover_in_each_direction():
+    """With use_cache, an agent of Consul 1.10 or later answers DNS from a subscription."""
+    with ConsulSite(auto_encrypt=True) as site:
+        *databases, app = site.start_agents(3, {"dns_config": {"use_cache": True}})
+        first, root = site.start_patroni(databases, synchronous=True), site.root_ca()
+        first.sql(CREATE_TABLE)
+        wait_named(site, first)
+
+        def connect_by_name():
+            found = site.lookup()
+            if not isinstance(found, list):
+                raise LookupError(found)
+            return connect(app.host, found[0], port=first.port, **TIMEOUTS)
+
+        with Inserter(site.group.members, connect_by_name, pause=lambda: 0.1) as writer:
+            site.start_new_servers()
+            switch(site)
+            second = fail_over(site, first, writer)
+            restart_with_certificate(site, app, root)
+            wait_named(site, second)
+
+            site.run("back-pause", app)
+            start_empty_consul(site)
+            site.run("back", site.new[0])
+            finish_going_back(site)
+            assert fail_over(site, second, writer) is first
+            restart_with_certificate(site, app, root)
+            wait_named(site, first)
+        writer.check(first)
+        writers = [member for member, _ in itertools.groupby(one.member for one in writer.commits)]
+        assert writers == [first, second, first]
+        assert first.sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)") == [("00000003",)]
+        assert not any("demot" in member.log().lower() for member in site.group.members)
+
+
+def test_a_secondary_datacenter_keeps_the_ca_of_auto_encrypt_in_each_direction():
+    with ConsulSite(1, auto_encrypt=True) as first, ConsulSite(1, "dc2", first, True) as second:
+        (agent,), root = second.start_agents(1), first.root_ca()
+        start_datacenter(first, second)
+        assert (
+            "add -accept-loss=secondary-ca" in first.shell(GUIDE["rehearse"], first.new[0]).stdout
+        )
+        start_datacenter(second, first)
+        switch(second)
+        restart_with_certificate(second, agent, root)
+
+        start_empty_consul(second)
+        second.run("back", second.new[0], DATACENTERS)
+        second.servers = second.old
+        wait_for("Consul's CA", lambda: second.root_ca() == root, 120)
+        assert wait_for("the agent", lambda: agent.put("written", "in Consul"), 120)
+        restart_with_certificate(second, agent, root)
+
+
+def start_datacenter(site, other):
+    """Follows steps 1 and 2 of "Migrate one datacenter at a time"."""
     site.extra.pop("retry_join_wan", None)
     settings = DATACENTERS["federation.hcl"].replace("10.1.0.1", other.servers[0].address)
     site.start_new_servers(re.sub(r"10\.\d\.0\.0/24", "127.0.0.0/8", settings))
@@ -198,6 +244,11 @@ def migrate_datacenter(site, other):
         lambda: other.extra["datacenter"] in site.run("reach", site.new[0], DATACENTERS),
         60,
     )
+
+
+def migrate_datacenter(site, other):
+    """Follows steps 1 to 4 of "Migrate one datacenter at a time"."""
+    start_datacenter(site, other)
     switch(site)
     check = DATACENTERS["check"].replace(
         "pg.service.dc2", "%s.service.%s" % (SCOPE, site.extra["datacenter"])

@@ -89,8 +89,7 @@ def test_the_command_line_and_checks_present_client_certificates(strict, ours, t
     # A CA in the environment is not trusted in addition to those of an option.
     others = tmp_path / "others"
     others.mkdir()
-    CertificateAuthority(others)
-    (others / "consul-agent-ca-key.pem").unlink()
+    shutil.copy(CertificateAuthority(tmp_path).ca, others)
     command = [
         BINARY,
         "members",

@@ -167,13 +167,13 @@ def check_settings(write=False):
 # --- Metrics ---
 
 # The files that compute the name for metrics_add: a pattern that finds the constant part of each
-# name, and the form in which the page shows it.
+# name, and the forms in which the page shows it.
 COMPUTED_METRICS = {
-    "server/api/http/http_timing.c": (r'sizeof\(name\), "(\w+)\.%s', "%s.<METHOD>.<path>"),
-    "server/daemon/server/wan_routes.c": (r'\[WAN_\w+\] =\s*\{"([^"]+)"', "%s"),
+    "server/api/http/http_timing.c": (r'sizeof\(name\), "(\w+)\.%s', ["%s.<METHOD>.<path>"]),
+    "server/daemon/server/wan_routes.c": (r'\[WAN_\w+\] =\s*\{"([^"]+)"', ["%s"]),
     "server/replica/replica_metrics.c": (
         r'follower_metric\(\s*metrics,\s*\w+,\s*"([^"]+)"',
-        "raft.replication.%s.<id>",
+        ["raft.replication.%s.<id>", "raft.replication.%s"],
     ),
 }
 
@@ -204,8 +204,8 @@ def check_metrics(write=False):
             if name.startswith('"'):
                 added.append(concatenate(name))
             elif path in COMPUTED_METRICS:
-                pattern, form = COMPUTED_METRICS[path]
-                added += [form % part for part in re.findall(pattern, read(path))]
+                pattern, forms = COMPUTED_METRICS[path]
+                added += [form % part for part in re.findall(pattern, read(path)) for form in forms]
             else:
                 yield "%s computes the name of a metric; add it to COMPUTED_METRICS" % path
     section = section_of(METRICS_PAGE, "### Metrics that appear on demand")

@@ -39,8 +39,9 @@ struct metrics_sum {
  * different intervals, which is harmless. */
 struct metrics_entry {
     enum metric_kind kind;
-    char *name;  /* owned */
-    char *label; /* owned; "name=value", or "" */
+    char *name;         /* owned */
+    char *label;        /* owned; "name=value", or "" */
+    char *second_label; /* owned; "name=value", or NULL */
     const char *help;
     bool enabled;    /* whether the metric is reported, which telemetry.prefix_filter decides */
     atomic_bool set; /* for a gauge, whether it has a value */
@@ -64,6 +65,7 @@ struct metrics {
     atomic_int count;
     char *prefix;
     char *node;
+    char *datacenter;
     char *hostname; /* NULL if gauge names do not include the host name */
     char **filters;
     size_t filter_count;
@@ -111,6 +113,7 @@ static void metrics_entry_free(struct metrics_entry *entry)
     if (entry != NULL) {
         free(entry->name);
         free(entry->label);
+        free(entry->second_label);
         free(entry->buckets);
         free(entry->buckets_last);
         buffer_deinit(&entry->series);
@@ -118,16 +121,21 @@ static void metrics_entry_free(struct metrics_entry *entry)
     }
 }
 
-/* Returns a copy of a metric's label. The special label "node" becomes "node=NAME", with this
- * agent's node name. The caller frees the result. Returns NULL when out of memory. */
+/* Returns a copy of a metric's label. The special labels "node" and "datacenter" get this agent's
+ * value. The caller frees the result. Returns NULL when out of memory. */
 static char *metrics_label(const struct metrics *metrics, const char *label)
 {
+    const char *value;
     char *text = NULL;
 
-    if (strcmp(label, "node") != 0) {
+    if (strcmp(label, "node") == 0) {
+        value = metrics->node;
+    } else if (strcmp(label, "datacenter") == 0) {
+        value = metrics->datacenter;
+    } else {
         return strdup(label);
     }
-    return asprintf(&text, "node=%s", metrics->node) < 0 ? NULL : text;
+    return asprintf(&text, "%s=%s", label, value) < 0 ? NULL : text;
 }
 
 int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name, const char *label,
@@ -160,6 +168,18 @@ int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name
     metrics->entries[number] = entry;
     atomic_store_explicit(&metrics->count, number + 1, memory_order_release);
     return number;
+}
+
+int metrics_add_label(struct metrics *metrics, int metric, const char *label)
+{
+    if (metric < 0) {
+        return -1;
+    }
+    struct metrics_entry *entry = metrics->entries[metric];
+
+    assert(entry->label[0] != '\0' && entry->second_label == NULL);
+    entry->second_label = strdup(label);
+    return entry->second_label != NULL ? metric : -1;
 }
 
 static void metrics_free_filters(char **filters, size_t count)
@@ -201,9 +221,10 @@ static int metrics_set_options(struct metrics *metrics, const struct metrics_opt
 {
     metrics->prefix = strdup(options->prefix);
     metrics->node = strdup(options->node);
+    metrics->datacenter = strdup(options->datacenter == NULL ? "" : options->datacenter);
     metrics->hostname = options->hostname == NULL ? NULL : strdup(options->hostname);
     metrics->filter_default = options->filter_default;
-    if (metrics->prefix == NULL || metrics->node == NULL ||
+    if (metrics->prefix == NULL || metrics->node == NULL || metrics->datacenter == NULL ||
         (options->hostname != NULL && metrics->hostname == NULL)) {
         return -1;
     }
@@ -243,6 +264,7 @@ void metrics_free(struct metrics *metrics)
     metrics_free_filters(metrics->filters, metrics->filter_count);
     free(metrics->prefix);
     free(metrics->node);
+    free(metrics->datacenter);
     free(metrics->hostname);
     free(metrics);
 }
@@ -518,14 +540,38 @@ static void metrics_put_name(const struct metrics *metrics, const struct metrics
     buffer_deinit(&name);
 }
 
+/* A label, split into its parts. `value` is borrowed from the entry, like `name`. */
+struct metrics_pair {
+    struct slice name;
+    const char *value;
+};
+
+/* Writes the entry's labels to `out`, and returns their number. */
+static size_t metrics_pairs(const struct metrics_entry *entry, struct metrics_pair out[2])
+{
+    const char *const labels[] = {entry->label, entry->second_label};
+    size_t count = 0;
+
+    for (size_t i = 0; i < ARRAY_COUNT(labels) && labels[i] != NULL; i++) {
+        const char *equals = strchr(labels[i], '=');
+
+        if (equals != NULL) {
+            out[count++] = (struct metrics_pair){
+                slice_from(labels[i], (size_t)(equals - labels[i])), equals + 1};
+        }
+    }
+    return count;
+}
+
 static void metrics_put_labels(const struct metrics_entry *entry, struct buffer *out)
 {
-    const char *equals = strchr(entry->label, '=');
+    struct metrics_pair pairs[2];
+    const size_t count = metrics_pairs(entry, pairs);
 
     json_member_open(out, "Labels", '{');
-    if (equals != NULL) {
-        json_member_named(out, slice_from(entry->label, (size_t)(equals - entry->label)));
-        json_put_string(out, slice_from_text(equals + 1));
+    for (size_t i = 0; i < count; i++) {
+        json_member_named(out, pairs[i].name);
+        json_put_string(out, slice_from_text(pairs[i].value));
     }
     buffer_append_text(out, "}}");
 }
@@ -580,16 +626,17 @@ static void metrics_put_statsd_line(const struct metrics *metrics, struct metric
                                     const char *tags, struct buffer *out)
 {
     const bool gauge = entry->kind == METRIC_GAUGE;
-    const char *equals = strchr(entry->label, '=');
     const double count = (double)entry->last.count;
+    struct metrics_pair pairs[2];
+    const size_t pair_count = metrics_pairs(entry, pairs);
 
     buffer_printf(out, "%s.", metrics->prefix);
     if (gauge && metrics->hostname != NULL && tags == NULL) {
         buffer_printf(out, "%s.", metrics->hostname);
     }
     buffer_append_text(out, entry->name);
-    if (equals != NULL && tags == NULL) {
-        buffer_printf(out, ".%s", equals + 1);
+    for (size_t i = 0; tags == NULL && i < pair_count; i++) {
+        buffer_printf(out, ".%s", pairs[i].value);
     }
     if (entry->kind == METRIC_SAMPLE) {
         buffer_printf(out, ":%f|ms|@%.9f", entry->last.sum / count, 1 / count);
@@ -600,9 +647,9 @@ static void metrics_put_statsd_line(const struct metrics *metrics, struct metric
     if (tags != NULL && tags[0] != '\0') {
         buffer_printf(out, "|#%s", tags);
     }
-    if (tags != NULL && equals != NULL) {
-        buffer_printf(out, "%s%.*s:%s", tags[0] != '\0' ? "," : "|#", (int)(equals - entry->label),
-                      entry->label, equals + 1);
+    for (size_t i = 0; tags != NULL && i < pair_count; i++) {
+        buffer_printf(out, "%s%.*s:%s", tags[0] != '\0' || i > 0 ? "," : "|#",
+                      (int)pairs[i].name.size, pairs[i].name.data, pairs[i].value);
     }
     buffer_append_char(out, '\n');
 }
@@ -677,28 +724,27 @@ static double metrics_quantile(struct metrics_entry *entry, double q)
     return NAN;
 }
 
-/* Appends the label as `name="value"`. Appends nothing for an empty label. */
-static void metrics_put_pair(struct buffer *out, const char *label)
+/* Appends the entry's labels as `name="value"`, with commas between them. */
+static void metrics_put_pairs(struct buffer *out, const struct metrics_entry *entry)
 {
-    const char *at = label;
+    struct metrics_pair pairs[2];
+    const size_t count = metrics_pairs(entry, pairs);
 
-    for (; *at != '\0' && *at != '='; at++) {
-        buffer_append_char(out, *at);
-    }
-    if (*at == '\0') {
-        return;
-    }
-    buffer_append_text(out, "=\"");
-    for (at++; *at != '\0'; at++) {
-        if (*at == '"' || *at == '\\') {
-            buffer_append_char(out, '\\');
+    for (size_t i = 0; i < count; i++) {
+        buffer_append_text(out, i > 0 ? "," : "");
+        buffer_append_slice(out, pairs[i].name);
+        buffer_append_text(out, "=\"");
+        for (const char *at = pairs[i].value; *at != '\0'; at++) {
+            if (*at == '"' || *at == '\\') {
+                buffer_append_char(out, '\\');
+            }
+            buffer_append_char(out, *at == '\n' ? ' ' : *at);
         }
-        buffer_append_char(out, *at == '\n' ? ' ' : *at);
+        buffer_append_char(out, '"');
     }
-    buffer_append_char(out, '"');
 }
 
-/* Appends a Prometheus summary. `pair` is the label as formatted by metrics_put_pair. */
+/* Appends a Prometheus summary. `pair` is the text from metrics_put_pairs. */
 static void metrics_put_summary(struct buffer *out, const char *name, const char *pair,
                                 struct metrics_entry *entry, const struct metrics_sum *sum)
 {
@@ -738,7 +784,7 @@ static void metrics_put_exposed(const struct metrics *metrics, struct metrics_en
     buffer_append_char(&name, '_');
     metrics_put_flat(&name, entry->name);
     buffer_append_char(&name, '\0');
-    metrics_put_pair(&pair, entry->label);
+    metrics_put_pairs(&pair, entry);
     buffer_append_char(&pair, '\0');
     out->failed = out->failed || name.failed || pair.failed;
     if (!out->failed) {

@@ -17,7 +17,7 @@
 
 enum {
     METRICS_INTERVAL_MS = 10 * 1000, /* length of an aggregation interval */
-    METRICS_MAX = 1024,           /* maximum number of metrics, including those added at run time */
+    METRICS_MAX = 2048,           /* maximum number of metrics, including those added at run time */
     METRICS_NAME_BYTES_MAX = 128, /* maximum length of a metric name */
     METRICS_FILTERS_MAX = 64,     /* maximum number of entries in telemetry.prefix_filter */
 };
@@ -35,9 +35,10 @@ struct metrics;
 
 /* The telemetry settings. metrics_new copies the strings. */
 struct metrics_options {
-    const char *prefix;   /* telemetry.metrics_prefix, such as "consul" */
-    const char *node;     /* this agent's node name, for metrics that have the "node" label */
-    const char *hostname; /* inserted before the name of each gauge, unless NULL */
+    const char *prefix;     /* telemetry.metrics_prefix, such as "consul" */
+    const char *node;       /* this agent's node name, for metrics that have the "node" label */
+    const char *datacenter; /* for metrics that have the "datacenter" label; may be NULL */
+    const char *hostname;   /* inserted before the name of each gauge, unless NULL */
     /* telemetry.filter_default: whether to report metrics that match no filter */
     bool filter_default;
     /* telemetry.prefix_filter: "+prefix" allows and "-prefix" blocks the metrics whose names start
@@ -63,6 +64,9 @@ int metrics_set_filters(struct metrics *metrics, const char *const *filters, siz
  * recording functions ignore metric -1. */
 int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name, const char *label,
                 const char *help);
+/* Gives a metric from metrics_add a second label, "name=value", which is copied. Returns `metric`.
+ * Returns -1 if memory runs out, so that nothing is recorded under a wrong label. */
+int metrics_add_label(struct metrics *metrics, int metric, const char *label);
 /* Replaces the label of a gauge from metrics_add, and hides the gauge until it is set again. The
  * label is copied. It stays unchanged if memory runs out. */
 void metrics_relabel(struct metrics *metrics, int metric, const char *label);

@@ -3,12 +3,14 @@
  * generates the table in docs/reference/metrics.md.
  *
  * `name` excludes the prefix, and equals Consul's name if Consul has the same metric. `label` is
- * "" for no label, "node" for this agent's node name, or a fixed pair such as "op=set". */
+ * "" for no label, "node" or "datacenter" for this agent's, or a fixed pair such as "op=set". */
 
 METRIC(ACL_REPLICATION_HEALTHY, GAUGE, "acl.replication.healthy", "",
        "1 if the last round of ACL replication succeeded; reported by a secondary's leader")
 METRIC(ACL_REPLICATION_STOPPED, GAUGE, "acl.replication.stopped", "",
        "1 if ACL replication has stopped because the primary datacenter was rebuilt or migrated")
+METRIC(ACL_RESOLVE_TOKEN, SAMPLE, "acl.ResolveToken", "",
+       "Milliseconds to look up a request's token on this agent")
 METRIC(AGENT_CHECKS_UNREPORTED, GAUGE, "agent.checks.unreported", "",
        "Critical checks of this agent whose status has not reached the catalog")
 METRIC(AGENT_TLS_CERT_EXPIRY, GAUGE, "agent.tls.cert.expiry", "",
@@ -106,9 +108,9 @@ METRIC(LOOP_STALL, SAMPLE, "loop.stall", "", "Milliseconds by which the event lo
 METRIC(LOOP_STALL_MAX, GAUGE, "loop.stall_max", "",
        "Longest delay of the event loop since startup, in milliseconds")
 METRIC(MEMBERS_ALIVE, GAUGE, "members.alive", "", "Members that this agent considers alive")
-METRIC(MEMBERS_CLIENTS, GAUGE, "members.clients", "", "Client agents that are alive")
+METRIC(MEMBERS_CLIENTS, GAUGE, "members.clients", "datacenter", "Client agents that are alive")
 METRIC(MEMBERS_FAILED, GAUGE, "members.failed", "", "Members that this agent considers failed")
-METRIC(MEMBERS_SERVERS, GAUGE, "members.servers", "", "Servers that are alive")
+METRIC(MEMBERS_SERVERS, GAUGE, "members.servers", "datacenter", "Servers that are alive")
 METRIC(MONITOR_CLIENTS, GAUGE, "monitor.clients", "", "Clients that are streaming the agent's log")
 METRIC(PATRONI_CHANGE_OUTAGE, GAUGE, "patroni.change_outage_seconds", "",
        "Estimated time without a primary in each cluster's last change of primary")
@@ -240,9 +242,11 @@ METRIC(SERVER_IS_LEADER, GAUGE, "server.isLeader", "", "1 on the Raft leader, 0 
 METRIC(SERVER_FEATURE_LEVEL, GAUGE, "server.feature_level", "",
        "The servers' feature level; servers can be downgraded in place until it rises")
 METRIC(SERVER_FIT, GAUGE, "server.fit", "", "1 while this server has a leader and is up to date")
-METRIC(STATE_NODES, GAUGE, "state.nodes", "", "Nodes in the catalog")
-METRIC(STATE_SERVICES, GAUGE, "state.services", "", "Service names in the catalog")
-METRIC(STATE_SERVICE_INSTANCES, GAUGE, "state.service_instances", "", "Instances in the catalog")
+METRIC(STATE_KV_ENTRIES, GAUGE, "state.kv_entries", "datacenter", "Stored keys")
+METRIC(STATE_NODES, GAUGE, "state.nodes", "datacenter", "Nodes in the catalog")
+METRIC(STATE_SERVICES, GAUGE, "state.services", "datacenter", "Service names in the catalog")
+METRIC(STATE_SERVICE_INSTANCES, GAUGE, "state.service_instances", "datacenter",
+       "Instances in the catalog")
 METRIC(STATE_DAMAGE, GAUGE, "state.damage", "",
        "1 for an hour after this server has found a damaged snapshot or Raft log")
 METRIC(STATE_MISMATCH, GAUGE, "state.mismatch", "",

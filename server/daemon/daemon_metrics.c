@@ -5,6 +5,7 @@
 #include <limits.h>
 #include <malloc.h>
 #include <string.h>
+#include <sys/un.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -16,7 +17,12 @@
 #include "server/net/address.h"
 #include "server/net/resolve.h"
 
-enum { STATSD_PORT = 8125, STATSD_PACKET_BYTES = 1400 };
+enum {
+    STATSD_PORT = 8125,
+    STATSD_PACKET_BYTES = 1400,
+    /* Datadog's agent accepts this size on a Unix socket, which may queue only ten packets. */
+    STATSD_UNIX_PACKET_BYTES = 8192,
+};
 
 static bool statsd_is_fed(const struct config *config)
 {
@@ -30,6 +36,7 @@ int daemon_metrics_start(struct daemon *daemon, struct errmsg *err)
     struct metrics_options options = {
         .prefix = config->metrics_prefix,
         .node = config->node_name,
+        .datacenter = config->datacenter,
         .filter_default = config->metrics_filter_default,
         .filters = (const char *const *)config->metrics_filters,
         .filter_count = config->metrics_filter_count,
@@ -123,7 +130,35 @@ static void statsd_drop(struct daemon_statsd *statsd, const char *problem)
     buffer_deinit(&statsd->lines);
 }
 
-/* Sends the lines over UDP. As is usual with statsd, packets that cannot be sent are dropped. */
+/* Sends the lines as datagrams. As is usual with statsd, packets that cannot be sent are dropped.
+ */
+static void statsd_transmit(struct daemon_statsd *statsd, const struct sockaddr *to,
+                            socklen_t to_size, size_t packet_bytes)
+{
+    const int fd = socket(to->sa_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    struct slice rest = buffer_slice(&statsd->lines);
+    const char *end;
+    int error = fd < 0 ? errno : 0;
+
+    while (error == 0 &&
+           (end = memrchr(rest.data, '\n', rest.size < packet_bytes ? rest.size : packet_bytes)) !=
+               NULL) {
+        const size_t size = (size_t)(end + 1 - rest.data);
+
+        if (sendto(fd, rest.data, size, 0, to, to_size) < 0) {
+            error = errno;
+        }
+        rest = slice_from(end + 1, rest.size - size);
+    }
+    if (fd >= 0) {
+        (void)close(fd);
+    }
+    if (error != 0) {
+        statsd_drop(statsd, uv_strerror(uv_translate_sys_error(error)));
+    }
+    buffer_deinit(&statsd->lines);
+}
+
 static void statsd_on_resolved(void *context, int status, const struct resolve_result *result)
 {
     struct daemon_statsd *statsd = context;
@@ -136,24 +171,19 @@ static void statsd_on_resolved(void *context, int status, const struct resolve_r
     /* The first address is an IPv4 address if there is one, which Go also prefers. If localhost
      * meant ::1 and statsd listened only on IPv4, the packets would be lost without an error. */
     const union resolve_address *to = &result->addresses[0];
-    const int fd = socket(to->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    struct slice rest = buffer_slice(&statsd->lines);
-    const char *end;
 
-    if (fd < 0) {
-        statsd_drop(statsd, uv_strerror(uv_translate_sys_error(errno)));
+    statsd_transmit(statsd, &to->any, resolve_address_size(to), STATSD_PACKET_BYTES);
+}
+
+static void statsd_send_unix(struct daemon_statsd *statsd, struct slice path)
+{
+    struct sockaddr_un to = {.sun_family = AF_UNIX};
+
+    if (!slice_copy_text(path, to.sun_path, sizeof(to.sun_path))) {
+        statsd_drop(statsd, uv_strerror(UV_ENAMETOOLONG));
         return;
     }
-    while ((end = memrchr(rest.data, '\n',
-                          rest.size < STATSD_PACKET_BYTES ? rest.size : STATSD_PACKET_BYTES)) !=
-           NULL) {
-        const size_t size = (size_t)(end + 1 - rest.data);
-
-        (void)sendto(fd, rest.data, size, 0, &to->any, resolve_address_size(to));
-        rest = slice_from(end + 1, rest.size - size);
-    }
-    (void)close(fd);
-    buffer_deinit(&statsd->lines);
+    statsd_transmit(statsd, (const struct sockaddr *)&to, sizeof(to), STATSD_UNIX_PACKET_BYTES);
 }
 
 /* Sends this interval's metrics to the receiver config.statsd_addresses[index]. Drops them if the
@@ -162,17 +192,27 @@ static void statsd_send(struct daemon *daemon, size_t index, const char *tags)
 {
     struct daemon_statsd *statsd = &daemon->statsd[index];
     const char *address = daemon->config->statsd_addresses[index];
+    struct slice path = slice_from_text(address);
+    char local[sizeof("127.0.0.1:65535") + 1];
     char name[CONFIG_HOST_BYTES_MAX + 1];
     uint16_t port;
 
     if (address[0] == '\0' || statsd->lookup != NULL) {
         return;
     }
+    metrics_put_statsd(daemon->metrics, tags, &statsd->lines);
+    if (slice_take_prefix(&path, SLICE_LITERAL("unix://"))) {
+        statsd_send_unix(statsd, path);
+        return;
+    }
+    if (address[0] == ':' && address[1] != ':') { /* As in Go, a missing host is this one. */
+        (void)snprintf(local, sizeof(local), "127.0.0.1%s", address);
+        address = local;
+    }
     if (!address_parse(address, STATSD_PORT, name, sizeof(name), &port)) {
         statsd_drop(statsd, uv_strerror(UV_EINVAL));
         return;
     }
-    metrics_put_statsd(daemon->metrics, tags, &statsd->lines);
     statsd->lookup = resolve_start(daemon->loop, name, port, statsd_on_resolved, statsd);
     if (statsd->lookup == NULL) {
         statsd_drop(statsd, uv_strerror(UV_ENOMEM));

@@ -71,10 +71,13 @@ static void replica_metrics_catalog(struct store *store, struct metrics *metrics
     struct catalog_scan scan;
     struct buffer last = {0};
     struct slice name;
-    uint64_t nodes, instances, services = 0;
+    uint64_t keys, nodes, instances, services = 0;
 
     if (store_read_begin(store, &txn) != STORE_OK) {
         return;
+    }
+    if (store_table_count(&txn, STORE_KV, &keys) == STORE_OK) {
+        metrics_gauge(metrics, METRIC_STATE_KV_ENTRIES, (double)keys);
     }
     if (store_table_count(&txn, STORE_NODE, &nodes) == STORE_OK &&
         store_table_count(&txn, STORE_SERVICE, &instances) == STORE_OK &&
@@ -161,15 +164,22 @@ void replica_metrics_role(struct replica *replica, enum raft_role role)
 
 /* --- followers --- */
 
-static int follower_metric(struct metrics *metrics, enum metric_kind kind, const char *what,
-                           const struct uuid *node_id, const char *help)
+static struct replica_follower_metric follower_metric(struct metrics *metrics,
+                                                      enum metric_kind kind, const char *what,
+                                                      const struct uuid *node_id, const char *help)
 {
     char name[METRICS_NAME_BYTES_MAX];
     char id[UUID_TEXT_BYTES + 1];
+    char label[sizeof("peer_id=") + UUID_TEXT_BYTES];
+    struct replica_follower_metric metric;
 
     uuid_format(node_id, id);
     (void)snprintf(name, sizeof(name), "raft.replication.%s.%s", what, id);
-    return metrics_add(metrics, kind, name, "", help);
+    metric.named = metrics_add(metrics, kind, name, "", help);
+    (void)snprintf(name, sizeof(name), "raft.replication.%s", what);
+    (void)snprintf(label, sizeof(label), "peer_id=%s", id);
+    metric.labeled = metrics_add(metrics, kind, name, label, help);
+    return metric;
 }
 
 /* Returns the metrics slot of follower `id`, and creates the slot if necessary. Slots of removed
@@ -217,7 +227,8 @@ void replica_metrics_sent(struct replica *replica, const struct raft_message *me
         return;
     }
     if (message->entry_count > 0) {
-        metrics_count(replica->options.metrics, follower->logged, message->entry_count);
+        metrics_count(replica->options.metrics, follower->logged.named, message->entry_count);
+        metrics_count(replica->options.metrics, follower->logged.labeled, message->entry_count);
     }
     const uint64_t now_ns = uv_hrtime();
 
@@ -234,9 +245,12 @@ static void follower_responded(struct replica *replica, const struct raft_messag
 
     if (follower != NULL && follower->round != 0 && message->round >= follower->round) {
         if (message->round == follower->round) {
-            metrics_time_ns(replica->options.metrics,
-                            follower->entries ? follower->responses : follower->heartbeats,
-                            uv_hrtime() - follower->sent_ns);
+            const struct replica_follower_metric metric =
+                follower->entries ? follower->responses : follower->heartbeats;
+            const uint64_t ns = uv_hrtime() - follower->sent_ns;
+
+            metrics_time_ns(replica->options.metrics, metric.named, ns);
+            metrics_time_ns(replica->options.metrics, metric.labeled, ns);
         }
         follower->round = 0;
     }

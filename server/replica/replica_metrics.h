@@ -9,13 +9,18 @@
 #include "server/replica/replica.h"
 #include "server/replica/replica_write.h"
 
+/* As in Consul, a follower's metric exists twice: with its ID in the name, and in a label. */
+struct replica_follower_metric {
+    int named, labeled;
+};
+
 /* The leader's measurement of a follower's response time. Only one request is timed at a time. */
 struct replica_follower {
     raft_id id;       /* 0 if the slot is free */
     uint64_t round;   /* Raft round number of the request being timed; 0 if there is none */
     uint64_t sent_ns; /* when that request was sent (uv_hrtime) */
     bool entries;     /* that request carries entries */
-    int responses, heartbeats, logged; /* IDs of the follower's metrics */
+    struct replica_follower_metric responses, heartbeats, logged;
 };
 
 /* Timing state for applying a run of consecutive commands of the same kind. The whole run is timed

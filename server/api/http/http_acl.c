@@ -283,6 +283,7 @@ void http_acl_identify(struct http_request *request)
     request->caller.denial = &conn->http->denial;
     if (acl->enabled) {
         const struct slice sent = http_token_sent(request);
+        const uint64_t start_ns = uv_hrtime();
 
         /* Without a token from the client, use this agent's default token, or the anonymous token
          * if the request was forwarded. A forwarding client agent has already added its own default
@@ -290,6 +291,8 @@ void http_acl_identify(struct http_request *request)
         request_resolve(request, sent.size > 0         ? sent
                                  : conn->agent != NULL ? SLICE_LITERAL(ACL_ANONYMOUS_SECRET)
                                                        : acl_secret_for(acl, ACL_USE_DEFAULT));
+        metrics_time_ns(conn->http->options.metrics, METRIC_ACL_RESOLVE_TOKEN,
+                        uv_hrtime() - start_ns);
     }
 }
 

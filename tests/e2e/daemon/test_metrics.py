@@ -3,8 +3,10 @@ correct values.
 
 tests/conformance/metrics.tsv lists Consul's metrics. To record it again (the last column is kept):
     PYTHONPATH=tests PROCONSUL_BINARY=CONSUL /usr/bin/python3 tests/e2e/daemon/test_metrics.py"""
+import fnmatch
 import json
 import os
+import pathlib
 import re
 import socket
 import struct
@@ -218,6 +220,50 @@ def test_each_sync_of_the_log_counts_once():
         for number in range(100):  # The writes are sequential, so each needs its own sync.
             server.store("k", str(number))
         assert 100 <= syncs() - before < 150
+
+
+# The series that Consul 1.16.4's monitoring guide and Grafana dashboard and Datadog's check use.
+MONITORED = """acl.ResolveToken acl.apply agent.tls.cert.expiry api.http autopilot.healthy
+catalog.deregister catalog.register client.rpc client.rpc.exceeded client.rpc.failed
+dns.domain_query dns.ptr_query kvs.apply memberlist.degraded memberlist.gossip
+memberlist.health.score memberlist.msg.alive memberlist.probeNode memberlist.pushPullNode
+memberlist.tcp.sent memberlist.udp.sent mesh.active-root-ca.expiry mesh.active-signing-ca.expiry
+raft.apply raft.boltdb.freelistBytes raft.boltdb.logsPerBatch raft.boltdb.storeLogs
+raft.boltdb.writeCapacity raft.commitTime raft.fsm.lastRestoreDuration raft.leader.dispatchLog
+raft.leader.lastContact raft.leader.oldestLogAge raft.replication.appendEntries.logs
+raft.replication.appendEntries.rpc raft.replication.heartbeat raft.replication.installSnapshot
+raft.rpc.installSnapshot raft.state.candidate raft.state.leader raft.thread.fsm.saturation
+raft.thread.main.saturation runtime.alloc_bytes runtime.sys_bytes runtime.total_gc_pause_ns
+serf.coordinate.adjustment-ms serf.events serf.member.failed serf.member.flap serf.member.join
+serf.member.left serf.member.update serf.msgs.received serf.msgs.sent serf.queue.Event
+serf.queue.Intent serf.queue.Query serf.snapshot.appendLine serf.snapshot.compact server.isLeader
+system.licenseExpiration txn.apply""".split()
+
+
+def test_monitored_series_exist_or_are_listed_as_missing():
+    guide = pathlib.Path(ROOT, "docs", "how-to", "migration.md").read_text(encoding="utf-8")
+    rows = re.findall(
+        r"^\| (`.*?) \| (.*) \|$",
+        guide.split("## Metrics that Proconsul lacks")[1].split("\n#")[0],
+        re.M,
+    )
+    missing = re.findall("`(.*?)`", " ".join(row[0] for row in rows))
+    wanted = [name for name in MONITORED if not any(fnmatch.fnmatch(name, one) for one in missing)]
+    with Site(size=2, extra=TELEMETRY, acl=True, tls=True) as cluster:
+        leader = cluster.wait_leader()
+        cluster.wait_members()
+        leader.store("a", "b")
+        names = exposed(leader)
+        assert [name for name in wanted if "consul_" + flat(name) not in names] == []
+        page = leader.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
+        for line in (
+            r'api_http_count{method="PUT",path="v1_kv_"} [1-9]',
+            r"acl_ResolveToken_count [1-9]",
+            r'state_kv_entries{datacenter="dc1"} 1$',
+            r'raft_replication_appendEntries_logs{peer_id="%s"} [1-9]'
+            % cluster.others(leader)[0].node_id(),
+        ):
+            assert re.search("^consul_" + line, page, re.M), line
 
 
 # --- comparison with metrics.tsv ---

@@ -1,5 +1,6 @@
 """Tests operator-facing features: configuration errors, logging, watches, statsd, the watchdog and
 progress output."""
+import contextlib
 import http.server
 import json
 import os
@@ -245,25 +246,31 @@ def test_syslog_and_the_watchdog_receive_messages(tmp_path):
                 receive(notify, "WATCHDOG=1")
 
 
-def test_statsd_and_dogstatsd_receive_metrics():
-    with socket.socket(type=socket.SOCK_DGRAM) as plain, socket.socket(
-        type=socket.SOCK_DGRAM
-    ) as dog:
-        for one in (plain, dog):
+def test_statsd_and_dogstatsd_receive_metrics(tmp_path):
+    """The server has the usual addresses, and the client agent the other forms."""
+    with contextlib.ExitStack() as stack:
+        plain, dog, local = (
+            stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(3)
+        )
+        for one in (plain, dog, local):
             one.bind(("127.0.0.1", 0))
-        with Site(
-            1,
-            {
-                "telemetry": {
-                    "statsd_address": "%s:%d" % plain.getsockname(),
-                    "dogstatsd_addr": "%s:%d" % dog.getsockname(),
-                    "dogstatsd_tags": ["env:test"],
-                }
-            },
-        ) as cluster:
-            cluster.servers[0].store("a", "b")
-            receive(plain, r"consul\.fsm\.kvs\.set:[\d.]+\|ms")
-            receive(dog, r"consul\.fsm\.kvs:.*\|#env:test,op:set")
+        unix = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        unix.bind(str(tmp_path / "s"))
+        usual = {
+            "statsd_address": "%s:%d" % plain.getsockname(),
+            "dogstatsd_addr": "%s:%d" % dog.getsockname(),
+            "dogstatsd_tags": ["env:test"],
+        }
+        other = {
+            "statsd_address": ":%d" % local.getsockname()[1],
+            "dogstatsd_addr": "unix://" + unix.getsockname(),
+        }
+        cluster = stack.enter_context(Site(1, {"telemetry": usual}))
+        cluster.start_agent({"telemetry": other}).store("a", "b")
+        receive(plain, r"consul\.fsm\.kvs\.set:[\d.]+\|ms")
+        receive(dog, r"consul\.fsm\.kvs:.*\|#env:test,op:set")
+        receive(local, r"consul\.api\.http\.PUT\.v1_kv_:[\d.]+\|ms")
+        receive(unix, r"consul\.api\.http:.*\|#method:PUT,path:v1_kv_")
 
 
 def test_failed_requests_are_logged_with_the_client_without_secrets_and_rate_limited(server):

@@ -277,7 +277,7 @@ def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
             ["1"],
         ]
         for name, value in ("members_servers", "3"), ("state_nodes", "5"), ("state_services", "2"):
-            assert series(leader, name) == [value]
+            assert series(leader, name) == ['{datacenter="dc1"} ' + value]
         leader.kill()
         successor = cluster.wait_leader()
         assert wait_for("the metric", lambda: change(successor), 60) == before

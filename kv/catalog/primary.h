@@ -42,33 +42,40 @@ enum {
  * appear in /v1/internal/ties/, so they must not change. Old backups may have the value 2048,
  * which a restore clears, so it must not be reused. */
 enum primary_flag {
-    PRIMARY_DECLARED = 1, /* The service's metadata names the leader key explicitly. */
-    PRIMARY_LIVE = 2,     /* A session currently locks the instance's Patroni member key. */
-    PRIMARY_HOLDER = 4,   /* The instance belongs to the member that holds the leader lock. */
-    /* The instance is declared or has a leader tag, but another member holds the leader lock.
-     * Lookups of the primary leave it out. */
-    PRIMARY_OMITTED = 8,
-    /* The instance's node has failed in gossip, but its member still renews the tie's session.
-     * Lookups therefore ignore the critical serfHealth
-     * check. */
-    PRIMARY_KEPT = 16,
-    /* The instance holds the leader lock, and its member key reports that it is running in a
-     * leader's role. */
-    PRIMARY_LEADING = 32,
-    /* The remaining flags are never set for a declared tie. */
+    /* These flags repeat the instance's registration. A declared tie has none of the others. */
+    PRIMARY_DECLARED = 1,  /* The service's metadata names the leader key explicitly. */
     PRIMARY_TAGGED = 64,   /* The instance has a leader tag. */
     PRIMARY_REPLICA = 128, /* Its last tag, which is the role that Patroni gave it, is "replica". */
+    PRIMARY_MOVED = 1024,  /* Its node was removed, and it was moved to a substitute node. */
+
+    /* These flags follow from the member key. A declared tie is never remote or outdated. */
+    PRIMARY_LIVE = 2, /* A session currently locks the instance's Patroni member key. */
     /* The member may not depend on the agent of the instance's node, because that node is a server
      * or is not the node of the member's session. This is the case behind a load balancer. */
     PRIMARY_REMOTE = 256,
     /* The instance is remote, and Patroni has replaced or withdrawn it through another node. */
     PRIMARY_OUTDATED = 512,
-    /* The instance's node was removed, and the instance was moved to a substitute node. */
-    PRIMARY_MOVED = 1024,
-    /* The node's agent is to ask for primaries to probe. This flag is sent but never stored. */
-    PRIMARY_PROBES = 8192,
-    /* The member key does not report a running member in the instance's role. This flag is never
-     * stored either, and its changes wake no blocking query. */
+
+    /* These flags follow from the leader lock (server/state/primary/primary_rule.h). */
+    PRIMARY_HOLDER = 4, /* The instance belongs to the member that holds the leader lock. */
+    /* The instance holds the leader lock, and its member key reports that it is running in a
+     * leader's role. */
+    PRIMARY_LEADING = 32,
+    /* The instance is declared or has a leader tag, but another member holds the leader lock.
+     * Lookups of the primary leave it out. */
+    PRIMARY_OMITTED = 8,
+
+    /* The Raft leader sets this flag. The instance's node has failed in gossip, but its member
+     * still renews the tie's session. Lookups therefore ignore the critical serfHealth check. */
+    PRIMARY_KEPT = 16,
+};
+
+/* What /v1/internal/ties/ tells a node's agent in addition to a tie's flags, in the same number.
+ * These values are never stored. */
+enum primary_hint {
+    PRIMARY_PROBES = 8192, /* The agent is to ask for primaries to probe. */
+    /* The member key does not report a running member in the instance's role. A change of this
+     * hint wakes no blocking query. */
     PRIMARY_CONTRADICTED = 16384,
 };
 

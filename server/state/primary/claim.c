@@ -22,7 +22,10 @@ static struct slice claim_key(struct primary_key *key, enum claim_state state, s
         key->data[2] = (char)(prefix.size >> 8);
         memcpy(key->data + CLAIM_KEY_HEAD_BYTES, prefix.data, prefix.size);
         memcpy(key->data + CLAIM_KEY_HEAD_BYTES + prefix.size, member.data, member.size);
-        key->size = prefix.size == 0 ? 1 : CLAIM_KEY_HEAD_BYTES + prefix.size + member.size;
+        /* Without a prefix, the key is the start of all records in this state. */
+        if (prefix.size > 0) {
+            key->size = CLAIM_KEY_HEAD_BYTES + prefix.size + member.size;
+        }
     }
     return slice_from(key->data, key->size);
 }
@@ -70,7 +73,10 @@ int claim_scan_next(struct primary_scan *scan, struct claim *out)
     struct slice key, value;
     const int rc = store_scan_next(&scan->scan, &key, &value);
 
-    return rc == STORE_OK && !claim_decode(key, value, out) ? STORE_ECORRUPT : rc;
+    if (rc == STORE_OK && !claim_decode(key, value, out)) {
+        return STORE_ECORRUPT;
+    }
+    return rc;
 }
 
 int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
@@ -90,6 +96,29 @@ static void claims_note(struct store_txn *txn, struct slice prefix)
     store_note(txn, STORE_TOPIC_PATRONI, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY));
 }
 
+/* Deletes the first record, which is the least important one. */
+static int claims_drop_first(struct store_txn *txn)
+{
+    struct primary_scan scan;
+    struct primary_key bytes;
+    struct claim first;
+    int rc = store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = claim_scan_next(&scan, &first);
+    if (rc != STORE_OK) {
+        primary_scan_end(&scan);
+        return rc;
+    }
+    const struct slice key = claim_key(&bytes, first.state, first.prefix, first.member);
+
+    claims_note(txn, first.prefix);
+    primary_scan_end(&scan);
+    return store_delete(txn, STORE_CLAIM, key);
+}
+
 /* Drops the least important records until one more fits. */
 static int claims_trim(struct store_txn *txn)
 {
@@ -97,45 +126,41 @@ static int claims_trim(struct store_txn *txn)
     int rc = store_table_count(txn, STORE_CLAIM, &count);
 
     for (; rc == STORE_OK && count >= CLAIMS_MAX; count--) {
-        struct primary_scan scan;
-        struct claim first;
-
-        if ((rc = store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY)) != STORE_OK) {
-            break;
-        }
-        struct slice key = SLICE_EMPTY;
-
-        if ((rc = claim_scan_next(&scan, &first)) == STORE_OK) {
-            claims_note(txn, first.prefix);
-            key = claim_key(&scan.prefix, first.state, first.prefix, first.member);
-        }
-        primary_scan_end(&scan);
-        rc = rc != STORE_OK ? rc : store_delete(txn, STORE_CLAIM, key);
+        rc = claims_drop_first(txn);
     }
     return rc;
+}
+
+/* Like claim_replace. `value` is the encoded claim. */
+static int claim_replace_encoded(struct store_txn *txn, enum claim_state before,
+                                 const struct claim *claim, struct slice value)
+{
+    struct primary_key key;
+    int rc;
+
+    claims_note(txn, claim->prefix);
+    if (before == CLAIM_NONE) {
+        rc = claims_trim(txn);
+    } else {
+        rc = store_delete(txn, STORE_CLAIM, claim_key(&key, before, claim->prefix, claim->member));
+    }
+    if (rc != STORE_OK || claim->state == CLAIM_NONE) {
+        return rc;
+    }
+    return store_put(txn, STORE_CLAIM, claim_key(&key, claim->state, claim->prefix, claim->member),
+                     value);
 }
 
 /* Replaces the member's record in the state `before` with `claim`. Either state may be CLAIM_NONE.
  * The claim's node and address may borrow from the store. */
 static int claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim)
 {
-    struct primary_key key;
     struct buffer value = {0};
+    int rc = STORE_ENOMEM;
 
     claim_encode(&value, claim);
-    claims_note(txn, claim->prefix);
-    int rc = value.failed ? STORE_ENOMEM : STORE_OK;
-
-    if (rc == STORE_OK) {
-        rc = before == CLAIM_NONE
-                 ? claims_trim(txn)
-                 : store_delete(txn, STORE_CLAIM,
-                                claim_key(&key, before, claim->prefix, claim->member));
-    }
-    if (rc == STORE_OK && claim->state != CLAIM_NONE) {
-        rc =
-            store_put(txn, STORE_CLAIM, claim_key(&key, claim->state, claim->prefix, claim->member),
-                      buffer_slice(&value));
+    if (!value.failed) {
+        rc = claim_replace_encoded(txn, before, claim, buffer_slice(&value));
     }
     buffer_deinit(&value);
     return rc;
@@ -162,7 +187,9 @@ static int member_get_claim(const struct cluster *cluster, struct slice member, 
         const struct slice key = claim_key(&bytes, states[i], cluster->prefix, member);
 
         rc = store_get(cluster->write->txn, STORE_CLAIM, key, &value);
-        rc = rc == STORE_OK && !claim_decode(key, value, out) ? STORE_ECORRUPT : rc;
+        if (rc == STORE_OK && !claim_decode(key, value, out)) {
+            return STORE_ECORRUPT;
+        }
     }
     out->prefix = cluster->prefix;
     out->member = member;
@@ -176,7 +203,10 @@ static int cluster_get_holder(const struct cluster *cluster, struct slice *holde
     const int rc =
         patroni_get(cluster->write->txn, cluster->prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
 
-    *holder = rc == STORE_OK && !uuid_is_zero(&entry.session) ? entry.value : SLICE_EMPTY;
+    *holder = SLICE_EMPTY;
+    if (rc == STORE_OK && !uuid_is_zero(&entry.session)) {
+        *holder = entry.value;
+    }
     return store_ignore_missing(rc);
 }
 
@@ -212,53 +242,92 @@ static enum claim_state member_evaluate_silent(const struct claim *claim, struct
     if (slice_equal(holder, claim->member)) {
         return CLAIM_ACTIVE;
     }
-    return holder.size > 0 || claim->state == CLAIM_FORMER ? CLAIM_FORMER : CLAIM_SILENT;
+    /* Once another member has taken over, the claim stays a former primary's even without a lock.
+     */
+    if (holder.size > 0 || claim->state == CLAIM_FORMER) {
+        return CLAIM_FORMER;
+    }
+    return CLAIM_SILENT;
+}
+
+/* Returns the claim that follows `old`. `report` is the member's key, or NULL if the member does
+ * not hold it. The result borrows from `old` and `report`. */
+static struct claim member_evaluate(const struct claim *old, const struct patroni_member *report,
+                                    struct slice holder)
+{
+    const bool holds_lock = slice_equal(holder, old->member);
+    struct claim claim = *old;
+
+    if (holds_lock) {
+        claim.since_ms = 0;
+    }
+    if (report == NULL) {
+        claim.state = member_evaluate_silent(old, holder);
+        return claim;
+    }
+    claim.node = journal_cut(report->node);
+    claim.address = journal_cut(patroni_member_address(report->value));
+    claim.state = CLAIM_NONE;
+    /* Patroni promotes right after it takes the lock, and may hang before it reports that. */
+    if (patroni_member_writes(report->value, holds_lock)) {
+        claim.state = CLAIM_ACTIVE;
+    }
+    return claim;
+}
+
+static bool claim_is_unchanged(const struct claim *old, const struct claim *claim)
+{
+    if (claim->state != old->state || claim->since_ms != old->since_ms) {
+        return false;
+    }
+    if (claim->state == CLAIM_NONE) {
+        return true;
+    }
+    return slice_equal(claim->node, old->node) && slice_equal(claim->address, old->address);
+}
+
+/* Stores `claim` in place of `old`, and reports what has become of a former primary. */
+static int member_store(const struct cluster *cluster, const struct claim *old, struct claim claim,
+                        struct slice holder)
+{
+    if (claim_is_unchanged(old, &claim)) {
+        return STORE_OK;
+    }
+    if (claim.state == CLAIM_FORMER) {
+        claim.since_ms = member_announce(cluster, JOURNAL_FORMER_SILENT, &claim, holder);
+    } else if (claim.state == CLAIM_NONE && (old->state == CLAIM_FORMER || old->since_ms != 0)) {
+        (void)member_announce(cluster, JOURNAL_FORMER_DEMOTED, &claim, holder);
+    } else if (old->state == CLAIM_FORMER) {
+        (void)member_announce(cluster, JOURNAL_FORMER_RETURNED, &claim, holder);
+    }
+    return claim_replace(cluster->write->txn, old->state, &claim);
 }
 
 /* Brings the claim of `member` in line with the cluster's keys. `member` must not borrow from the
  * store. Sets `*running` if the member holds its member key. */
 static int member_update(const struct cluster *cluster, struct slice member, bool *running)
 {
-    struct patroni_member report;
+    const struct patroni_member *report = NULL;
+    struct patroni_member found;
     struct claim old;
-    struct slice holder = SLICE_EMPTY;
-    int rc = patroni_member_get(cluster->write->txn, cluster->prefix, member, &report);
+    struct slice holder;
+    int rc = patroni_member_get(cluster->write->txn, cluster->prefix, member, &found);
 
     *running = rc == STORE_OK;
-    rc = store_ignore_missing(rc);
-    rc = rc != STORE_OK ? rc : member_get_claim(cluster, member, &old);
-    rc = rc != STORE_OK ? rc : cluster_get_holder(cluster, &holder);
+    if (rc == STORE_OK) {
+        report = &found;
+    } else if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    rc = member_get_claim(cluster, member, &old);
     if (rc != STORE_OK) {
         return rc;
     }
-    struct claim claim = old;
-
-    if (*running) {
-        /* Patroni promotes right after it takes the lock, and may hang before it reports that. */
-        claim.state = patroni_member_writes(report.value, slice_equal(holder, member))
-                          ? CLAIM_ACTIVE
-                          : CLAIM_NONE;
-        claim.node = journal_cut(report.node);
-        claim.address = journal_cut(patroni_member_address(report.value));
-    } else {
-        claim.state = member_evaluate_silent(&old, holder);
+    rc = cluster_get_holder(cluster, &holder);
+    if (rc != STORE_OK) {
+        return rc;
     }
-    if (slice_equal(holder, member)) {
-        claim.since_ms = 0;
-    }
-    if (claim.state == old.state && claim.since_ms == old.since_ms &&
-        (claim.state == CLAIM_NONE ||
-         (slice_equal(claim.node, old.node) && slice_equal(claim.address, old.address)))) {
-        return STORE_OK;
-    }
-    if (claim.state == CLAIM_FORMER) {
-        claim.since_ms = member_announce(cluster, JOURNAL_FORMER_SILENT, &claim, holder);
-    } else if (claim.state == CLAIM_NONE && (old.state == CLAIM_FORMER || old.since_ms != 0)) {
-        (void)member_announce(cluster, JOURNAL_FORMER_DEMOTED, &claim, holder);
-    } else if (old.state == CLAIM_FORMER) {
-        (void)member_announce(cluster, JOURNAL_FORMER_RETURNED, &claim, holder);
-    }
-    return claim_replace(cluster->write->txn, old.state, &claim);
+    return member_store(cluster, &old, member_evaluate(&old, report, holder), holder);
 }
 
 /* --- one cluster --- */
@@ -272,14 +341,17 @@ static int cluster_count_members(const struct cluster *cluster)
     struct kv_entry entry;
     int rc = claim_find(txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY);
 
-    if (rc != STORE_ENOTFOUND ||
-        (rc = kv_scan_begin(&scan, txn,
-                            patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY))) !=
-            STORE_OK) {
+    if (rc != STORE_ENOTFOUND) {
         return rc;
     }
-    rc = kv_scan_next(&scan, &entry);
-    rc = rc != STORE_OK ? rc : kv_scan_next(&scan, &entry);
+    rc =
+        kv_scan_begin(&scan, txn, patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY));
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    for (int i = 0; rc == STORE_OK && i < 2; i++) {
+        rc = kv_scan_next(&scan, &entry);
+    }
     kv_scan_end(&scan);
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
@@ -297,8 +369,10 @@ static int visit_update(struct store_txn *txn, struct slice key, struct slice va
     struct claim claim;
 
     (void)txn;
-    return claim_decode(key, value, &claim) ? member_update(context, claim.member, &(bool){false})
-                                            : STORE_ECORRUPT;
+    if (!claim_decode(key, value, &claim)) {
+        return STORE_ECORRUPT;
+    }
+    return member_update(context, claim.member, &(bool){false});
 }
 
 static int visit_dismiss(struct store_txn *txn, struct slice key, struct slice value, void *context)
@@ -329,13 +403,34 @@ static int cluster_follow_leader(struct cluster *cluster)
     struct slice holder;
     int rc = cluster_get_holder(cluster, &holder);
 
-    holder = patroni_key(&copy, holder, SLICE_EMPTY, SLICE_EMPTY);
-    if (rc == STORE_OK && holder.size > 0) {
-        rc = member_update(cluster, holder, &(bool){false});
+    if (rc != STORE_OK) {
+        return rc;
     }
-    rc = rc != STORE_OK ? rc : cluster_visit(cluster, CLAIM_ACTIVE, visit_update);
-    return rc != STORE_OK || holder.size == 0 ? rc
-                                              : cluster_visit(cluster, CLAIM_SILENT, visit_update);
+    holder = patroni_key(&copy, holder, SLICE_EMPTY, SLICE_EMPTY); /* Writes would invalidate it. */
+    if (holder.size == 0) {
+        return cluster_visit(cluster, CLAIM_ACTIVE, visit_update);
+    }
+    rc = member_update(cluster, holder, &(bool){false});
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = cluster_visit(cluster, CLAIM_ACTIVE, visit_update);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    /* A silent member becomes a former primary when another one takes the lock. */
+    return cluster_visit(cluster, CLAIM_SILENT, visit_update);
+}
+
+static int cluster_follow_member(const struct cluster *cluster, struct slice member)
+{
+    bool running;
+    const int rc = member_update(cluster, member, &running);
+
+    if (rc != STORE_OK || !running) {
+        return rc;
+    }
+    return cluster_count_members(cluster);
 }
 
 /* Forgets the cluster if `patronictl remove` has deleted its keys. The loss of "initialize" alone
@@ -375,10 +470,9 @@ static int follow_key(const struct primary_write *write, struct slice key)
     }
     cluster.prefix = SLICE_EMPTY;
     while (rc == STORE_OK && patroni_member_key_next(key, &cluster.prefix, &member)) {
-        bool running = false;
-
-        rc = member.size == 0 ? STORE_OK : member_update(&cluster, member, &running);
-        rc = rc != STORE_OK || !running ? rc : cluster_count_members(&cluster);
+        if (member.size > 0) {
+            rc = cluster_follow_member(&cluster, member);
+        }
     }
     return rc;
 }
@@ -394,25 +488,27 @@ int claim_follow(const struct primary_write *write, size_t mark)
 {
     enum store_topic topic;
     struct slice key;
-    int rc = write->txn->changes.failed ? STORE_ENOMEM : STORE_OK;
 
-    while (rc == STORE_OK) {
+    while (!write->txn->changes.failed) {
         /* Following a key can add to the list of changes, which may then move in memory. */
         struct reader it = store_changes_since(write->txn, mark);
         const char *start = it.at;
         struct patroni_key copy;
 
         if (!store_changes_next(&it, &topic, &key)) {
-            break;
+            return STORE_OK;
         }
         mark += (size_t)(it.at - start);
         if (topic != STORE_TOPIC_KV || !key_matters(key)) {
             continue;
         }
-        rc = follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
-        rc = write->txn->changes.failed ? STORE_ENOMEM : rc;
+        const int rc = follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
     }
-    return rc;
+    return STORE_ENOMEM;
 }
 
 static int visit_lock(struct store_txn *txn, struct slice record, struct slice value, void *context)
@@ -424,7 +520,10 @@ static int visit_lock(struct store_txn *txn, struct slice record, struct slice v
     }
     const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
 
-    return key_matters(key) ? follow_key(context, key) : STORE_OK;
+    if (!key_matters(key)) {
+        return STORE_OK;
+    }
+    return follow_key(context, key);
 }
 
 int claim_rebuild(const struct primary_write *write)
@@ -438,6 +537,7 @@ int claim_dismiss(const struct primary_write *write, const struct claim_dismissa
                   bool *found)
 {
     struct cluster cluster = {.write = write};
+    enum claim_state state = CLAIM_FORMER;
     struct primary_key bytes;
     struct slice value;
 
@@ -445,11 +545,15 @@ int claim_dismiss(const struct primary_write *write, const struct claim_dismissa
     if (!patroni_leader_key(dismissal->leader_key, &cluster.prefix)) {
         return STORE_OK;
     }
-    const struct slice key =
-        claim_key(&bytes, dismissal->member.size > 0 ? CLAIM_FORMER : CLAIM_REPLICATED,
-                  cluster.prefix, dismissal->member);
+    if (dismissal->member.size == 0) {
+        state = CLAIM_REPLICATED;
+    }
+    const struct slice key = claim_key(&bytes, state, cluster.prefix, dismissal->member);
     const int rc = store_get(write->txn, STORE_CLAIM, key, &value);
 
-    *found = rc == STORE_OK;
-    return *found ? visit_dismiss(write->txn, key, value, &cluster) : store_ignore_missing(rc);
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    *found = true;
+    return visit_dismiss(write->txn, key, value, &cluster);
 }

@@ -179,7 +179,10 @@ enum early_duty {
 /* Returns the age of an event at `at_ms`, or EARLY_NEVER if that time is 0 or too long ago. */
 static inline uint32_t early_ago_ms(uint64_t at_ms, uint64_t now_ms)
 {
-    return at_ms == 0 || now_ms - at_ms > EARLY_NEVER ? EARLY_NEVER : (uint32_t)(now_ms - at_ms);
+    if (at_ms == 0 || now_ms - at_ms > EARLY_NEVER) {
+        return EARLY_NEVER;
+    }
+    return (uint32_t)(now_ms - at_ms);
 }
 
 /* One prober's view of a primary. */

@@ -27,7 +27,9 @@ struct keys {
 /* Returns true if a lookup has succeeded, and saves any real error. */
 static bool found(struct keys *keys, int rc)
 {
-    keys->error = keys->error != STORE_OK ? keys->error : store_ignore_missing(rc);
+    if (keys->error == STORE_OK) {
+        keys->error = store_ignore_missing(rc);
+    }
     return rc == STORE_OK;
 }
 
@@ -35,9 +37,10 @@ static struct kv_entry keys_get(struct keys *keys, struct slice suffix)
 {
     struct kv_entry entry;
 
-    return found(keys, patroni_get(keys->txn, keys->prefix, suffix, SLICE_EMPTY, &entry))
-               ? entry
-               : (struct kv_entry){.value = SLICE_EMPTY};
+    if (!found(keys, patroni_get(keys->txn, keys->prefix, suffix, SLICE_EMPTY, &entry))) {
+        return (struct kv_entry){.value = SLICE_EMPTY};
+    }
+    return entry;
 }
 
 /* Reads the cluster's configuration. Returns false if it does not mention the setting. */
@@ -132,8 +135,11 @@ static enum early_reason inspect_settings(const struct keys *keys)
     const struct slice config = keys->config.value;
     const enum patroni_sync_mode mode = patroni_sync_mode(config);
 
+    if (mode == PATRONI_SYNC_QUORUM) {
+        return EARLY_QUORUM;
+    }
     if (mode != PATRONI_SYNC_ON) {
-        return mode == PATRONI_SYNC_QUORUM ? EARLY_QUORUM : EARLY_ASYNCHRONOUS;
+        return EARLY_ASYNCHRONOUS;
     }
     if (!commits_wait(keys)) {
         return EARLY_LOCAL_COMMIT;
@@ -148,10 +154,24 @@ static enum early_reason inspect_settings(const struct keys *keys)
         return EARLY_RACE_BACKOFF;
     }
     /* Patroni resets the key to "{}" once a request is complete. */
-    return is_unset_or(keys->failover.value, "{}") ? EARLY_READY : EARLY_FAILOVER_KEY;
+    if (!is_unset_or(keys->failover.value, "{}")) {
+        return EARLY_FAILOVER_KEY;
+    }
+    return EARLY_READY;
 }
 
 /* --- the primary --- */
+
+static uint32_t url_default_port(struct slice url)
+{
+    if (slice_starts_with(url, SLICE_LITERAL("https"))) {
+        return HTTPS_PORT;
+    }
+    if (slice_starts_with(url, SLICE_LITERAL("http"))) {
+        return HTTP_PORT;
+    }
+    return POSTGRESQL_PORT;
+}
 
 /* Reads the port of the URL `name` in a member key. Returns false unless the URL has this host. */
 static bool url_port(struct slice member, const char *name, struct slice host, uint16_t *out)
@@ -163,10 +183,8 @@ static bool url_port(struct slice member, const char *name, struct slice host, u
     if (!patroni_url_endpoint(url, &own_host, &port) || !slice_equal_nocase(own_host, host)) {
         return false;
     }
-    if (port == PATRONI_NO_PORT && slice_starts_with(url, SLICE_LITERAL("http"))) {
-        port = slice_starts_with(url, SLICE_LITERAL("https")) ? HTTPS_PORT : HTTP_PORT;
-    } else if (port == PATRONI_NO_PORT) {
-        port = POSTGRESQL_PORT;
+    if (port == PATRONI_NO_PORT) {
+        port = url_default_port(url);
     }
     *out = (uint16_t)port;
     return port > 0 && port <= UINT16_MAX;
@@ -182,12 +200,19 @@ static uint64_t target_id(const struct early_target *target, const struct uuid *
     return hash_slice_nocase(hash, slice_from_text(target->host)) | 1;
 }
 
+/* Fills in the host and the ports. Returns false unless both URLs of the member have `address`. */
+static bool target_read(struct early_target *target, struct slice member, struct slice address)
+{
+    return address.size > 0 && url_port(member, "conn_url", address, &target->ports[0]) &&
+           url_port(member, "api_url", address, &target->ports[1]) &&
+           slice_copy_text(address, target->host, sizeof(target->host));
+}
+
 /* Finds the address of the holder's instance. Only that address may be probed, because the right
  * to write a member key alone must not make the servers connect to arbitrary hosts. */
 static enum early_reason inspect_target(struct keys *keys, struct slice member,
                                         struct early_plan *plan)
 {
-    struct early_target *target = &plan->target;
     const unsigned both = PRIMARY_HOLDER | PRIMARY_LIVE;
     enum early_reason reason = EARLY_UNTIED;
     struct primary_scan scan;
@@ -196,16 +221,16 @@ static enum early_reason inspect_target(struct keys *keys, struct slice member,
     if (!found(keys, primary_scan_cluster(&scan, keys->txn, keys->leader_key))) {
         return reason;
     }
-    while (reason != EARLY_READY && found(keys, primary_scan_next(&scan, &tie))) {
-        if ((tie.flags & both) == both) {
-            const bool usable = tie.address.size > 0 &&
-                                url_port(member, "conn_url", tie.address, &target->ports[0]) &&
-                                url_port(member, "api_url", tie.address, &target->ports[1]) &&
-                                slice_copy_text(tie.address, target->host, sizeof(target->host));
-
-            plan->holder = early_prober_of(tie.node);
-            reason = usable ? EARLY_READY : EARLY_ADDRESS;
+    while (found(keys, primary_scan_next(&scan, &tie))) {
+        if ((tie.flags & both) != both) {
+            continue;
         }
+        plan->holder = early_prober_of(tie.node);
+        if (target_read(&plan->target, member, tie.address)) {
+            reason = EARLY_READY;
+            break;
+        }
+        reason = EARLY_ADDRESS;
     }
     primary_scan_end(&scan);
     return reason;
@@ -291,10 +316,12 @@ static bool agent_is_beside(struct keys *keys, const struct primary_tie *tie)
         return true;
     }
     const char *dot = memchr(tie->address.data, '.', tie->address.size);
-    const size_t label = dot == NULL ? tie->address.size : (size_t)(dot - tie->address.data);
+    struct slice label = tie->address;
 
-    return slice_equal_nocase(tie->node, tie->address) ||
-           slice_equal_nocase(tie->node, slice_from(tie->address.data, label)) ||
+    if (dot != NULL) {
+        label.size = (size_t)(dot - label.data);
+    }
+    return slice_equal_nocase(tie->node, tie->address) || slice_equal_nocase(tie->node, label) ||
            (found(keys, catalog_node_get(keys->txn, tie->node, &node)) &&
             slice_equal_nocase(node.address, tie->address));
 }
@@ -344,14 +371,20 @@ static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *
     }
     primary_scan_end(&scan);
     plan->written_index = keys->sync.modify_index;
-    return plan->standby_count > 0 ? EARLY_READY : reason;
+    if (plan->standby_count == 0) {
+        return reason;
+    }
+    return EARLY_READY;
 }
 
 /* --- the evidence --- */
 
 static uint64_t index_max(uint64_t a, uint64_t b)
 {
-    return a > b ? a : b;
+    if (a > b) {
+        return a;
+    }
+    return b;
 }
 
 /* Returns true for Patroni 4.0.6 and later. Versions before 3.1.2 drop synchronous_standby_names
@@ -515,11 +548,24 @@ int early_end_apply(const struct primary_write *write, uint64_t term, const stru
     }
     const int rc = early_record_get(write->txn, end->leader_key, &record);
 
-    if (rc != STORE_OK || term != end->term || record.phase != EARLY_PHASE_ARMED ||
-        record.target_id != end->target_id || plan.target.id != end->target_id ||
-        plan.written_index != end->written_index || plan.delay_ms != end->delay_ms ||
-        !plan_has_standby(&plan, end->standby)) {
+    if (rc != STORE_OK) {
         return rc;
+    }
+    /* A later leader has not seen the evidence. */
+    if (term != end->term) {
+        return STORE_OK;
+    }
+    /* The evidence must be about the current primary, for which the rule is armed. */
+    if (record.phase != EARLY_PHASE_ARMED || record.target_id != end->target_id ||
+        plan.target.id != end->target_id) {
+        return STORE_OK;
+    }
+    /* A write since the evidence was collected shows that the primary is alive. */
+    if (plan.written_index != end->written_index) {
+        return STORE_OK;
+    }
+    if (plan.delay_ms != end->delay_ms || !plan_has_standby(&plan, end->standby)) {
+        return STORE_OK;
     }
     *session = plan.session;
     return kv_touch(write->txn, write->index,

@@ -22,10 +22,13 @@ bool early_record_decode(struct slice bytes, struct early_record *out)
     out->leader_key = reader_string(&it);
     const uint8_t phase = reader_u8(&it);
 
-    out->phase = phase < EARLY_PHASES ? (enum early_phase)phase : EARLY_PHASE_NONE;
+    if (phase >= EARLY_PHASES) {
+        return false;
+    }
+    out->phase = (enum early_phase)phase;
     out->target_id = reader_u64(&it);
     out->detail = reader_string(&it);
-    return reader_done(&it) && phase < EARLY_PHASES && out->leader_key.size > 0 &&
+    return reader_done(&it) && out->leader_key.size > 0 &&
            out->leader_key.size <= PRIMARY_KEY_BYTES_MAX &&
            out->detail.size <= EARLY_NAME_BYTES_MAX;
 }
@@ -38,8 +41,10 @@ int early_record_get(struct store_txn *txn, struct slice leader_key, struct earl
                              primary_key_of_member(&key, PRIMARY_RECORD_EARLY, leader_key), &value);
 
     *out = (struct early_record){.leader_key = leader_key, .detail = SLICE_EMPTY};
-    return rc == STORE_OK && !early_record_decode(value, out) ? STORE_ECORRUPT
-                                                              : store_ignore_missing(rc);
+    if (rc == STORE_OK && !early_record_decode(value, out)) {
+        return STORE_ECORRUPT;
+    }
+    return store_ignore_missing(rc);
 }
 
 /* Wakes the blocking queries with which the cluster's agents follow their ties. */
@@ -56,7 +61,10 @@ static int wake_agents(const struct primary_write *write, struct slice leader_ke
         }
     }
     primary_scan_end(&scan);
-    return rc != STORE_ENOTFOUND ? rc : store_index_set(write->txn, PRIMARY_INDEX, write->index);
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    return store_index_set(write->txn, PRIMARY_INDEX, write->index);
 }
 
 int early_record_apply(const struct primary_write *write, const struct early_record *record)
@@ -69,7 +77,10 @@ int early_record_apply(const struct primary_write *write, const struct early_rec
     bool on = false;
     int rc = early_record_get(write->txn, record->leader_key, &before);
 
-    rc = rc != STORE_OK ? rc : primary_is_on(write->txn, &on);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = primary_is_on(write->txn, &on);
     if (rc != STORE_OK || !on) {
         return rc;
     }
@@ -79,8 +90,11 @@ int early_record_apply(const struct primary_write *write, const struct early_rec
         early_record_encode(&value, record);
         rc = store_put_buffer(write->txn, STORE_PRIMARY, key, &value);
     }
+    if (rc != STORE_OK) {
+        return rc;
+    }
     store_note(write->txn, STORE_TOPIC_PATRONI, record->leader_key);
-    return rc != STORE_OK ? rc : wake_agents(write, record->leader_key);
+    return wake_agents(write, record->leader_key);
 }
 
 static bool tie_is_contradicted(struct store_txn *txn, const struct primary_tie *tie)
@@ -102,9 +116,11 @@ int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsi
 {
     struct early_record record;
     const int rc = early_record_get(txn, tie->leader_key, &record);
-    const bool probes = record.phase > EARLY_PHASE_IDLE;
 
-    *flags = tie->flags | (probes ? PRIMARY_PROBES : 0);
+    *flags = tie->flags;
+    if (record.phase > EARLY_PHASE_IDLE) {
+        *flags |= PRIMARY_PROBES;
+    }
     if (tie_is_contradicted(txn, tie)) {
         *flags |= PRIMARY_CONTRADICTED;
     }
@@ -114,7 +130,7 @@ int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsi
 static enum early_reason record_reason(const struct early_record *record,
                                        const struct early_plan *plan)
 {
-    const bool current = record->target_id == plan->target.id;
+    enum early_reason reason = EARLY_PENDING;
 
     switch (record->phase) {
     case EARLY_PHASE_FORBIDDEN:
@@ -122,21 +138,29 @@ static enum early_reason record_reason(const struct early_record *record,
     case EARLY_PHASE_ASKING:
         return EARLY_NO_RESPONSE;
     case EARLY_PHASE_SILENT:
-        return current ? EARLY_NO_RESPONSE : EARLY_PENDING;
+        reason = EARLY_NO_RESPONSE;
+        break;
     case EARLY_PHASE_UNREACHED:
-        return current ? EARLY_UNREACHED : EARLY_PENDING;
+        reason = EARLY_UNREACHED;
+        break;
     case EARLY_PHASE_UNFENCED:
-        return current ? EARLY_UNFENCED : EARLY_PENDING;
+        reason = EARLY_UNFENCED;
+        break;
     case EARLY_PHASE_RETAKEN:
         return EARLY_RETAKEN;
     case EARLY_PHASE_ARMED:
-        return current ? EARLY_READY : EARLY_PENDING;
+        reason = EARLY_READY;
+        break;
     case EARLY_PHASE_NONE:
     case EARLY_PHASE_IDLE:
     case EARLY_PHASES:
         break;
     }
-    return EARLY_PENDING;
+    /* These phases are findings about one primary, and say nothing about its successor. */
+    if (record->target_id != plan->target.id) {
+        return EARLY_PENDING;
+    }
+    return reason;
 }
 
 int early_status(struct store_txn *txn, struct slice leader_key, struct early_status *out)
@@ -155,8 +179,10 @@ int early_status(struct store_txn *txn, struct slice leader_key, struct early_st
         return rc;
     }
     out->reason = record_reason(&record, &plan);
-    out->detail = out->reason == EARLY_PENDING ? SLICE_EMPTY : record.detail;
-    return rc;
+    if (out->reason != EARLY_PENDING) {
+        out->detail = record.detail;
+    }
+    return STORE_OK;
 }
 
 /* --- what the probers exchange --- */

@@ -48,6 +48,8 @@ static inline bool primary_same_address(const struct primary_tie *a, const struc
 /* Encodes `*tie` into `bytes` and makes its slices point there. They then stay valid across writes,
  * which invalidate slices that point into the store. */
 int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes);
+/* Appends the encoded tie to `out` as a packed string. Sets out->failed if memory runs out. */
+void primary_tie_pack(struct buffer *out, const struct primary_tie *tie);
 /* Adds a tie to the list of the ties to its leader key. */
 int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie);
 /* Stores a tie, unless the same tie is already stored. `tie` may borrow from the store. If the

@@ -2,6 +2,8 @@
 
 #include "server/state/primary/primary_internal.h"
 
+#include <assert.h>
+
 #include "kv/kv.h"
 #include "server/state/patroni/patroni.h"
 
@@ -40,6 +42,7 @@ static bool member_of_session(struct slice key, const struct session *session, s
 struct slice primary_member_service_id(const struct primary_member *member,
                                        char out[PRIMARY_ID_BYTES_MAX])
 {
+    assert(member->scope.size + 1 + member->name.size <= PRIMARY_ID_BYTES_MAX);
     memcpy(out, member->scope.data, member->scope.size);
     out[member->scope.size] = '/';
     memcpy(out + member->scope.size + 1, member->name.data, member->name.size);
@@ -56,8 +59,10 @@ int primary_lock_get(struct store_txn *txn, struct slice key, struct slice *valu
         return rc;
     }
     *value = entry.value;
-    return uuid_is_zero(&entry.session) ? STORE_ENOTFOUND
-                                        : session_get(txn, &entry.session, session);
+    if (uuid_is_zero(&entry.session)) {
+        return STORE_ENOTFOUND;
+    }
+    return session_get(txn, &entry.session, session);
 }
 
 int primary_member_get(const struct primary_update *update, struct slice key,
@@ -121,11 +126,17 @@ enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *c
 
     buffer_deinit(&name);
     if (rc == STORE_OK && caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE)) {
-        return anywhere ? LOCK_TRUSTED : LOCK_TRUSTED_LOCALLY;
+        if (anywhere) {
+            return LOCK_TRUSTED;
+        }
+        return LOCK_TRUSTED_LOCALLY;
     }
     /* If the session's node has no such instance, Patroni's registration is still to come or is on
      * another node. It then has the service name that Patroni derives from the scope. */
-    return rc == STORE_ENOTFOUND && anywhere ? LOCK_TRUSTED : LOCK_UNTRUSTED;
+    if (rc == STORE_ENOTFOUND && anywhere) {
+        return LOCK_TRUSTED;
+    }
+    return LOCK_UNTRUSTED;
 }
 
 bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session)
@@ -161,14 +172,20 @@ static int mark_set(struct store_txn *txn, enum primary_record mark, struct slic
     if (note) {
         store_note(txn, STORE_TOPIC_KV, key);
     }
-    return set ? store_put(txn, STORE_PRIMARY, at, SLICE_EMPTY)
-               : store_delete(txn, STORE_PRIMARY, at);
+    if (set) {
+        return store_put(txn, STORE_PRIMARY, at, SLICE_EMPTY);
+    }
+    return store_delete(txn, STORE_PRIMARY, at);
 }
 
 int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust)
 {
-    bool on = false;
-    int rc = primary_is_member_key(key) ? primary_is_on(txn, &on) : STORE_OK;
+    bool on;
+
+    if (!primary_is_member_key(key)) {
+        return STORE_OK;
+    }
+    int rc = primary_is_on(txn, &on);
 
     if (rc != STORE_OK || !on) {
         return rc;
@@ -187,22 +204,28 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trus
 static int member_reaches(const struct primary_update *update, struct slice key,
                           const struct primary_member *member, const struct primary_tie *tie)
 {
-    const bool own_node = slice_equal_nocase(member->node, tie->node);
     struct buffer name = {0};
     bool local;
+    const int rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
 
-    int rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
-
+    if (rc != STORE_OK) {
+        return rc;
+    }
     patroni_service_name(&name, member->scope);
+    const bool failed = name.failed;
     const bool derived = slice_equal(buffer_slice(&name), tie->service);
 
-    if (name.failed) {
-        rc = STORE_ENOMEM;
-    } else if (rc == STORE_OK && (derived ? local : !own_node)) {
-        rc = STORE_ENOTFOUND;
-    }
     buffer_deinit(&name);
-    return rc;
+    if (failed) {
+        return STORE_ENOMEM;
+    }
+    if (derived && local) {
+        return STORE_ENOTFOUND;
+    }
+    if (!derived && !slice_equal_nocase(member->node, tie->node)) {
+        return STORE_ENOTFOUND;
+    }
+    return STORE_OK;
 }
 
 int primary_member_match(const struct primary_update *update, struct slice key,
@@ -221,8 +244,11 @@ int primary_member_match(const struct primary_update *update, struct slice key,
         return STORE_ENOTFOUND;
     }
     rc = mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
-    if (rc != STORE_OK || untrusted) {
-        return rc != STORE_OK ? rc : STORE_ENOTFOUND;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (untrusted) {
+        return STORE_ENOTFOUND;
     }
     return member_reaches(update, key, out, tie);
 }
@@ -255,11 +281,18 @@ static int index_key(const struct primary_update *update, struct slice key, stru
     char id[PRIMARY_ID_BYTES_MAX];
     struct primary_member member;
     struct primary_tie described;
-    bool untrusted = false, local = false;
+    struct slice node = SLICE_EMPTY;
+    bool untrusted, local;
     int rc = primary_member_get(update, key, &member);
 
-    rc = rc != STORE_OK ? rc : mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
-    rc = rc != STORE_OK ? rc : mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
     if (rc != STORE_OK) {
         return rc;
     }
@@ -268,42 +301,78 @@ static int index_key(const struct primary_update *update, struct slice key, stru
         return STORE_ENOTFOUND;
     }
     described.service_id = primary_member_service_id(&member, id);
-    index_put_prefix(out, &described, local ? member.node : SLICE_EMPTY);
+    if (local) {
+        node = member.node;
+    }
+    index_put_prefix(out, &described, node);
     buffer_append_slice(out, key);
-    return out->failed ? STORE_ENOMEM : STORE_OK;
+    if (out->failed) {
+        return STORE_ENOMEM;
+    }
+    return STORE_OK;
 }
 
-/* Replaces the index record `old` of the member key whose own record is `at`. Either key of an
- * index record may be empty. */
-static int index_replace(struct store_txn *txn, struct slice at, struct slice old,
-                         struct slice wanted)
+/* Deletes the index record `stored`, whose key borrows from the store. */
+static int index_delete(struct store_txn *txn, struct slice stored)
 {
-    int rc = old.size > 0 ? store_ignore_missing(store_delete(txn, STORE_PRIMARY, old)) : STORE_OK;
+    struct buffer copy = {0};
+    int rc = STORE_ENOMEM;
 
-    if (rc != STORE_OK || wanted.size == 0) {
-        return rc != STORE_OK ? rc : store_delete(txn, STORE_PRIMARY, at);
+    buffer_append_slice(&copy, stored);
+    if (!copy.failed) {
+        rc = store_ignore_missing(store_delete(txn, STORE_PRIMARY, buffer_slice(&copy)));
+    }
+    buffer_deinit(&copy);
+    return rc;
+}
+
+/* Makes `wanted` the index record of the member key `key`. If it is empty, the key gets none. */
+static int index_replace(struct store_txn *txn, struct slice key, struct slice wanted)
+{
+    struct primary_key bytes;
+    const struct slice at = primary_key_of_member(&bytes, PRIMARY_RECORD_MEMBER_KEY, key);
+    struct slice stored = SLICE_EMPTY;
+    int rc = store_ignore_missing(store_get(txn, STORE_PRIMARY, at, &stored));
+
+    if (rc != STORE_OK || slice_equal(stored, wanted)) {
+        return rc;
+    }
+    if (stored.size > 0) {
+        rc = index_delete(txn, stored);
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    if (wanted.size == 0) {
+        return store_delete(txn, STORE_PRIMARY, at);
     }
     rc = store_put(txn, STORE_PRIMARY, wanted, SLICE_EMPTY);
-    return rc != STORE_OK ? rc : store_put(txn, STORE_PRIMARY, at, wanted);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return store_put(txn, STORE_PRIMARY, at, wanted);
 }
 
 static int index_update(const struct primary_update *update, struct slice key)
 {
-    struct primary_key bytes;
-    const struct slice at = primary_key_of_member(&bytes, PRIMARY_RECORD_MEMBER_KEY, key);
-    struct buffer old = {0}, wanted = {0};
-    struct slice stored = SLICE_EMPTY;
-    int rc = store_ignore_missing(store_get(update->txn, STORE_PRIMARY, at, &stored));
+    struct buffer wanted = {0};
+    int rc = store_ignore_missing(index_key(update, key, &wanted));
 
-    rc = rc != STORE_OK ? rc : store_ignore_missing(index_key(update, key, &wanted));
-    if (rc == STORE_OK && !slice_equal(stored, buffer_slice(&wanted))) {
-        buffer_append_slice(&old, stored);
-        rc = old.failed ? STORE_ENOMEM
-                        : index_replace(update->txn, at, buffer_slice(&old), buffer_slice(&wanted));
+    if (rc == STORE_OK) {
+        rc = index_replace(update->txn, key, buffer_slice(&wanted));
     }
-    buffer_deinit(&old);
     buffer_deinit(&wanted);
     return rc;
+}
+
+static int marks_clear(struct store_txn *txn, struct slice key)
+{
+    const int rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, false, false);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return mark_set(txn, PRIMARY_RECORD_LOCAL, key, false, false);
 }
 
 int primary_member_update(const struct primary_update *update, struct slice key)
@@ -314,10 +383,12 @@ int primary_member_update(const struct primary_update *update, struct slice key)
 
     /* The marks describe the client that locked the key, so they end with the lock. */
     if (rc == STORE_ENOTFOUND) {
-        rc = mark_set(update->txn, PRIMARY_RECORD_UNTRUSTED, key, false, false);
-        rc = rc != STORE_OK ? rc : mark_set(update->txn, PRIMARY_RECORD_LOCAL, key, false, false);
+        rc = marks_clear(update->txn, key);
     }
-    return rc != STORE_OK ? rc : index_update(update, key);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return index_update(update, key);
 }
 
 /* --- finding the member keys of an instance --- */
@@ -330,9 +401,11 @@ int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *
 
     buffer_append_char(&prefix, PRIMARY_RECORD_MEMBER);
     buffer_put_string(&prefix, service_id);
-    int rc = prefix.failed ? STORE_ENOMEM
-                           : store_scan_begin(&scan, txn, STORE_PRIMARY, buffer_slice(&prefix));
+    int rc = STORE_ENOMEM;
 
+    if (!prefix.failed) {
+        rc = store_scan_begin(&scan, txn, STORE_PRIMARY, buffer_slice(&prefix));
+    }
     if (rc == STORE_OK) {
         rc = store_scan_next(&scan, &key, &value);
         store_scan_end(&scan);
@@ -342,31 +415,44 @@ int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *
     return store_ignore_missing(rc);
 }
 
+/* Adds the member key `key` to `matches` if it describes the instance in `tie`. */
+static int find_try(const struct primary_update *update, struct slice key,
+                    const struct primary_tie *tie, struct primary_matches *matches)
+{
+    struct primary_member member;
+    const int rc = primary_member_match(update, key, tie, &member);
+
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    matches->count++;
+    matches->member_bytes = member.name.size;
+    buffer_clear(&matches->leader_key);
+    buffer_append_slice(&matches->leader_key, member.prefix);
+    buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
+    if (matches->leader_key.failed) {
+        return STORE_ENOMEM;
+    }
+    return STORE_OK;
+}
+
 /* Examines the first index records whose keys consist of `prefix` and a member key. */
 static int find_below(const struct primary_update *update, struct slice prefix,
                       const struct primary_tie *tie, struct primary_matches *matches)
 {
     struct store_scan scan;
     struct slice key, value;
-    struct primary_member member;
     int rc = store_scan_begin(&scan, update->txn, STORE_PRIMARY, prefix);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    for (size_t i = 0; i < CANDIDATES_MAX && rc == STORE_OK &&
-                       (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
-         i++) {
-        rc = primary_member_match(
-            update, slice_from(key.data + prefix.size, key.size - prefix.size), tie, &member);
+    for (size_t i = 0; rc == STORE_OK && i < CANDIDATES_MAX; i++) {
+        rc = store_scan_next(&scan, &key, &value);
         if (rc == STORE_OK) {
-            matches->count++;
-            matches->member_bytes = member.name.size;
-            buffer_clear(&matches->leader_key);
-            buffer_append_slice(&matches->leader_key, member.prefix);
-            buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
+            rc = find_try(update, slice_from(key.data + prefix.size, key.size - prefix.size), tie,
+                          matches);
         }
-        rc = matches->leader_key.failed ? STORE_ENOMEM : store_ignore_missing(rc);
     }
     store_scan_end(&scan);
     return store_ignore_missing(rc);
@@ -378,9 +464,11 @@ static int find_in_index(const struct primary_update *update, const struct prima
     struct buffer prefix = {0};
 
     index_put_prefix(&prefix, tie, node);
-    const int rc =
-        prefix.failed ? STORE_ENOMEM : find_below(update, buffer_slice(&prefix), tie, matches);
+    int rc = STORE_ENOMEM;
 
+    if (!prefix.failed) {
+        rc = find_below(update, buffer_slice(&prefix), tie, matches);
+    }
     buffer_deinit(&prefix);
     return rc;
 }
@@ -390,5 +478,8 @@ int primary_member_find(const struct primary_update *update, const struct primar
 {
     const int rc = find_in_index(update, tie, SLICE_EMPTY, matches);
 
-    return rc != STORE_OK ? rc : find_in_index(update, tie, tie->node, matches);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return find_in_index(update, tie, tie->node, matches);
 }

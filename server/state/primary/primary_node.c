@@ -10,6 +10,7 @@
 
 #include "server/state/primary/primary_internal.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "server/state/tables/catalog_change.h"
@@ -75,7 +76,10 @@ int primary_node_recall(struct store_txn *txn, struct slice node, struct slice s
     }
     *out = record.tie;
     rc = primary_tie_detach(out, bytes);
-    return rc != STORE_OK ? rc : store_delete(txn, STORE_PRIMARY, at);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return store_delete(txn, STORE_PRIMARY, at);
 }
 
 static int remembered_visit(struct store_txn *txn, store_visit_each visit, void *context)
@@ -97,10 +101,13 @@ static int visit_collect_index(struct store_txn *txn, struct slice key, struct s
 
 static int visit_evict(struct store_txn *txn, struct slice key, struct slice value, void *context)
 {
+    const uint64_t *last_evicted = context;
     struct reader it = reader_from(value);
 
-    return reader_u64(&it) <= *(const uint64_t *)context ? store_delete(txn, STORE_PRIMARY, key)
-                                                         : STORE_OK;
+    if (reader_u64(&it) > *last_evicted) {
+        return STORE_OK;
+    }
+    return store_delete(txn, STORE_PRIMARY, key);
 }
 
 static int index_compare(const void *left, const void *right)
@@ -118,7 +125,9 @@ static int remembered_trim(struct store_txn *txn)
     uint64_t *indexes = (void *)bytes.data;
     const size_t count = bytes.size / sizeof(*indexes);
 
-    rc = bytes.failed ? STORE_ENOMEM : rc;
+    if (bytes.failed) {
+        rc = STORE_ENOMEM;
+    }
     if (rc == STORE_OK && count > PRIMARY_REMEMBERED_MAX) {
         qsort(indexes, count, sizeof(*indexes), index_compare);
         rc = remembered_visit(txn, visit_evict, &indexes[count - PRIMARY_REMEMBERED_MAX - 1]);
@@ -133,6 +142,15 @@ struct expiry {
     bool due;
 };
 
+static bool remembered_is_expired(const struct remembered *record, uint64_t wall_ms)
+{
+    /* A time far in the future comes from a wrong clock, and would never expire. */
+    if (record->wall_ms > wall_ms) {
+        return record->wall_ms - wall_ms > REMEMBERED_MS;
+    }
+    return wall_ms - record->wall_ms > REMEMBERED_MS;
+}
+
 static int visit_expire(struct store_txn *txn, struct slice key, struct slice value, void *context)
 {
     struct expiry *expiry = context;
@@ -141,12 +159,7 @@ static int visit_expire(struct store_txn *txn, struct slice key, struct slice va
     if (!remembered_decode(value, &record)) {
         return STORE_ECORRUPT;
     }
-    /* A time far in the future comes from a wrong clock, and would never expire. */
-    const uint64_t distance_ms = record.wall_ms > expiry->wall_ms
-                                     ? record.wall_ms - expiry->wall_ms
-                                     : expiry->wall_ms - record.wall_ms;
-
-    if (record.wall_ms != 0 && distance_ms <= REMEMBERED_MS) {
+    if (record.wall_ms != 0 && !remembered_is_expired(&record, expiry->wall_ms)) {
         return STORE_OK;
     }
     expiry->due = true;
@@ -181,12 +194,17 @@ int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *i
 {
     struct slice stem = node;
     struct catalog_node found;
-    int rc = slice_take_suffix(&stem, SUBSTITUTE_SUFFIX) ? catalog_node_get(txn, node, &found)
-                                                         : STORE_ENOTFOUND;
 
     *is = false;
-    rc = rc != STORE_OK ? rc : catalog_node_read_retired(txn, &found, is);
-    return store_ignore_missing(rc);
+    if (!slice_take_suffix(&stem, SUBSTITUTE_SUFFIX)) {
+        return STORE_OK;
+    }
+    const int rc = catalog_node_get(txn, node, &found);
+
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    return store_ignore_missing(catalog_node_read_retired(txn, &found, is));
 }
 
 /* Returns true if the tie describes the current registration of a running member that does not
@@ -207,8 +225,11 @@ int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
     int rc = primary_node_is_substitute(txn, node, &substitute);
 
     *needed = false;
-    if (rc != STORE_OK || !substitute ||
-        (rc = catalog_services_begin(&services, txn, node)) != STORE_OK) {
+    if (rc != STORE_OK || !substitute) {
+        return rc;
+    }
+    rc = catalog_services_begin(&services, txn, node);
+    if (rc != STORE_OK) {
         return rc;
     }
     while (rc == STORE_OK && (rc = catalog_services_next(&services, &service)) == STORE_OK) {
@@ -221,7 +242,10 @@ int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
         rc = store_ignore_missing(rc);
     }
     catalog_scan_end(&services);
-    return obsolete->failed ? STORE_ENOMEM : store_ignore_missing(rc);
+    if (obsolete->failed) {
+        return STORE_ENOMEM;
+    }
+    return store_ignore_missing(rc);
 }
 
 /* Sets `*moves` if the instance must be moved to the node `substitute`. It loses its checks there,
@@ -240,6 +264,7 @@ static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
     if (!tie_outlives_node(tie->flags) || !catalog_name_valid(substitute)) {
         return STORE_OK;
     }
+    assert(prefix.size + tie->service_id.size <= sizeof(id));
     memcpy(id, prefix.data, prefix.size);
     memcpy(id + prefix.size, tie->service_id.data, tie->service_id.size);
     int rc = catalog_check_get(txn, tie->node, slice_from(id, prefix.size + tie->service_id.size),
@@ -254,8 +279,14 @@ static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
     }
     /* Never take over a real node that happens to have this name. */
     rc = catalog_node_get(txn, substitute, &node);
-    *moves = rc == STORE_ENOTFOUND;
-    return rc == STORE_OK ? catalog_node_read_retired(txn, &node, moves) : store_ignore_missing(rc);
+    if (rc == STORE_ENOTFOUND) {
+        *moves = true;
+        return STORE_OK;
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return catalog_node_read_retired(txn, &node, moves);
 }
 
 /* Remembers a tie, which must not borrow from the store. If its instance must be moved, appends its
@@ -269,7 +300,10 @@ static int instance_departs(struct store_txn *txn, uint64_t index, struct primar
     record.tie.flags = 0;
     int rc = remembered_put(txn, &record);
 
-    rc = rc != STORE_OK ? rc : instance_moves(txn, &tie, substitute, &moves);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = instance_moves(txn, &tie, substitute, &moves);
     if (rc != STORE_OK || !moves) {
         return rc;
     }
@@ -290,42 +324,54 @@ static int node_copy_ties(struct store_txn *txn, struct slice node, struct buffe
     struct primary_scan scan;
     struct primary_tie tie;
     int rc = primary_scan_node(&scan, txn, node);
-    struct buffer record = {0};
 
     if (rc != STORE_OK) {
         return rc;
     }
     while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         if ((tie.flags & (PRIMARY_DECLARED | PRIMARY_MOVED)) == 0) {
-            buffer_clear(&record);
-            primary_tie_encode(&record, &tie);
-            buffer_put_string(out, buffer_slice(&record));
-            out->failed |= record.failed;
+            primary_tie_pack(out, &tie);
         }
     }
     primary_scan_end(&scan);
-    buffer_deinit(&record);
-    return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
+    if (out->failed) {
+        return STORE_ENOMEM;
+    }
+    return store_ignore_missing(rc);
+}
+
+/* Calls instance_departs for each of `ties`, which come from node_copy_ties. */
+static int instances_depart(struct store_txn *txn, uint64_t index, struct slice ties,
+                            struct slice substitute, struct buffer *moving)
+{
+    for (struct reader it = reader_from(ties); !reader_done(&it);) {
+        struct primary_tie tie;
+        const bool decoded = primary_tie_decode(reader_string(&it), &tie);
+
+        assert(decoded); /* The scan has decoded the same ties. */
+        const int rc = instance_departs(txn, index, tie, substitute, moving);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    return remembered_trim(txn);
 }
 
 int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
                          struct buffer *substitute, struct buffer *moving)
 {
     struct buffer ties = {0};
-    struct primary_tie tie;
 
     buffer_append_slice(substitute, node);
     buffer_append_slice(substitute, SUBSTITUTE_SUFFIX);
-    int rc = substitute->failed ? STORE_ENOMEM : node_copy_ties(txn, node, &ties);
-
-    for (struct reader it = reader_from(buffer_slice(&ties));
-         rc == STORE_OK && !reader_done(&it);) {
-        rc = primary_tie_decode(reader_string(&it), &tie)
-                 ? instance_departs(txn, index, tie, buffer_slice(substitute), moving)
-                 : STORE_ECORRUPT;
+    if (substitute->failed) {
+        return STORE_ENOMEM;
     }
+    int rc = node_copy_ties(txn, node, &ties);
+
     if (rc == STORE_OK && ties.size > 0) {
-        rc = remembered_trim(txn);
+        rc = instances_depart(txn, index, buffer_slice(&ties), buffer_slice(substitute), moving);
     }
     buffer_deinit(&ties);
     return rc;

@@ -17,7 +17,20 @@ int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes)
     if (bytes->failed) {
         return STORE_ENOMEM;
     }
-    return primary_tie_decode(buffer_slice(bytes), tie) ? STORE_OK : STORE_ECORRUPT;
+    if (!primary_tie_decode(buffer_slice(bytes), tie)) {
+        return STORE_ECORRUPT;
+    }
+    return STORE_OK;
+}
+
+void primary_tie_pack(struct buffer *out, const struct primary_tie *tie)
+{
+    struct buffer record = {0};
+
+    primary_tie_encode(&record, tie);
+    buffer_put_string(out, buffer_slice(&record));
+    out->failed |= record.failed;
+    buffer_deinit(&record);
 }
 
 static void tie_report(const struct primary_update *update, enum journal_kind kind,
@@ -42,20 +55,28 @@ static void tie_report(const struct primary_update *update, enum journal_kind ki
  * report says if the instance has merely been deregistered, or if the lock has become free. */
 static int tie_report_admitted(const struct primary_update *update, const struct primary_tie *tie)
 {
+    enum journal_kind kind = JOURNAL_PRIMARY_ADMITTED;
+    enum journal_cause cause = JOURNAL_NO_CAUSE;
     struct catalog_service service;
     struct slice prefix;
-    bool former = false;
     int rc = catalog_service_get(update->txn, tie->node, tie->service_id, &service);
-    const bool removed = rc == STORE_ENOTFOUND;
 
-    if ((removed || (rc == STORE_OK && tie->holder.size == 0)) &&
+    if (rc == STORE_ENOTFOUND) {
+        kind = JOURNAL_PRIMARY_REMOVED;
+    } else if (rc != STORE_OK) {
+        return rc;
+    }
+    if ((kind == JOURNAL_PRIMARY_REMOVED || tie->holder.size == 0) &&
         patroni_leader_key(tie->leader_key, &prefix)) {
         rc = claim_find(update->txn, CLAIM_FORMER, prefix, tie->member);
-        former = rc == STORE_OK;
+        if (rc == STORE_OK) {
+            cause = JOURNAL_NOT_DEMOTED;
+        } else if (rc != STORE_ENOTFOUND) {
+            return rc;
+        }
     }
-    tie_report(update, removed ? JOURNAL_PRIMARY_REMOVED : JOURNAL_PRIMARY_ADMITTED,
-               former ? JOURNAL_NOT_DEMOTED : JOURNAL_NO_CAUSE, tie);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    tie_report(update, kind, cause, tie);
+    return STORE_OK;
 }
 
 /* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
@@ -71,38 +92,62 @@ static int tie_touch_service(const struct primary_update *update, const struct p
     change.services = true;
     int rc = catalog_change_touch_service(&change, tie->service);
 
-    rc = rc != STORE_OK ? rc : catalog_change_finish(&change, tie->node);
+    if (rc == STORE_OK) {
+        rc = catalog_change_finish(&change, tie->node);
+    }
     catalog_change_deinit(&change);
     assert(ended.size == 0); /* No session can have ended, because no check has changed. */
     return rc;
 }
 
-/* Publishes a change to a tie: records important changes of its flags in the journal and the log,
- * and advances the indexes that wake blocking queries. `before` holds the tie's previous flags. */
+/* Records the important changes of a tie's flags in the journal and the log. */
+static int tie_report_changes(const struct primary_update *update, const struct primary_tie *tie,
+                              unsigned before)
+{
+    const bool was_stale = primary_is_stale_claim(before);
+    const bool is_stale = primary_is_stale_claim(tie->flags);
+
+    if (was_stale && !is_stale) {
+        const int rc = tie_report_admitted(update, tie);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    if (is_stale && !was_stale) {
+        tie_report(update, JOURNAL_PRIMARY_OMITTED, JOURNAL_NO_CAUSE, tie);
+    }
+    if ((tie->flags & PRIMARY_KEPT) != 0 && (before & PRIMARY_KEPT) == 0) {
+        tie_report(update, JOURNAL_PRIMARY_KEPT, JOURNAL_NO_CAUSE, tie);
+    }
+    return STORE_OK;
+}
+
+/* Publishes a change to a tie: reports it, and advances the indexes that wake blocking queries.
+ * `before` holds the tie's previous flags. */
 static int tie_announce(const struct primary_update *update, const struct primary_tie *tie,
                         unsigned before)
 {
-    const unsigned changed = tie->flags ^ before;
     struct catalog_key node;
     const bool valid = catalog_key_begin(&node, tie->node);
 
     assert(valid); /* Validated by primary_tie_decode. */
-    int rc = STORE_OK;
+    int rc = tie_report_changes(update, tie, before);
 
-    if (primary_is_stale_claim(before) && !primary_is_stale_claim(tie->flags)) {
-        rc = tie_report_admitted(update, tie);
-    } else if (!primary_is_stale_claim(before) && primary_is_stale_claim(tie->flags)) {
-        tie_report(update, JOURNAL_PRIMARY_OMITTED, JOURNAL_NO_CAUSE, tie);
-    }
-    if ((changed & tie->flags & PRIMARY_KEPT) != 0) {
-        tie_report(update, JOURNAL_PRIMARY_KEPT, JOURNAL_NO_CAUSE, tie);
+    if (rc != STORE_OK) {
+        return rc;
     }
     store_note(update->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
     store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);
     store_note(update->txn, STORE_TOPIC_SERVICE_TIE, tie->service);
-    rc = rc != STORE_OK ? rc : store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
-
-    return rc != STORE_OK || (changed & VISIBLE_FLAGS) == 0 ? rc : tie_touch_service(update, tie);
+    rc = store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if ((tie->flags & VISIBLE_FLAGS) == (before & VISIBLE_FLAGS)) {
+        return STORE_OK;
+    }
+    return tie_touch_service(update, tie);
 }
 
 int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie)
@@ -113,26 +158,42 @@ int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie)
                      primary_key_of_tie(&value, tie->node, tie->service_id));
 }
 
-int primary_tie_put(const struct primary_update *update, struct primary_tie tie)
+/* Stores `tie`, which borrows from its encoding `bytes`. */
+static int tie_put_encoded(const struct primary_update *update, const struct primary_tie *tie,
+                           struct slice bytes)
 {
     struct primary_tie before = {.flags = 0};
     struct primary_key key;
+    struct slice stored;
+    const struct slice at = primary_key_of_tie(&key, tie->node, tie->service_id);
+    int rc = store_get(update->txn, STORE_PRIMARY, at, &stored);
+
+    if (rc == STORE_OK && slice_equal(stored, bytes)) {
+        return STORE_OK;
+    }
+    if (rc == STORE_OK && !primary_tie_decode(stored, &before)) {
+        return STORE_ECORRUPT;
+    }
+    if (rc == STORE_ENOTFOUND) {
+        rc = primary_tie_list(update->txn, tie);
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = store_put(update->txn, STORE_PRIMARY, at, bytes);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return tie_announce(update, tie, before.flags);
+}
+
+int primary_tie_put(const struct primary_update *update, struct primary_tie tie)
+{
     struct buffer bytes = {0};
-    struct slice stored = SLICE_EMPTY;
-    const struct slice at = primary_key_of_tie(&key, tie.node, tie.service_id);
     int rc = primary_tie_detach(&tie, &bytes);
 
-    rc = rc != STORE_OK ? rc : store_get(update->txn, STORE_PRIMARY, at, &stored);
-    const bool same = rc == STORE_OK && slice_equal(stored, buffer_slice(&bytes));
-
-    if (rc == STORE_ENOTFOUND) {
-        rc = primary_tie_list(update->txn, &tie);
-    } else if (rc == STORE_OK && !primary_tie_decode(stored, &before)) {
-        rc = STORE_ECORRUPT;
-    }
-    if (rc == STORE_OK && !same) {
-        rc = store_put(update->txn, STORE_PRIMARY, at, buffer_slice(&bytes));
-        rc = rc != STORE_OK ? rc : tie_announce(update, &tie, before.flags);
+    if (rc == STORE_OK) {
+        rc = tie_put_encoded(update, &tie, buffer_slice(&bytes));
     }
     buffer_deinit(&bytes);
     return rc;
@@ -148,8 +209,11 @@ int primary_tie_remove(struct primary_update *update, struct primary_tie tie)
         rc = store_delete(update->txn, STORE_PRIMARY,
                           primary_key_of_tie(&key, tie.node, tie.service_id));
     }
+    if (rc == STORE_ENOTFOUND) {
+        return STORE_ECORRUPT; /* Every stored tie has both records. */
+    }
     if (rc != STORE_OK) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        return rc;
     }
     primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
     tie.flags = 0;

@@ -4,22 +4,15 @@
  * An update has two steps. The first creates or removes the tie of each instance that a command
  * affected, and collects the leader keys involved. The second recomputes the flags of all ties to
  * each of those keys. Both steps run after the command, so that they never see half of its
- * effect. */
+ * effect. primary_rule.c has the rule that the second step applies. */
 
 #include "server/state/primary/primary_write.h"
 
+#include "kv/util/macros.h"
 #include "server/state/patroni/patroni.h"
 #include "server/state/primary/primary_internal.h"
 
 /* --- following a command --- */
-
-/* Starts an update, which primary_update_finish must end, and sets `*on` if the rule is on. */
-static int update_begin(struct primary_update *update, const struct primary_write *write, bool *on)
-{
-    *on = false;
-    *update = (struct primary_update){.write = write, .txn = write->txn};
-    return primary_is_on(write->txn, on);
-}
 
 /* Updates an instance that a member key with this `prefix` may describe. Patroni rewrites that key
  * every few seconds, so an instance that is already tied through it is skipped. */
@@ -34,8 +27,10 @@ static int follow_copy(struct primary_update *update, struct slice prefix, struc
         patroni_leader_key(tie.leader_key, &tied_prefix) && slice_equal(tied_prefix, prefix)) {
         return STORE_OK;
     }
-    return store_ignore_missing(rc) != STORE_OK ? rc
-                                                : primary_instance_update(update, node, service_id);
+    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    return primary_instance_update(update, node, service_id);
 }
 
 static int follow_member_key(struct primary_update *update, struct slice key)
@@ -89,7 +84,10 @@ static int follow_node(struct primary_update *update, enum store_topic topic, st
         }
     }
     primary_scan_end(&scan);
-    rc = ids.failed ? STORE_ENOMEM : store_ignore_missing(rc);
+    rc = store_ignore_missing(rc);
+    if (ids.failed) {
+        rc = STORE_ENOMEM;
+    }
     for (struct reader it = reader_from(buffer_slice(&ids)); rc == STORE_OK && !reader_done(&it);) {
         rc = primary_instance_update(update, node, reader_string(&it));
     }
@@ -133,7 +131,10 @@ static int follow_change(struct primary_update *update, enum store_topic topic, 
     if (patroni_leader_key(key, &prefix)) {
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
-    return primary_is_member_key(key) ? follow_member_key(update, key) : STORE_OK;
+    if (primary_is_member_key(key)) {
+        return follow_member_key(update, key);
+    }
+    return STORE_OK;
 }
 
 static bool change_matters(enum store_topic topic, struct slice key)
@@ -147,15 +148,53 @@ static bool change_matters(enum store_topic topic, struct slice key)
     return topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_TIE_HEALTH;
 }
 
+/* The first step: updates the ties of the affected instances, and collects their clusters. */
+static int follow_changes(struct primary_update *update, struct slice changes)
+{
+    enum store_topic topic;
+    struct slice key;
+
+    /* Update the index of member keys first, because the instances are looked up in it. */
+    for (struct reader it = reader_from(changes); store_changes_next(&it, &topic, &key);) {
+        if (topic != STORE_TOPIC_KV || !primary_is_member_key(key)) {
+            continue;
+        }
+        const int rc = primary_member_update(update, key);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    for (struct reader it = reader_from(changes); store_changes_next(&it, &topic, &key);) {
+        const int rc = follow_change(update, topic, key);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    return STORE_OK;
+}
+
+static int follow_if_on(const struct primary_write *write, struct slice changes)
+{
+    struct primary_update update = {.write = write, .txn = write->txn};
+    bool on;
+    const int rc = primary_is_on(write->txn, &on);
+
+    if (rc != STORE_OK || !on) {
+        return rc;
+    }
+    return primary_update_finish(&update, follow_changes(&update, changes));
+}
+
 int primary_follow(const struct primary_write *write, size_t mark)
 {
-    struct primary_update update;
     /* A copy of the transaction's relevant changes, because updating the ties appends to the
      * original list. */
     struct buffer changes = {0};
     enum store_topic topic;
     struct slice key;
-    bool on;
+    int rc = STORE_OK;
 
     if (write->txn->changes.failed) {
         return STORE_ENOMEM;
@@ -167,26 +206,13 @@ int primary_follow(const struct primary_write *write, size_t mark)
             buffer_put_string(&changes, key);
         }
     }
-    if (changes.size == 0 && !changes.failed) {
-        return STORE_OK;
-    }
-    int rc = update_begin(&update, write, &on);
-
-    rc = changes.failed ? STORE_ENOMEM : rc;
-    /* Update the index of member keys first, because the instances are looked up in it. */
-    for (struct reader it = reader_from(buffer_slice(&changes));
-         rc == STORE_OK && on && store_changes_next(&it, &topic, &key);) {
-        if (topic == STORE_TOPIC_KV && primary_is_member_key(key)) {
-            rc = primary_member_update(&update, key);
-        }
-    }
-
-    for (struct reader it = reader_from(buffer_slice(&changes));
-         rc == STORE_OK && on && store_changes_next(&it, &topic, &key);) {
-        rc = follow_change(&update, topic, key);
+    if (changes.failed) {
+        rc = STORE_ENOMEM;
+    } else if (changes.size > 0) {
+        rc = follow_if_on(write, buffer_slice(&changes));
     }
     buffer_deinit(&changes);
-    return primary_update_finish(&update, rc);
+    return rc;
 }
 
 /* --- all ties at once --- */
@@ -204,7 +230,10 @@ static int visit_untie(struct store_txn *txn, struct slice key, struct slice val
 
     (void)txn;
     (void)key;
-    return primary_tie_decode(value, &tie) ? primary_tie_remove(context, tie) : STORE_ECORRUPT;
+    if (!primary_tie_decode(value, &tie)) {
+        return STORE_ECORRUPT;
+    }
+    return primary_tie_remove(context, tie);
 }
 
 static int visit_member_key(struct store_txn *txn, struct slice key, struct slice value,
@@ -217,7 +246,10 @@ static int visit_member_key(struct store_txn *txn, struct slice key, struct slic
     }
     const struct slice locked = slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES);
 
-    return primary_is_member_key(locked) ? primary_member_update(context, locked) : STORE_OK;
+    if (!primary_is_member_key(locked)) {
+        return STORE_OK;
+    }
+    return primary_member_update(context, locked);
 }
 
 /* Handles one stored tie. Adds it to the list of ties of its leader key, and then updates or
@@ -226,7 +258,7 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
 {
     struct primary_update *update = context;
     struct primary_tie tie;
-    bool fits = true;
+    bool fits;
 
     (void)key;
     if (!primary_tie_decode(value, &tie)) {
@@ -237,12 +269,22 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
     tie.flags &= ~(unsigned)PRIMARY_KEPT;
     int rc = primary_instance_fits(txn, &tie, &fits);
 
-    rc = rc != STORE_OK ? rc : primary_tie_list(txn, &tie);
-    if (rc != STORE_OK || !fits) {
-        return rc != STORE_OK ? rc : primary_tie_remove(update, tie);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    /* primary_tie_remove expects a listed tie too. */
+    rc = primary_tie_list(txn, &tie);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!fits) {
+        return primary_tie_remove(update, tie);
     }
     rc = primary_tie_put(update, tie);
-    return rc != STORE_OK ? rc : primary_instance_update(update, tie.node, tie.service_id);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return primary_instance_update(update, tie.node, tie.service_id);
 }
 
 static int visit_instance(struct store_txn *txn, struct slice key, struct slice value,
@@ -254,58 +296,94 @@ static int visit_instance(struct store_txn *txn, struct slice key, struct slice 
     if (!catalog_service_decode(value, &service)) {
         return STORE_ECORRUPT;
     }
-    return primary_concerns(&service) ? primary_instance_update_key(context, key) : STORE_OK;
+    if (!primary_concerns(&service)) {
+        return STORE_OK;
+    }
+    return primary_instance_update_key(context, key);
+}
+
+static int visit_records(struct primary_update *update, enum primary_record record,
+                         store_visit_each visit)
+{
+    const char prefix = (char)record;
+
+    return store_visit(update->txn, STORE_PRIMARY, slice_from(&prefix, 1), visit, update);
+}
+
+/* The first step for all instances: replaces the derived records, and collects the clusters. */
+static int rebuild_instances(struct primary_update *update)
+{
+    static const enum primary_record derived[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
+                                                  PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
+    int rc;
+
+    for (size_t i = 0; i < ARRAY_COUNT(derived); i++) {
+        rc = visit_records(update, derived[i], visit_delete);
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    rc = store_visit(update->txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, update);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = visit_records(update, PRIMARY_RECORD_TIE, visit_tie);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return store_visit(update->txn, STORE_SERVICE, SLICE_EMPTY, visit_instance, update);
 }
 
 int primary_rebuild(const struct primary_write *write)
 {
-    static const char derived[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
-                                   PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
-    static const char ties = PRIMARY_RECORD_TIE;
-    struct primary_update update;
-    struct store_txn *txn = write->txn;
+    struct primary_update update = {.write = write, .txn = write->txn};
     bool on;
-    int rc = update_begin(&update, write, &on);
+    int rc = primary_is_on(write->txn, &on);
 
-    store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
-    if (rc != STORE_OK || !on) {
-        return rc != STORE_OK ? rc : store_table_clear(txn, STORE_PRIMARY);
+    if (rc != STORE_OK) {
+        return rc;
     }
-    rc = store_index_set(txn, PRIMARY_INDEX, write->index);
-    for (size_t i = 0; rc == STORE_OK && i < sizeof(derived); i++) {
-        rc = store_visit(txn, STORE_PRIMARY, slice_from(&derived[i], 1), visit_delete, NULL);
+    store_note(write->txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+    if (!on) {
+        return store_table_clear(write->txn, STORE_PRIMARY);
     }
-    if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, &update);
+    rc = store_index_set(write->txn, PRIMARY_INDEX, write->index);
+    if (rc != STORE_OK) {
+        return rc;
     }
-    if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_PRIMARY, slice_from(&ties, 1), visit_tie, &update);
+    return primary_update_finish(&update, rebuild_instances(&update));
+}
+
+/* Removes the ties one by one, so that each change is published. */
+static int switch_off(const struct primary_write *write)
+{
+    struct primary_update update = {.write = write, .txn = write->txn};
+    const int rc =
+        primary_update_finish(&update, visit_records(&update, PRIMARY_RECORD_TIE, visit_untie));
+
+    if (rc != STORE_OK) {
+        return rc;
     }
-    if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_SERVICE, SLICE_EMPTY, visit_instance, &update);
-    }
-    return primary_update_finish(&update, rc);
+    return store_delete(write->txn, STORE_SETTING, PRIMARY_SETTING);
 }
 
 int primary_switch(const struct primary_write *write, bool on)
 {
-    static const char ties = PRIMARY_RECORD_TIE;
-    struct primary_update update;
-    struct store_txn *txn = write->txn;
     bool was_on;
-    int rc = update_begin(&update, write, &was_on);
+    int rc = primary_is_on(write->txn, &was_on);
 
     if (rc != STORE_OK || on == was_on) {
         return rc;
     }
     if (on) {
-        rc = store_put(txn, STORE_SETTING, PRIMARY_SETTING, SLICE_EMPTY);
+        rc = store_put(write->txn, STORE_SETTING, PRIMARY_SETTING, SLICE_EMPTY);
     } else {
-        rc = store_visit(txn, STORE_PRIMARY, slice_from(&ties, 1), visit_untie, &update);
-        rc = primary_update_finish(&update, rc);
-        rc = rc != STORE_OK ? rc : store_delete(txn, STORE_SETTING, PRIMARY_SETTING);
+        rc = switch_off(write);
     }
-    return rc != STORE_OK ? rc : primary_rebuild(write);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return primary_rebuild(write);
 }
 
 bool primary_record_valid(struct slice key, struct slice value)

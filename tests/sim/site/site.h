@@ -231,6 +231,7 @@ void fault_forge(void);
 enum check {
     CHECK_GUARANTEE,
     CHECK_HOLDER,
+    CHECK_TIES,
     CHECK_DNS,
     CHECK_START,
     CHECK_CATALOG,

@@ -40,6 +40,7 @@ static struct {
 } checks[CHECKS] = {
     [CHECK_GUARANTEE] = {.name = "guarantee", .allowed = SECOND},
     [CHECK_HOLDER] = {.name = "holder"},
+    [CHECK_TIES] = {.name = "ties"},
     [CHECK_DNS] = {.name = "dns", .allowed = CONVERGENCE},
     [CHECK_START] = {.name = "start"},
     [CHECK_CATALOG] = {.name = "catalog", .allowed = CONVERGENCE},
@@ -425,6 +426,62 @@ static void read_holder(struct store_txn *txn, const struct node *member)
     primary_scan_end(&scan);
 }
 
+/* Returns the invariant that the tie breaks, or NULL. `member` holds the lock, or is NULL. */
+static const char *tie_violation(struct store_txn *txn, const struct primary_tie *tie,
+                                 const struct node *member)
+{
+    const bool holds = (tie->flags & PRIMARY_HOLDER) != 0;
+    const bool omitted = (tie->flags & PRIMARY_OMITTED) != 0;
+    const bool named =
+        member != NULL && slice_equal(tie->member, slice_from_text(member->host->name));
+    struct catalog_check serf;
+    struct session session;
+
+    if (holds && (omitted || !named)) {
+        return "is marked as the holder, but is omitted or does not hold the lock";
+    }
+    if (omitted && member == NULL) {
+        return "is omitted, although the lock is free";
+    }
+    if (member != NULL && !named && (tie->flags & PRIMARY_TAGGED) != 0 && !omitted) {
+        return "keeps its leader tag, although another member holds the lock";
+    }
+    if ((tie->flags & PRIMARY_LEADING) != 0 && !holds) {
+        return "is leading without the lock";
+    }
+    if ((tie->flags & PRIMARY_KEPT) == 0) {
+        return NULL;
+    }
+    if ((tie->flags & PRIMARY_OUTDATED) != 0 || session_get(txn, &tie->session, &session) != 0) {
+        return "is kept, although it is outdated or its session has ended";
+    }
+    if (catalog_check_get(txn, tie->node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &serf) != 0 ||
+        !catalog_check_is_critical(&serf)) {
+        return "is kept, although its node has not failed";
+    }
+    return NULL;
+}
+
+/* Checks that the stored ties agree with the lock, the sessions and the catalog. */
+static void read_ties(struct store_txn *txn, const struct node *member)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    if (primary_scan_cluster(&scan, txn, SLICE_LITERAL(LEADER_KEY)) != STORE_OK) {
+        return;
+    }
+    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+        const char *violation = tie_violation(txn, &tie, member);
+
+        if (violation != NULL && check_exceeds(CHECK_TIES, 1)) {
+            fail("ties: the instance %.*s on %.*s %s", (int)tie.service_id.size,
+                 tie.service_id.data, (int)tie.node.size, tie.node.data, violation);
+        }
+    }
+    primary_scan_end(&scan);
+}
+
 static void read_catalog(void)
 {
     const struct node *found = NULL;
@@ -446,6 +503,7 @@ static void read_catalog(void)
             read_holder(&txn, node);
         }
     }
+    read_ties(&txn, found);
     store_read_end(&txn);
     if (found != holder) {
         trace("the lock belongs to %s", found == NULL ? "nobody" : found->host->name);

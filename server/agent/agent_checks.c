@@ -81,9 +81,14 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     if (same_status && slice_equal(buffer_slice(&check->output), output)) {
         return;
     }
-    /* The servers predict what Patroni will do from a few fields of its response. */
-    const bool urgent = first_reason || patroni_check_digest(output) !=
-                                            patroni_check_digest(buffer_slice(&check->output));
+    /* The servers predict what Patroni will do from a few fields of its response. They recognize
+     * blocked replay by several responses with the same position, and also need to see its end. */
+    const struct slice previous = buffer_slice(&check->output);
+    const bool was_blocked = check->replay_blocked;
+
+    check->replay_blocked = patroni_check_is_blocked(previous, output, was_blocked);
+    const bool urgent = first_reason || was_blocked || check->replay_blocked ||
+                        patroni_check_digest(output) != patroni_check_digest(previous);
 
     buffer_clear(&check->output);
     buffer_append_slice(&check->output, output);

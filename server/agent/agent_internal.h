@@ -192,8 +192,9 @@ struct agent_check {
     bool deleted;
     /* Only the output has changed. The agent sends it to the catalog at output_due_ms. */
     bool output_deferred;
-    bool ran;      /* False while agent_resync() waits for this check to run. */
-    bool reported; /* A client has updated this TTL check since it was registered. */
+    bool replay_blocked; /* the last result of patroni_check_is_blocked */
+    bool ran;            /* False while agent_resync() waits for this check to run. */
+    bool reported;       /* A client has updated this TTL check since it was registered. */
     /* True if the check has had no result since the agent started. The catalog may still have the
      * result from before the restart. */
     bool awaits_result;

@@ -308,6 +308,8 @@ static const struct cli_command usage_commands[] = {
 static const struct cli_option patroni_dismiss_options[] = {
     {"no-replica", CLI_SWITCH, NULL,
      "Accepts that the cluster has no replica. Use instead of MEMBER."},
+    {"no-service", CLI_SWITCH, NULL,
+     "Accepts that the cluster has no service in DNS. Use instead of MEMBER."},
     CLI_END,
 };
 static const struct cli_command patroni_commands[] = {
@@ -315,7 +317,7 @@ static const struct cli_command patroni_commands[] = {
      .synopsis = "Ends the warning about a former primary that will not report again",
      .arguments = "[options] LEADER-KEY [MEMBER]",
      .about = "First make sure that PostgreSQL on that member is stopped or read-only. The token "
-              "needs write access to the leader key. See docs/reference/patroni-status.md.",
+              "needs write access to the cluster's keys. See docs/reference/patroni-status.md.",
      .options = patroni_dismiss_options,
      .arguments_max = 2,
      .examples = "operator patroni dismiss service/billing/leader db-3",

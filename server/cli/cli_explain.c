@@ -303,16 +303,22 @@ int cli_explain(const struct cli_call *call)
 int cli_patroni_dismiss(const struct cli_call *call)
 {
     const bool no_replica = cli_option_on(call, "no-replica");
+    const bool no_service = cli_option_on(call, "no-service");
     struct buffer path = {0};
     struct errmsg err = {"out of memory"};
 
-    if (call->argc != (no_replica ? 1 : 2)) {
-        return cli_misuse(call, "Specify the leader key, and either a member or -no-replica.");
+    if (call->argc == 0 || (call->argc == 2) + no_replica + no_service != 1) {
+        return cli_misuse(call,
+                          "Specify the leader key, and a member, -no-replica or -no-service.");
     }
     buffer_append_text(&path, "/v1/operator/patroni/dismiss?key=");
     cli_put_escaped(&path, call->argv[0] + (call->argv[0][0] == '/'));
-    buffer_append_text(&path, no_replica ? "&no-replica" : "&member=");
-    cli_put_escaped(&path, no_replica ? "" : call->argv[1]);
+    if (call->argc == 2) {
+        buffer_append_text(&path, "&member=");
+        cli_put_escaped(&path, call->argv[1]);
+    } else {
+        buffer_append_text(&path, no_replica ? "&no-replica" : "&no-service");
+    }
     if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error dismissing the warning: %s", err.text);
     }

@@ -85,6 +85,7 @@ static void fuzz_predict(struct slice input)
     struct prediction prediction;
 
     (void)patroni_check_digest(input);
+    (void)patroni_check_is_blocked(input, input, false);
     assert(patroni_json_milliseconds(input) >= 0);
     patroni_history_add_status(&history, &entry, 1);
     patroni_history_add_member(&history, SLICE_LITERAL("b"), &entry, 1);

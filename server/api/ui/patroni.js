@@ -60,14 +60,20 @@ export const problemsOf = (clusters) =>
 
 /** Returns the critical checks that mean trouble. A service for replicas fails its check on the
  * primary, and the reverse, by design: Patroni answers 503 on the path of a role that the member
- * does not have. The rule is that of check_reflects_role in the audit. */
+ * does not have. It also does so for a replica with the tag noloadbalance. The rules are those of
+ * check_reflects_role and check_reflects_tag in the audit. */
 export function unexpected(failing, clusters) {
   const expected = new Set(
     clusters.flatMap(({ Holder, Members }) =>
       Members.map((member) => `${member.Name === Holder ? "replica" : "primary"} ${member.Node}`),
     ),
   );
+  const isWithheld = ({ Output }) =>
+    [/"noloadbalance": ?true/, /"state": ?"running"/, /"role": ?"replica"/].every((pattern) =>
+      pattern.test(Output),
+    );
   return failing.filter((check) => {
+    if (isWithheld(check)) return false;
     const url =
       !check.Output && check.Type === "http"
         ? "/replica"

@@ -15,7 +15,9 @@
 #include "server/diagnostics/explain/explain.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/net/pki/certificate_report.h"
+#include "server/state/commands/txn.h"
 #include "server/state/json/record_json.h"
+#include "server/state/patroni/patroni_read.h"
 
 /* maximum number of store entries examined for one chunk of a response */
 enum { JOURNAL_CHUNK_ENTRIES = 4096 };
@@ -361,19 +363,47 @@ static void patroni_on_dismissed(struct http_request *request, const struct comm
     }
 }
 
+/* Encodes a transaction that creates the key PATRONI_NO_SERVICE if the leader key exists. Returns
+ * false if `leader_key` cannot be Patroni's. */
+static bool dismiss_no_service(struct buffer *command, struct slice leader_key)
+{
+    struct patroni_key bytes;
+    struct buffer ops = {0};
+    struct slice prefix;
+
+    if (!patroni_leader_key(leader_key, &prefix)) {
+        return false;
+    }
+    const struct slice key = patroni_key(&bytes, prefix, PATRONI_NO_SERVICE, SLICE_EMPTY);
+
+    txn_op_encode(&ops, &(struct txn_op){.kind = TXN_KV, .verb = TXN_GET, .key = leader_key});
+    txn_op_encode(&ops, &(struct txn_op){.kind = TXN_KV, .verb = TXN_SET, .key = key});
+    command_encode_txn(command, buffer_slice(&ops));
+    command->failed |= ops.failed;
+    buffer_deinit(&ops);
+    return key.size > 0;
+}
+
 static void journal_dismiss(struct http_request *request)
 {
     const struct claim_dismissal dismissal = {.leader_key = http_param_value(request, "key"),
                                               .member = http_param_value(request, "member")};
+    const bool no_service = http_has_param(request, "no-service");
 
     if (dismissal.leader_key.size == 0 ||
-        (dismissal.member.size > 0) == http_has_param(request, "no-replica")) {
+        (dismissal.member.size > 0) + http_has_param(request, "no-replica") + no_service != 1) {
         http_reply_error(request, 400,
-                         "Specify ?key with the leader key, and either ?member or ?no-replica");
+                         "Specify ?key with the leader key, and one of ?member, ?no-replica and "
+                         "?no-service");
     } else if (http_check_datacenter(request, 0)) {
         struct buffer *command = http_command(request);
 
-        command_encode_dismiss(command, &dismissal);
+        if (!no_service) {
+            command_encode_dismiss(command, &dismissal);
+        } else if (!dismiss_no_service(command, dismissal.leader_key)) {
+            http_reply_error(request, 400, "?key is not the leader key of a Patroni cluster");
+            return;
+        }
         http_write_start(request, command, patroni_on_dismissed);
     }
 }

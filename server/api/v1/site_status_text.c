@@ -172,6 +172,10 @@ static void put_member(struct buffer *out, const json_t *member)
     if (has_text(member, "State", "running") && json_object_get(member, "LagBytes") != NULL) {
         buffer_append_text(out, ", lag ");
         put_size(out, json_get_u64(member, "LagBytes"));
+        if (json_object_get(member, "ReplayLagBytes") != NULL) {
+            buffer_append_text(out, ", replay lag ");
+            put_size(out, json_get_u64(member, "ReplayLagBytes"));
+        }
     }
     if (json_is_true(json_object_get(member, "Synchronous"))) {
         buffer_append_text(out, ", synchronous");

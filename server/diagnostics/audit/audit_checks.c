@@ -6,6 +6,8 @@
 #include "kv/util/macros.h"
 #include "server/diagnostics/audit/audit_internal.h"
 #include "server/replica/replica.h"
+#include "server/state/patroni/patroni_api.h"
+#include "server/state/patroni/patroni_json.h"
 
 enum { STEP_CHECKS = 1024 };
 
@@ -61,6 +63,16 @@ static bool check_reflects_role(const struct audit_round *round, const struct ca
     return false;
 }
 
+/* Returns true if Patroni fails the check of a running replica because of its tag noloadbalance. */
+static bool check_reflects_tag(const struct catalog_check *check)
+{
+    const struct slice body = patroni_check_body(check->output);
+    const struct slice tags = patroni_json_find(body, "tags");
+
+    return patroni_json_truthy(patroni_json_find(tags, "noloadbalance")) &&
+           patroni_api_is_replica(body) && patroni_check_contact(check->output) == PATRONI_RESPONDS;
+}
+
 static void check_evaluate(struct audit_round *round, const struct catalog_check *check)
 {
     char node[AUDIT_DETAIL_BYTES_MAX];
@@ -69,7 +81,8 @@ static void check_evaluate(struct audit_round *round, const struct catalog_check
     if (!catalog_check_is_critical(check) || slice_equal(check->id, SLICE_LITERAL("serfHealth")) ||
         slice_equal(check->id, SLICE_LITERAL("_node_maintenance")) ||
         slice_starts_with(check->id, SLICE_LITERAL("_service_maintenance:")) ||
-        check_reflects_role(round, check) || !slice_copy_text(check->node, node, sizeof(node))) {
+        check_reflects_role(round, check) || check_reflects_tag(check) ||
+        !slice_copy_text(check->node, node, sizeof(node))) {
         return;
     }
     /* The leftovers of one application must not displace the hosts' findings, which come later. */

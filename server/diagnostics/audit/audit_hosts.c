@@ -27,8 +27,6 @@ enum {
     SETTINGS_MAX = 128,     /* A report with more settings is refused. */
 };
 
-#define TOKEN_WARNING_MS (UINT64_C(30) * 24 * 3600 * 1000)
-
 /* --- asking --- */
 
 /* Returns true if the member is in the Raft configuration, and is not responding. */
@@ -201,7 +199,7 @@ static void host_check_token(struct audit_round *round, const struct audit_host 
         audit_add(&round->findings, AUDIT_TOKEN_UNKNOWN, subject, "%s", acl_use_name(use));
         return;
     }
-    if (acl_is_expired(expires_ms, wall_now_ms() + TOKEN_WARNING_MS)) {
+    if (acl_is_expired(expires_ms, wall_now_ms() + ACL_EXPIRY_WARNING_MS)) {
         audit_add(&round->findings, AUDIT_TOKEN_EXPIRING, subject, "%s", acl_use_name(use));
     }
     if (use == ACL_USE_AGENT &&

@@ -8,10 +8,14 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/primary/claim.h"
+#include "server/state/tables/acl.h"
 #include "session/session.h"
 
 /* Parsing takes most of the time, so a value counts as one record for this many bytes. */
 enum { PARSED_BYTES_PER_RECORD = 64 };
+/* Neither the wall clock nor a session's change of token notifies the index. A cluster with a token
+ * that expires is therefore evaluated this often. */
+enum { TOKEN_CHECK_MS = 60000 };
 
 /* Returns the value of a key, and counts the work of parsing it. The value is empty if the caller
  * may not see the key, or if it is too large. */
@@ -229,12 +233,61 @@ static void put_member_details(struct buffer *out, struct slice value)
     put_tags(out, value);
 }
 
-static void cluster_put_member(const struct patroni_cluster *cluster,
-                               const struct predict_report *member)
+/* Returns true if the session's token expires soon. A token that is not found may be one of a site,
+ * which never expires, or belong to another datacenter. */
+static bool cluster_token_expires(const struct patroni_cluster *cluster,
+                                  const struct session *session)
+{
+    struct acl_record token;
+
+    if (session->accessor.size == 0 ||
+        acl_get(cluster->txn, ACL_TOKEN, session->accessor, &token) != STORE_OK ||
+        token.expires_ms == 0) {
+        return false;
+    }
+    patroni_expire_at(cluster->view->now_ms + TOKEN_CHECK_MS, &cluster->health->expires_ms);
+    return acl_is_expired(token.expires_ms, wall_now_ms() + ACL_EXPIRY_WARNING_MS);
+}
+
+/* A member key that a session holds. */
+struct member_key {
+    struct slice name;
+    struct kv_entry entry;
+    struct session session;
+};
+
+static void cluster_read_member(struct patroni_cluster *cluster, const struct member_key *key)
+{
+    const struct slice value = cluster_admit(cluster, key->entry.key, key->entry.value);
+    struct predict_report *report = patroni_report_of(cluster, key->name);
+
+    cluster->members++;
+    if (slice_equal(key->name, cluster->holder)) {
+        cluster->holder_value = key->entry.value;
+    }
+    if (report != NULL) {
+        report->node = key->session.node;
+        report->value = value;
+        report->value_index = key->entry.modify_index;
+        report->token_expires = cluster_token_expires(cluster, &key->session);
+    }
+}
+
+/* Call it after the checks have been read, because they may have the position of the replay. */
+static void cluster_put_member(struct patroni_cluster *cluster, const struct member_key *key)
 {
     const struct predict_facts *facts = &cluster->facts;
+    const struct predict_report *member = patroni_report_of(cluster, key->name);
+    struct predict_report unexamined = {.name = key->name, .node = key->session.node};
     struct buffer *out = cluster->out;
 
+    if (member == NULL) {
+        unexamined.value = cluster_admit(cluster, key->entry.key, key->entry.value);
+        member = &unexamined;
+    }
+    if (member->value.size == 0 && !patroni_sees(cluster, key->entry.key)) {
+        return;
+    }
     json_open(out, '{');
     json_member_string(out, "Name", member->name);
     json_member_string(out, "Role", patroni_json_text(patroni_json_get(member->value, "role")));
@@ -255,48 +308,38 @@ static void cluster_put_member(const struct patroni_cluster *cluster,
         json_decref(standbys);
         /* The two positions are written at different times, so a replica can appear to be ahead. */
         if (own > 0 && leader > 0) {
-            json_member_u64(out, "LagBytes", own < leader ? leader - own : 0);
+            const struct patroni_replay replay = patroni_replay_of(member).replay;
+            const uint64_t lag = own < leader ? leader - own : 0;
+
+            json_member_u64(out, "LagBytes", lag);
+            if (replay.replayed > 0) {
+                json_member_u64(out, "ReplayLagBytes", lag + patroni_replay_backlog(replay));
+            }
         }
     }
     buffer_append_char(out, '}');
 }
 
-static int cluster_read_members(struct patroni_cluster *cluster)
+static int cluster_visit_members(struct patroni_cluster *cluster,
+                                 void (*visit)(struct patroni_cluster *, const struct member_key *))
 {
-    struct patroni_key key;
+    struct patroni_key bytes;
     struct kv_scan scan;
-    struct kv_entry entry;
-    const struct slice prefix = patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
+    struct member_key key;
+    const struct slice prefix = patroni_key(&bytes, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
     int rc = prefix.size > 0 ? kv_scan_begin(&scan, cluster->txn, prefix) : STORE_ENOTFOUND;
 
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
     }
     for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
-                    (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
+                    (rc = kv_scan_next(&scan, &key.entry)) == STORE_OK;
          i++) {
-        struct predict_report member = {.name = entry.key, .value_index = entry.modify_index};
-        struct session session;
-
         cluster->health->records++;
-        if (uuid_is_zero(&entry.session) || !slice_take_prefix(&member.name, prefix) ||
-            (rc = session_get(cluster->txn, &entry.session, &session)) != STORE_OK) {
-            continue;
-        }
-        cluster->members++;
-        member.node = session.node;
-        member.value = cluster_admit(cluster, entry.key, entry.value);
-        if (slice_equal(member.name, cluster->holder)) {
-            cluster->holder_value = entry.value;
-        }
-        if (cluster->out != NULL && (member.value.size > 0 || patroni_sees(cluster, entry.key))) {
-            cluster_put_member(cluster, &member);
-        }
-        struct predict_report *report = patroni_report_of(cluster, member.name);
-
-        if (report != NULL) {
-            member.name = report->name;
-            *report = member;
+        key.name = key.entry.key;
+        if (!uuid_is_zero(&key.entry.session) && slice_take_prefix(&key.name, prefix) &&
+            (rc = session_get(cluster->txn, &key.entry.session, &key.session)) == STORE_OK) {
+            visit(cluster, &key);
         }
     }
     kv_scan_end(&scan);
@@ -351,10 +394,13 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
         json_member_open(out, "FormerPrimaries", '[');
     }
     rc = rc != STORE_OK || !has_keys ? rc : cluster_check_formers(&cluster);
-    cluster_next_array(&cluster, "Members");
-    rc = rc != STORE_OK || !has_keys ? rc : cluster_read_members(&cluster);
+    rc = rc != STORE_OK || !has_keys ? rc : cluster_visit_members(&cluster, cluster_read_member);
     cluster_next_array(&cluster, "Instances");
     rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
+    cluster_next_array(&cluster, "Members");
+    if (rc == STORE_OK && has_keys && out != NULL) {
+        rc = cluster_visit_members(&cluster, cluster_put_member);
+    }
     cluster.facts.holder = cluster.holder;
     cluster.facts.hidden |= health->has[PATRONI_HIDDEN];
     cluster.facts.outdated = view->outdated;

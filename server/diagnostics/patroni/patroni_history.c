@@ -7,15 +7,23 @@
 #include "server/state/patroni/patroni_json.h"
 
 enum { SPACING_MS = 3000 };
+/* A member key and a check can report the same moment, so a confirmation must come this much later.
+ */
+enum { CONFIRMATION_MS = 2000 };
+
+void patroni_expire_at(uint64_t end_ms, uint64_t *expires_ms)
+{
+    if (end_ms != 0 && (*expires_ms == 0 || end_ms < *expires_ms)) {
+        *expires_ms = end_ms;
+    }
+}
 
 bool patroni_is_over(uint64_t end_ms, uint64_t now_ms, uint64_t *expires_ms)
 {
     if (end_ms <= now_ms) {
         return true;
     }
-    if (*expires_ms == 0 || end_ms < *expires_ms) {
-        *expires_ms = end_ms;
-    }
+    patroni_expire_at(end_ms, expires_ms);
     return false;
 }
 
@@ -76,6 +84,9 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
         }
     }
     member->seen_ms = now_ms;
+    if (entry->create_index == entry->modify_index) {
+        member->down_ms = 0; /* Its Patroni has just started. */
+    }
     if (member->phase != phase) {
         member->phase = phase;
         member->changed_ms = now_ms;
@@ -90,6 +101,35 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
     member->addresses[2] = member->addresses[1];
     member->addresses[1] = member->addresses[0];
     member->addresses[0] = address;
+}
+
+void patroni_history_observe(struct patroni_history *history, struct slice name,
+                             const struct patroni_observation *seen, uint64_t now_ms)
+{
+    struct patroni_member_history *member = &history->members[history_find(history, hash_of(name))];
+    const bool due = patroni_replay_is_due(seen->replay);
+
+    if (member->name != hash_of(name)) {
+        if (!seen->down && !due) {
+            return;
+        }
+        *member = (struct patroni_member_history){.name = hash_of(name), .seen_ms = now_ms};
+    }
+    if (!seen->down) {
+        member->down_ms = 0;
+    } else if (member->down_ms == 0) {
+        member->down_ms = now_ms;
+    }
+    struct patroni_position *waiting = &member->waiting;
+
+    if (waiting->bytes == 0 || waiting->bytes != seen->replay.replayed) {
+        *waiting =
+            (struct patroni_position){due ? seen->replay.replayed : 0, seen->replay_index, now_ms};
+        member->blocked = false;
+    } else if (seen->replay_index > waiting->index) {
+        waiting->index = seen->replay_index;
+        member->blocked = now_ms >= waiting->seen_ms + CONFIRMATION_MS;
+    }
 }
 
 struct patroni_member_history patroni_history_of(const struct patroni_history *history,

@@ -6,6 +6,7 @@
  * Times are on the clock of patroni_index_tick. The functions borrow their arguments. */
 
 #include "kv/kv.h"
+#include "server/state/patroni/patroni_api.h"
 
 enum { PATRONI_HISTORY_POSITIONS = 12, PATRONI_HISTORY_MEMBERS = 16 };
 
@@ -20,6 +21,17 @@ struct patroni_member_history {
     uint64_t seen_ms;
     uint64_t changed_ms;     /* when `phase` last changed, or 0 */
     uint64_t returned_ms[2]; /* when an earlier address took the key again, the latest first */
+    uint64_t down_ms;        /* since when it has been down without interruption, or 0 */
+    /* The position at which its replay stood with work to do, or 0, and the first such report. */
+    struct patroni_position waiting;
+    bool blocked; /* A later report has confirmed that position. */
+};
+
+/* What a replica has last reported, in its member key or to its check. */
+struct patroni_observation {
+    bool down;
+    struct patroni_replay replay;
+    uint64_t replay_index; /* the Raft index at which `replay` was written */
 };
 
 /* The states of a cluster whose duration matters. */
@@ -37,8 +49,9 @@ struct patroni_history {
     struct patroni_member_history members[PATRONI_HISTORY_MEMBERS];
 };
 
-/* Returns true if `end_ms` has been reached. Otherwise it lowers `*expires_ms`, in which 0 stands
- * for never, to `end_ms`. */
+/* Brings `*expires_ms` forward to `end_ms`, if that is sooner. In both, 0 stands for never. */
+void patroni_expire_at(uint64_t end_ms, uint64_t *expires_ms);
+/* Returns true if `end_ms` has been reached, and otherwise calls patroni_expire_at. */
 bool patroni_is_over(uint64_t end_ms, uint64_t now_ms, uint64_t *expires_ms);
 /* Records the key "status", unless its position is unchanged. */
 void patroni_history_add_status(struct patroni_history *history, const struct kv_entry *entry,
@@ -47,6 +60,9 @@ void patroni_history_add_status(struct patroni_history *history, const struct kv
  */
 void patroni_history_add_member(struct patroni_history *history, struct slice name,
                                 const struct kv_entry *entry, uint64_t now_ms);
+/* Records how a member is doing. Repeating an observation changes nothing. */
+void patroni_history_observe(struct patroni_history *history, struct slice name,
+                             const struct patroni_observation *seen, uint64_t now_ms);
 /* Returns a member's history, which is zeroed if there is none. `history` may be NULL. */
 struct patroni_member_history patroni_history_of(const struct patroni_history *history,
                                                  struct slice name);

@@ -316,6 +316,7 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
         touched |= index_touch_prefix(index, prefix, patroni_search_covers(prefix));
     } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
                slice_take_suffix(&prefix, PATRONI_SYNC) ||
+               slice_take_suffix(&prefix, PATRONI_NO_SERVICE) ||
                slice_take_suffix(&prefix, PATRONI_FAILOVER)) {
         touched |= index_touch_prefix(index, prefix, false);
         index_record(index, prefix, SLICE_EMPTY);

@@ -465,6 +465,19 @@ static int naming_check_guessed_service(struct naming *naming)
     return rc;
 }
 
+/* Warns that the cluster has no service, unless an operator has dismissed that. */
+static int naming_check_dismissal(struct naming *naming)
+{
+    const struct patroni_cluster *cluster = naming->cluster;
+    const int rc = patroni_get(cluster->txn, cluster->prefix, PATRONI_NO_SERVICE, SLICE_EMPTY,
+                               &(struct kv_entry){0});
+
+    if (rc == STORE_ENOTFOUND) {
+        naming_unprotected(naming, REASON_NO_SERVICE, SLICE_EMPTY);
+    }
+    return store_ignore_missing(rc);
+}
+
 int patroni_check_name(struct patroni_cluster *cluster)
 {
     struct naming naming = {.cluster = cluster,
@@ -484,8 +497,7 @@ int patroni_check_name(struct patroni_cluster *cluster)
         rc = naming_check_service(&naming, naming.services[i]);
     }
     if (naming.service_count == 0 && !naming.registered) {
-        naming_unprotected(&naming, REASON_NO_SERVICE, SLICE_EMPTY);
-        return rc;
+        return rc != STORE_OK ? rc : naming_check_dismissal(&naming);
     }
     if (naming.service_count > 0 && !naming.holder_known) {
         naming_unprotected(&naming, REASON_HOLDER, SLICE_EMPTY);

@@ -18,6 +18,9 @@ enum {
     /* The leader's check, which runs every 5 s, lists a new replica within this time. */
     CONNECT_MS = 8000,
     DUPLICATE_MS = 60000, /* Two returns of an address within this time are not a move. */
+    /* A restart ends sooner, and so does a conflict with the default max_standby_streaming_delay.
+     */
+    LASTING_MS = 45000,
 };
 
 struct member {
@@ -29,10 +32,12 @@ struct member {
     int64_t priority;
     enum patroni_outcome follows; /* whether it receives the leader's WAL */
     enum patroni_outcome listed;  /* whether the leader's check shows that it streams */
-    bool potential;   /* PostgreSQL ignores it while a standby of higher priority is connected. */
-    bool running;     /* It runs as a replica, and its REST API responds. */
-    bool synchronous; /* The key "sync" lists it. */
-    bool nofailover, cascading, watchdog_failed, old_timeline, lagging;
+    bool potential;    /* PostgreSQL ignores it while a standby of higher priority is connected. */
+    bool asynchronous; /* The leader's check shows that no commit waits for it. */
+    bool running;      /* It runs as a replica, and its REST API responds. */
+    bool synchronous;  /* The key "sync" lists it. */
+    bool blocked;      /* It has received WAL that it does not replay. */
+    bool nofailover, nosync, cascading, watchdog_failed, old_timeline, lagging;
 };
 
 struct model {
@@ -43,6 +48,8 @@ struct model {
     enum patroni_sync_mode mode;
     bool sync_active; /* The key "sync" restricts the leader race. */
     bool standby_cluster, check_timeline, local_commit, paused;
+    bool read_only, remote_apply;
+    bool endless_conflicts;    /* A query can block a replica's replay for any time. */
     bool requested, scheduled; /* whether the key "failover" has a request, and a time for it */
     struct slice standbys, standby_names, candidate;
     int64_t quorum, lag_bytes_max;
@@ -68,6 +75,12 @@ static bool is_recent(const struct model *model, uint64_t since_ms, uint64_t spa
 {
     return since_ms != 0 &&
            !patroni_is_over(since_ms + span_ms, model->facts->now_ms, &model->out->expires_ms);
+}
+
+/* Returns true if a state that began at `since_ms`, which is 0 for none, is no longer brief. */
+static bool is_lasting(const struct model *model, uint64_t since_ms)
+{
+    return since_ms != 0 && !is_recent(model, since_ms, LASTING_MS);
 }
 
 static struct slice setting(const struct model *model, const char *name)
@@ -102,6 +115,7 @@ static struct member member_read(const struct predict_report *report)
         .running = report->contact == PATRONI_RESPONDS && patroni_member_replicates(report->value),
         .watchdog_failed = patroni_json_truthy(patroni_json_find(report->body, "watchdog_failed"))};
     const struct slice nofailover = patroni_json_find(member.tags, "nofailover");
+    const struct slice nosync = patroni_json_find(member.tags, "nosync");
 
     if (!predates(&member, PATRONI_VERSION(3, 2, 0))) {
         member.priority =
@@ -109,8 +123,47 @@ static struct member member_read(const struct predict_report *report)
     }
     member.nofailover =
         patroni_json_truthy(nofailover) || (nofailover.size == 0 && member.priority <= 0);
+    member.nosync = patroni_json_truthy(nosync) ||
+                    (nosync.size == 0 &&
+                     patroni_json_integer(patroni_json_find(member.tags, "sync_priority"), 1) <= 0);
     member.cascading = patroni_json_find(member.tags, "replicatefrom").size > 0;
     return member;
+}
+
+struct patroni_observation patroni_replay_of(const struct predict_report *report)
+{
+    /* The key has these fields since Patroni 4.1. */
+    const struct patroni_replay in_key = {
+        .received = patroni_json_number(patroni_json_find(report->value, "receive_lsn")),
+        .replayed = patroni_json_number(patroni_json_find(report->value, "replay_lsn"))};
+    const struct patroni_replay in_check = patroni_api_replay(report->body);
+
+    if (in_key.replayed > 0 &&
+        (in_check.replayed == 0 || report->value_index > report->body_index)) {
+        return (struct patroni_observation){.replay = in_key, .replay_index = report->value_index};
+    }
+    return (struct patroni_observation){.replay = in_check, .replay_index = report->body_index};
+}
+
+/* Adds the member's state to the history, and completes it with what the history then shows. */
+static void member_observe(const struct model *model, struct member *member)
+{
+    const struct predict_facts *facts = model->facts;
+    struct patroni_observation seen = {0};
+
+    if (facts->history == NULL) {
+        return;
+    }
+    if (member->running) {
+        seen = patroni_replay_of(member->report);
+    } else if (member->report->value.size > 0 && !slice_equal(member->name, facts->holder)) {
+        const struct slice state = patroni_json_find(member->report->value, "state");
+
+        seen.down = !slice_equal(patroni_json_text(state), SLICE_LITERAL("creating replica")) &&
+                    !patroni_json_is(state, "restarting");
+    }
+    patroni_history_observe(facts->history, member->name, &seen, facts->now_ms);
+    member->blocked = patroni_history_of(facts->history, member->name).blocked;
 }
 
 /* Looks for the replica in the output of the leader's check. */
@@ -123,6 +176,7 @@ static void replica_find_sender(const struct model *model, struct member *replic
         if (slice_equal_nocase(sender.name, replica->name)) {
             replica->listed = PATRONI_YES;
             replica->potential = patroni_json_is(sender.sync_state, "potential");
+            replica->asynchronous = patroni_json_is(sender.sync_state, "async");
             return;
         }
         if (sender.garbled) {
@@ -232,12 +286,25 @@ static const struct member *replica_find(const struct model *model, struct slice
 
 /* --- commits --- */
 
-static enum patroni_outcome replica_acknowledges(const struct member *replica)
+static enum patroni_outcome replica_acknowledges(const struct model *model,
+                                                 const struct member *replica)
 {
     const enum patroni_outcome listed = replica->listed;
 
     if (replica->follows == PATRONI_MAYBE) {
         return PATRONI_UNKNOWN;
+    }
+    /* In strict mode, Patroni's releases fall back on "*", which includes a nosync replica. Its
+     * main branch does not since commit 1b5cdc88, and only the leader's check tells the two apart.
+     */
+    if (replica->nosync && replica->running && model->mode != PATRONI_SYNC_OFF &&
+        model->leader.version >= PATRONI_VERSION(4, 1, 3)) {
+        if (replica->asynchronous) {
+            return PATRONI_NO;
+        }
+        if (listed == PATRONI_UNKNOWN && replica->follows == PATRONI_YES) {
+            return PATRONI_UNKNOWN;
+        }
     }
     if (replica->potential ||
         (listed == PATRONI_NO && replica->cascading && !replica->synchronous)) {
@@ -264,9 +331,20 @@ static void require_standbys(const struct model *model, struct slice names, int6
 {
     int64_t counts[PATRONI_OUTCOMES] = {0};
     struct patroni_sender sender;
+    const struct member *blocked = NULL;
+    int64_t blocked_count = 0; /* These are among counts[PATRONI_YES]. */
 
     for (const struct member *replica = model->replicas; replica < model->end; replica++) {
-        counts[replica_acknowledges(replica)] += patroni_standbys_match(names, replica->name);
+        if (!patroni_standbys_match(names, replica->name)) {
+            continue;
+        }
+        const enum patroni_outcome acknowledges = replica_acknowledges(model, replica);
+
+        counts[acknowledges]++;
+        if (acknowledges == PATRONI_YES && replica->blocked && model->remote_apply) {
+            blocked = replica;
+            blocked_count++;
+        }
     }
     /* A standby such as pg_receivewal is not a member. */
     for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
@@ -277,9 +355,11 @@ static void require_standbys(const struct model *model, struct slice names, int6
     needed -= counts[PATRONI_YES];
     if (needed > counts[PATRONI_UNKNOWN] + counts[PATRONI_MAYBE]) {
         note(model, reason, NULL);
-    } else if (needed > counts[PATRONI_UNKNOWN]) {
+    } else if (needed + blocked_count > counts[PATRONI_UNKNOWN] + counts[PATRONI_MAYBE]) {
+        note(model, PREDICT_REMOTE_APPLY, blocked);
+    } else if (needed + blocked_count > counts[PATRONI_UNKNOWN]) {
         note(model, PREDICT_STANDBY_UNREACHABLE, NULL);
-    } else if (needed > 0) {
+    } else if (needed + blocked_count > 0) {
         note(model, PREDICT_COMMITS_UNREPORTED, NULL);
     }
 }
@@ -335,6 +415,8 @@ static void predict_commits(const struct model *model)
         }
         if (!patroni_json_is(role, "primary master") || model->facts->config.size == 0) {
             note(model, PREDICT_COMMITS_UNREPORTED, NULL);
+        } else if (model->read_only) {
+            note(model, PREDICT_READ_ONLY, NULL);
         } else if (!model->local_commit) {
             predict_waiting(model);
         }
@@ -398,11 +480,11 @@ static enum predict_reason race_enter(const struct model *model, const struct me
     if (replica->report->value.size == 0) {
         return PREDICT_NO_REPLICA;
     }
-    if (!replica->running) {
-        return PREDICT_REPLICA_DOWN;
-    }
     if (replica->nofailover) {
         return PREDICT_NOFAILOVER;
+    }
+    if (!replica->running) {
+        return PREDICT_REPLICA_DOWN;
     }
     if (model->sync_active && !replica->synchronous &&
         (switchover || (model->mode == PATRONI_SYNC_ON && replica != candidate))) {
@@ -461,11 +543,25 @@ static bool race_follows_request(const struct model *model)
     return model->requested && !deleted;
 }
 
+/* Notes that the promotion of `winner` would wait for its replay. A delay on purpose looks the
+ * same, but a promotion ends it. Only a conflict that may never end is therefore a problem. */
+static void predict_delay(const struct model *model, const struct member *winner)
+{
+    const struct patroni_member_history past =
+        patroni_history_of(model->facts->history, winner->name);
+
+    note(model, PREDICT_CANDIDATE_REPLAYING, winner);
+    if (model->endless_conflicts && is_lasting(model, past.waiting.seen_ms)) {
+        note(model, PREDICT_REPLAY_BLOCKED, winner);
+    }
+}
+
 static void predict_failover(const struct model *model)
 {
     const bool requested = race_follows_request(model);
     enum predict_reason obstacle = PREDICT_NO_REPLICA;
     const struct member *closest = NULL; /* the replica that comes closest to winning */
+    const struct member *gone = NULL;    /* a member of which only the instance is left */
 
     for (const struct member *replica = model->replicas; replica < model->end; replica++) {
         const enum predict_reason reason = race_enter(model, replica, requested);
@@ -477,11 +573,16 @@ static void predict_failover(const struct model *model)
             obstacle = reason;
             closest = replica;
         }
-        if (reason == PREDICT_NEGATIVE_LAG_LIMIT) {
+        if (reason == PREDICT_NO_REPLICA) {
+            gone = replica;
+        } else if (reason == PREDICT_NEGATIVE_LAG_LIMIT) {
             predict_loss(model, replica);
         } else if (reason == PREDICT_CANDIDATE && !replica->watchdog_failed) {
             note(model, PREDICT_CANDIDATE, replica);
             predict_loss(model, replica);
+            if (replica->blocked) {
+                predict_delay(model, replica);
+            }
             if (replica->follows == PATRONI_UNKNOWN || model->position == 0 ||
                 model->facts->config.size == 0) {
                 note(model, PREDICT_UNREPORTED, replica);
@@ -494,6 +595,8 @@ static void predict_failover(const struct model *model)
         const bool reported = model->leader.report != NULL && model->leader.report->value.size > 0;
 
         note(model, reported ? PREDICT_SINGLE_MEMBER : PREDICT_UNREPORTED, NULL);
+    } else if (blocked && obstacle == PREDICT_NOFAILOVER && gone != NULL) {
+        note(model, PREDICT_REPLICA_DOWN, gone);
     } else if (blocked) {
         note(model, obstacle, closest);
     }
@@ -511,6 +614,12 @@ static void predict_warnings(const struct model *model)
 {
     const struct member *leader = &model->leader;
 
+    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
+        if (!model->out->applies[PREDICT_REPLICA_DOWN] &&
+            is_lasting(model, patroni_history_of(model->facts->history, replica->name).down_ms)) {
+            note(model, PREDICT_MEMBER_DOWN, replica);
+        }
+    }
     if (model->mode != PATRONI_SYNC_OFF && model->local_commit) {
         note(model, PREDICT_LOCAL_COMMIT, NULL);
     }
@@ -550,6 +659,10 @@ static void model_read_members(struct model *model)
                       DUPLICATE_MS)) {
             note(model, PREDICT_DUPLICATE_MEMBER, &member);
         }
+        if (member.report->token_expires) {
+            note(model, PREDICT_TOKEN_EXPIRING, &member);
+        }
+        member_observe(model, &member);
         member.synchronous = patroni_standbys_match(model->standbys, member.name);
         if (slice_equal(member.name, facts->holder)) {
             model->leader = member;
@@ -594,6 +707,21 @@ static void model_read_settings(struct model *model)
     model->scheduled = patroni_json_find(facts->failover, "scheduled_at").size > 0;
 }
 
+/* Reads the `parameters` of PostgreSQL in the dynamic configuration. */
+static void model_read_parameters(struct model *model, struct slice parameters)
+{
+    const struct slice commit = patroni_json_get_nocase(parameters, "synchronous_commit");
+    const struct slice recovery = patroni_json_find(setting(model, "postgresql"), "recovery_conf");
+
+    model->local_commit = patroni_json_is(commit, PATRONI_JSON_NO " local");
+    model->remote_apply = patroni_json_is(commit, "remote_apply");
+    model->read_only = patroni_json_is(
+        patroni_json_get_nocase(parameters, "default_transaction_read_only"), PATRONI_JSON_YES);
+    model->endless_conflicts =
+        patroni_json_is(patroni_json_get_nocase(parameters, "max_standby_streaming_delay"), "-1") &&
+        patroni_json_find(recovery, "recovery_min_apply_delay").size == 0;
+}
+
 /* Returns the text of a JSON string. If it has escape sequences, the text borrows from `*owner`,
  * which the caller releases. Patroni escapes quotes, and all characters that are not ASCII. */
 static struct slice decode(struct slice value, json_t **owner)
@@ -629,8 +757,7 @@ void patroni_predict(const struct predict_facts *facts, struct prediction *out)
     model.candidate = decode(patroni_json_find(facts->failover, "member"), &candidate);
     model.standby_names =
         decode(patroni_json_get_nocase(parameters, "synchronous_standby_names"), &names);
-    model.local_commit = patroni_json_is(patroni_json_get_nocase(parameters, "synchronous_commit"),
-                                         PATRONI_JSON_NO " local");
+    model_read_parameters(&model, parameters);
     model_read_members(&model);
     if (!out->applies[PREDICT_MALFORMED] && !out->applies[PREDICT_DUPLICATE_MEMBER]) {
         model_read_settings(&model);

@@ -17,6 +17,7 @@ struct predict_report {
     struct slice body;  /* the last response of its REST API to a health check, or empty */
     uint64_t value_index, body_index; /* the Raft indexes at which they were written */
     enum patroni_contact contact;     /* what its checks have shown since it wrote its key */
+    bool token_expires; /* The token of its session expires within ACL_EXPIRY_WARNING_MS. */
 };
 
 /* What the servers know about a cluster. A missing key has an empty value. */
@@ -27,8 +28,8 @@ struct predict_facts {
     bool hidden;         /* The caller may not read some of the facts. */
     bool outdated;       /* The server has had no current data for PATRONI_OUTDATED_MS. */
     bool too_large;      /* Some of the facts were omitted. */
-    const struct patroni_history *history; /* or NULL */
-    uint64_t now_ms;                       /* on the history's clock */
+    struct patroni_history *history; /* or NULL */
+    uint64_t now_ms;                 /* on the history's clock */
     size_t count;
     struct predict_report reports[PREDICT_MEMBERS_MAX];
 };
@@ -47,8 +48,11 @@ struct prediction {
     uint64_t expires_ms; /* when the same facts may give another result, or 0 for never */
 };
 
-/* Computes `*out`, which borrows from `facts` and depends on nothing else. Accepts any bytes, and
- * cannot fail. The rules are those of patroni/ha.py in versions 3.0.2 and 4.0.7. */
+/* Returns the replay positions in the member's key, or in its check if that is more recent. */
+struct patroni_observation patroni_replay_of(const struct predict_report *report);
+/* Computes `*out`, which borrows from `facts` and depends on nothing else. Adds what it observes to
+ * facts->history. Accepts any bytes, and cannot fail. The rules are those of patroni/ha.py in
+ * versions 3.0.2 and 4.0.7. */
 void patroni_predict(const struct predict_facts *facts, struct prediction *out);
 
 #endif

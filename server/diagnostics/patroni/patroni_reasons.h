@@ -3,7 +3,8 @@
  *
  *     REASON(id, name, questions, outcome, problem, summary, advice)
  *
- * In the texts, %h stands for the holder of the lock, and %s for the member concerned. */
+ * In the texts, %h stands for the holder of the lock, %k for its key, and %s for the member
+ * concerned. */
 
 REASON(OUTDATED, "outdated", ALL, UNKNOWN, UNCLEAR, "This server has no current data.",
        "Make sure that it reaches a majority of the servers.")
@@ -24,8 +25,11 @@ REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "%h has not finished its
        "If this lasts, end the queries that block its replay of WAL.")
 REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,
        "PostgreSQL is not running or not responding on %h.", "Check its PostgreSQL log.")
+REASON(READ_ONLY, "read-only", COMMITS, NO, NO_COMMITS,
+       "default_transaction_read_only is on, so writes fail unless a session overrides it.",
+       "Turn it off with patronictl edit-config.")
 REASON(STRICT_MODE, "strict-mode", COMMITS, NO, NO_COMMITS,
-       "synchronous_mode_strict makes commits wait, because no replica is streaming.",
+       "synchronous_mode_strict makes commits wait, because no eligible replica is streaming.",
        "Start or repair a replica, or turn that setting off.")
 REASON(STANDBY_NAMES, "standby-names", COMMITS, NO, NO_COMMITS,
        "Commits wait for a standby in synchronous_standby_names that is not streaming.",
@@ -33,6 +37,9 @@ REASON(STANDBY_NAMES, "standby-names", COMMITS, NO, NO_COMMITS,
 REASON(STANDBY_LOST, "standby-lost", COMMITS, NO, NO_COMMITS,
        "Commits wait until Patroni drops a synchronous standby that has stopped streaming.",
        "Check the standby and its link to %h.")
+REASON(REMOTE_APPLY, "remote-apply", COMMITS, NO, NO_COMMITS,
+       "With remote_apply, commits wait for %s, which has stopped replaying WAL.",
+       "End the queries that block its replay, or resume a paused replay.")
 REASON(STANDBY_UNREACHABLE, "standby-unreachable", COMMITS, MAYBE, DEGRADED,
        "Commits may be waiting for a synchronous standby that is unreachable.",
        "Check the standby's host.")
@@ -63,19 +70,22 @@ REASON(LAGGING, "lagging", FAILS_OVER, NO, NO_REPLICA,
        "%s is further behind than maximum_lag_on_failover.", "Check its PostgreSQL log.")
 REASON(WATCHDOG, "watchdog", FAILS_OVER, NO, NO_REPLICA, "%s cannot use its required watchdog.",
        "Make the device writable, and restart its Patroni.")
-REASON(NOFAILOVER, "nofailover", FAILS_OVER, NO, NO_REPLICA,
-       "%s has the tag nofailover or a failover_priority of 0.",
-       "Remove the tag. Even the string \"false\" turns nofailover on.")
 REASON(REPLICA_DOWN, "replica-down", FAILS_OVER, NO, NO_REPLICA,
        "%s is unreachable, or is not running as a replica.", "Check its host and its Patroni log.")
 REASON(NOT_SYNCHRONOUS, "not-synchronous", FAILS_OVER, NO, NO_REPLICA,
        "%s is not a synchronous standby.",
        "Check that it is streaming, and does not have the tag nosync.")
+REASON(NOFAILOVER, "nofailover", FAILS_OVER, NO, NO_REPLICA,
+       "Only replicas with the tag nofailover or a failover_priority of 0 are left, such as %s.",
+       "Start or add a replica that may be promoted. Even the string \"false\" turns the tag on.")
 REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica is left.",
-       "Start or rebuild a replica. If one member is intended, dismiss this warning.")
+       "Start or rebuild a replica. If one member is intended, run proconsul operator patroni "
+       "dismiss -no-replica %k")
 REASON(CONNECTING, "connecting", FAILOVER, UNKNOWN, UNCLEAR,
        "%s has not yet reported that it follows %h.", "Wait a few seconds.")
 REASON(UNREPORTED, "unreported", FAILOVER, UNKNOWN, NONE, "Patroni has not reported enough.", "")
+REASON(CANDIDATE_REPLAYING, "candidate-replaying", FAILS_OVER, YES, NONE,
+       "%s could take over, but would first have to replay the WAL that is waiting there.", "")
 REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "%s could take over.", "")
 
 REASON(NO_FAILOVER, "no-failover", LOSES_COMMITS, NO, NONE, "Patroni would promote no member.", "")
@@ -100,6 +110,15 @@ REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,
 
 REASON(NOT_REPLICATING, "not-replicating", NONE, UNKNOWN, DEGRADED,
        "%s does not receive the current WAL of %h.", "Check its PostgreSQL log.")
+REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
+       "%s stays down, and a replication slot may retain WAL for it.",
+       "Check its host, and its PostgreSQL and Patroni logs.")
+REASON(REPLAY_BLOCKED, "replay-blocked", NONE, UNKNOWN, DEGRADED,
+       "%s has stopped replaying WAL, and its promotion could wait without end.",
+       "End the queries that block its replay, or limit max_standby_streaming_delay.")
+REASON(TOKEN_EXPIRING, "token-expiring", NONE, UNKNOWN, DEGRADED,
+       "The token of %s expires within 30 days, and its session will end then.",
+       "Give its Patroni a token that does not expire.")
 REASON(SOURCE_LOST, "source-lost", NONE, UNKNOWN, DEGRADED,
        "The standby leader %h does not stream from its source.", "Check its PostgreSQL log.")
 REASON(CANDIDATE_GONE, "candidate-gone", NONE, UNKNOWN, DEGRADED,

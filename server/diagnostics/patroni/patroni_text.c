@@ -1,6 +1,6 @@
 /* Describes the problems of a Patroni cluster in English, for the web UI and the command line. In a
- * template, %c stands for the cluster, %h for the holder of its lock, and %s for the subject of the
- * problem. */
+ * template, %c stands for the cluster, %k for its leader key, %h for the holder of its lock, and
+ * %s for the subject of the problem. */
 
 #include "server/base/duration.h"
 #include "server/base/json.h"
@@ -105,7 +105,7 @@ static const struct words reasons[PATRONI_REASONS] = {
     [REASON_NO_SERVICE] = {"no-service", NULL, UNPROTECTED "no service is tied to its lock.",
                            "If applications find the primary through DNS, they can reach a former "
                            "primary. Set consul.register_service to true in Patroni, or " DECLARE
-                           "."},
+                           ". Otherwise, run proconsul operator patroni dismiss -no-service %k"},
     [REASON_NOT_DECLARED] = {"not-declared", NULL,
                              UNPROTECTED "instance %s does not declare its lock.",
                              EFFECT "On every database host, " DECLARE "."},
@@ -164,6 +164,8 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
             buffer_append_char(&text, *at);
         } else if (*++at == 'c') {
             buffer_append_slice(&text, patroni_name_of(cluster->leader_key));
+        } else if (*at == 'k') {
+            buffer_append_slice(&text, cluster->leader_key);
         } else {
             buffer_append_slice(&text, *at == 'h' ? cluster->holder : subject);
         }
@@ -273,7 +275,7 @@ void patroni_flag_prediction(struct patroni_cluster *cluster)
          cluster->prediction.applies[PREDICT_ASYNCHRONOUS])) {
         cluster->health->outcomes[PATRONI_LOSES_COMMITS] = PATRONI_MAYBE;
     }
-    cluster->health->expires_ms = cluster->prediction.expires_ms;
+    patroni_expire_at(cluster->prediction.expires_ms, &cluster->health->expires_ms);
 }
 
 static void put_prediction(const struct patroni_cluster *cluster)

@@ -7,6 +7,11 @@
 #include "server/state/patroni/patroni_json.h"
 
 enum { APPLICATION_NAME_BYTES_MAX = 63 }; /* PostgreSQL's limit */
+enum {
+    WAL_PAGE_BYTES = 8192,
+    BACKLOG_BYTES_MIN =
+        16 << 20, /* A smaller backlog of replay comes and goes on a busy replica. */
+};
 
 bool patroni_api_is_promoted(struct slice body)
 {
@@ -144,6 +149,37 @@ struct slice patroni_check_body(struct slice output)
     return valid ? body : SLICE_EMPTY;
 }
 
+struct patroni_replay patroni_api_replay(struct slice body)
+{
+    const struct slice xlog = patroni_json_find(body, "xlog");
+
+    return (struct patroni_replay){
+        .received = patroni_json_number(patroni_json_find(xlog, "received_location")),
+        .replayed = patroni_json_number(patroni_json_find(xlog, "replayed_location"))};
+}
+
+uint64_t patroni_replay_backlog(struct patroni_replay replay)
+{
+    if (replay.replayed == 0 || replay.received < replay.replayed) {
+        return 0;
+    }
+    return replay.received - replay.replayed;
+}
+
+bool patroni_replay_is_due(struct patroni_replay replay)
+{
+    /* During an open transaction, the primary flushes whole pages, and so only part of a record. */
+    return patroni_replay_backlog(replay) > 0 && replay.received % WAL_PAGE_BYTES != 0;
+}
+
+bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was_blocked)
+{
+    const struct patroni_replay before = patroni_api_replay(patroni_check_body(earlier));
+
+    return (was_blocked || patroni_replay_is_due(before)) &&
+           patroni_api_replay(patroni_check_body(later)).replayed == before.replayed;
+}
+
 enum patroni_contact patroni_check_contact(struct slice output)
 {
     const struct slice state = patroni_json_find(patroni_check_body(output), "state");
@@ -173,6 +209,11 @@ uint64_t patroni_check_digest(struct slice output)
 
     digest = hash_step(digest, patroni_json_truthy(patroni_json_find(body, "watchdog_failed")));
     digest = hash_step(digest, position > 0);
+    /* The digest changes whenever the backlog doubles or halves. */
+    for (uint64_t backlog = patroni_replay_backlog(patroni_api_replay(body));
+         backlog >= BACKLOG_BYTES_MIN; backlog /= 2) {
+        digest = hash_step(digest, 1);
+    }
     /* A sum does not depend on the order of the rows. */
     while (position > 0 && patroni_api_next_sender(&rows, &sender)) {
         digest +=

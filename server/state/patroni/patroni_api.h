@@ -31,6 +31,20 @@ struct slice patroni_api_senders(struct slice body, uint64_t *position);
 /* Takes the next standby that is streaming from `*rows`. Returns false if there is none. */
 bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender);
 
+/* A replica's WAL positions. They are 0 if they are unknown. */
+struct patroni_replay {
+    uint64_t received, replayed;
+};
+/* Reads the positions in the body of a replica. */
+struct patroni_replay patroni_api_replay(struct slice body);
+/* Returns the bytes that have been received, but not replayed. */
+uint64_t patroni_replay_backlog(struct patroni_replay replay);
+/* Returns true if a complete WAL record has been received, but not replayed. */
+bool patroni_replay_is_due(struct patroni_replay replay);
+/* Returns true if a replica's replay has been blocked between two outputs of its check.
+ * `was_blocked` is the result for the output before those. */
+bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was_blocked);
+
 enum patroni_contact {
     PATRONI_RESPONDS, /* Nothing shows the contrary. */
     PATRONI_DOWN,     /* Its host responds, but Patroni or PostgreSQL is not running. */

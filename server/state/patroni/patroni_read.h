@@ -15,6 +15,9 @@
 #define PATRONI_SYNC SLICE_LITERAL("/sync")
 #define PATRONI_FAILOVER SLICE_LITERAL("/failover")
 #define PATRONI_HISTORY SLICE_LITERAL("/history")
+/* Proconsul writes this key when an operator accepts that the cluster has no service. Patroni
+ * ignores it, and `patronictl remove` deletes it. */
+#define PATRONI_NO_SERVICE SLICE_LITERAL("/no-service-dismissed")
 
 /* Returns true if `key` is named like one of Patroni's. It then splits the key into the cluster's
  * prefix and the rest, which starts with a slash. Both borrow from `key`. */

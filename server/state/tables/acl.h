@@ -106,6 +106,9 @@ bool acl_visit_templates(const struct acl_record *holder,
 /* Gets the Raft index of the last change to any ACL record. Returns 0 or a store error. */
 int acl_index(struct store_txn *txn, uint64_t *index);
 
+/* The diagnostics warn about a token for this long before it expires. */
+#define ACL_EXPIRY_WARNING_MS (UINT64_C(30) * 24 * 3600 * 1000)
+
 /* Returns true if a token has expired. Both times are Unix times, and an `expires_ms` of 0 means
  * never. */
 static inline bool acl_is_expired(uint64_t expires_ms, uint64_t now_ms)

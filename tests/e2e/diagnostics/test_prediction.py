@@ -9,7 +9,7 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.doctor import acl, finds
+from harness.doctor import acl, audit, finds
 from harness.patroni_records import (
     LEADER,
     MIB,
@@ -25,6 +25,15 @@ from patroni_states import PORT, QUIET_S, misses
 pytestmark = pytest.mark.default
 
 STRICT = {"synchronous_mode": True, "synchronous_mode_strict": True}
+
+
+def parameters(**values):
+    return {"postgresql": {"parameters": values}}
+
+
+def replica_response(received, replayed, **more):
+    xlog = {"received_location": received, "replayed_location": replayed}
+    return json.dumps({"state": "running", "role": "replica", "xlog": xlog} | more)
 
 
 @pytest.fixture(name="server", scope="module")
@@ -97,6 +106,13 @@ def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
         ("plain", {}, {}, "yes yes maybe", ""),
         ("paused", {"pause": True}, {}, "yes no no", ""),
         ("promoting", {}, {"role": "promoted"}, "no yes maybe", "promoting"),
+        (
+            "read-only",
+            parameters(default_transaction_read_only="on"),
+            {},
+            "no yes maybe",
+            "read-only",
+        ),
         ("starting", {}, {"state": "starting"}, "no yes maybe", "primary-down"),
         (
             "slots",
@@ -145,6 +161,72 @@ def test_only_some_failed_checks_mean_that_a_replica_is_down(server):
         assert problems(replica) == expected, output
     replica.report("replica", **REPLICA, pending_restart=True)
     assert problems(replica) == ""
+
+
+def test_the_missing_candidate_is_blamed_instead_of_a_nofailover_replica(server):
+    _, candidate = healthy(server, "blame")
+    MemberRecords(server, "blame", 3).report("replica", **REPLICA, tags={"nofailover": True})
+
+    def cause():
+        answer = status_of(candidate)["Prediction"]["FailsOver"]
+        assert "Remove" not in answer["Advice"]
+        return answer["Reason"], "pg2" in answer["Summary"]
+
+    candidate.report("replica", "stopped")
+    assert cause() == ("replica-down", True)
+    candidate.expire()
+    assert cause() == ("replica-down", True)
+    candidate.write("catalog/deregister", Node=candidate.node)
+    assert cause() == ("nofailover", False)
+
+
+def test_a_replica_with_noloadbalance_gives_no_warning(server):
+    _, replica = healthy(server, "withheld")
+
+    def is_reported(**body):
+        output = replica_response(1, 1, **body)
+        write_check(replica, "HTTP GET http://a/replica: 503 Output: " + output, "critical")
+        return replica.node in json.dumps(audit(server)["Findings"])
+
+    assert not is_reported(tags={"noloadbalance": True}) and problems(replica) == ""
+    assert is_reported(tags={"noloadbalance": True}, state="starting") and is_reported()
+
+
+def test_the_printed_command_dismisses_a_missing_service(server):
+    member = MemberRecords(server, "haproxy", 1, "primary", register=False)
+    path = "/v1/operator/patroni/dismiss?no-service&key=%s/leader" % member.prefix
+    assert server.request("PUT", path)[0] == 404
+    member.lead()
+    reader = grant(server, 'key_prefix "" { policy = "read" }')
+    assert server.request("PUT", path, token=reader)[0] == 403
+    assert [server.request("PUT", path + more)[0] for more in ("x", "&no-replica")] == [400, 400]
+    (problem,) = status_of(member)["Problems"]
+    assert server.cli(*problem["Advice"].split("run proconsul ")[1].split()).returncode == 0
+    assert problems(member) == ""
+    member.register("primary", Address="10.9.9.9")
+    assert problems(member) == "address-mismatch"
+
+
+def test_a_token_that_expires_is_a_warning(server):
+    _, replica = healthy(server, "token")
+    policy = replica.write("acl/policy", Name="s", Rules='session_prefix "" { policy = "write" }')
+    for fields, expected in ({"ExpirationTTL": "1h"}, "token-expiring"), ({}, ""):
+        token = replica.write("acl/token", Policies=[{"ID": policy["ID"]}], **fields)["SecretID"]
+        server.call("PUT", "/v1/session/renew/" + replica.session, token=token)
+
+        def is_expected():
+            replica.report("replica", **REPLICA, nonce=time.monotonic())
+            return problems(replica) == expected
+
+        wait_for("the new token", is_expected, 60)
+
+
+def test_the_lag_of_replay_is_shown(server):
+    _, replica = healthy(server, "replay")
+    write_check(replica, replica_response(100 * MIB, 70 * MIB))
+    assert "lag 0 B, replay lag 30 MB" in server.cli("status", "replay").stdout
+    replica.report("replica", **REPLICA, receive_lsn=100 * MIB, replay_lsn=99 * MIB)
+    assert status_of(replica)["Members"][1]["ReplayLagBytes"] == MIB and problems(replica) == ""
 
 
 def test_missing_malformed_and_hidden_keys_give_no_prediction(server):
@@ -218,6 +300,10 @@ def test_an_agent_sends_output_early_only_if_the_prediction_uses_the_change(serv
             )
         assert "%d" % (100 * MIB) in json.dumps(server.get_json("/v1/health/node/" + server.name))
         for Api.body in response("a"), response("a", watchdog_failed=True):
+            wait_for("the output", sent, 60)
+        # A large backlog, a confirmation that replay is blocked, and the end of that.
+        for received, replayed in (8, 8), (16, 8), (16, 16):
+            Api.body = replica_response(99 * MIB + received, replayed)
             wait_for("the output", sent, 60)
         api.shutdown()
 

@@ -1,0 +1,212 @@
+/* Tests the parts of the prediction that depend on the passing of time or on Patroni's version. */
+
+#include "server/diagnostics/patroni/patroni_predict.h"
+#include "tests/unit/support/unit.h"
+
+#define REMOTE_APPLY                                                                               \
+    "{'synchronous_mode':true,'postgresql':{'parameters':{'synchronous_commit':'remote_apply'}}}"
+#define ENDLESS "'parameters':{'max_standby_streaming_delay':-1}"
+#define RUNNING "'state':'running','timeline':1,'xlog_location':9000"
+#define REPLICA "{'role':'replica','replication_state':'streaming'," RUNNING
+
+/* The primary "a", its synchronous standby "b", and whatever else a test adds. */
+struct scene {
+    struct patroni_history history;
+    struct predict_facts facts;
+    struct prediction prediction;
+    uint64_t index;
+    char texts[8192];
+    size_t texts_size;
+};
+
+/* Formats JSON in which single quotes stand for double ones. The result borrows from the scene. */
+__attribute__((format(printf, 2, 3))) static struct slice json(struct scene *scene,
+                                                               const char *format, ...)
+{
+    char *text = scene->texts + scene->texts_size;
+    va_list arguments;
+
+    va_start(arguments, format);
+    const int size = vsnprintf(text, sizeof(scene->texts) - scene->texts_size, format, arguments);
+
+    va_end(arguments);
+    scene->texts_size += (size_t)size;
+    assert_true(scene->texts_size < sizeof(scene->texts));
+    for (char *quote = strchr(text, '\''); quote != NULL; quote = strchr(quote, '\'')) {
+        *quote = '"';
+    }
+    return slice_from_text(text);
+}
+
+static void scene_open(struct scene *scene, const char *config)
+{
+    *scene = (struct scene){0};
+    scene->facts = (struct predict_facts){
+        .config = json(scene, "%s", config),
+        .sync = json(scene, "{'leader':'a','sync_standby':'b'}"),
+        .status = json(scene, "{'optime':9000}"),
+        .holder = SLICE_LITERAL("a"),
+        .history = &scene->history,
+        .now_ms = 1,
+        .count = 2,
+        .reports = {{.name = SLICE_LITERAL("a")}, {.name = SLICE_LITERAL("b")}}};
+    scene->facts.reports[0].value = json(scene, "{'role':'primary'," RUNNING "}");
+    scene->facts.reports[1].value = json(scene, REPLICA "}");
+}
+
+/* Returns the reasons that apply after this many seconds. */
+static const bool *after(struct scene *scene, unsigned seconds)
+{
+    scene->facts.now_ms += 1000 * (uint64_t)seconds;
+    patroni_predict(&scene->facts, &scene->prediction);
+    return scene->prediction.applies;
+}
+
+/* Lets the check of "b" report its positions 5 s later, and returns the reasons that apply. */
+static const bool *check(struct scene *scene, unsigned received, unsigned replayed)
+{
+    scene->facts.reports[1].body =
+        json(scene, "{'xlog':{'received_location':%u,'replayed_location':%u}}", received, replayed);
+    scene->facts.reports[1].body_index = ++scene->index;
+    return after(scene, 5);
+}
+
+static void blocked_replay_stops_commits_only_under_remote_apply(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, REMOTE_APPLY);
+    assert_false(check(&scene, 9000, 8000)[PREDICT_REMOTE_APPLY]);
+    assert_true(check(&scene, 9000, 8000)[PREDICT_REMOTE_APPLY]);
+    assert_true(check(&scene, 2 * 8192, 8000)[PREDICT_REMOTE_APPLY]);
+    assert_false(check(&scene, 9000, 8008)[PREDICT_REMOTE_APPLY]);
+
+    scene_open(&scene, "{'synchronous_mode':true}");
+    check(&scene, 9000, 8000);
+    assert_false(check(&scene, 9000, 8000)[PREDICT_REMOTE_APPLY]);
+    assert_true(scene.prediction.applies[PREDICT_CANDIDATE_REPLAYING]);
+}
+
+static void the_member_key_shows_blocked_replay_without_a_check(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, REMOTE_APPLY);
+    for (unsigned i = 0; i < 2; i++) {
+        scene.facts.reports[1].value =
+            json(&scene, REPLICA ",'receive_lsn':%u,'replay_lsn':8000}", 9000 + i);
+        scene.facts.reports[1].value_index++;
+        assert_int_equal(after(&scene, 10)[PREDICT_REMOTE_APPLY], i == 1);
+    }
+}
+
+static void a_healthy_backlog_is_not_taken_for_blocked_replay(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, REMOTE_APPLY);
+    for (unsigned replayed = 8000; replayed < 8100; replayed += 8) {
+        assert_false(check(&scene, 9000, replayed)[PREDICT_REMOTE_APPLY]);
+    }
+    /* An agent sends the next output only after minutes. */
+    assert_false(after(&scene, 400)[PREDICT_REMOTE_APPLY]);
+    /* An open transaction leaves a part of a record at the end of a page. */
+    check(&scene, 8192, 8150);
+    assert_false(check(&scene, 8192, 8150)[PREDICT_REMOTE_APPLY]);
+}
+
+static void only_a_conflict_without_a_limit_is_a_problem_in_itself(void **state)
+{
+    static const struct {
+        const char *config;
+        bool warns;
+    } cases[] = {
+        {"{'postgresql':{" ENDLESS "}}", true},
+        {"{'postgresql':{" ENDLESS ",'recovery_conf':{'recovery_min_apply_delay':'1h'}}}", false},
+        {"{}", false},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        scene_open(&scene, cases[i].config);
+        check(&scene, 9000, 8000);
+        assert_false(check(&scene, 9000, 8000)[PREDICT_REPLAY_BLOCKED]);
+        assert_int_equal(after(&scene, 40)[PREDICT_REPLAY_BLOCKED], cases[i].warns);
+    }
+}
+
+/* Lets the member "c" report a state, and returns whether it counts as down after `seconds`. */
+static bool stays_down(struct scene *scene, const char *state, unsigned seconds)
+{
+    scene->facts.count = 3;
+    scene->facts.reports[2].name = SLICE_LITERAL("c");
+    scene->facts.reports[2].value = json(scene, "{'role':'replica','state':'%s'}", state);
+    after(scene, 0);
+    return after(scene, seconds)[PREDICT_MEMBER_DOWN];
+}
+
+static void a_member_that_stays_down_is_reported_but_no_restart_or_base_backup(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, "{}");
+    assert_false(stays_down(&scene, "creating replica", 3600));
+    assert_false(stays_down(&scene, "restarting", 100));
+    assert_false(stays_down(&scene, "starting", 30));
+    assert_false(stays_down(&scene, "running", 1));
+    assert_false(stays_down(&scene, "starting", 30));
+    assert_false(stays_down(&scene, "start failed", 14));
+    assert_int_equal(scene.prediction.expires_ms, scene.facts.now_ms + 1000);
+    assert_true(stays_down(&scene, "starting", 1));
+    assert_true(scene.prediction.applies[PREDICT_CANDIDATE]);
+    scene.facts.reports[2].value = SLICE_EMPTY;
+    assert_false(after(&scene, 0)[PREDICT_MEMBER_DOWN]);
+}
+
+static void a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_it(void **state)
+{
+    static const struct {
+        const char *version, *sync_state;
+        bool waits;
+    } cases[] = {
+        {"4.1.4", "async", true},
+        {"4.1.4", "sync", false},
+        {"4.0.7", "async", false}, /* This output must be out of date. */
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct predict_report *reports = scene.facts.reports;
+
+        scene_open(&scene, "{'synchronous_mode':true,'synchronous_mode_strict':true}");
+        scene.facts.sync = json(&scene, "{'leader':'a'}");
+        reports[0].value =
+            json(&scene, "{'role':'primary','version':'%s'," RUNNING "}", cases[i].version);
+        reports[0].body = json(&scene,
+                               "{'xlog':{'location':9000},'replication':[{'application_name':'b',"
+                               "'state':'streaming','sync_state':'%s'}]}",
+                               cases[i].sync_state);
+        reports[1].value = json(&scene, REPLICA ",'tags':{'nosync':true}}");
+        assert_int_equal(after(&scene, 0)[PREDICT_STRICT_MODE], cases[i].waits);
+    }
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(blocked_replay_stops_commits_only_under_remote_apply),
+        cmocka_unit_test(the_member_key_shows_blocked_replay_without_a_check),
+        cmocka_unit_test(a_healthy_backlog_is_not_taken_for_blocked_replay),
+        cmocka_unit_test(only_a_conflict_without_a_limit_is_a_problem_in_itself),
+        cmocka_unit_test(a_member_that_stays_down_is_reported_but_no_restart_or_base_backup),
+        cmocka_unit_test(a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_it),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

@@ -1,9 +1,11 @@
-"""Builds real Patroni clusters in random states, and compares the prediction with what they do.
+"""Builds real Patroni clusters in random states, and compares their status with what they do.
 
-    PYTHONPATH=tests /usr/bin/python3 tests/e2e/diagnostics/patroni_states.py FIRST_SEED LAST_SEED
+    PYTHONPATH=tests /usr/bin/python3 tests/e2e/diagnostics/patroni_states.py FIRST LAST [PARALLEL]
 
-prints a record of each state, and reports each wrong prediction. It runs the installed Patroni, or
-the one in PYTHONPATH. test_prediction.py replays the records in patroni_states.jsonl."""
+prints a record of the state of each seed, and reports each wrong prediction or severity. Two of
+five states are healthy, and one of ten loses its quorum. It runs the installed Patroni, or the one
+in PYTHONPATH. test_prediction.py replays the records in patroni_states.jsonl, which cannot include
+states that are busy, lose their quorum or pause a replay."""
 import base64
 import concurrent.futures
 import contextlib
@@ -16,6 +18,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 
 import psycopg2
@@ -28,6 +31,7 @@ from harness.patroni import Member
 PREFIX, PORT = "service/pg/", 15432
 QUIET_S = 10  # longer than any period for which the servers wait with a loop_wait of 2
 COMMIT_S = 8  # A commit that takes longer counts as waiting.
+CRITICAL_S = 40  # An outage is critical after 15 s, and takes some seconds to show.
 RACES = 4  # A member that has lost this many leader races in a row counts as unable to win.
 # These fields take much space in a record, and the prediction does not use them.
 OMITTED = re.compile(
@@ -51,6 +55,7 @@ TAGS = [
     {"noloadbalance": True},
 ]
 FAULTS = "stopped killed patroni-killed frozen host-dead stalled refused password diverged".split()
+FAULTS += ["replay-paused", "replay-paused"]
 NEVER_STREAMING = ("password", "diverged")
 
 # Creates the data directories "current" on timeline 2, and "diverged" with more WAL on timeline 1.
@@ -127,18 +132,19 @@ def commits(member, statement):
 
 
 @contextlib.contextmanager
-def databases(template, members, config):
-    with Site(1, parent_dir="/dev/shm") as site:
+def databases(template, members, config, servers=1):
+    with Site(servers, parent_dir="/dev/shm") as site:
         yield Databases(site, template, members, config)
 
 
 class Databases:
-    """A Patroni cluster with the members pg1, pg2 and so on, on a site with one server."""
+    """A Patroni cluster with the members pg1, pg2 and so on, each with a client agent."""
 
     def __init__(self, site, template, members, config):
         self.site, self.template, self.server, self.source = site, template, site.servers[0], None
         self.nodes = [add_member(site, "pg%d" % (number + 1)) for number in range(members)]
         self.primary, *self.replicas = self.nodes
+        self.busy = False
         self.parameters = {"fsync": "off", "autovacuum": "off", "max_connections": 30}
         self.parameters["dynamic_shared_memory_type"] = "mmap"
         self.config = config | {"postgresql": {"parameters": self.parameters}}
@@ -189,6 +195,32 @@ class Databases:
     def status(self):
         return self.server.get_json("/v1/operator/patroni")[0]
 
+    def verdict(self):
+        """Returns the response on which `proconsul status` is based."""
+        return self.server.get_json("/v1/operator/status?stale")
+
+    @contextlib.contextmanager
+    def writing(self):
+        """Writes about 500 kB of WAL per second, without waiting for any standby."""
+        statement = "SELECT pg_logical_emit_message(false, '', repeat('x', 100000))"
+        done, self.busy = threading.Event(), True
+
+        def write():
+            with contextlib.closing((self.source or self.primary).connect()) as connection:
+                cursor = connection.cursor()
+                with contextlib.suppress(*EXPECTED):  # The state ends with the writer's death.
+                    while not done.wait(0.2):
+                        cursor.execute("SET synchronous_commit = off; " + statement)
+                        cursor.execute("SELECT txid_current()")  # A commit flushes the message.
+
+        thread = threading.Thread(target=write)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+
     def records(self):
         """Returns the keys and checks in the order of their last writes."""
         found = []
@@ -210,12 +242,14 @@ class Databases:
         return [(name, OMITTED.sub("", value)) for name, value in json.loads(text)]
 
     def settle(self, seconds=QUIET_S):
-        """Waits until no record has changed for `seconds`. Returns the status and the records."""
+        """Waits until no record has changed for `seconds`, or no answer if the cluster is busy.
+        Returns the status and the records."""
         last, since = None, 0
         for _ in range(300):
             status, records = self.status(), self.records()
-            if records != last:
-                last, since = records, time.monotonic()
+            current = status["Prediction"] if self.busy else records
+            if current != last:
+                last, since = current, time.monotonic()
             elif time.monotonic() - since >= seconds:
                 return status, records
             time.sleep(1)
@@ -235,7 +269,18 @@ def draw(seed):
 
     names = ["pg2", "pg3", "pg4"][: rng.choice([1, 1, 1, 2, 2, 2, 2, 2, 3])]
     mode = rng.choice(["asynchronous", "asynchronous", *MODES])
+    if seed % 5 < 2 or seed % 10 == 2:
+        plan = sometimes(busy=(0.5, True), lag=(0.3, True))
+        plan["quorum-lost" if seed % 10 == 2 else "healthy"] = True
+        plan["config"] = MODES[mode] | sometimes(
+            check_timeline=(0.25, True), failsafe_mode=(0.5, True)
+        )
+        plan["parameters"] = sometimes(synchronous_commit=(0.4, "remote_apply"))
+        tags = [{"nosync": True}, {"noloadbalance": True}, {"failover_priority": 2}]
+        plan["replicas"] = {name: sometimes(tags=(0.5 * (name != "pg2"), *tags)) for name in names}
+        return plan
     plan = sometimes(
+        busy=(0.3, True),
         switchover=(0.3, None, "gone", *names, *names),
         standby=(0.06, "connected", "lost"),
         lag=(0.6, True),
@@ -250,7 +295,8 @@ def draw(seed):
         failsafe_mode=(0.1, True),
     )
     plan["parameters"] = sometimes(
-        synchronous_commit=(0.1, "local"),
+        synchronous_commit=(0.4, "local", "remote_apply", "remote_apply", "remote_apply"),
+        default_transaction_read_only=(0.05, "on"),
         synchronous_standby_names=(
             0.3 * (mode == "asynchronous"),
             *["pg2", '"PG2", pg3', "ANY 2 (pg2, pg3)", "*"],
@@ -268,6 +314,8 @@ def inject(cluster, node, fault, expire):
         node.stop()
     elif fault == "stalled":
         send_signal(node.sql("SELECT pid FROM pg_stat_wal_receiver")[0], signal.SIGSTOP)
+    elif fault == "replay-paused":
+        node.sql("SELECT pg_wal_replay_pause()")
     elif fault == "refused":
         cluster.primary.postgresql_settings["pg_hba"].insert(
             0, "host replication %s all reject" % node.name
@@ -333,7 +381,7 @@ def fail_over(cluster, plan):
         node
         for node in cluster.replicas
         if plan["replicas"][node.name].get("fault")
-        in (None, "stalled", "refused", *NEVER_STREAMING)
+        in (None, "stalled", "refused", "replay-paused", *NEVER_STREAMING)
     ]
     cluster.primary.die()
     cluster.expire(cluster.primary)
@@ -355,23 +403,86 @@ def fail_over(cluster, plan):
     return eventually("the end of the leader race", decided)[0]
 
 
+def wait_severity(cluster, committed):
+    """Returns the cluster's status with its severity, after an outage has had time to count."""
+    deadline = time.monotonic() + (0 if committed or cluster.source else CRITICAL_S)
+    while True:
+        (status,) = cluster.verdict()["Clusters"]
+        if status["Severity"] == "critical" or time.monotonic() >= deadline:
+            return status
+        time.sleep(1)
+
+
+def lose_quorum(cluster):
+    """Kills two of three servers. Returns the site's status, and whether commits still work."""
+    for server in cluster.site.servers[1:]:
+        server.kill()
+    decisions = "demoted self|demoting self|because failsafe mode is enabled"
+    eventually("Patroni's decision", lambda: re.search(decisions, cluster.primary.log()))
+    time.sleep(5)  # Patroni logs a demotion before it stops PostgreSQL.
+    (committed,) = eventually(
+        "a response", lambda: [commits(cluster.primary, "INSERT INTO t VALUES (3)")]
+    )
+    return {"site": cluster.verdict(), "commits": committed}
+
+
 def run_state(template, seed):
-    """Returns the record of a state, and the status that the server gave it."""
+    """Returns the record of a state, and what is wrong with the server's status for it."""
     plan = draw(seed)
     config = plan["config"] | {"ttl": 900, "loop_wait": 2, "retry_timeout": 30}
     config.pop("maximum_lag_on_failover", None)  # A negative one would prevent the first election.
-    with databases(template, 1 + len(plan["replicas"]), config) as cluster:
+    size = 3 if "quorum-lost" in plan else 1
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(databases(template, 1 + len(plan["replicas"]), config, size))
         rows = build(cluster, plan)
+        if "busy" in plan:
+            stack.enter_context(cluster.writing())
         status, records = cluster.settle()
         committed = commits(cluster.primary, "INSERT INTO t VALUES (2)")
         if committed:
             rows.add(2)
         cluster.settle(4)
+        rated = wait_severity(cluster, committed)
+        state = {"seed": seed, "plan": plan, "severity": rated["Severity"], "records": records}
+        if "quorum-lost" in plan:
+            state["outcome"] = lose_quorum(cluster)
+            return state, quorum_misses(state)
         successor = fail_over(cluster, plan)
         lost = rows - {n for (n,) in successor.sql("SELECT n FROM t")} if successor else set()
-    outcome = {"commits": committed, "successor": successor and successor.name}
-    outcome.update(acknowledged=len(rows), lost=len(lost))
-    return {"seed": seed, "plan": plan, "outcome": outcome, "records": records}, status
+    state["outcome"] = {"commits": committed, "successor": successor and successor.name}
+    state["outcome"].update(acknowledged=len(rows), lost=len(lost))
+    # The lag in a busy cluster keeps changing, so only its last status counts.
+    return state, misses(state, rated if "busy" in plan else status) + severity_misses(state, rated)
+
+
+def quorum_misses(state):
+    """Returns what is wrong with the status of a site that has lost its quorum."""
+    site, found = state["outcome"]["site"], []
+    (status,) = site["Clusters"]
+    answers = {one["Answer"] for one in status["Prediction"].values()}
+    if (state["severity"], status["Severity"], answers) != ("ok", "unknown", {"unknown"}):
+        found.append("Severity: %s, then %s %s" % (state["severity"], status["Severity"], answers))
+    if "failsafe_mode: %d of 1" % state["outcome"]["commits"] not in site["Summary"]:
+        found.append("Summary: " + site["Summary"])
+    return found
+
+
+def severity_misses(state, status):
+    """Returns what is wrong with the severity, given the state's real outcome."""
+    plan, outcome = state["plan"], state["outcome"]
+    if not outcome["commits"] and "standby" not in plan:
+        # misses() judges whether the servers could have known more.
+        certain = status["Prediction"]["Commits"]["Answer"] != "maybe"
+        right = {"critical" if certain else "warning"}
+    elif "healthy" in plan:
+        right = {"ok"}
+    elif outcome["lost"] or not (outcome["successor"] or "pause" in plan):
+        right = {"warning"}
+    else:
+        right = {"ok", "warning"}
+    if status["Severity"] in right:
+        return []
+    return ["Severity: %s (%s)" % (status["Severity"], json.dumps(status["Problems"]))]
 
 
 def misses(state, status):
@@ -412,7 +523,7 @@ def main(first, last, parallel=4):
     with templates() as template, concurrent.futures.ThreadPoolExecutor(parallel) as pool:
         seeds = {pool.submit(run_state, template, seed): seed for seed in range(first, last + 1)}
         for future in concurrent.futures.as_completed(seeds):
-            wrong = future.exception() or misses(*future.result())
+            wrong = future.exception() or future.result()[1]
             if not future.exception():
                 print(json.dumps(future.result()[0], separators=(",", ":")), flush=True)
             print("seed %d: %r" % (seeds[future], wrong or "right"), file=sys.stderr, flush=True)

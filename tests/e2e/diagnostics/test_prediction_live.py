@@ -4,12 +4,15 @@ import concurrent.futures
 import contextlib
 import itertools
 import json
+import re
 import time
 
 import pytest
+import yaml
 
 import patroni_states
 from harness.database import EXPECTED
+from harness.monitoring import DOCS
 from harness.recent_patroni import recent_patroni
 from patroni_states import MODES, databases, eventually, templates
 
@@ -79,9 +82,35 @@ def maintain(cluster, end):
             replica.request("POST", "/restart", {}, 120)
 
 
+class Alerts:
+    """Applies the rules for consul_patroni_status in alerts.yml to a cluster's problems."""
+
+    def __init__(self):
+        (group,) = yaml.safe_load((DOCS / "alerts.yml").read_text())["groups"]
+        self.rules = [rule for rule in group["rules"] if "consul_patroni_status" in rule["expr"]]
+        self.since, self.fired = {}, set()
+        assert self.rules
+
+    def sample(self, problems):
+        now = time.monotonic()
+        for rule in self.rules:
+            name, labels = rule["alert"], re.findall(r'(\w+)=~?"([^"]*)"', rule["expr"])
+            if not any(
+                all(re.fullmatch(value, problem[label.title()]) for label, value in labels)
+                for problem in problems
+            ):
+                self.since.pop(name, None)
+                continue
+            wait = rule.get("for", "0s")
+            seconds = int(wait[:-1]) * {"s": 1, "m": 60}[wait[-1]]
+            if now - self.since.setdefault(name, now) >= seconds:
+                self.fired.add(name)
+
+
 def watch(template, mode, busy):
-    """Returns, for each problem, the longest time by which it has outlasted a real disturbance."""
-    delays = collections.defaultdict(float)
+    """Returns, for each problem, the longest time by which it has outlasted a real disturbance.
+    Fails if one of the alerts would fire."""
+    delays, alerts = collections.defaultdict(float), Alerts()
     with databases(template, 3, MODES[mode]) as cluster:
         for node in cluster.nodes:
             del node.consul_settings["service_check_interval"]
@@ -93,6 +122,7 @@ def watch(template, mode, busy):
             events = None
             while not maintenance.done():
                 problems = cluster.status()["Problems"]
+                alerts.sample(problems)
                 # A restart can fall between two samples.
                 logs = "".join(node.log() for node in cluster.nodes)
                 before, events = events, logs.count("started streaming") + logs.count(
@@ -106,7 +136,8 @@ def watch(template, mode, busy):
                         delays[name] = max(delays[name], round(time.monotonic() - disturbed, 1))
                 time.sleep(1)
             maintenance.result()
-    print(mode, "busy" if busy else "idle", json.dumps(delays))
+    print(mode, "busy" if busy else "idle", json.dumps(delays), sorted(alerts.fired))
+    assert not alerts.fired, (mode, busy)
     return delays
 
 

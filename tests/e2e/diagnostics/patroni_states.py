@@ -459,9 +459,9 @@ def quorum_misses(state):
     """Returns what is wrong with the status of a site that has lost its quorum."""
     site, found = state["outcome"]["site"], []
     (status,) = site["Clusters"]
-    answers = {one["Answer"] for one in status["Prediction"].values()}
-    if (state["severity"], status["Severity"], answers) != ("ok", "unknown", {"unknown"}):
-        found.append("Severity: %s, then %s %s" % (state["severity"], status["Severity"], answers))
+    outcomes = {one["Answer"] for one in status["Prediction"].values()}
+    if (state["severity"], status["Severity"], outcomes) != ("ok", "unknown", {"unknown"}):
+        found.append("Severity: %s, then %s %s" % (state["severity"], status["Severity"], outcomes))
     if "failsafe_mode: %d of 1" % state["outcome"]["commits"] not in site["Summary"]:
         found.append("Summary: " + site["Summary"])
     return found

@@ -168,9 +168,9 @@ def test_the_missing_candidate_is_blamed_instead_of_a_nofailover_replica(server)
     MemberRecords(server, "blame", 3).report("replica", **REPLICA, tags={"nofailover": True})
 
     def cause():
-        answer = status_of(candidate)["Prediction"]["FailsOver"]
-        assert "Remove" not in answer["Advice"]
-        return answer["Reason"], "pg2" in answer["Summary"]
+        fails_over = status_of(candidate)["Prediction"]["FailsOver"]
+        assert "Remove" not in fails_over["Advice"]
+        return fails_over["Reason"], "pg2" in fails_over["Summary"]
 
     candidate.report("replica", "stopped")
     assert cause() == ("replica-down", True)

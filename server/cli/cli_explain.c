@@ -111,7 +111,8 @@ static void print_response(const json_t *response, const char *target, const cha
 {
     const json_t *spans = json_object_get(response, "Spans");
     const json_t *events = json_object_get(response, "Events");
-    char begins[WALL_TEXT_BYTES];
+    char text[WALL_TEXT_BYTES];
+    const char *begins = local_time(response, "JournalBegins", "%F %T", text);
 
     if (json_is_true(json_object_get(response, "Truncated"))) {
         (void)printf(
@@ -124,7 +125,7 @@ static void print_response(const json_t *response, const char *target, const cha
         (void)printf(
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
             "name, and check that the token can read sessions and nodes.\n",
-            local_time(response, "JournalBegins", "%F %T", begins), target, name);
+            begins, target, name);
     } else if (json_is_true(json_object_get(response, "Filtered"))) {
         (void)printf("This token may not see the whole history. Use monitoring.token, or run the "
                      "command as root.\n");
@@ -132,11 +133,14 @@ static void print_response(const json_t *response, const char *target, const cha
         const json_t *last = json_array_get(spans, json_array_size(spans) - 1);
 
         print_incidents(events);
+        (void)printf("The history of this cluster reaches back to %s.\n", begins);
         if (!verbose) {
             cli_print_paragraph("Lock holder: ", 13, json_get_slice(last, "Holder"));
             (void)printf("Use -verbose to see all events and their evidence.\n");
             return;
         }
+    } else {
+        (void)printf("This history is complete only since %s.\n", begins);
     }
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {

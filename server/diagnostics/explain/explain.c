@@ -10,6 +10,7 @@
 
 #include "kv/kv.h"
 #include "kv/util/macros.h"
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
@@ -45,7 +46,9 @@ struct inquiry {
     size_t count;  /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
     bool missed;   /* The journal lacks the current holder's acquisition, so outages are unknown. */
     bool filtered; /* The caller may not see a change of the lock. */
-    uint64_t begins_ms; /* time of the oldest journal entry */
+    uint64_t begins_ms;                 /* time of the oldest journal entry */
+    uint64_t thinned_ms[JOURNAL_RANKS]; /* the results of journal_thinned_ms */
+    bool muted;                         /* The last event is a notice about a muted client. */
     /* scratch space for the clues about the node of the event that is being explained */
     const struct clue *of_node[2 * CLUES_REACH];
 };
@@ -116,7 +119,8 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
  * - for a key or node, notices that the journal omitted a client's requests (JOURNAL_SENDER_MUTED).
  *
  * Until a first entry has been selected, membership changes are skipped, and so are elections that
- * do not record when the cluster lost its leader. */
+ * do not record when the cluster lost its leader. A cluster's history has only the first of
+ * consecutive notices, so that other clients cannot displace its incidents. */
 static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
 {
     const struct explain_question *question = &inquiry->question;
@@ -133,7 +137,7 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
     return question->target == JOURNAL_SERVICE
                ? inquiry->count > 0 && is_of_member(entry->kind) &&
                      node_runs(inquiry->txn, entry->text[JOURNAL_NODE], question->name)
-               : entry->kind == JOURNAL_SENDER_MUTED;
+               : entry->kind == JOURNAL_SENDER_MUTED && !(question->of_cluster && inquiry->muted);
 }
 
 static bool entry_publishes(const struct journal_entry *entry)
@@ -216,6 +220,7 @@ static int inquiry_collect(struct inquiry *inquiry)
             buffer_append(&inquiry->clues, &clue, sizeof(clue));
         }
         if (wanted) {
+            inquiry->muted = entry.kind == JOURNAL_SENDER_MUTED;
             inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
                 (struct event){entry.id, entry.time_ms, inquiry->clues.size / sizeof(struct clue)};
         }
@@ -317,7 +322,8 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
         found->election.text[JOURNAL_STATUS].size > 0 ||
         (found->election.since_ms == 0 && found->election.time_ms > inquiry->begins_ms + SLACK_MS);
     found->sees_node =
-        caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY);
+        caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY) &&
+        duration_since_ms(inquiry->thinned_ms[JOURNAL_RANK_CLUE], entry->time_ms) > RECENT_MS;
 }
 
 /* Finds the entries that follow the end of a cluster's leader lock. */
@@ -459,6 +465,21 @@ static int compare_times(const void *left, const void *right)
     return a->time_ms == b->time_ms ? compare_ids(a, b) : a->time_ms > b->time_ms ? 1 : -1;
 }
 
+/* Returns the time since which the explanation lacks nothing that the journal has recorded. For a
+ * cluster, that refers to its incidents. The events must be sorted by ID. */
+static uint64_t inquiry_reach_ms(const struct inquiry *inquiry, bool truncated)
+{
+    uint64_t reach_ms = inquiry->begins_ms;
+
+    if (!inquiry->question.of_cluster && inquiry->thinned_ms[JOURNAL_RANK_ROUTINE] > reach_ms) {
+        reach_ms = inquiry->thinned_ms[JOURNAL_RANK_ROUTINE];
+    }
+    if (truncated && inquiry->events[0].time_ms > reach_ms) {
+        reach_ms = inquiry->events[0].time_ms;
+    }
+    return reach_ms;
+}
+
 /* Appends the part of the response that precedes the events, and sorts the events by time. */
 static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
 {
@@ -470,7 +491,7 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
     json_open(out, '{');
     explain_put_time(out, "Now", question->now_ms);
     json_member_bool(out, "KnownLeader", question->known_leader);
-    explain_put_time(out, "JournalBegins", inquiry->begins_ms);
+    explain_put_time(out, "JournalBegins", inquiry_reach_ms(inquiry, more));
     json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
     json_member_bool(out, "Filtered", question->of_cluster && inquiry->filtered);
     json_member_open(out, "Spans", '[');
@@ -498,10 +519,16 @@ int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *
 {
     inquiry->txn = txn;
     if (inquiry->response.size == 0) {
-        const int rc = inquiry_collect(inquiry);
+        int rc = inquiry_collect(inquiry);
 
         if (rc != STORE_ENOTFOUND) {
             return rc;
+        }
+        for (enum journal_rank rank = JOURNAL_RANK_ROUTINE; rank < JOURNAL_RANKS; rank++) {
+            rc = journal_thinned_ms(txn, rank, &inquiry->thinned_ms[rank]);
+            if (rc != STORE_OK) {
+                return rc;
+            }
         }
         inquiry_put_head(inquiry, &inquiry->response);
     }

@@ -74,7 +74,7 @@ struct explain_case {
     struct journal_entry missed;
     bool remote;    /* The session's client is known to run on another host than its node. */
     bool restarted; /* `election` ended a period in which the servers were not running. */
-    bool sees_node; /* The caller may read the node, so no related entry was hidden by ACLs. */
+    bool sees_node; /* No entry about the node's state was hidden by ACLs, or has been dropped. */
     /* The remaining fields are for explain_put_change. */
     struct journal_entry acquired; /* the next acquisition of the lock */
     uint64_t next_end_id;      /* the ID of the entry that ends that acquisition, or UINT64_MAX */

@@ -7,8 +7,9 @@
 #include <assert.h>
 #include <endian.h>
 
+#include "server/state/tables/feature_level.h"
+
 #define JOURNAL_LAST_ID SLICE_LITERAL("journal-id")
-#define JOURNAL_WEIGHT SLICE_LITERAL("journal-bytes")
 /* The highest time that is used to derive an entry ID. It keeps IDs below 2^53, the limit for exact
  * integers in many JSON parsers. */
 #define JOURNAL_LAST_MS (UINT64_C(1) << 43)
@@ -291,54 +292,214 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
            (text[JOURNAL_KEY].size == 0 || redact_may(caller, RESOURCE_KEY, text[JOURNAL_KEY]));
 }
 
-/* --- writing --- */
+/* --- tiers --- */
 
-/* Drops the oldest entries until the journal is within its size limit. Also drops the oldest
- * entries if they have expired at `now_ms`. */
-static int journal_trim(struct store_txn *txn, uint64_t now_ms, uint64_t *weight)
+/* The names of each tier's two counters in STORE_INDEX, and its size limit. */
+static const struct {
+    const char *weight, *after;
+    uint64_t weight_max;
+} tier_rules[JOURNAL_RANKS] = {
+    {"journal-bytes", "journal-after", JOURNAL_BYTES_MAX},
+    {"journal-clue-bytes", "journal-clue-after", JOURNAL_TIER_BYTES_MAX},
+    {"journal-incident-bytes", "journal-incident-after", JOURNAL_TIER_BYTES_MAX},
+};
+
+struct tier {
+    uint64_t weight; /* the sum of its records' record_weight */
+    uint64_t after;  /* Entries up to this ID belong to higher tiers. It stays 0 in the highest. */
+};
+
+static int tiers_load(struct store_txn *txn, struct tier tiers[JOURNAL_RANKS])
 {
     int rc = STORE_OK;
 
-    for (int dropped = 0; rc == STORE_OK; dropped++) {
-        struct journal_entry oldest;
-        struct store_scan scan;
-        struct slice key, value;
-        uint64_t bytes;
-
-        rc = store_scan_begin(&scan, txn, STORE_JOURNAL, SLICE_EMPTY);
+    for (size_t i = 0; i < JOURNAL_RANKS && rc == STORE_OK; i++) {
+        rc = store_index_get(txn, slice_from_text(tier_rules[i].weight), &tiers[i].weight);
         if (rc == STORE_OK) {
-            rc = store_scan_next(&scan, &key, &value);
-            rc = rc != STORE_OK || journal_record_decode(key, value, &oldest) ? rc : STORE_ECORRUPT;
-            store_scan_end(&scan);
+            rc = store_index_get(txn, slice_from_text(tier_rules[i].after), &tiers[i].after);
         }
-        if (rc != STORE_OK ||
-            (*weight <= JOURNAL_BYTES_MAX &&
-             (dropped >= JOURNAL_AGED_PER_ENTRY || oldest.time_ms >= journal_horizon_ms(now_ms)))) {
-            break;
-        }
-        *weight -= record_weight(value.size);
-        rc = store_delete(txn, STORE_JOURNAL, record_key(oldest.id, &bytes));
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return rc;
+}
+
+/* Writes only the counters that have changed. Below FEATURE_LEVEL_0_8, the state thus has none that
+ * version 0.7.0 lacks. */
+static int tiers_save(struct store_txn *txn, const struct tier loaded[JOURNAL_RANKS],
+                      const struct tier tiers[JOURNAL_RANKS])
+{
+    int rc = STORE_OK;
+
+    for (size_t i = 0; i < JOURNAL_RANKS && rc == STORE_OK; i++) {
+        if (tiers[i].weight != loaded[i].weight) {
+            rc = store_index_set(txn, slice_from_text(tier_rules[i].weight), tiers[i].weight);
+        }
+        if (rc == STORE_OK && tiers[i].after != loaded[i].after) {
+            rc = store_index_set(txn, slice_from_text(tier_rules[i].after), tiers[i].after);
+        }
+    }
+    return rc;
+}
+
+/* Returns the tier whose range includes `id`. */
+static enum journal_rank tier_of(const struct tier tiers[JOURNAL_RANKS], uint64_t id)
+{
+    enum journal_rank tier = JOURNAL_RANK_ROUTINE;
+
+    while (tier < JOURNAL_RANK_INCIDENT && id <= tiers[tier].after) {
+        tier++;
+    }
+    return tier;
+}
+
+int journal_thinned_ms(struct store_txn *txn, enum journal_rank rank, uint64_t *out)
+{
+    uint64_t id = 0;
+    const int rc = store_index_get(txn, slice_from_text(tier_rules[rank].after), &id);
+
+    *out = id / JOURNAL_IDS_PER_MS;
+    return rc;
+}
+
+/* --- writing --- */
+
+/* Reads the first entry with an ID above `after`, and its weight. */
+static int journal_first(struct store_txn *txn, uint64_t after, struct journal_entry *out,
+                         uint64_t *weight)
+{
+    struct store_scan scan;
+    struct slice key, value;
+    uint64_t bytes;
+    int rc = store_scan_from(&scan, txn, STORE_JOURNAL, SLICE_EMPTY, record_key(after + 1, &bytes));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = store_scan_next(&scan, &key, &value);
+    store_scan_end(&scan);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    *weight = record_weight(value.size);
+    return journal_record_decode(key, value, out) ? STORE_OK : STORE_ECORRUPT;
+}
+
+/* Passes the oldest entry of a tier to the next tier, or drops it. */
+static int journal_evict(struct store_txn *txn, struct tier tiers[JOURNAL_RANKS],
+                         enum journal_rank tier)
+{
+    enum journal_rank rank = JOURNAL_RANK_ROUTINE;
+    enum feature_level level;
+    struct journal_entry oldest;
+    uint64_t weight, key;
+    int rc = feature_level_get(txn, &level);
+
+    if (rc == STORE_OK) {
+        rc = journal_first(txn, tiers[tier].after, &oldest, &weight);
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (level >= FEATURE_LEVEL_0_8 && tier < JOURNAL_RANK_INCIDENT) {
+        rc = journal_rank_of(txn, &oldest, &rank);
+        tiers[tier].after = oldest.id;
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    tiers[tier].weight -= weight;
+    if (rank > tier) {
+        tiers[tier + 1].weight += weight;
+        return STORE_OK;
+    }
+    return store_delete(txn, STORE_JOURNAL, record_key(oldest.id, &key));
+}
+
+/* Drops the oldest entry if it has expired at `now_ms`, and otherwise returns STORE_ENOTFOUND. */
+static int journal_expire(struct store_txn *txn, struct tier tiers[JOURNAL_RANKS], uint64_t now_ms)
+{
+    struct journal_entry oldest;
+    uint64_t weight, key;
+    const int rc = journal_first(txn, 0, &oldest, &weight);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (oldest.time_ms >= journal_horizon_ms(now_ms)) {
+        return STORE_ENOTFOUND;
+    }
+    tiers[tier_of(tiers, oldest.id)].weight -= weight;
+    return store_delete(txn, STORE_JOURNAL, record_key(oldest.id, &key));
+}
+
+/* Brings each tier within its size limit, and drops entries that have expired at `now_ms`. */
+static int journal_trim(struct store_txn *txn, struct tier tiers[JOURNAL_RANKS], uint64_t now_ms)
+{
+    int rc = STORE_OK;
+    int steps = 0;
+
+    for (enum journal_rank tier = JOURNAL_RANK_ROUTINE; tier < JOURNAL_RANKS; tier++) {
+        for (; rc == STORE_OK && tiers[tier].weight > tier_rules[tier].weight_max; steps++) {
+            rc = journal_evict(txn, tiers, tier);
+        }
+    }
+    for (; rc == STORE_OK && steps < JOURNAL_AGED_PER_ENTRY; steps++) {
+        rc = journal_expire(txn, tiers, now_ms);
+    }
+    return store_ignore_missing(rc);
+}
+
+/* Stores an encoded entry in the tier of its ID. An old entry from a backup is skipped if its rank
+ * is too low for that tier. */
+static int journal_store(struct store_txn *txn, uint64_t id, const struct journal_entry *entry,
+                         struct slice record)
+{
+    struct tier loaded[JOURNAL_RANKS], tiers[JOURNAL_RANKS];
+    enum journal_rank rank = JOURNAL_RANK_ROUTINE;
+    uint64_t key;
+    int rc = tiers_load(txn, loaded);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    const enum journal_rank tier = tier_of(loaded, id);
+
+    if (tier != JOURNAL_RANK_ROUTINE) {
+        rc = journal_rank_of(txn, entry, &rank);
+    }
+    if (rc != STORE_OK || rank < tier) {
+        return rc;
+    }
+    memcpy(tiers, loaded, sizeof(tiers));
+    tiers[tier].weight += record_weight(record.size);
+    rc = store_put(txn, STORE_JOURNAL, record_key(id, &key), record);
+    if (rc == STORE_OK) {
+        rc = journal_trim(txn, tiers, entry->time_ms);
+    }
+    if (rc == STORE_OK) {
+        rc = tiers_save(txn, loaded, tiers);
+    }
+    return rc;
 }
 
 /* Stores an entry under `id`, or under the next ID if `id` is 0. */
 static int journal_put(struct store_txn *txn, uint64_t id, const struct journal_entry *entry)
 {
     struct buffer record = {0};
-    uint64_t last = 0, weight = 0, key;
+    uint64_t last = 0;
 
     assert(entry->kind != JOURNAL_EVIDENCE);
     journal_encode(&record, entry);
     int rc = record.failed ? STORE_ENOMEM : store_index_get(txn, JOURNAL_LAST_ID, &last);
 
-    rc = rc != 0 ? rc : store_index_get(txn, JOURNAL_WEIGHT, &weight);
-    id = id != 0 ? id : record_id(last, entry->time_ms);
-    weight += record_weight(record.size);
-    rc = rc != 0 ? rc : store_put(txn, STORE_JOURNAL, record_key(id, &key), buffer_slice(&record));
-    rc = rc != 0 ? rc : journal_trim(txn, entry->time_ms, &weight);
-    rc = rc != 0 ? rc : store_index_set(txn, JOURNAL_LAST_ID, id > last ? id : last);
-    rc = rc != 0 ? rc : store_index_set(txn, JOURNAL_WEIGHT, weight);
+    if (id == 0) {
+        id = record_id(last, entry->time_ms);
+    }
+    if (rc == STORE_OK) {
+        rc = journal_store(txn, id, entry, buffer_slice(&record));
+    }
+    if (rc == STORE_OK) {
+        rc = store_index_set(txn, JOURNAL_LAST_ID, id > last ? id : last);
+    }
     store_note(txn, STORE_TOPIC_JOURNAL, SLICE_EMPTY);
     buffer_deinit(&record);
     return rc;

@@ -17,8 +17,10 @@
 #include "kv/journal_hook.h"
 
 enum {
-    /* Maximum size of the journal in the store. Beyond it, the oldest entries are dropped. */
+    /* Maximum size of the journal's recent entries in the store. */
     JOURNAL_BYTES_MAX = 16 * 1024 * 1024,
+    /* Maximum size of each of the two tiers for older entries about Patroni clusters. */
+    JOURNAL_TIER_BYTES_MAX = 4 * 1024 * 1024,
     JOURNAL_DAYS_MAX = 30, /* Maximum age of a journal entry, in days. */
     /* Maximum length of a name or check output in the journal. Longer texts are truncated. */
     JOURNAL_TEXT_BYTES_MAX = 255,
@@ -170,6 +172,26 @@ static inline bool journal_is_loss(const struct journal_entry *entry)
 {
     return entry->kind == JOURNAL_SERVER_UNREACHABLE && entry->text[JOURNAL_STATUS].size > 0;
 }
+
+/* --- retention ---
+ * The journal consists of three consecutive ranges of IDs, called tiers, one for each rank. New
+ * entries go to the lowest tier. When a tier is full, its oldest entry passes to the next one if
+ * the entry's rank is high enough, and is otherwise dropped. No entry can therefore displace one of
+ * a higher rank. Below FEATURE_LEVEL_0_8, every entry has the lowest rank. */
+
+enum journal_rank {
+    JOURNAL_RANK_ROUTINE,
+    JOURNAL_RANK_CLUE,     /* It may explain an incident, as a host's failure does. */
+    JOURNAL_RANK_INCIDENT, /* A Patroni cluster or the servers had an outage. */
+    JOURNAL_RANKS
+};
+
+/* Ranks an entry by the clusters that exist in `txn`. Returns 0 or a store error. */
+int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
+                    enum journal_rank *out);
+/* Gets the Unix time in milliseconds up to which entries of this rank may have been dropped while
+ * those of a higher rank were kept, or 0. Returns 0 or a store error. */
+int journal_thinned_ms(struct store_txn *txn, enum journal_rank rank, uint64_t *out);
 
 /* --- reading --- */
 

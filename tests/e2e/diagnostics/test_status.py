@@ -234,6 +234,24 @@ def test_an_acquisition_that_the_journal_omits_is_no_lasting_outage(one):
 
 
 @pytest.mark.default
+def test_flapping_checks_of_other_services_do_not_erase_a_failover(one):
+    old, new = pair(one, "shop", one.name)
+    old.register("primary", failure="connection refused")
+    step_down(old, switchover=False)
+    promote(new)
+    before, kept = incidents(one, "shop"), one.cli("explain", "shop").stdout
+    assert "reaches back to 20" in kept
+    name = "x" * 250  # With three long texts, 9000 entries fill the journal.
+    for status in ["passing", "critical"] * 20:
+        checks = [{"Name": name + str(i), "Status": status, "Output": name} for i in range(250)]
+        old.write("catalog/register", Node=name, Address="10.0.0.9", Checks=checks)
+    assert not one.get_json("/v1/operator/journal?kind=session-created")
+    assert incidents(one, "shop") == before and one.cli("explain", "shop").stdout == kept
+    node = one.get_json("/v1/operator/explain/node/" + one.name)
+    assert node["JournalBegins"] > before[0]["Published"]
+
+
+@pytest.mark.default
 def test_an_outage_of_all_servers_is_reported(one):
     old, _ = pair(one, "shop", one.name)
     one.kill()

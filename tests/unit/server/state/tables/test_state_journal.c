@@ -4,6 +4,7 @@
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/commands/command.h"
+#include "server/state/tables/feature_level.h"
 #include "tests/unit/support/unit.h"
 
 #define NOW_MS UINT64_C(1800000000000)
@@ -68,6 +69,120 @@ static void old_entries_expire_but_a_clock_jump_removes_few(void **state)
     fixture_close(&fixture);
 }
 
+/* Appends entries of this kind until more than `bytes` of the journal's limit are used. */
+static void flood(struct fixture *fixture, enum journal_kind kind, const char *key, size_t bytes)
+{
+    static const char filler[JOURNAL_TEXT_BYTES_MAX];
+    struct journal_entry entry = {
+        .kind = kind, .time_ms = NOW_MS, .text[JOURNAL_KEY] = slice_from_text(key)};
+
+    for (int field = JOURNAL_STATUS; field < JOURNAL_FIELDS; field++) {
+        entry.text[field] = slice_from(filler, sizeof(filler));
+    }
+    /* A large record counts four times. */
+    for (size_t written = 0; written <= bytes; written += 4 * 8 * sizeof(filler)) {
+        assert_int_equal(journal_append(&fixture->txn, &entry), 0);
+    }
+}
+
+static size_t count_kind(struct fixture *fixture, enum journal_kind kind, const char *key)
+{
+    struct journal_entry entry;
+    struct journal_scan scan;
+    size_t found = 0;
+
+    assert_int_equal(journal_scan_begin(&scan, &fixture->txn, 0, 0), 0);
+    while (journal_scan_next(&scan, &entry) == STORE_OK) {
+        found += entry.kind == kind && slice_equal(entry.text[JOURNAL_KEY], slice_from_text(key));
+    }
+    store_scan_end(&scan.scan);
+    return found;
+}
+
+/* Begins a transaction in which the cluster "pg" has had a failover after a host's failure. */
+static void begin_failover(struct fixture *fixture, enum feature_level level)
+{
+    struct command_result result;
+    struct buffer command = {0};
+
+    fixture_open(fixture);
+    fixture_begin(fixture);
+    assert_int_equal(feature_level_raise(&fixture->txn, level), 0);
+    command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("pg/initialize"), SLICE_EMPTY, 0, 0,
+                      NULL);
+    assert_int_equal(command_apply(&fixture->txn, 1, 1, buffer_slice(&command), NULL, &result), 0);
+    buffer_deinit(&command);
+    flood(fixture, JOURNAL_MEMBER_FAILED, "", 0);
+    flood(fixture, JOURNAL_LOCK_LOST, "pg/leader", 0);
+}
+
+/* Flapping checks of other services once erased the failover of the night before. */
+static void no_entry_displaces_one_of_a_higher_rank(void **state)
+{
+    const size_t all_bytes = JOURNAL_BYTES_MAX + 2 * JOURNAL_TIER_BYTES_MAX;
+    struct store_usage usage;
+    struct fixture fixture;
+
+    (void)state;
+    begin_failover(&fixture, FEATURE_LEVEL_0_8);
+    flood(&fixture, JOURNAL_CHECK_CHANGED, "", all_bytes);
+    flood(&fixture, JOURNAL_LOCK_LOST, "web/leader", all_bytes);
+    assert_int_equal(count_kind(&fixture, JOURNAL_CHECK_CHANGED, ""), 0);
+    assert_int_equal(count_kind(&fixture, JOURNAL_MEMBER_FAILED, ""), 1);
+    flood(&fixture, JOURNAL_MEMBER_ALIVE, "", all_bytes);
+    assert_int_equal(count_kind(&fixture, JOURNAL_MEMBER_FAILED, ""), 0);
+    assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_LOST, "pg/leader"), 1);
+    flood(&fixture, JOURNAL_LOCK_ACQUIRED, "pg/leader", all_bytes);
+    assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_LOST, "pg/leader"), 0);
+    fixture_commit(&fixture);
+    store_usage(fixture.store, &usage);
+    assert_in_range(usage.used_bytes, all_bytes / 5, all_bytes);
+    fixture_close(&fixture);
+}
+
+/* Servers of version 0.7.0 must reach the same state. */
+static void entries_have_no_rank_below_level_7(void **state)
+{
+    struct fixture fixture;
+    uint64_t thinned_ms;
+
+    (void)state;
+    begin_failover(&fixture, FEATURE_LEVEL_0_6);
+    flood(&fixture, JOURNAL_CHECK_CHANGED, "", JOURNAL_BYTES_MAX);
+    assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_LOST, "pg/leader"), 0);
+    assert_int_equal(journal_thinned_ms(&fixture.txn, JOURNAL_RANK_ROUTINE, &thinned_ms), 0);
+    assert_int_equal(thinned_ms, 0);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+}
+
+static void a_restore_adds_old_incidents_to_a_full_journal(void **state)
+{
+    static const char *const keys[] = {"pg/leader", "web/leader"};
+    struct fixture fixture;
+
+    (void)state;
+    begin_failover(&fixture, FEATURE_LEVEL_0_8);
+    flood(&fixture, JOURNAL_CHECK_CHANGED, "", 2 * JOURNAL_BYTES_MAX);
+    for (size_t i = 0; i < 2; i++) {
+        const struct journal_entry old = {.kind = JOURNAL_LOCK_RELEASED,
+                                          .time_ms = NOW_MS - DAY_MS,
+                                          .text[JOURNAL_KEY] = slice_from_text(keys[i])};
+        struct buffer record = {0};
+        uint64_t bytes;
+        const struct slice key = journal_key_behind(0, old.time_ms + i, &bytes);
+
+        journal_encode(&record, &old);
+        assert_int_equal(journal_merge(&fixture.txn, 2, key, buffer_slice(&record)), 0);
+        buffer_deinit(&record);
+    }
+    flood(&fixture, JOURNAL_CHECK_CHANGED, "", JOURNAL_BYTES_MAX);
+    assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_RELEASED, "pg/leader"), 1);
+    assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_RELEASED, "web/leader"), 0);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+}
+
 static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
 {
     struct journal_entry entry = {.kind = JOURNAL_LEADER_ELECTED};
@@ -127,6 +242,9 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_pages_stay_within_the_bound_whatever_the_sizes),
         cmocka_unit_test(old_entries_expire_but_a_clock_jump_removes_few),
+        cmocka_unit_test(no_entry_displaces_one_of_a_higher_rank),
+        cmocka_unit_test(entries_have_no_rank_below_level_7),
+        cmocka_unit_test(a_restore_adds_old_incidents_to_a_full_journal),
         cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
         cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),
     };

@@ -72,7 +72,7 @@ static void print_events(const json_t *events)
     }
 }
 
-/* Prints the changes of a cluster's primary and the outages of the servers, the newest first. */
+/* Prints the changes of a cluster's primary and its other outages, the newest first. */
 static void print_incidents(const json_t *events)
 {
     char text[WALL_TEXT_BYTES];
@@ -101,7 +101,8 @@ static void print_incidents(const json_t *events)
         (void)putchar('\n');
     }
     if (count == 0) {
-        (void)printf("The journal has no change of the primary in this time range.\n");
+        (void)printf(
+            "The journal has no change of the primary and no outage in this time range.\n");
     }
 }
 

@@ -295,7 +295,7 @@ export function lock(view) {
     (response, held) => {
       const { Spans = [], Events = [] } = response ?? {};
       const marks = Events.filter(
-        (event) => !/^(lock-acquired|lock-refused|(former-)?primary-)/.test(event.Entry.Kind),
+        (event) => !/^(lock-acquired|lock-refused|commits-unblocked|(former-)?primary-)/.test(event.Entry.Kind),
       ).map((event) => ({ ...event.Entry, Summary: event.Summary }));
       const seconds = (span) =>
         span.Current && span.From

@@ -102,35 +102,54 @@ static void report_add_findings(struct report *report)
     buffer_deinit(&json);
 }
 
-/* Adds the cluster's problems to the report, and its name, severity and history to the cluster. */
-static void report_add_cluster(struct report *report, json_t *cluster)
+static bool may_see_incident(const struct caller *caller, const json_t *incident)
+{
+    const struct slice node = json_get_slice(incident, "Node");
+
+    return caller_is_host(caller) || has_text(incident, "Kind", "servers") ||
+           (caller_may(caller, RESOURCE_SESSION, node, ACCESS_READ) &&
+            caller_sees(caller, node, SLICE_EMPTY));
+}
+
+/* Adds Since, LastChange and LastOutage to the cluster, as far as they are known. */
+static void report_add_history(const struct report *report, json_t *cluster)
 {
     const struct caller *caller = &report->request->caller;
-    const struct slice key = json_get_slice(cluster, "LeaderKey");
-    const struct slice name = patroni_name_of(key);
-    const json_t *record = history_find(v1_of(report->request)->history, key);
+    const struct history *history = v1_of(report->request)->history;
+    const json_t *record = history_find(history, json_get_slice(cluster, "LeaderKey"));
+    const uint64_t acquired_ms = json_get_u64(record, "Acquired");
     json_t *change = json_object_get(record, "LastChange");
-    json_t *problem;
-    const struct slice node = json_get_slice(change, "Node");
+    json_t *outage = history_last_outage(history, record);
     char since[WALL_TEXT_BYTES];
-    size_t i;
 
-    (void)json_object_set_new(cluster, "Name", json_stringn(name.data, name.size));
-    (void)json_object_set_new(cluster, "Severity",
-                              json_string(has_text(cluster, "Status", "ok") ? "ok" : "unknown"));
-    if (json_get_u64(record, "Acquired") != 0) {
-        (void)json_object_set_new(
-            cluster, "Since", json_string(wall_format(json_get_u64(record, "Acquired"), since)));
+    if (acquired_ms != 0) {
+        (void)json_object_set_new(cluster, "Since", json_string(wall_format(acquired_ms, since)));
     }
-    if (record != NULL && json_get_u64(record, "Ended") == 0) {
+    if (acquired_ms != 0 && json_get_u64(record, "Ended") == 0) {
         (void)json_object_set_new(cluster, "LastChange", json_null());
-    } else if (caller_is_host(caller) || (caller_may(caller, RESOURCE_SESSION, node, ACCESS_READ) &&
-                                          caller_sees(caller, node, SLICE_EMPTY))) {
+    } else if (may_see_incident(caller, change)) {
         /* The journal can lack an acquisition, and the outage would then seem to continue. */
         if (slice_equal(json_get_slice(change, "To"), json_get_slice(cluster, "Holder"))) {
             (void)json_object_set(cluster, "LastChange", change);
         }
     }
+    /* Without a holder, the lack of a primary is the latest outage. */
+    if (json_object_get(cluster, "Holder") != NULL && may_see_incident(caller, outage)) {
+        (void)json_object_set(cluster, "LastOutage", outage);
+    }
+}
+
+/* Adds the cluster's problems to the report, and its name, severity and history to the cluster. */
+static void report_add_cluster(struct report *report, json_t *cluster)
+{
+    const struct slice name = patroni_name_of(json_get_slice(cluster, "LeaderKey"));
+    json_t *problem;
+    size_t i;
+
+    (void)json_object_set_new(cluster, "Name", json_stringn(name.data, name.size));
+    (void)json_object_set_new(cluster, "Severity",
+                              json_string(has_text(cluster, "Status", "ok") ? "ok" : "unknown"));
+    report_add_history(report, cluster);
     json_array_foreach(json_object_get(cluster, "Problems"), i, problem)
     {
         raise_severity(cluster, "Severity", problem);

@@ -71,6 +71,12 @@ static void put_incident(struct buffer *out, const json_t *incident, uint64_t no
         buffer_append_text(out, "-");
     } else if (json_is_null(incident)) {
         buffer_append_text(out, "none");
+    } else if (has_text(incident, "Kind", "servers")) {
+        buffer_printf(out, "no quorum, <%s", round_seconds(seconds).text);
+    } else if (has_text(incident, "Kind", "no-commits") && seconds == NULL) {
+        buffer_printf(out, "no commits for %s", age_of(incident, "Time", now_ms).text);
+    } else if (has_text(incident, "Kind", "no-commits")) {
+        buffer_printf(out, "no commits, ~%s", round_seconds(seconds).text);
     } else if (seconds == NULL) {
         buffer_printf(out, "no primary for %s", age_of(incident, "Time", now_ms).text);
     } else {
@@ -79,9 +85,12 @@ static void put_incident(struct buffer *out, const json_t *incident, uint64_t no
     }
 }
 
+/* A cluster has a LastOutage only if that is later than its LastChange. */
 static const json_t *last_incident(const json_t *cluster)
 {
-    return json_object_get(cluster, "LastChange");
+    const json_t *outage = json_object_get(cluster, "LastOutage");
+
+    return outage != NULL ? outage : json_object_get(cluster, "LastChange");
 }
 
 /* --- the row --- */
@@ -202,9 +211,24 @@ static void add_lock_line(json_t *lines, const json_t *cluster)
     add_line(lines, "Lock", &text);
 }
 
+static void add_incident_line(json_t *lines, const char *label, const json_t *incident,
+                              uint64_t now_ms)
+{
+    struct buffer text = {0};
+
+    put_incident(&text, incident, now_ms);
+    if (json_is_object(incident)) {
+        buffer_printf(&text, ", %s ago", age_of(incident, "Time", now_ms).text);
+    }
+    if (json_object_get(incident, "Reason") != NULL) {
+        buffer_printf(&text, ": %s", json_get_text(incident, "Reason"));
+    }
+    add_line(lines, label, &text);
+}
+
 void site_status_add_details(json_t *cluster, uint64_t now_ms)
 {
-    const json_t *incident = last_incident(cluster);
+    const json_t *outage = json_object_get(cluster, "LastOutage");
     json_t *lines = json_array();
     struct buffer text = {0};
     const json_t *item;
@@ -221,12 +245,10 @@ void site_status_add_details(json_t *cluster, uint64_t now_ms)
         add_line(lines, "Former primary", &text);
     }
     add_lock_line(lines, cluster);
-    put_incident(&text, incident, now_ms);
-    if (json_is_object(incident)) {
-        buffer_printf(&text, ", %s ago: %s", age_of(incident, "Time", now_ms).text,
-                      json_get_text(incident, "Reason"));
+    add_incident_line(lines, "Last change", json_object_get(cluster, "LastChange"), now_ms);
+    if (outage != NULL) {
+        add_incident_line(lines, "Last outage", outage, now_ms);
     }
-    add_line(lines, "Last change", &text);
     (void)json_object_set_new(cluster, "Details", lines);
 }
 

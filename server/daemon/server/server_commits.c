@@ -42,17 +42,17 @@ bool server_commits_follow(struct server_report *report, struct slice leader_key
     const uint64_t seen_ms = health->since_ms[PATRONI_STATE_NO_COMMITS];
     const bool blocked = seen_ms != 0 && !health->has[PATRONI_NO_PRIMARY];
 
-    if (blocked == (open != NULL) || report->scan.view.outdated || report->config->disable_journal ||
-        leader_key.size >= JOURNAL_TEXT_BYTES_MAX ||
+    if (blocked == (open != NULL) || report->scan.view.outdated ||
+        report->config->disable_journal || leader_key.size >= JOURNAL_TEXT_BYTES_MAX ||
         replica_feature_level(report->replica) < FEATURE_LEVEL_0_8) {
         return false;
     }
     if (!blocked) {
-        const char *answer = patroni_outcome_names[health->outcomes[PATRONI_COMMITS]];
+        const char *outcome = patroni_outcome_names[health->outcomes[PATRONI_COMMITS]];
         const struct journal_entry note = {.kind = JOURNAL_COMMITS_UNBLOCKED,
                                            .text = {[JOURNAL_KEY] = leader_key,
                                                     [JOURNAL_NODE] = json_get_slice(open, "Node"),
-                                                    [JOURNAL_STATUS] = slice_from_text(answer)}};
+                                                    [JOURNAL_STATUS] = slice_from_text(outcome)}};
 
         replica_note(report->replica, &note);
         return true;

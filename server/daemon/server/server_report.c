@@ -11,6 +11,7 @@
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
+#include "server/daemon/server/server_commits.h"
 #include "session/session.h"
 
 enum {
@@ -92,6 +93,9 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
                       (double)json_get_u64(record, "Acquired") / 1000, 0);
         buffer_printf(series_begin(report, SERIES_OUTAGE, key), "} %.1f%c",
                       json_number_value(json_object_get(change, "OutageSeconds")), 0);
+    }
+    if (server_commits_follow(report, key, health)) {
+        report->scan_version = 0;
     }
     return true;
 }
@@ -175,8 +179,8 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 {
     struct replica_freshness freshness;
 
+    history_update(&report->history, report->store); /* The scan relies on it. */
     server_scan_patroni(report, elapsed_ms);
-    history_update(&report->history, report->store);
     replica_freshness(report->replica, &freshness);
     const uint64_t lag_ms = replica_lag_ms(report->replica);
 

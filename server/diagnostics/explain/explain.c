@@ -125,13 +125,15 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
 {
     const struct explain_question *question = &inquiry->question;
 
-    if (explain_is_about(entry, question->target, question->name)) {
+    if (question->target != EXPLAIN_SERVERS &&
+        explain_is_about(entry, question->target, question->name)) {
         return question->target == JOURNAL_KEY || entry->text[JOURNAL_KEY].size == 0 ||
                caller_may(question->caller, RESOURCE_KEY, entry->text[JOURNAL_KEY],
                           question->key_access);
     }
     if (entry->kind == JOURNAL_STATE_RESTORED ||
-        (entry->kind == JOURNAL_LEADER_ELECTED && (inquiry->count > 0 || entry->since_ms != 0))) {
+        (entry->kind == JOURNAL_LEADER_ELECTED &&
+         (inquiry->count > 0 || entry->since_ms != 0 || question->target == EXPLAIN_SERVERS))) {
         return true;
     }
     return question->target == JOURNAL_SERVICE
@@ -170,6 +172,18 @@ static bool inquiry_redact(const struct inquiry *inquiry, struct journal_entry *
     return true;
 }
 
+/* Returns the time of the first entry that can matter. */
+static uint64_t question_from_ms(const struct explain_question *question)
+{
+    if (question->target == EXPLAIN_SERVERS) {
+        return question->since_ms;
+    }
+    if (question->until_ms != 0) {
+        return question->since_ms - EXPLAIN_BEFORE_MS;
+    }
+    return journal_horizon_ms(question->now_ms);
+}
+
 /* Scans up to STEP_ENTRIES more journal entries. Returns STORE_ENOTFOUND when the scan is
  * complete. */
 static int inquiry_collect(struct inquiry *inquiry)
@@ -177,9 +191,7 @@ static int inquiry_collect(struct inquiry *inquiry)
     struct journal_scan scan;
     struct journal_entry entry;
     const struct explain_question *question = &inquiry->question;
-    int rc = journal_scan_begin(&scan, inquiry->txn, inquiry->after,
-                                question->until_ms != 0 ? question->since_ms - EXPLAIN_BEFORE_MS
-                                                        : journal_horizon_ms(question->now_ms));
+    int rc = journal_scan_begin(&scan, inquiry->txn, inquiry->after, question_from_ms(question));
 
     if (rc != STORE_OK) {
         return rc;
@@ -348,6 +360,35 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
     }
 }
 
+static bool ends_block(const struct journal_entry *entry)
+{
+    return entry->kind == JOURNAL_COMMITS_UNBLOCKED || explain_moves_lock(entry);
+}
+
+/* Appends the Incident for the period without commits that `begin` opens. It appends nothing if the
+ * period was already open, because a leader repeats its entry until it sees it in the journal. */
+static void inquiry_put_block(const struct inquiry *inquiry, const struct journal_entry *begin,
+                              struct buffer *out)
+{
+    struct journal_entry before = {0}, end = {0};
+
+    for (size_t i = 0; i < inquiry->count; i++) {
+        const struct journal_entry other = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (other.id < begin->id && other.id > before.id &&
+            (ends_block(&other) || other.kind == JOURNAL_COMMITS_BLOCKED)) {
+            before = other;
+        } else if (other.id > begin->id && (end.id == 0 || other.id < end.id) &&
+                   ends_block(&other)) {
+            end = other;
+        }
+    }
+    if (before.kind != JOURNAL_COMMITS_BLOCKED) {
+        json_member(out, "Incident");
+        explain_put_block(out, begin, &end, inquiry->question.now_ms);
+    }
+}
+
 static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
                               struct buffer *out)
 {
@@ -361,6 +402,10 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
         (found.entry.kind == JOURNAL_LOCK_RELEASED || found.entry.kind == JOURNAL_LOCK_LOST)) {
         inquiry_follow(inquiry, &found);
         explain_put_change(out, &found, inquiry->question.now_ms);
+    }
+    if (inquiry->question.of_cluster && !inquiry->filtered &&
+        found.entry.kind == JOURNAL_COMMITS_BLOCKED) {
+        inquiry_put_block(inquiry, &found.entry, out);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);

@@ -11,8 +11,12 @@
 /* maximum number of events in one explanation; older events are omitted */
 enum { EXPLAIN_EVENTS_MAX = 200 };
 
+#define EXPLAIN_SERVERS JOURNAL_FIELDS
+
 struct explain_question {
-    enum journal_field target; /* type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
+    /* The type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE. With EXPLAIN_SERVERS, there
+     * is no name, and only the events that concern the whole site are explained. */
+    enum journal_field target;
     struct slice name;
     /* Journal entries that this caller may not read are neither shown nor used to infer causes. */
     const struct caller *caller;

@@ -1,4 +1,5 @@
-/* Summarizes a change of a cluster's primary, or an outage of the servers.
+/* Summarizes a change of a cluster's primary, a period without commits, or an outage of the
+ * servers.
  *
  * The servers cannot see commits, so the time without a primary is an estimate. It begins between
  * the old primary's last sign of life and the first symptom of its failure. It ends when the new
@@ -197,17 +198,64 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
     buffer_append_text(out, "]}");
 }
 
+/* Describes how a period without commits has ended. */
+static const char *block_ending(const struct journal_entry *end)
+{
+    if (end->kind != JOURNAL_COMMITS_UNBLOCKED) {
+        return "the leader lock ended";
+    }
+    if (slice_equal(end->text[JOURNAL_STATUS], SLICE_LITERAL("yes"))) {
+        return "the obstacle to commits was gone";
+    }
+    return "the servers could no longer tell whether commits work";
+}
+
+void explain_put_block(struct buffer *out, const struct journal_entry *begin,
+                       const struct journal_entry *end, uint64_t now_ms)
+{
+    const bool ongoing = end->id == 0;
+    const uint64_t over_ms = ongoing ? now_ms : end->time_ms;
+
+    buffer_append_char(out, '{');
+    json_member_text(out, "Kind", "no-commits");
+    explain_put_time(out, "Time", begin->since_ms);
+    json_member_string(out, "Node", begin->text[JOURNAL_NODE]);
+    if (!ongoing) {
+        json_member_double(out, "OutageSeconds", explain_seconds(begin->since_ms, over_ms));
+    }
+    json_member_format(out, "Summary", "No commits for about %s%s",
+                       duration_round(duration_since_ms(begin->since_ms, over_ms)).text,
+                       ongoing ? " so far" : "");
+    json_member_string(out, "Cause", begin->text[JOURNAL_STATUS]);
+    json_member_string(out, "Reason", begin->text[JOURNAL_DETAIL]);
+    json_member_open(out, "Steps", '[');
+    put_step(out, begin->since_ms, begin->since_ms, SLICE_LITERAL("the servers"),
+             "noticed that commits were blocked");
+    if (!ongoing) {
+        json_open(out, '{');
+        json_member_double(out, "Seconds", explain_seconds(begin->since_ms, over_ms));
+        json_member_text(out, "Text", block_ending(end));
+        buffer_append_char(out, '}');
+    }
+    buffer_append_text(out, "]}");
+}
+
 void explain_put_outage(struct buffer *out, const struct explain_case *found)
 {
     const struct journal_entry *election = &found->entry;
-    const uint64_t start_ms = servers_last_ms(election);
+    uint64_t start_ms = servers_last_ms(election);
     const char *what =
         found->missed.id != 0 ? "The servers had no quorum" : "All servers were down";
 
+    /* A server that kept running knows better when the last leader was heard. */
+    if (found->missed.since_ms > start_ms) {
+        start_ms = found->missed.since_ms;
+    }
     json_member_open(out, "Incident", '{');
     json_member_text(out, "Kind", "servers");
     explain_put_time(out, "Time", start_ms != 0 ? start_ms : election->time_ms);
     if (start_ms != 0) {
+        json_member_double(out, "OutageSeconds", explain_seconds(start_ms, election->time_ms));
         json_member_format(out, "Summary", "%s for up to %s", what,
                            duration_round(duration_since_ms(start_ms, election->time_ms)).text);
     } else {

@@ -90,6 +90,10 @@ void explain_put_reason(struct buffer *out, const struct explain_case *found, bo
 /* These two append the member Incident, for the end of a leader lock and for an election. */
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 void explain_put_outage(struct buffer *out, const struct explain_case *found);
+/* Appends the JSON object for a period without commits. `end` is the entry that has ended it, or is
+ * zeroed if it lasts until `now_ms`. */
+void explain_put_block(struct buffer *out, const struct journal_entry *begin,
+                       const struct journal_entry *end, uint64_t now_ms);
 /* Appends a member with the Unix time `ms`, unless that is 0. */
 void explain_put_time(struct buffer *out, const char *name, uint64_t ms);
 /* Returns when the timer of an expired session was last started. */

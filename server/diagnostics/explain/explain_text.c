@@ -60,6 +60,9 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_FORMER_RETURNED] =
         "The former primary {Status} on {Node} returned, and may be accepting writes",
     [JOURNAL_FORMER_DISMISSED] = "The warning about the former primary {Status} was dismissed",
+    [JOURNAL_COMMITS_BLOCKED] =
+        "The primary on {Node} had been unable to commit[ for {Span}][ ({Status})]",
+    [JOURNAL_COMMITS_UNBLOCKED] = "The prediction for commits on {Node} changed to {Status}",
 };
 
 static const char fence_advice[] =
@@ -135,6 +138,9 @@ static const struct diagnosis stopped_in_pause = {
     "running and lets its keys expire. Start Patroni on {Node} before you resume the cluster. If "
     "nobody stopped it, check its log."};
 static const struct diagnosis not_demoted = {"not-demoted", NULL, fence_advice};
+static const struct diagnosis blocked = {
+    "no-commits", NULL,
+    "Check the logs of Patroni and PostgreSQL on {Node} and on its synchronous standbys."};
 static const struct diagnosis lossy = {
     "packet-loss", "the network between {Node} and the servers was losing packets",
     "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
@@ -257,6 +263,9 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     }
     if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
         return &omitted;
+    }
+    if (entry->kind == JOURNAL_COMMITS_BLOCKED) {
+        return &blocked;
     }
     if (entry->kind == JOURNAL_FORMER_SILENT) {
         return &not_demoted;
@@ -400,6 +409,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_silence(out, found);
     } else if (entry->cause == JOURNAL_EARLY_FAILOVER) {
         put_early_end(out, found);
+    } else if (diagnosis == &blocked) {
+        put_line(out, found, entry, "{Detail}");
     } else if (diagnosis == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
     } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_FORMER_RETURNED) {

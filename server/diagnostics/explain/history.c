@@ -11,8 +11,25 @@
 enum {
     HISTORY_KEYS_MAX = 16384, /* Beyond this, the least recently changed key is forgotten. */
     UPDATE_ENTRIES = 32768,
+    /* Patroni rides out a shorter outage of the servers, so it is not a cluster's last outage. */
+    SERVERS_OUTAGE_S_MIN = 7,
     UPDATE_MS = 10, /* An update begins no further explanation after this time. */
 };
+
+static const struct caller anyone = {.unrestricted = true};
+
+/* Replaces the record of a cluster. Takes `record`. */
+static void history_store(struct history *history, struct slice key, json_t *record)
+{
+    (void)json_object_deln(history->clusters, key.data, key.size);
+    (void)json_object_setn_new_nocheck(history->clusters, key.data, key.size, record);
+    if (json_object_size(history->clusters) > HISTORY_KEYS_MAX) {
+        const char *oldest = json_object_iter_key(json_object_iter(history->clusters));
+
+        (void)json_object_del(history->pending, oldest);
+        (void)json_object_del(history->clusters, oldest);
+    }
+}
 
 static void history_see_lock(struct history *history, const struct journal_entry *entry)
 {
@@ -27,14 +44,101 @@ static void history_see_lock(struct history *history, const struct journal_entry
     if (json_object_get(record, "Ended") != NULL) {
         (void)json_object_setn_nocheck(history->pending, key.data, key.size, record);
     }
-    (void)json_object_deln(history->clusters, key.data, key.size);
-    (void)json_object_setn_new_nocheck(history->clusters, key.data, key.size, record);
-    if (json_object_size(history->clusters) > HISTORY_KEYS_MAX) {
-        const char *oldest = json_object_iter_key(json_object_iter(history->clusters));
+    history_store(history, key, record);
+}
 
-        (void)json_object_del(history->pending, oldest);
-        (void)json_object_del(history->clusters, oldest);
+/* Returns the owned Incident of an open period without commits, without the texts that age. */
+static json_t *block_incident(const struct journal_entry *begin)
+{
+    struct buffer json = {0};
+
+    explain_put_block(&json, begin, &(struct journal_entry){0}, begin->time_ms);
+    json_t *incident = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+
+    (void)json_object_del(incident, "Steps");
+    (void)json_object_del(incident, "Summary");
+    buffer_deinit(&json);
+    return incident;
+}
+
+/* Opens or ends a period without commits. A repeated entry changes nothing. */
+static void history_see_commits(struct history *history, const struct journal_entry *entry)
+{
+    const struct slice key = entry->text[JOURNAL_KEY];
+    const json_t *old = history_find(history, key);
+    const bool opens = entry->kind == JOURNAL_COMMITS_BLOCKED;
+
+    if (opens == (history_open_block(old) != NULL)) {
+        return;
     }
+    json_t *record = old != NULL ? json_incref(json_unconst(old)) : json_object();
+
+    if (opens) {
+        (void)json_object_set_new(record, "LastBlock", block_incident(entry));
+        (void)json_object_set_new(record, "Blocked", json_integer((json_int_t)entry->time_ms));
+        (void)json_object_set_new(record, "BlockedSince",
+                                  json_integer((json_int_t)entry->since_ms));
+    } else {
+        const double seconds =
+            explain_seconds(json_get_u64(record, "BlockedSince"), entry->time_ms);
+
+        (void)json_object_set_new(json_object_get(record, "LastBlock"), "OutageSeconds",
+                                  json_real(seconds));
+    }
+    history_store(history, key, record);
+    history->version++;
+}
+
+/* Returns the owned explanation, or NULL on an error. */
+static json_t *history_explain(struct store_txn *txn, const struct explain_question *question)
+{
+    struct inquiry *inquiry = explain_begin(question);
+    struct buffer json = {0};
+    bool done = false;
+
+    if (inquiry == NULL) {
+        return NULL;
+    }
+    while (!done && explain_step(inquiry, txn, &json, &(uint64_t){0}, &done) == STORE_OK) {
+    }
+    json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+
+    buffer_deinit(&json);
+    explain_free(inquiry);
+    return response;
+}
+
+/* Looks whether the election at about `time_ms` has ended a long outage of the servers. */
+static void history_see_election(struct history *history, struct store_txn *txn, uint64_t time_ms)
+{
+    const struct explain_question question = {.target = EXPLAIN_SERVERS,
+                                              .caller = &anyone,
+                                              .since_ms = time_ms - SLACK_MS,
+                                              .now_ms = wall_now_ms(),
+                                              .until_ms = time_ms + SLACK_MS};
+    json_t *response = history_explain(txn, &question);
+    const json_t *events = json_object_get(response, "Events");
+
+    for (size_t i = 0; i < json_array_size(events); i++) {
+        json_t *incident = json_object_get(json_array_get(events, i), "Incident");
+
+        if (json_number_value(json_object_get(incident, "OutageSeconds")) >= SERVERS_OUTAGE_S_MIN) {
+            json_decref(history->servers);
+            history->servers = json_incref(incident);
+            history->servers_ms = time_ms;
+        }
+    }
+    json_decref(response);
+}
+
+/* Returns true if the entry may be about the end of a long time without a leader. */
+static bool may_end_outage(const struct journal_entry *entry)
+{
+    if (entry->kind != JOURNAL_LEADER_ELECTED && entry->kind != JOURNAL_LEADER_MISSED) {
+        return false;
+    }
+    return entry->since_ms == 0 ||
+           explain_seconds(entry->since_ms, entry->time_ms) >= SERVERS_OUTAGE_S_MIN;
 }
 
 static void history_read(struct history *history, struct store_txn *txn)
@@ -55,9 +159,18 @@ static void history_read(struct history *history, struct store_txn *txn)
             history->restored = entry.id;
             break;
         }
-        if (explain_moves_lock(&entry) && patroni_leader_key(key, &(struct slice){0}) &&
-            memchr(key.data, '\0', key.size) == NULL) {
+        if (may_end_outage(&entry)) {
+            history_see_election(history, txn, entry.time_ms);
+        }
+        if (!patroni_leader_key(key, &(struct slice){0}) ||
+            memchr(key.data, '\0', key.size) != NULL) {
+            continue;
+        }
+        if (explain_moves_lock(&entry)) {
             history_see_lock(history, &entry);
+        } else if (entry.kind == JOURNAL_COMMITS_BLOCKED ||
+                   entry.kind == JOURNAL_COMMITS_UNBLOCKED) {
+            history_see_commits(history, &entry);
         }
     }
     store_scan_end(&scan.scan);
@@ -66,7 +179,6 @@ static void history_read(struct history *history, struct store_txn *txn)
 /* Sets the record's LastChange. Returns true if later entries can no longer affect it. */
 static bool history_describe(struct store_txn *txn, struct slice key, json_t *record)
 {
-    static const struct caller anyone = {.unrestricted = true};
     const uint64_t ended_ms = json_get_u64(record, "Ended");
     const uint64_t acquired_ms = json_get_u64(record, "Acquired");
     const struct explain_question question = {
@@ -77,30 +189,21 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
         .since_ms = ended_ms,
         .now_ms = wall_now_ms(),
         .until_ms = (acquired_ms != 0 ? acquired_ms : ended_ms) + EXPLAIN_AFTER_MS};
-    struct inquiry *inquiry = explain_begin(&question);
-    struct buffer json = {0};
-    bool done = false;
-
-    if (inquiry == NULL) {
-        return false;
-    }
-    while (!done && explain_step(inquiry, txn, &json, &(uint64_t){0}, &done) == STORE_OK) {
-    }
-    json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+    json_t *response = history_explain(txn, &question);
     const json_t *events = json_object_get(response, "Events");
+    const bool done = response != NULL;
 
     for (size_t i = 0; i < json_array_size(events); i++) {
         json_t *incident = json_object_get(json_array_get(events, i), "Incident");
 
         /* The steps are dropped to save memory, and the summary because it can go out of date. */
-        if (json_object_del(incident, "Steps") == 0) {
+        if (json_object_get(incident, "From") != NULL) {
+            (void)json_object_del(incident, "Steps");
             (void)json_object_del(incident, "Summary");
             (void)json_object_set(record, "LastChange", incident);
         }
     }
     json_decref(response);
-    buffer_deinit(&json);
-    explain_free(inquiry);
     return done && (acquired_ms == 0 || question.now_ms > question.until_ms ||
                     json_object_get(json_object_get(record, "LastChange"), "Published") != NULL);
 }
@@ -141,8 +244,31 @@ const json_t *history_find(const struct history *history, struct slice leader_ke
     return json_object_getn(history->clusters, leader_key.data, leader_key.size);
 }
 
+const json_t *history_open_block(const json_t *record)
+{
+    const json_t *block = json_object_get(record, "LastBlock");
+
+    return json_object_get(block, "OutageSeconds") == NULL ? block : NULL;
+}
+
+json_t *history_last_outage(const struct history *history, const json_t *record)
+{
+    json_t *block = json_object_get(record, "LastBlock");
+
+    if (history_open_block(record) != NULL ||
+        json_get_u64(record, "Blocked") > history->servers_ms) {
+        return block;
+    }
+    if (history->servers_ms > json_get_u64(record, "Acquired") &&
+        history->servers_ms > json_get_u64(record, "Ended")) {
+        return history->servers;
+    }
+    return block;
+}
+
 void history_deinit(struct history *history)
 {
+    json_decref(history->servers);
     json_decref(history->clusters);
     json_decref(history->pending);
     *history = (struct history){.version = history->version};

@@ -1,8 +1,9 @@
 #ifndef SERVER_DIAGNOSTICS_EXPLAIN_HISTORY_H
 #define SERVER_DIAGNOSTICS_EXPLAIN_HISTORY_H
 
-/* Follows the journal, and keeps the last change of each cluster's primary for `proconsul status`
- * and the metrics. Every server derives the same result, so a new Raft leader loses nothing. */
+/* Follows the journal, and keeps each cluster's last change of primary and last outage for
+ * `proconsul status` and the metrics. Every server derives the same result, so a new Raft leader
+ * loses nothing. */
 
 #include <jansson.h>
 
@@ -10,11 +11,13 @@
 
 /* A zeroed struct is empty. */
 struct history {
-    uint64_t version;  /* Grows when a LastChange is set. The other members are private. */
-    json_t *clusters;  /* maps leader keys to records, the least recently changed one first */
-    json_t *pending;   /* the records whose description is missing or may still change */
-    uint64_t after;    /* the ID of the last journal entry that was read */
-    uint64_t restored; /* the ID of the last entry about a restore */
+    uint64_t version;    /* Grows when a LastChange is set. The other members are private. */
+    json_t *clusters;    /* maps leader keys to records, the least recently changed one first */
+    json_t *pending;     /* the records whose description is missing or may still change */
+    json_t *servers;     /* the Incident of the servers' last long outage, or NULL */
+    uint64_t servers_ms; /* the time of the election that ended it */
+    uint64_t after;      /* the ID of the last journal entry that was read */
+    uint64_t restored;   /* the ID of the last entry about a restore */
 };
 
 /* Catches up with the journal for a few milliseconds. After an error, the next call tries again. */
@@ -23,8 +26,16 @@ void history_update(struct history *history, struct store *store);
  * optional members:
  * - Ended: when the lock last ended, in Unix milliseconds.
  * - Acquired: when the current holder took it.
- * - LastChange: the Incident of that change, as in an explanation without ACLs. */
+ * - LastChange: the Incident of that change, as in an explanation without ACLs.
+ * - LastBlock: the Incident of the last period without commits since that change.
+ * - Blocked, BlockedSince: when the journal recorded that period, and when it began. */
 const json_t *history_find(const struct history *history, struct slice leader_key);
+/* Returns the record's LastBlock if that period has not ended, and otherwise NULL. Accepts NULL. */
+const json_t *history_open_block(const json_t *record);
+/* Returns the Incident of the last period without commits or without a quorum, unless the cluster's
+ * lock has changed since. Otherwise returns NULL. `record` may be NULL. The result is valid until
+ * the next update. */
+json_t *history_last_outage(const struct history *history, const json_t *record);
 /* Frees the records, and leaves the history empty. */
 void history_deinit(struct history *history);
 

@@ -223,6 +223,27 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
     return rc;
 }
 
+int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key,
+                        struct buffer *out)
+{
+    struct patroni_entry *entry = patroni_index_find(scan->index, leader_key);
+    struct patroni_view view = scan->view;
+    struct store_txn txn;
+
+    if (entry == NULL) {
+        return STORE_ENOTFOUND;
+    }
+    int rc = store_read_begin(scan->index->store, &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    view.history = &entry->history;
+    rc = patroni_evaluate(&view, &txn, leader_key, out, &(struct patroni_health){0});
+    store_read_end(&txn);
+    return out->failed ? STORE_ENOMEM : rc;
+}
+
 void patroni_scan_deinit(struct patroni_scan *scan)
 {
     buffer_deinit(&scan->last);

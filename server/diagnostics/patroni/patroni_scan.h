@@ -23,6 +23,8 @@ enum {
     PATRONI_VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
     /* Data of this age gives no verdict, because Patroni may be about to demote its primary. */
     PATRONI_OUTDATED_MS = 7000,
+    /* An outage of this length is critical. A switchover or a restart normally ends sooner. */
+    PATRONI_OUTAGE_MS = 15000,
 };
 
 /* The problems that a cluster can have, in their order of precedence. Only those up to
@@ -193,6 +195,10 @@ struct patroni_scan {
  * clusters to `out`, which the caller may empty in between. If only the counts are needed, pass
  * NULL for `out` in every call. Returns 0 or a store error. */
 int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done);
+/* Appends the JSON object of one cluster to the empty buffer `out`. A scan's callbacks may call it.
+ * Returns 0, STORE_ENOTFOUND if the index lacks the cluster, or another store error. */
+int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key,
+                        struct buffer *out);
 /* Frees the scan's memory and zeroes it. */
 void patroni_scan_deinit(struct patroni_scan *scan);
 

@@ -5,7 +5,6 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 enum {
-    OUTAGE_MS = 15 * MS_PER_S, /* A switchover or a restart normally ends sooner. */
     PAUSE_MS = 24 * 3600 * MS_PER_S,
 };
 
@@ -44,8 +43,9 @@ void patroni_rate(struct patroni_cluster *cluster)
                          !cluster->prediction.applies[PREDICT_STANDBY_CLUSTER];
     const bool unnamed = has[PATRONI_NO_PRIMARY] || has[PATRONI_WRONG_NAME] ||
                          has[PATRONI_SHARED_NAME] || has[PATRONI_NOT_IN_DNS];
-    const bool no_commits = state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, OUTAGE_MS);
-    const bool no_name = state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, OUTAGE_MS);
+    const bool no_commits =
+        state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, PATRONI_OUTAGE_MS);
+    const bool no_name = state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, PATRONI_OUTAGE_MS);
 
     if (state_lasts(cluster, PATRONI_STATE_PAUSED, health->paused && !cluster->facts.outdated,
                     PAUSE_MS)) {

@@ -535,6 +535,7 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_JOURNAL,
+        .level_of = journal_record_level,
         .valid = journal_record_valid,
         .merge = journal_merge,
     },

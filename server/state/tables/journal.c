@@ -54,6 +54,8 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "former-primary-demoted",
     "former-primary-returned",
     "former-primary-dismissed",
+    "commits-blocked",
+    "commits-unblocked",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",
@@ -182,6 +184,16 @@ bool journal_record_valid(struct slice key, struct slice value)
 
     return journal_record_decode(key, value, &entry) &&
            entry.id <= 2 * JOURNAL_LAST_MS * JOURNAL_IDS_PER_MS;
+}
+
+enum feature_level journal_record_level(struct slice value)
+{
+    struct journal_entry entry;
+
+    if (journal_decode(value, &entry) && entry.kind >= JOURNAL_COMMITS_BLOCKED) {
+        return FEATURE_LEVEL_0_8;
+    }
+    return FEATURE_LEVEL_0_4;
 }
 
 /* Returns the key for an entry ID. The result points into `*bytes`. */

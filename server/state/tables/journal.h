@@ -15,6 +15,7 @@
 #include "kv/acl/caller.h"
 #include "kv/catalog/catalog.h"
 #include "kv/journal_hook.h"
+#include "kv/util/feature_level.h"
 
 enum {
     /* Maximum size of the journal's recent entries in the store. */
@@ -66,6 +67,10 @@ enum journal_kind {
     JOURNAL_FORMER_DEMOTED,
     JOURNAL_FORMER_RETURNED,
     JOURNAL_FORMER_DISMISSED,
+    /* The next two kinds need FEATURE_LEVEL_0_8. They begin and end a period in which the holder of
+     * a Patroni leader lock could not commit. */
+    JOURNAL_COMMITS_BLOCKED,
+    JOURNAL_COMMITS_UNBLOCKED,
     JOURNAL_KINDS
 };
 
@@ -272,6 +277,8 @@ void journal_see(struct store_txn *txn, struct journal_entry *entry);
 int journal_append(struct store_txn *txn, const struct journal_entry *entry);
 /* Returns true if a STORE_JOURNAL record from a backup is well-formed. */
 bool journal_record_valid(struct slice key, struct slice value);
+/* Returns the feature level that a valid STORE_JOURNAL record needs. */
+enum feature_level journal_record_level(struct slice value);
 /* Adds a record from a backup unless its ID is already in use, so that a restore keeps the existing
  * journal. `index` is the Raft index of the restore. Returns 0 or a store error. */
 int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);

@@ -78,6 +78,8 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_FORMER_DEMOTED:
     case JOURNAL_FORMER_RETURNED:
     case JOURNAL_FORMER_DISMISSED:
+    case JOURNAL_COMMITS_BLOCKED:
+    case JOURNAL_COMMITS_UNBLOCKED:
         rank = JOURNAL_RANK_INCIDENT;
         break;
     case JOURNAL_CHECK_CHANGED:

@@ -201,6 +201,7 @@ def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
         assert not [query for query in queries if "www" in query or "consul" in query]
 
 
+@pytest.mark.deep
 def test_a_host_name_does_not_loop_through_a_name_server_that_forwards_to_the_agent():
     """With the search domain, the lookup of "db" is a query for the service itself."""
     cluster = Site(1, {"dns_config": {"resolve_host_names": True}}, prepare=use_resolv_conf)

@@ -233,7 +233,7 @@ def test_an_acquisition_that_the_journal_omits_is_no_lasting_outage(one):
     assert "no primary for" not in screen(one, 2) and not incidents(one, "shop")
 
 
-@pytest.mark.default
+@pytest.mark.deep
 def test_flapping_checks_of_other_services_do_not_erase_a_failover(one):
     old, new = pair(one, "shop", one.name)
     old.register("primary", failure="connection refused")
@@ -249,6 +249,53 @@ def test_flapping_checks_of_other_services_do_not_erase_a_failover(one):
     assert incidents(one, "shop") == before and one.cli("explain", "shop").stdout == kept
     node = one.get_json("/v1/operator/explain/node/" + one.name)
     assert node["JournalBegins"] > before[0]["Published"]
+
+
+@pytest.mark.system
+def test_periods_without_commits_or_a_quorum_are_in_the_history():
+    with Site(3, {"autopilot": {"min_quorum": 3}}) as cluster:
+        leader = cluster.wait_leader()
+        holder, brief = healthy(leader, "shop")[0], healthy(leader, "brief")[0]
+
+        def change(server, scope="shop"):
+            clusters = server.get_json("/v1/operator/status?stale&cluster=" + scope)["Clusters"]
+            return clusters and clusters[0]["Row"]["LastChange"]
+
+        begun = time.time()
+        for member in holder, brief:
+            member.report("primary", "stopped")
+        brief.report("primary", **LEADER)
+        wait_for("the entry", lambda: change(leader).startswith("no commits for"), 90)
+        assert " so far" in leader.cli("explain", "shop").stdout
+
+        # The next leader ends the period that its predecessor has begun.
+        leader.stop()
+        successor = holder.server = cluster.wait_leader()
+        holder.report("primary", **LEADER)
+        wait_for("the end", lambda: change(successor).startswith("no commits, ~"), 60)
+        (block,) = [one for one in incidents(successor, "shop") if one["Kind"] != "servers"]
+        assert block["Cause"] == "primary-down" and "on pg1" in block["Reason"]
+        assert 15 <= block["OutageSeconds"] <= time.time() - begun + 1
+        assert "No commits for about" in successor.cli("explain", "shop").stdout
+        assert not change(successor, "brief").startswith("no commits")
+
+        (last,) = [server for server in cluster.live() if server is not successor]
+        begun = time.time()
+        successor.kill()
+        wait_for(
+            "old data", lambda: re.search(r"age: ([89]|\d\d) s", last.cli("status").stdout), 60
+        )
+        leader.start()
+        wait_for("the outage", lambda: change(last).startswith("no quorum, <"), 90)
+        outage = incidents(last, "shop")[-1]
+        assert (
+            outage["Kind"] == "servers" and 7 <= outage["OutageSeconds"] <= time.time() - begun + 3
+        )
+        holder.server = last
+        holder.expire()
+        holder.start("primary")
+        holder.lead()
+        wait_for("the change", lambda: change(last).startswith("restart, "), 60)
 
 
 @pytest.mark.default

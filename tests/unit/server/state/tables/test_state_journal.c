@@ -183,6 +183,20 @@ static void a_restore_adds_old_incidents_to_a_full_journal(void **state)
     fixture_close(&fixture);
 }
 
+/* A server of version 0.7.0 would reject the record, and so reach another state. */
+static void a_backup_with_blocked_commits_needs_level_7(void **state)
+{
+    struct buffer old = {0}, blocked = {0};
+
+    (void)state;
+    journal_encode(&old, &(struct journal_entry){.kind = JOURNAL_FORMER_DISMISSED});
+    journal_encode(&blocked, &(struct journal_entry){.kind = JOURNAL_COMMITS_BLOCKED});
+    assert_true(journal_record_level(buffer_slice(&old)) <= FEATURE_LEVEL_0_6);
+    assert_int_equal(journal_record_level(buffer_slice(&blocked)), FEATURE_LEVEL_0_8);
+    buffer_deinit(&old);
+    buffer_deinit(&blocked);
+}
+
 static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
 {
     struct journal_entry entry = {.kind = JOURNAL_LEADER_ELECTED};
@@ -245,6 +259,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(no_entry_displaces_one_of_a_higher_rank),
         cmocka_unit_test(entries_have_no_rank_below_level_7),
         cmocka_unit_test(a_restore_adds_old_incidents_to_a_full_journal),
+        cmocka_unit_test(a_backup_with_blocked_commits_needs_level_7),
         cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
         cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),
     };

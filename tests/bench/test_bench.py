@@ -213,6 +213,10 @@ def test_the_early_failover_benchmark_evaluates_its_scenarios(
     assert failover_scenarios.passes(failover_scenarios.SCENARIOS[name], outcome) is passed
 
 
+def test_the_streaming_outage_benchmark_loads():
+    assert "--outage" in help_of("streaming-outage")
+
+
 def test_the_early_failover_benchmark_loads():
     assert "--deaths" in help_of("early-failover")
 

@@ -226,12 +226,15 @@ def exceeds(ours, theirs, margin):
     return sum(differences) > min(1.645 * math.hypot(*differences), max(sum(theirs) / 6, margin))
 
 
-def check_totals(seeds, products):
+def check_totals(seeds, products, streaming_agent=False):
     """Yields complaints. etcd is only reported, because Proconsul has to behave like Consul."""
-    for product, name in itertools.product(("proconsul", "early"), JUDGED):
+    judged = JUDGED
+    if streaming_agent:
+        judged = JUDGED | {"seconds with a wrong name": 2}
+    for product, name in itertools.product(("proconsul", "early"), judged):
         if {product, "consul"} <= set(products):
             ours, theirs = firsts(seeds, product, name), firsts(seeds, "consul", name)
-            if exceeds(ours, theirs, JUDGED[name]):
+            if exceeds(ours, theirs, judged[name]):
                 details = (TITLES[product], sum(ours), name, sum(theirs))
                 yield "%s: %.0f %s, but %.0f with Consul" % details
     if {"early", "consul"} <= set(products) and len(seeds) >= RATIO_SEEDS:

@@ -126,6 +126,8 @@ def check_crashes(history):
     SIGKILL means that the kernel has run out of memory."""
     filled = {host for one in history["events"] if one["kind"] == "fill" for host in one["hosts"]}
     for time, host, program, status in history["exits"]:
+        if host == "app" and history.get("streaming_agent"):
+            continue
         if program == "agent" and (status <= 0 or host not in filled):
             yield "the agent of %s exited with status %d at %.1f s" % (host, status, time)
             return
@@ -164,7 +166,9 @@ def evaluate(history):
     if history["product"] in ("previous", *PEERS):
         return ("inconclusive", [stall]) if stall else ("measured", [])
     certain = [*check_durability(history), *check_crashes(history)]
-    complaints = certain + [text for check in TIMED_CHECKS for text in check(history)]
+    complaints = list(certain)
+    if not history.get("streaming_agent"):  # The other checks assume Proconsul's agents.
+        complaints += [text for check in TIMED_CHECKS for text in check(history)]
     if stall and not certain:
         return "inconclusive", [stall] + complaints
     return "failed" if complaints else "passed", complaints

@@ -61,6 +61,8 @@ def start_site(job):
         site_config.secured_consul(site)
     elif job["product"] != "etcd":
         site_config.secured_proconsul(site)
+    if job.get("streaming_agent"):
+        site_config.streaming_agent(site, job["streaming_agent"])
     for member in site.databases:
         member.consul_settings["register_service"] = not declared
     site.start_agents()
@@ -127,7 +129,7 @@ def run(job):
     """Saves the history among the logs."""
     spawn_thread(limit_duration)
     launched, schedule = time.monotonic(), job["schedule"]
-    has_doctor = job["product"] not in history.PEERS
+    has_doctor = job["product"] not in history.PEERS and not job.get("streaming_agent")
     observer_class, injector_class = Observer, Injector
     if job["product"] == "etcd":
         observer_class, injector_class = EtcdObserver, EtcdInjector
@@ -135,6 +137,7 @@ def run(job):
     observer = observer_class(site, name)
     record = observer.history
     record.update(schedule=schedule, product=job["product"], patroni=site.settings)
+    record["streaming_agent"] = bool(job.get("streaming_agent"))
     record["digest"] = hashlib.sha256(pathlib.Path(job["new_binary"]).read_bytes()).hexdigest()
     for group in ("hosts", "servers", "databases"):
         record[group] = [host.name for host in getattr(site, group)]

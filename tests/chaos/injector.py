@@ -160,12 +160,16 @@ class Injector:
             self.allow_exits()
         return True
 
+    def has_streaming_agent(self, host):
+        return host is self.site.app.host and self.observer.history["streaming_agent"]
+
     def allow_exits(self):
         """Only Proconsul is under test, and a fault may end any other program. Like check_crashes,
         this allows its agent an error only if its disk has been full."""
+        is_peer = self.observer.history["product"] in PEERS
         for host in self.site.hosts:
             for program, process in list(host.programs.items()):
-                if program != "agent" or self.observer.history["product"] in PEERS:
+                if program != "agent" or is_peer or self.has_streaming_agent(host):
                     process.expect_exit(*range(-signal.SIGSYS, 256))
                 elif host in self.filled:
                     process.expect_exit(*range(1, SANITIZER_STATUS))
@@ -381,7 +385,8 @@ class Injector:
         for host in sorted(hosts, key=lambda host: (host not in servers, host is leader)):
             if not poll(lambda: self.site.servers_are_healthy(host), 100, 1):
                 return
-            self.site.agents[host].binary = self.new_binary
+            if not self.has_streaming_agent(host):
+                self.site.agents[host].binary = self.new_binary
             require("the end of another event", lambda: self.attempt(step, [host]))
             if host in servers:
                 time.sleep(3)  # Consul updates the servers' health every two seconds.

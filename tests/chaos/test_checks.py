@@ -536,6 +536,19 @@ def test_a_failed_process_fails_a_seed_whose_run_is_inconclusive(tmp_path):
     assert seed.result() == "failed" and "SIGABRT" in seed.report()
 
 
+def test_with_a_streaming_agent_wrong_names_are_compared_with_consuls(tmp_path):
+    products = ["proconsul", "consul"]
+    ours = failover(event("power", "pg1")) | {"streaming_agent": True}
+    for _, responses in ours["names"]:
+        responses["dnsmasq"] = ["pg1"]
+    seed = campaign.Seed(tmp_path, 1, products, repeat="none")
+    add_run(seed, ours)
+    add_run(seed, failover(event("power", "pg1"), product="consul"))
+    assert seed.result() == "passed"
+    (complaint,) = campaign.check_totals([seed], products, streaming_agent=True)
+    assert "seconds with a wrong name" in complaint
+
+
 def test_the_totals_of_the_first_runs_are_judged(tmp_path):
     products = ["proconsul", "early", "consul"]
 

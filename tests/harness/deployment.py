@@ -183,7 +183,7 @@ class Deployment:
     # --- programs ---
 
     def start_agent(self, agent: Agent) -> None:
-        if self.socket_activation and not agent.sockets:
+        if self.socket_activation and not agent.sockets and is_proconsul(agent.binary):
             with agent.host.inside():
                 agent.sockets = Sockets("127.0.0.1")
         agent.start()

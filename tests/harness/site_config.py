@@ -2,6 +2,7 @@
 import base64
 import os
 import pathlib
+import re
 import uuid
 
 import yaml
@@ -12,6 +13,7 @@ from .deployment import Deployment
 from .patroni import Member, require
 from .process import run_program
 from .site import Site
+from .sources import is_proconsul
 
 # These policies give Consul's tokens the permissions in docs/reference/site.md.
 HOST_POLICY = """
@@ -96,3 +98,29 @@ def secured_consul(deployment: Deployment) -> None:
     deployment.start_agents(site.servers)
     for token, rules in policies.items():
         create_token(site.servers[0], token, rules)
+
+
+def streaming_agent(deployment: Deployment, consul: str) -> None:
+    """Makes the application host's agent the program `consul`, which answers DNS from
+    subscriptions. Call it after one of the functions above."""
+    site, agent = deployment.site, deployment.app
+    agent.binary = deployment.install(consul)
+    agent.extra["dns_config"] = {"use_cache": True}
+    if not is_proconsul(site.binary):
+        return
+    # Consul rejects some of the generated keys. With auto_encrypt, it could not start in an outage.
+    files = pathlib.Path(site.dir, "site", "hosts", agent.name)
+    generated = "".join(path.read_text() for path in files.glob("*.hcl"))
+    values = dict(re.findall(r'(\w+) += "(.*)"', generated))
+    run_binary(site, "tls cert create -client -ca site/ca.pem -key site/ca-key.pem")
+    for key, name in (("cert_file", "0.pem"), ("key_file", "0-key.pem")):
+        text = pathlib.Path(site.dir, "dc1-client-consul-" + name).read_text()
+        agent.extra[key] = agent.host.write("conf/" + name, text)
+    agent.config_dir = None
+    agent.extra |= acl.settings({"default": values["agent"]}) | {
+        "encrypt": values["encrypt"],
+        "ca_file": agent.host.directory + "/conf/ca.pem",
+        "verify_outgoing": True,
+        "verify_server_hostname": True,
+        "leave_on_terminate": False,
+    }

@@ -41,6 +41,9 @@ static void agent_tls_on_done(uv_work_t *work, int status)
 
 bool agent_tls_prepare(struct agent *agent)
 {
+    if (agent->uses_own_tls) {
+        return true; /* The daemon has loaded that context. */
+    }
     if (agent->tls_ready || agent->tls_work != NULL) {
         return agent->tls_ready;
     }

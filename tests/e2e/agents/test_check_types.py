@@ -243,6 +243,15 @@ def test_each_check_type_reports_its_result(server, targets, name):
     assert wait_check(server, name, status, output.format(**targets))["Type"] == kind
 
 
+def test_checks_use_tls_without_the_agents_own_settings(targets):
+    """Regression test: the system's CAs were never loaded, so every check with TLS failed."""
+    check = {"tcp": targets["h2"], "tcp_use_tls": True, "interval": "1s"}
+    checks = [{"name": "unverified", "tls_skip_verify": True, **check}, {"name": "strict", **check}]
+    with Site(1, {"checks": checks}) as cluster:
+        wait_check(cluster.servers[0], "unverified", "passing", "Success")
+        wait_check(cluster.servers[0], "strict", "critical", "x509")
+
+
 class Redirector(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(302 if self.server.location else 200)

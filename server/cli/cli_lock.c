@@ -197,6 +197,8 @@ static void lock_renew(void *context)
     uint64_t sent_ms = lock->created_ms;
 
     (void)signal(SIGALRM, SIG_DFL);
+    /* systemd sends SIGTERM to all processes of a unit. The job needs the lock until it ends. */
+    (void)signal(SIGTERM, SIG_IGN);
     for (;;) {
         lock_renew_expire(sent_ms);
         (void)sleep(LOCK_RENEW_S);

@@ -1,5 +1,8 @@
 """Tests that `proconsul lock` stops its job when it loses contact, and only then."""
 import contextlib
+import os
+import pathlib
+import signal
 import time
 
 import pytest
@@ -30,6 +33,19 @@ def test_the_job_is_stopped_when_renewals_hang(tmp_path):
             site.servers[0].resume()
         assert (tmp_path / "stopped").exists()
         assert "The session was not renewed for %d s" % TTL_S in process.log()
+
+
+def test_the_lock_is_released_if_all_processes_get_sigterm(tmp_path):
+    """systemd stops a unit in this way. The end of a helper is then no loss of contact."""
+    with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
+        children = pathlib.Path("/proc/%d/task/%d/children" % (process.pid, process.pid))
+        wait_for("the job and both helpers", lambda: len(children.read_text().split()) == 3, 30)
+        for pid in children.read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGTERM)
+        process.wait_exit(0, 60)
+        assert "not renewed" not in process.log()
+        assert site.servers[0].get_json("/v1/session/list") == []
 
 
 @pytest.mark.deep

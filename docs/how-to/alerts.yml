@@ -106,8 +106,9 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has been paused for more than a day, and would not fail over. Run patronictl resume."
           page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
+      # A server that is cut off reports 0 too, although it knows nothing about the others.
       - alert: ProconsulNoServerToSpare
-        expr: consul_autopilot_failure_tolerance < 1
+        expr: consul_autopilot_failure_tolerance < 1 and consul_server_isLeader == 1
         for: 2m
         labels: {severity: critical}
         annotations:

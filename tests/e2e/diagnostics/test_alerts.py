@@ -190,6 +190,29 @@ def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path
     subprocess.run(["promtool", "test", "rules", path], check=True)
 
 
+def test_only_the_leader_says_that_no_server_is_to_spare(tmp_path):
+    values = {
+        'consul_autopilot_failure_tolerance{instance="cut-off"}': "0x3",
+        'consul_server_isLeader{instance="cut-off"}': "0x3",
+        'consul_autopilot_failure_tolerance{instance="leader"}': "0x3",
+        'consul_server_isLeader{instance="leader"}': "1x3",
+    }
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": text} for name, text in values.items()],
+        "promql_expr_test": [
+            {
+                "expr": 'count by (instance) (ALERTS{alertname="ProconsulNoServerToSpare"})',
+                "eval_time": "3m",
+                "exp_samples": [{"labels": '{instance="leader"}', "value": 1}],
+            }
+        ],
+    }
+    path = tmp_path / "test.yml"
+    path.write_text(json.dumps({"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", path], check=True)
+
+
 @pytest.mark.deep
 def test_a_real_failover_raises_one_alert_and_a_switchover_none(tmp_path):
     telemetry = json.loads(blocks("how-to/monitoring.md")["telemetry.json"])

@@ -94,6 +94,10 @@ def assert_responses(server, name, paths):
             )
             # Consul lists secrets since 1.10.
             without |= {"SecretID"} if path == "/v1/acl/tokens" else set()
+            if server.binary == CONSUL:
+                # Later releases add empty fields to a query, and rewrite the built-in policy.
+                without |= {"Peer", "SamenessGroup", "Targets"}
+                without |= {"ModifyIndex"} if path == "/v1/acl/policies" else set()
             assert essence(server.get_json(path), without) == essence(
                 response["body"] if response["status"] == 200 else None, without
             ), path

@@ -220,3 +220,19 @@ def test_a_host_name_does_not_loop_through_a_name_server_that_forwards_to_the_ag
         wait_for("the end of the lookup", lambda: "name=db" in server.log(), 30)
         forwarded = server.host.programs["dnsmasq"].log().count("forwarded db")
         assert 0 < forwarded < 30
+
+
+def test_a_host_name_with_a_loopback_address_stands_for_the_agents_own(tmp_path):
+    """Debian's /etc/hosts gives the host's own name the address 127.0.1.1."""
+
+    def use_hosts_file(agent):
+        script = 'mount --bind "$0" /etc/hosts; exec "$@"'
+        agent.wrapper = ["unshare", "--mount", "sh", "-ec", script, str(tmp_path / "hosts")]
+
+    (tmp_path / "hosts").write_text("127.0.1.1 db1\n")
+    extra = {"dns_config": {"resolve_host_names": True}}
+    with Site(1, extra, prepare=use_hosts_file, namespaces=True) as cluster:
+        server = cluster.servers[0]
+        for host, address in ("db1", server.address), ("localhost", "127.0.0.1"):
+            MemberRecords(server, host, 1, register=False).register("primary", Address=host)
+            assert set(server.resolve(host + ".service.consul")) == {host + ".", address}

@@ -14,6 +14,7 @@ import pytest
 from harness import PATIENT, Site, wait_for
 from harness.raft import another_leads, leader_besides, raft_stat
 from harness.shims import preload_disk, set_disk
+from harness.releases import NEW_LEVEL
 from harness.storage import STEADY, SmallDisk, write_until_refused
 from harness.wire import Caller, Refused
 
@@ -171,7 +172,7 @@ def test_writes_are_refused_when_the_disk_hangs_and_nobody_can_take_over():
 def wait_final_level(cluster):
     for server in cluster.servers:
         wait_for(
-            "the feature level", lambda one=server: (one.gauge("server.feature_level") or 0) >= 5
+            "the feature level", lambda one=server: one.gauge("server.feature_level") == NEW_LEVEL
         )
 
 

@@ -85,6 +85,7 @@ struct dns_config {
      * catalog gets SERVFAIL. */
     bool restricted;
     struct slice permissions;
+    struct slice corrections; /* A list that dns_correction_put has written. */
 };
 
 /* --- host names: addresses in the catalog that are not IP addresses --- */
@@ -115,6 +116,34 @@ struct dns_host_names {
      * must call dns_server_wake. It runs on the DNS threads, and must not block. */
     bool (*find)(void *context, struct slice host, struct dns_host_addresses *out);
 };
+
+/* --- corrections: what Patroni has said about a primary, where the catalog says otherwise --- */
+
+/* The lookups to which a correction applies. */
+enum dns_leader {
+    DNS_LEADER_PRIMARY, /* Those by the tag primary or master, whatever tags the instance has. */
+    DNS_LEADER_STANDBY, /* Those by the tag standby-leader, likewise. */
+    /* All that match the instance's tags. Its definition declares a leader key. */
+    DNS_LEADER_DECLARED,
+};
+
+/* Adds an instance in the own datacenter to its primary's name, or omits it. ACLs still apply. */
+struct dns_correction {
+    struct slice service; /* In lower case. */
+    struct slice node, id;
+    enum dns_leader leader;
+    bool named;
+    bool warning; /* If `named` is set, the instance's health is "warning" instead of "passing". */
+};
+
+/* Appends `correction` to a list. Sets list->failed if memory runs out. */
+void dns_correction_put(struct buffer *list, const struct dns_correction *correction);
+/* Reads the next item of a list, from which `out` borrows. Returns false at the end. */
+bool dns_correction_next(struct reader *list, struct dns_correction *out);
+/* Looks up the correction of an instance. `out` borrows from `list`. Returns false if there is
+ * none. */
+bool dns_correction_find(struct slice list, struct slice node, struct slice id,
+                         enum dns_leader leader, struct dns_correction *out);
 
 /* --- mirrors: stores that hold only the names that were queried --- */
 
@@ -247,6 +276,10 @@ struct dns_options {
      * and must not block. The agent reports the outcome later with dns_server_confirm. If the
      * callback is NULL, such queries get SERVFAIL. */
     void (*confirm)(void *context);
+    /* Reports a lookup of the primary of `service`, which is in lower case and is borrowed. Each
+     * thread repeats the call only every few seconds. The callback runs on the DNS threads and must
+     * not block. May be NULL. */
+    void (*on_primary_lookup)(void *context, struct slice service);
     void *context;
     /* Callbacks that fetch catalog entries on demand; copied. NULL if the store has the whole
      * catalog. */
@@ -288,6 +321,10 @@ int dns_server_reload(struct dns_server *dns, const struct dns_config *config);
  * dns_config.permissions) with `restricted` and a copy of `permissions`. dns_server_reload never
  * changes them. Returns 0 or DNS_ENOMEM. */
 int dns_server_set_permissions(struct dns_server *dns, bool restricted, struct slice permissions);
+/* Replaces dns_config.corrections with a copy of `corrections`. dns_server_reload never changes
+ * them. Call it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
+ * changed. */
+int dns_server_set_corrections(struct dns_server *dns, struct slice corrections);
 /* Replaces the configured recursor at `index` with a copy of `address`, until the next reload. Call
  * it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
  * changed. */

@@ -121,7 +121,8 @@ enum store_topic {
     STORE_TOPIC_TAKEOVER, /* The record of a migration from Consul; the key is empty. */
     /* The ties or claims of a Patroni cluster; the key is its leader key, or empty for all. */
     STORE_TOPIC_PATRONI,
-    STORE_TOPIC_SERVICE_TIE, /* The ties of a service's instances; the key is the service name. */
+    STORE_TOPIC_SERVICE_TIE, /* The ties of a service's instances; the key is its lower-case name.
+                              */
     STORE_TOPIC_COUNT
 };
 

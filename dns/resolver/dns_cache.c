@@ -378,7 +378,9 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
 static void cache_list_healthy(const struct dns_resolver *r, struct dns_cache_slot *slot)
 {
     slot->healthy_count = 0;
+    slot->declared = false;
     for (size_t i = 0; i < slot->instance_count; i++) {
+        slot->declared |= slot->instances[i].declared;
         if (dns_instance_is_healthy(r, &slot->instances[i])) {
             slot->healthy[slot->healthy_count++] = &slot->instances[i];
         }

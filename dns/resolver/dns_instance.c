@@ -351,6 +351,7 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
                             const struct catalog_service *service, const struct catalog_node *node,
                             struct dns_instance *out)
 {
+    struct slice leader_key, member;
     unsigned flags;
     const int rc = primary_flags(r->txn, service, &flags);
 
@@ -372,12 +373,14 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
         state = DNS_CHECK_CRITICAL;
     }
 
+    reading->service = *service;
     *out = (struct dns_instance){
         .node_index = reading->node_count,
         .port = dns_site_translates(r) ? catalog_translate_service(service).port : service->port,
         .weight = instance_weight(service, state),
         .state = state,
         .omitted = (flags & PRIMARY_OMITTED) != 0,
+        .declared = primary_declared(service, &leader_key, &member),
         .wan = dns_site_translates(r),
         .tags = service->tags,
         .node = node->name,
@@ -432,6 +435,30 @@ static bool instance_has_tag(const struct dns_instance *instance, struct slice t
                              !(instance->omitted && primary_is_leader_tag(tag)));
 }
 
+/* Returns true if a lookup with this `tag` includes the instance of a service that has corrections.
+ * Updates the instance's health and weight if it has one itself. */
+static bool instance_correct(const struct dns_resolver *r, const struct catalog_service *record,
+                             struct slice tag, struct dns_instance *instance)
+{
+    enum dns_leader leader = DNS_LEADER_DECLARED;
+    struct dns_correction correction;
+
+    if (!instance->declared && slice_equal(tag, SLICE_LITERAL("standby-leader"))) {
+        leader = DNS_LEADER_STANDBY;
+    } else if (!instance->declared && primary_is_leader_tag(tag)) {
+        leader = DNS_LEADER_PRIMARY;
+    }
+    if (!dns_correction_find(r->zone->config.corrections, instance->node, record->id, leader,
+                             &correction)) {
+        return dns_instance_is_healthy(r, instance) && instance_has_tag(instance, tag);
+    }
+    instance->state = correction.warning ? DNS_CHECK_WARNING : DNS_CHECK_PASSING;
+    instance->weight = instance_weight(record, instance->state);
+    instance->omitted = false;
+    return correction.named && dns_instance_is_healthy(r, instance) &&
+           (!instance->declared || instance_has_tag(instance, tag));
+}
+
 /* Chooses the position in r->list for the next instance. Once the list is full, the function uses
  * reservoir sampling, so that each of the `*seen` instances has the same chance of being included.
  * Returns false if the instance is to be left out. */
@@ -448,7 +475,8 @@ static bool collect_slot(struct dns_resolver *r, size_t first, size_t *seen, siz
 
 /* Reads a service's instances from the store and appends the healthy ones that match `tag` to
  * r->list. Returns how many were appended. */
-static size_t collect_read(struct dns_resolver *r, struct slice service, struct slice tag)
+static size_t collect_read(struct dns_resolver *r, struct slice service, struct slice tag,
+                           bool corrected)
 {
     const size_t first = r->instance_count;
     struct dns_reading reading;
@@ -456,12 +484,17 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     size_t seen = 0;
     size_t total = 0;
     size_t index;
+    bool declared = false;
     int rc = dns_reading_begin(&reading, r, service);
 
     while (rc == 0 && (rc = dns_reading_next(&reading, r, &instance)) == 0) {
+        const bool included =
+            corrected ? instance_correct(r, &reading.service, tag, &instance)
+                      : dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag);
+
         total++;
-        if (dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag) &&
-            collect_slot(r, first, &seen, &index)) {
+        declared |= instance.declared;
+        if (included && collect_slot(r, first, &seen, &index)) {
             r->instances[index] = instance;
             r->list[index] = &r->instances[index];
         }
@@ -469,7 +502,10 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&reading.scan);
     r->look_count += total * DNS_CHAIN_READ_LOOKS;
-    if (r->cache != NULL && !r->failed) {
+    if (declared || (total > 0 && primary_is_leader_tag(tag))) {
+        dns_primary_note(r, service);
+    }
+    if (r->cache != NULL && !corrected && !r->failed) {
         dns_cache_note(r->cache, service, total);
     }
     return r->instance_count - first;
@@ -485,6 +521,9 @@ static size_t collect_cached(struct dns_resolver *r, const struct dns_cache_slot
     size_t index;
 
     r->look_count += slot->healthy_count;
+    if (slot->declared || primary_is_leader_tag(tag)) {
+        dns_primary_note(r, slot->service);
+    }
     if (tag.size == 0 && slot->healthy_count <= DNS_INSTANCES_MAX - first) {
         memcpy(r->list + first, slot->healthy, slot->healthy_count * sizeof(r->list[0]));
         r->instance_count += slot->healthy_count;
@@ -506,13 +545,18 @@ size_t dns_instances_collect(struct dns_resolver *r, struct slice service, struc
         return 0;
     }
     dns_mirror_note(r, DNS_MIRROR_SERVICE, service);
-    if (r->cache != NULL) {
+    const bool corrected = dns_service_is_corrected(r, service);
+
+    if (r->cache != NULL && !corrected) {
         slot = dns_cache_get(r->cache, r, service);
     }
     if (slot != NULL) {
         return collect_cached(r, slot, tag);
     }
-    return dns_mirror_has(r, DNS_MIRROR_SERVICE, service, NULL) ? collect_read(r, service, tag) : 0;
+    if (!dns_mirror_has(r, DNS_MIRROR_SERVICE, service, NULL)) {
+        return 0;
+    }
+    return collect_read(r, service, tag, corrected);
 }
 
 const struct dns_instance *dns_instances_draw(struct dns_resolver *r, size_t first, size_t index,

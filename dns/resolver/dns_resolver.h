@@ -213,8 +213,9 @@ struct dns_instance {
     uint32_t port;
     uint32_t weight;
     enum dns_check_state state;
-    bool omitted; /* Lookups by a leader's tag leave it out (kv/catalog/primary.h). */
-    bool wan;     /* The response has its WAN address (translate_wan_addrs). */
+    bool omitted;  /* Lookups by a leader's tag leave it out (kv/catalog/primary.h). */
+    bool declared; /* Its definition names a leader key, so every lookup asks for the primary. */
+    bool wan;      /* The response has its WAN address (translate_wan_addrs). */
     struct strings tags;
     struct slice node;
     struct slice node_address;
@@ -262,6 +263,7 @@ struct dns_cache_slot {
     struct dns_versions versions;  /* The catalog indexes for which this slot is valid. */
     struct dns_instance **healthy; /* The instances that are healthy enough to be returned. */
     size_t healthy_count;
+    bool declared; /* One of the instances is declared. */
     /* The Raft index of the service's last change, as of when the instances were read. */
     uint64_t index;
     size_t bytes; /* Arena space used by the instances. */
@@ -361,6 +363,17 @@ struct dns_prepared {
     struct query_rank ranks[DNS_INSTANCES_MAX];
 };
 
+/* A thread reports the lookups of one service's primary at most this often. */
+enum { DNS_PRIMARY_NOTE_S = 10 };
+
+/* The state that a resolver needs to report lookups of a primary. The caller sets the first two
+ * members from dns_options. */
+struct dns_primaries {
+    void (*on_lookup)(void *context, struct slice service);
+    void *context;
+    uint64_t noted[DNS_QUERIED_SLOTS]; /* The hash of a service, and the time of its report. */
+};
+
 struct dns_slot {
     /* The slot is in use only if this equals dns_resolver.message, the number of the current
      * response. */
@@ -457,6 +470,7 @@ struct dns_resolver {
     struct dns_slot names[DNS_NAME_SLOTS];
     struct dns_slot seen[DNS_NAME_SLOTS];
     struct dns_prepared prepared;
+    struct dns_primaries primaries;
     _Alignas(16) uint8_t arena[DNS_ARENA_BYTES];
 };
 
@@ -568,12 +582,21 @@ void dns_sites_reset(struct dns_sites *sites);
 /* Frees the views and their caches. Call it when the zone changes, and before the thread ends. */
 void dns_sites_close(struct dns_sites *sites);
 
+/* --- dns_correction.c --- */
+
+/* Returns true if the lookups of `service` in the datacenter that is being read have a correction.
+ */
+bool dns_service_is_corrected(const struct dns_resolver *r, struct slice service);
+/* Reports a lookup of the service's primary to the agent, unless it has just been reported. */
+void dns_primary_note(struct dns_resolver *r, struct slice service);
+
 /* --- dns_instance.c --- */
 
 /* An iterator over the instances of a service and their health. */
 struct dns_reading {
     struct catalog_scan scan;
-    struct slice node_name; /* The node of the previous instance. */
+    struct catalog_service service; /* The record of the last instance. */
+    struct slice node_name;         /* The node of the previous instance. */
     uint32_t node_count;
     enum dns_check_state node_state;
 };

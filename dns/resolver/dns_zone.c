@@ -44,6 +44,12 @@ static void copy_strings(struct string_copier *copier, struct dns_config *config
     for (size_t i = 0; i < config->recursor_count; i++) {
         config->recursors[i] = copy_string(copier, config->recursors[i]);
     }
+    copier->size += config->corrections.size;
+    if (copier->at != NULL && config->corrections.size > 0) {
+        memcpy(copier->at, config->corrections.data, config->corrections.size);
+        config->corrections.data = copier->at;
+        copier->at += config->corrections.size;
+    }
 }
 
 static bool text_is_root(const char *text)

@@ -569,6 +569,8 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
         worker->resolver->cache = dns_cache_new();
         worker->resolver->prepared.queries = options->queries;
         worker->resolver->host_names = options->host_names;
+        worker->resolver->primaries.on_lookup = options->on_primary_lookup;
+        worker->resolver->primaries.context = options->context;
     }
     worker->batch = calloc(1, sizeof(*worker->batch));
     worker->tcp_out = malloc(DNS_TCP_OUT_BYTES);
@@ -718,6 +720,7 @@ int dns_server_reload(struct dns_server *dns, const struct dns_config *config)
 
     next.restricted = dns->config->config.restricted;
     next.permissions = dns->config->config.permissions;
+    next.corrections = dns->config->config.corrections;
     return server_configure(dns, &next);
 }
 
@@ -729,6 +732,14 @@ int dns_server_set_permissions(struct dns_server *dns, bool restricted, struct s
     next.restricted = restricted;
     next.permissions = permissions;
     return same || server_configure(dns, &next) == 0 ? 0 : DNS_ENOMEM;
+}
+
+int dns_server_set_corrections(struct dns_server *dns, struct slice corrections)
+{
+    struct dns_config next = dns->config->config;
+
+    next.corrections = corrections;
+    return server_configure(dns, &next) == 0 ? 0 : DNS_ENOMEM;
 }
 
 int dns_server_set_recursor(struct dns_server *dns, size_t index, const char *address)

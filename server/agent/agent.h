@@ -119,6 +119,8 @@ bool agent_is_synced(const struct agent *agent);
  *
  * The agent then applies rules B and D of docs/reference/primary-name.md to these services. */
 bool agent_set_ties(struct agent *agent, struct slice ties);
+/* Returns true if the last list that agent_set_ties has accepted is not empty. Accepts NULL. */
+bool agent_has_ties(const struct agent *agent);
 /* Announces a call of agent_set_ties. Until then, the agent removes no instance that may be tied.
  */
 void agent_await_ties(struct agent *agent);

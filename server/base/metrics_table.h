@@ -132,12 +132,15 @@ METRIC(PATRONI_NO_REPLICA, GAUGE, "patroni.no_replica", "",
 METRIC(PATRONI_PAUSED, GAUGE, "patroni.paused", "", "Patroni clusters that are paused")
 METRIC(PATRONI_UNPROTECTED, GAUGE, "patroni.unprotected", "",
        "Patroni clusters whose primary's name does not follow the leader lock")
+METRIC(PRIMARY_CORRECTIONS, COUNTER, "primary.corrections", "",
+       "Corrections of a primary's name after asking Patroni")
 METRIC(PRIMARY_FOLLOWS_LOCK, GAUGE, "primary.follows_lock", "",
        "1 while the primary's name follows the Patroni leader lock")
 METRIC(PRIMARY_KEPT, GAUGE, "primary.kept", "",
        "Instances of Patroni members that stay in DNS although their node has failed")
 METRIC(PRIMARY_OMITTED, GAUGE, "primary.omitted", "",
        "Instances omitted from the primary's name because another member holds the lock")
+METRIC(PRIMARY_POLLS, COUNTER, "primary.polls", "", "Requests that ask Patroni who the primary is")
 METRIC(NET_REPAIR_BYTES, COUNTER, "net.repair.bytes", "",
        "Bytes that repair datagrams delivered to this agent ahead of TCP")
 METRIC(NET_REPAIR_LOST, COUNTER, "net.repair.lost", "",

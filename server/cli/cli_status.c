@@ -10,6 +10,8 @@
 enum {
     STATUS_UNKNOWN = 3,
     STATUS_TIMEOUT_S = 5,
+    CORRECTIONS_TIMEOUT_S = 2,
+    CORRECTIONS_MAX = 2, /* Further ones are only counted. */
     SCREEN_LINES = 24,
     FRAME_LINES =
         6,        /* the table's heading, the servers, two counts of omissions, two blank lines */
@@ -165,15 +167,16 @@ static size_t put_problems(struct buffer *out, const json_t *problems, size_t li
     return lines;
 }
 
-static void print_site(const struct cli_call *call, const json_t *site, int status)
+/* `reserved` lines of the screen are left for the caller. */
+static void print_site(const struct cli_call *call, const json_t *site, int status, size_t reserved)
 {
     const size_t clusters = json_get_u64(site, "ClusterCount");
     struct buffer text = {0}, head = {0}, problems = {0};
 
     buffer_printf(&text, "Site %s: %s. %s", json_get_text(site, "Datacenter"), statuses[status],
                   json_get_text(site, "Summary"));
-    size_t lines =
-        SCREEN_LINES - FRAME_LINES - cli_put_paragraph(&head, "", 0, buffer_slice(&text));
+    size_t lines = SCREEN_LINES - FRAME_LINES - reserved -
+                   cli_put_paragraph(&head, "", 0, buffer_slice(&text));
 
     lines -= put_problems(&problems, json_object_get(site, "Problems"),
                           lines - (clusters < ROWS_MIN ? clusters : ROWS_MIN));
@@ -252,6 +255,38 @@ static void print_members(const struct cli_call *call)
     json_decref(members);
 }
 
+/* Appends a paragraph if the local agent's DNS differs from the catalog because it has asked
+ * Patroni. Returns the number of lines. */
+static size_t put_corrections(const struct cli_call *call, struct buffer *out)
+{
+    struct errmsg ignored;
+    json_t *list = cli_fetch_next(call, "/v1/agent/corrections", CORRECTIONS_TIMEOUT_S,
+                                  &(struct cli_response){0}, &ignored);
+    const size_t count = json_array_size(list);
+    struct buffer text = {0};
+    size_t lines = 0;
+
+    for (size_t i = 0; i < count && i < CORRECTIONS_MAX; i++) {
+        const json_t *item = json_array_get(list, i);
+
+        buffer_printf(&text, "It %s %.*s on %.*s. ",
+                      json_is_true(json_object_get(item, "Named")) ? "names" : "omits",
+                      2 * NAME_COLUMNS, json_get_text(item, "ServiceID"), NAME_COLUMNS,
+                      json_get_text(item, "Node"));
+    }
+    if (count > CORRECTIONS_MAX) {
+        buffer_printf(&text, "(And %zu more.) ", count - CORRECTIONS_MAX);
+    }
+    if (count > 0) {
+        buffer_append_text(
+            &text, "The lock cannot tell who the primary is, so this agent has asked Patroni.");
+        lines = cli_put_paragraph(out, "DNS is corrected: ", 18, buffer_slice(&text));
+    }
+    buffer_deinit(&text);
+    json_decref(list);
+    return lines;
+}
+
 /* Requests the status of the clusters with this name, or of all for "". Returns as cli_read(). */
 static json_t *status_fetch(const struct cli_call *call, const char *cluster,
                             struct cli_response *response, struct errmsg *err)
@@ -270,6 +305,8 @@ int cli_status(const struct cli_call *call)
     json_t *site = status_fetch(call, call->argc > 0 ? call->argv[0] : "", &response, &err);
     const json_t *clusters = json_object_get(site, "Clusters");
     int status = status_number(json_get_text(site, "Status"));
+    struct buffer corrections = {0};
+    const size_t reserved = cli_wants_json(call) ? 0 : put_corrections(call, &corrections);
 
     if (clusters == NULL || (call->argc > 0 && json_array_size(clusters) == 0)) {
         status = cli_fail_diagnosis(call, "reading the status", response.status, err.text);
@@ -284,8 +321,9 @@ int cli_status(const struct cli_call *call)
         }
         print_cluster(json_array_get(clusters, 0));
     } else {
-        print_site(call, site, status);
+        print_site(call, site, status, reserved);
     }
+    cli_flush(&corrections);
     json_decref(site);
     return status;
 }

@@ -231,6 +231,9 @@ struct config {
      * against Patroni's leader lock (docs/reference/primary-name.md). This is a Proconsul
      * extension. */
     bool primary_follows_lock;
+    /* The agent asks Patroni's REST API while the lock cannot tell who the primary is. This is a
+     * Proconsul extension. */
+    bool primary_asks_patroni;
     /* Patroni clusters may turn on early failover (docs/reference/early-failover.md). This is a
      * Proconsul extension. */
     bool allow_early_failover;

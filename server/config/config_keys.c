@@ -180,6 +180,8 @@ const struct config_key config_keys[] = {
     {"disable_journal", CONFIG_BOOL, CONFIG_HONOURED, FIELD(disable_journal)},
     {"primary_follows_lock", CONFIG_BOOL, CONFIG_HONOURED, FIELD(primary_follows_lock),
      .initial = true},
+    {"primary_asks_patroni", CONFIG_BOOL, CONFIG_HONOURED, FIELD(primary_asks_patroni),
+     .initial = true},
     {"allow_early_failover", CONFIG_BOOL, CONFIG_HONOURED, FIELD(allow_early_failover),
      .initial = true},
     {"feature_level_max", CONFIG_INT, CONFIG_HONOURED, FIELD(feature_level_max),

@@ -126,6 +126,7 @@ struct daemon {
     struct membership *membership;
     struct admission admission; /* how gossip treats Consul servers */
     struct agent *agent;
+    struct doubt *doubt; /* NULL if DNS or primary_asks_patroni is off */
     struct events *events;
     struct monitor *monitor; /* streams the log to HTTP clients */
     struct http_server *http;

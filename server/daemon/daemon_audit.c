@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "server/agent/patroni/doubt.h"
 #include "server/api/consul/migrate/takeover_settings.h"
 #include "server/base/duration.h"
 #include "server/base/usage.h"
@@ -126,6 +127,17 @@ static void inspect_mirror(struct metrics *metrics, struct audit_findings *findi
     }
 }
 
+static void inspect_patroni(const struct doubt *doubt, struct audit_findings *findings)
+{
+    struct buffer detail = {0};
+    struct slice service;
+
+    if (doubt_first_unreachable(doubt, &service, &detail)) {
+        add_about(findings, AUDIT_DNS_CANNOT_ASK, RESOURCE_SERVICE, service, buffer_slice(&detail));
+    }
+    buffer_deinit(&detail);
+}
+
 static void inspect_machine(const struct daemon *daemon, struct audit_findings *findings)
 {
     struct errmsg problem;
@@ -226,6 +238,21 @@ static void audit_inspect(void *context, struct audit_findings *findings)
     inspect_limits(daemon, findings);
     inspect_gossip(daemon, findings);
     inspect_loss(daemon, findings);
+    inspect_patroni(daemon->doubt, findings);
+}
+
+static void audit_measure(void *context)
+{
+    const struct daemon *daemon = context;
+
+    doubt_audit(daemon->doubt);
+}
+
+static bool audit_is_measuring(void *context)
+{
+    const struct daemon *daemon = context;
+
+    return doubt_is_auditing(daemon->doubt);
 }
 
 /* Returns the settings that all servers should share. None of them is a secret. */
@@ -281,6 +308,8 @@ int daemon_start_audit(struct daemon *daemon, struct errmsg *err)
     daemon->responder.membership = daemon->membership;
     daemon->responder.replica = v1->replica;
     daemon->responder.context = daemon;
+    daemon->responder.measure = audit_measure;
+    daemon->responder.is_measuring = audit_is_measuring;
     daemon->responder.inspect = audit_inspect;
     daemon->responder.settings = audit_settings;
     if (v1->replica == NULL) {

@@ -152,6 +152,7 @@ static void dns_on_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(timer->loop);
 
     dns->source.tick(dns->source.context, dns->server);
+    doubt_tick(dns->daemon->doubt);
     daemon_recursors_tick(dns->recursors, dns->server);
     if (now_ms >= dns->metrics_ms) {
         dns->metrics_ms = now_ms + METRICS_MS;
@@ -208,6 +209,80 @@ static void dns_confirm(void *context)
     (void)uv_async_send(&dns->async); /* fails only on a closed handle */
 }
 
+/* --- asking Patroni --- */
+
+static struct doubt_source dns_describe(void *context)
+{
+    const struct daemon_dns *dns = context;
+
+    return dns->source.describe(dns->source.context);
+}
+
+/* A failed member counts too, because it may only be cut off from this one. */
+static size_t dns_count_agents(void *context, size_t *rank)
+{
+    const struct daemon_dns *dns = context;
+    const struct membership *membership = dns->daemon->membership;
+    const struct member *self = membership_at(membership, 0);
+    size_t count = 1;
+
+    *rank = 0;
+    for (size_t i = 1; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->status != MEMBER_LEFT) {
+            count++;
+            *rank += strcmp(member->name, self->name) < 0;
+        }
+    }
+    return count;
+}
+
+static struct tls_context *dns_check_tls(void *context)
+{
+    const struct daemon_dns *dns = context;
+
+    return agent_check_tls(dns->daemon->agent);
+}
+
+static bool dns_publish(void *context, struct slice corrections)
+{
+    const struct daemon_dns *dns = context;
+
+    return dns_server_set_corrections(dns->server, corrections) == 0;
+}
+
+/* Runs on a DNS thread. */
+static void dns_on_primary_lookup(void *context, struct slice service)
+{
+    const struct daemon_dns *dns = context;
+
+    if (dns->daemon->doubt != NULL) {
+        doubt_note_lookup(dns->daemon->doubt, service);
+    }
+}
+
+static int dns_start_doubt(struct daemon_dns *dns, struct errmsg *err)
+{
+    struct daemon *daemon = dns->daemon;
+
+    if (!daemon->config->primary_asks_patroni) {
+        return 0;
+    }
+    daemon->doubt = doubt_new(&(struct doubt_options){.loop = daemon->loop,
+                                                      .metrics = daemon->metrics,
+                                                      .context = dns,
+                                                      .source = dns_describe,
+                                                      .count_agents = dns_count_agents,
+                                                      .tls = dns_check_tls,
+                                                      .publish = dns_publish});
+    if (daemon->doubt == NULL) {
+        return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
+    }
+    daemon->v1.doubt = daemon->doubt;
+    return 0;
+}
+
 /* --- life cycle --- */
 
 static int dns_open_handles(struct daemon_dns *dns, struct errmsg *err)
@@ -261,6 +336,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
         .port = (uint16_t)config->dns_port,
         .threads = config->dns_threads,
         .confirm = dns_confirm,
+        .on_primary_lookup = dns_on_primary_lookup,
         .context = dns,
         .mirror = dns->source.mirror,
         .queries = dns->source.queries,
@@ -303,7 +379,7 @@ int daemon_dns_start(struct daemon *daemon, const struct daemon_dns_source *sour
         free(dns);
         return rc;
     }
-    if (dns_serve(dns, err) != 0) {
+    if (dns_start_doubt(dns, err) != 0 || dns_serve(dns, err) != 0) {
         daemon_dns_stop(dns);
         return -1;
     }
@@ -346,6 +422,8 @@ void daemon_dns_stop(struct daemon_dns *dns)
     dns_server_stop(dns->server);
     daemon_host_names_free(dns->host_names);
     dns->server = dns->daemon->responder.dns = NULL;
+    doubt_free(dns->daemon->doubt);
+    dns->daemon->v1.doubt = dns->daemon->doubt = NULL;
     uv_close((uv_handle_t *)&dns->timer, dns_on_closed);
     uv_close((uv_handle_t *)&dns->async, dns_on_closed);
 }

@@ -8,6 +8,7 @@
 #include "dns/dns.h"
 #include "kv/util/errmsg.h"
 #include "server/agent/mirror/dns_feed.h"
+#include "server/agent/patroni/doubt.h"
 
 struct config;
 struct daemon;
@@ -34,6 +35,8 @@ struct daemon_dns_source {
      * bring the store up to date with the cluster and then call daemon_dns_confirmed, which it may
      * do before this callback returns. */
     void (*confirm)(void *context);
+    /* Implements doubt_options.source. */
+    struct doubt_source (*describe)(void *context);
 };
 
 /* Starts DNS as configured. `source` is copied. Returns 0 and sets `*out`, which the caller frees

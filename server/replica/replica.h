@@ -142,7 +142,7 @@ void replica_report_failures(struct replica *replica, struct slice ids);
 size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
                                  size_t *voters, struct buffer *names);
 
-/* --- agent heartbeats, which exist only with ACLs --- */
+/* --- agent heartbeats; without ACLs, only the agents of tied instances send them --- */
 
 /* What an agent says about itself. The values are part of the protocol. */
 enum replica_agent_state {
@@ -165,9 +165,13 @@ struct replica_contact {
 void replica_hear_agent(struct replica *replica, struct slice node, const struct uuid *id,
                         enum replica_agent_state state);
 /* Returns the contact with the agent that has this name and node ID. It is zero if there has been
- * none in the last minute. */
+ * none in the last five minutes. */
 struct replica_contact replica_agent_contact(const struct replica *replica, struct slice node,
                                              const struct uuid *id);
+/* Returns true if the heartbeats of this node's agent have stopped within the last five minutes. An
+ * agent that sends none, such as Consul's, is never silent. A change of the result wakes
+ * STORE_TOPIC_SERVICE_TIE for the lock holders on that node. */
+bool replica_agent_is_silent(const struct replica *replica, struct slice node);
 /* Appends the servers of the Raft configuration for membership_confirm_servers. Appends nothing if
  * this server has no leader, because it may have been removed. */
 void replica_put_servers(const struct replica *replica, struct buffer *out);

@@ -117,6 +117,7 @@ static void replica_sweep(struct replica *replica, uint64_t now_ms)
     replica_acl_sweep(replica, now_ms);
     replica_journal_sweep(replica, now_ms);
     replica_deadlines_sweep(replica, now_ms);
+    replica_agents_sweep(replica, now_ms);
     replica_primary_sweep(replica, now_ms);
     replica_probe_sweep(replica, now_ms);
     replica_early_sweep(replica);

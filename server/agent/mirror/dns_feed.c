@@ -110,6 +110,12 @@ int64_t dns_feed_fresh_ms(const struct dns_feed *feed)
                                   : (int64_t)fresh_ms;
 }
 
+bool dns_feed_is_in_contact(const struct dns_feed *feed)
+{
+    return feed->mirror != NULL && mirror_is_subscribed(feed->mirror) &&
+           upstream_has_fit_server(feed->options.agent.upstream);
+}
+
 bool dns_feed_withholds(const struct dns_feed *feed)
 {
     return feed->mirror != NULL && mirror_withholds(feed->mirror);

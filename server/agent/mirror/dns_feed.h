@@ -75,6 +75,9 @@ void dns_feed_free(struct dns_feed *feed);
 struct store *dns_feed_store(const struct dns_feed *feed);
 /* Returns the last time at which the mirror was known to be up to date, as dns_remote.fresh_ms. */
 int64_t dns_feed_fresh_ms(const struct dns_feed *feed);
+/* Returns true if the servers of the own datacenter keep the mirror current: the agent has a fit
+ * server, and mirror_is_subscribed is true. */
+bool dns_feed_is_in_contact(const struct dns_feed *feed);
 /* Like mirror_withholds. */
 bool dns_feed_withholds(const struct dns_feed *feed);
 /* Like mirror_want. Call dns_feed_tick afterwards. */

@@ -151,6 +151,8 @@ void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
 void mirror_clear(struct mirror *mirror);
 /* Returns true while mirror_find withholds saved entries (mirror_options.withhold_ms). */
 bool mirror_withholds(const struct mirror *mirror);
+/* Returns true if the subscription's last request has succeeded, and its response was complete. */
+bool mirror_is_subscribed(const struct mirror *mirror);
 /* Returns a number that changes whenever the mirror's contents change. */
 uint64_t mirror_version(const struct mirror *mirror);
 /* Returns the last time at which the mirror was known to match the cluster's catalog. The result is

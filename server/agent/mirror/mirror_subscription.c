@@ -84,6 +84,13 @@ static void subscription_abandon(struct mirror *mirror)
     subscription->confirm_sent = false;
 }
 
+bool mirror_is_subscribed(const struct mirror *mirror)
+{
+    const struct mirror_subscription *subscription = &mirror->subscription;
+
+    return subscription->id != 0 && subscription->failures == 0 && !subscription->more;
+}
+
 void subscription_restart(struct mirror *mirror, uint64_t now_ms)
 {
     struct mirror_subscription *subscription = &mirror->subscription;

@@ -404,6 +404,14 @@ void remote_dns_refresh_own(struct remote_dns *remotes)
     }
 }
 
+bool remote_dns_uses_own(const struct remote_dns *remotes, const struct dns_feed **feed)
+{
+    const struct remote *remote = remote_at(remotes, 0);
+
+    *feed = remote->feed;
+    return atomic_load(&remote->shared.known);
+}
+
 /* --- life cycle --- */
 
 struct remote_dns *remote_dns_new(const struct dns_feed_agent *agent)

@@ -35,6 +35,9 @@ void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own);
 void remote_dns_prefetch_own(struct remote_dns *remotes);
 /* Like remote_dns_refresh, for the mirror of the own datacenter alone. Accepts NULL. */
 void remote_dns_refresh_own(struct remote_dns *remotes);
+/* Returns true if a server answers from the mirror of its own datacenter. It then sets `*feed` to
+ * that mirror, which is NULL until a query has needed it, and is valid until remote_dns_free. */
+bool remote_dns_uses_own(const struct remote_dns *remotes, const struct dns_feed **feed);
 /* Returns the interface for daemon_dns_source.remotes. */
 const struct dns_remotes *remote_dns_source(const struct remote_dns *remotes);
 /* Fetches all entries again. Call it after a reconnection or a change of the ACL token. Accepts

@@ -179,6 +179,11 @@ const struct catalog_service *agent_first_inherited(const struct agent *agent)
     return NULL;
 }
 
+bool agent_has_ties(const struct agent *agent)
+{
+    return agent != NULL && agent->ties.size > 0;
+}
+
 void agent_await_ties(struct agent *agent)
 {
     agent->awaits_ties = true;

@@ -2,6 +2,7 @@
  * the route table for all agent endpoints. */
 
 #include "server/api/v1/agent.h"
+#include "server/agent/patroni/doubt.h"
 
 #include <signal.h>
 #include <stdlib.h>
@@ -135,6 +136,31 @@ static void agent_members(struct http_request *request)
         for (size_t i = 0; i < membership_count(membership); i++) {
             agent_list_member(&body, request, membership_at(membership, i));
         }
+    }
+    buffer_append_char(&body, ']');
+    http_reply_json_take(request, &body);
+}
+
+/* --- /v1/agent/corrections --- */
+
+/* Lists the instances that this agent's DNS adds or omits because of Patroni's responses. */
+static void agent_corrections(struct http_request *request)
+{
+    struct reader it = reader_from(doubt_corrections(v1_of(request)->doubt));
+    struct dns_correction correction;
+    struct buffer body = {0};
+
+    buffer_append_char(&body, '[');
+    while (dns_correction_next(&it, &correction)) {
+        if (!caller_sees(&request->caller, correction.node, correction.service)) {
+            continue;
+        }
+        buffer_append_text(&body, body.size > 1 ? ",{" : "{");
+        json_member_string(&body, "Node", correction.node);
+        json_member_string(&body, "ServiceName", correction.service);
+        json_member_string(&body, "ServiceID", correction.id);
+        json_member_bool(&body, "Named", correction.named);
+        buffer_append_char(&body, '}');
     }
     buffer_append_char(&body, ']');
     http_reply_json_take(request, &body);
@@ -552,6 +578,8 @@ static bool agent_is_registered(const struct http_request *request, enum caller_
 const struct http_route v1_routes_agent[] = {
     {"/v1/agent/self", GET, RESOURCE_AGENT, .handler = agent_self},
     {"/v1/agent/members", GET, RESOURCE_NODE, HTTP_AUTHZ_NAMES, .handler = agent_members,
+     .admits_hosts = true},
+    {"/v1/agent/corrections", GET, RESOURCE_OPERATOR, .handler = agent_corrections,
      .admits_hosts = true},
     {"/v1/agent/host", GET, RESOURCE_OPERATOR, .handler = v1_agent_host},
     {"/v1/agent/version", GET, RESOURCE_AGENT, .handler = v1_agent_version},

@@ -55,8 +55,9 @@ struct v1 {
     struct membership *membership;
     struct wan *wan; /* the WAN pool; NULL on a client agent */
     struct agent *agent;
-    struct audit *audit;   /* NULL on a client agent, and during shutdown */
-    struct events *events; /* the recent user events */
+    const struct doubt *doubt; /* NULL unless DNS may ask Patroni */
+    struct audit *audit;       /* NULL on a client agent, and during shutdown */
+    struct events *events;     /* the recent user events */
     /* coordinate updates that wait to be written to the Raft log */
     struct coordinate_batch *coordinates;
     struct snapshot_request *last_save; /* the end of the queue of snapshots to save, or NULL */

@@ -14,6 +14,7 @@ enum { PARTIAL_RECORDS_MIN = 8 };
 struct feed {
     struct watch_table *watches;
     const char *datacenter;
+    struct tie_silence silence;
     struct hash_table topics;
 };
 
@@ -78,7 +79,11 @@ static int topic_watch(struct feed_topic *topic)
 
     topic_unwatch(topic);
     if (kind == FEED_SERVICE) {
-        return watch_add_key(table, first, STORE_TOPIC_SERVICE, topic_name(topic));
+        const int rc = watch_add_key(table, first, STORE_TOPIC_SERVICE, topic_name(topic));
+
+        return rc != STORE_OK ? rc
+                              : watch_add_key(table, &topic->watches[1].watch,
+                                              STORE_TOPIC_SERVICE_TIE, topic_name(topic));
     }
     if (kind == FEED_NODE && !name_may_be_id_prefix(topic_name(topic))) {
         return watch_add_key(table, first, STORE_TOPIC_NODE, topic_name(topic));
@@ -108,6 +113,9 @@ static bool topic_note_nodes(struct feed_topic *topic)
     for (size_t seen = 0; store_changes_next(&it, &changed, &key); seen++) {
         if (seen > 8 * records || topic->node_count > records / 2) {
             return false;
+        }
+        if (changed == STORE_TOPIC_SERVICE_TIE && slice_equal(key, topic_name(topic))) {
+            return false; /* A change of a tie does not name its node. */
         }
         if ((changed == STORE_TOPIC_NODE || changed == STORE_TOPIC_SERVICES ||
              changed == STORE_TOPIC_CHECK) &&
@@ -139,8 +147,10 @@ static void topic_on_wake(struct watch *watch)
 
 static int topic_update(struct feed_topic *topic, struct store_txn *txn)
 {
-    struct feed_reading reading = {
-        .txn = txn, .datacenter = topic->feed->datacenter, .previous = topic->view};
+    struct feed_reading reading = {.txn = txn,
+                                   .datacenter = topic->feed->datacenter,
+                                   .silence = topic->feed->silence,
+                                   .previous = topic->view};
     struct feed_view *view;
     const int rc = feed_view_read(&reading, topic->format, topic_name(topic),
                                   buffer_slice(&topic->nodes), &view);
@@ -249,6 +259,11 @@ struct feed *feed_new(struct watch_table *watches, const char *datacenter)
         feed->datacenter = datacenter;
     }
     return feed;
+}
+
+void feed_set_silence(struct feed *feed, struct tie_silence silence)
+{
+    feed->silence = silence;
 }
 
 void feed_free(struct feed *feed)

@@ -17,6 +17,7 @@
 #include "kv/catalog/catalog_health.h"
 #include "kv/watch.h"
 #include "server/cluster/feed/feed_message.h"
+#include "server/cluster/feed/tie_facts.h"
 
 /* --- views --- */
 
@@ -52,10 +53,11 @@ void feed_view_compare(const struct feed_view *from, const struct feed_view *to,
 /* Returns true if `item` is not NULL and ACLs let the caller see it. */
 bool feed_item_is_visible(const struct feed_item *item, const struct caller *caller);
 
-/* A view that is being built. Set the first three members, and zero the others. */
+/* A view that is being built. Set the first four members, and zero the others. */
 struct feed_reading {
     struct store_txn *txn;
     const char *datacenter;
+    struct tie_silence silence;
     struct feed_view *previous; /* The view whose unchanged records are reused, or NULL. */
     struct buffer encoded;      /* The record for feed_reading_add. */
     /* Scratch space for the encoder. */
@@ -96,6 +98,9 @@ struct feed_follower {
 /* Creates a feed, to be freed with feed_free. The arguments are borrowed until then. Returns NULL
  * if memory runs out. */
 struct feed *feed_new(struct watch_table *watches, const char *datacenter);
+/* Sets how the feed learns which agents are silent. Whoever changes that result for the node of a
+ * lock holder must wake STORE_TOPIC_SERVICE_TIE. The context is borrowed until feed_free. */
+void feed_set_silence(struct feed *feed, struct tie_silence silence);
 /* Frees the feed, which must have no followers. Accepts NULL. */
 void feed_free(struct feed *feed);
 

@@ -16,6 +16,22 @@ static struct catalog_node node_for_dns(const struct catalog_node *node)
     return sent;
 }
 
+/* Appends the check with the facts about the instance's tie, if it has one. */
+static int add_tie_facts(struct feed_reading *reading, const struct catalog_node *node,
+                         const struct catalog_service *service, struct buffer *checks,
+                         uint32_t *check_count)
+{
+    struct tie_facts facts;
+    const int rc =
+        tie_facts_derive(reading->txn, &reading->health, &reading->silence, node, service, &facts);
+
+    if (rc == STORE_OK) {
+        tie_facts_put_check(checks, service, &facts);
+        (*check_count)++;
+    }
+    return store_ignore_missing(rc);
+}
+
 static int encode_instance(struct feed_reading *reading, const struct catalog_node *node,
                            const struct catalog_service *service)
 {
@@ -36,6 +52,9 @@ static int encode_instance(struct feed_reading *reading, const struct catalog_no
         buffer_put_string(checks, buffer_slice(record));
         registration.check_count++;
         rc = record->failed ? STORE_ENOMEM : STORE_OK;
+    }
+    if (rc == STORE_OK) {
+        rc = add_tie_facts(reading, node, service, checks, &registration.check_count);
     }
     if (rc == STORE_OK) {
         rc = primary_mirror_adapt(reading->txn, &registration, checks, record);

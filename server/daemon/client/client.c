@@ -69,7 +69,7 @@ static void client_on_heartbeat(void *context, const struct upstream_response *r
     struct client *client = context;
 
     client->heartbeat = NULL;
-    if (response->status == 200 && response->body.size > 0) {
+    if (client->daemon.config->acl.enabled && response->status == 200 && response->body.size > 0) {
         membership_confirm_servers(client->daemon.membership, response->body);
         client->confirmed_until_ms = uv_now(client->daemon.loop) + CLIENT_CONFIRMED_MS;
     }
@@ -87,7 +87,7 @@ static void client_send_heartbeat(struct client *client)
     const struct daemon *daemon = &client->daemon;
     char id[UUID_TEXT_BYTES + 1], target[96];
 
-    if (!daemon->config->acl.enabled || upstream_server_name(client->upstream) == NULL) {
+    if (!contact_sends_heartbeats(daemon) || upstream_server_name(client->upstream) == NULL) {
         return;
     }
     uuid_format(&daemon->node_id, id);

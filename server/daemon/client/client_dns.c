@@ -14,6 +14,7 @@
 enum { TICK_MS = 2000 };
 
 struct client_dns {
+    struct daemon *daemon;
     struct daemon_dns *dns;
     struct upstream *upstream;
     struct dns_feed *feed; /* the mirror of this agent's own datacenter */
@@ -37,6 +38,14 @@ static void dns_on_confirmed(void *context, bool good)
     const struct client_dns *dns = context;
 
     daemon_dns_confirmed(dns->dns, good);
+}
+
+static void dns_on_response(void *context, const struct upstream_response *response)
+{
+    const struct client_dns *dns = context;
+
+    (void)response;
+    doubt_note_change(dns->daemon->doubt);
 }
 
 /* --- callbacks for the DNS responder --- */
@@ -93,6 +102,13 @@ static void dns_confirm(void *context)
     dns_feed_confirm(dns->feed);
 }
 
+static struct doubt_source dns_describe(void *context)
+{
+    const struct client_dns *dns = context;
+
+    return doubt_source_of_mirror(dns->feed);
+}
+
 /* --- life cycle --- */
 
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
@@ -115,9 +131,11 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     const struct dns_feed_options options = {.agent = agent,
                                              .context = dns,
                                              .queried_s = dns_queried_s,
-                                             .on_confirmed = dns_on_confirmed};
+                                             .on_confirmed = dns_on_confirmed,
+                                             .on_response = dns_on_response};
 
     *out = dns;
+    dns->daemon = daemon;
     dns->queue = mirror_queue_new(daemon->loop, dns_on_requests, dns);
     dns->remotes = remote_dns_new(&agent);
     if (dns->queue == NULL || dns->remotes == NULL) {
@@ -137,7 +155,8 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
                                              .tick_ms = TICK_MS,
                                              .context = dns,
                                              .tick = dns_tick,
-                                             .confirm = dns_confirm};
+                                             .confirm = dns_confirm,
+                                             .describe = dns_describe};
 
     if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
         return -1;

@@ -61,6 +61,11 @@ void contact_set_servers(struct upstream *upstream, const struct membership *mem
     upstream_set_servers(upstream, list.servers, list.count);
 }
 
+bool contact_sends_heartbeats(const struct daemon *daemon)
+{
+    return daemon->config->acl.enabled || agent_has_ties(daemon->agent);
+}
+
 enum replica_agent_state contact_state(const struct daemon *daemon)
 {
     /* A host that has lost its address must not keep that address in DNS. */

@@ -15,5 +15,8 @@ void contact_set_servers(struct upstream *upstream, const struct membership *mem
                          enum contact_sources sources);
 /* Returns what this agent says about itself in a heartbeat. */
 enum replica_agent_state contact_state(const struct daemon *daemon);
+/* Returns true if the agent sends heartbeats. With ACLs, they protect its node from forged gossip.
+ * On a database host, their end tells the other agents to ask Patroni. */
+bool contact_sends_heartbeats(const struct daemon *daemon);
 
 #endif

@@ -226,6 +226,7 @@ static int server_start_http(struct server *server, struct errmsg *err)
         server->daemon.v1.subscriptions == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
+    feed_set_silence(server->feed, server_dns_silence(server->replica));
     const int rc = daemon_start_http(&server->daemon, &options, err);
 
     if (rc == 0) {
@@ -324,7 +325,8 @@ static int server_start_lookups(struct server *server, struct errmsg *err)
                                              .for_server = true};
 
     if (upstream_new(&options, &server->upstream, err) != 0 ||
-        server_dns_start(daemon, server->replica, server->upstream, &server->dns, err) != 0) {
+        server_dns_start(daemon, server->replica, server->watches, server->upstream, &server->dns,
+                         err) != 0) {
         return -1;
     }
     server_delegate_start(&server->delegate, daemon, server->replica, server->upstream,
@@ -487,11 +489,13 @@ static void server_heartbeat(struct server *server)
     const struct daemon *daemon = &server->daemon;
     struct buffer servers = {0};
 
+    if (contact_sends_heartbeats(daemon)) {
+        replica_hear_agent(server->replica, slice_from_text(daemon->config->node_name),
+                           &daemon->node_id, contact_state(daemon));
+    }
     if (!daemon->config->acl.enabled) {
         return;
     }
-    replica_hear_agent(server->replica, slice_from_text(daemon->config->node_name),
-                       &daemon->node_id, contact_state(daemon));
     replica_put_servers(server->replica, &servers);
     if (servers.size > 0 && !servers.failed) {
         membership_confirm_servers(daemon->membership, buffer_slice(&servers));

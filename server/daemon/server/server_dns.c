@@ -47,8 +47,44 @@ static void dns_confirm(void *context)
     replica_read(dns->replica, &dns->read, REPLICA_DEFAULT, dns_on_read, dns);
 }
 
-int server_dns_start(struct daemon *daemon, struct replica *replica, struct upstream *upstream,
-                     struct server_dns *out, struct errmsg *err)
+static bool dns_is_silent(void *replica, struct slice node)
+{
+    return replica_agent_is_silent(replica, node);
+}
+
+struct tie_silence server_dns_silence(struct replica *replica)
+{
+    return (struct tie_silence){.is_silent = dns_is_silent, .context = replica};
+}
+
+static struct doubt_source dns_describe(void *context)
+{
+    const struct server_dns *dns = context;
+    const struct dns_feed *mirror;
+
+    if (remote_dns_uses_own(dns->remotes, &mirror)) {
+        return doubt_source_of_mirror(mirror);
+    }
+    return (struct doubt_source){.store = replica_store(dns->replica),
+                                 .in_contact = replica_fitness(dns->replica) == REPLICA_FIT,
+                                 .silence = server_dns_silence(dns->replica)};
+}
+
+static void dns_on_replaced(struct watch_observer *observer)
+{
+    doubt_note_change(CONTAINER_OF(observer, struct server_dns, observer)->daemon->doubt);
+}
+
+static void dns_on_change(struct watch_observer *observer, enum store_topic topic, struct slice key)
+{
+    (void)key;
+    if (topic == STORE_TOPIC_SERVICE_TIE) {
+        dns_on_replaced(observer);
+    }
+}
+
+int server_dns_start(struct daemon *daemon, struct replica *replica, struct watch_table *watches,
+                     struct upstream *upstream, struct server_dns *out, struct errmsg *err)
 {
     if (daemon->config->dns_port < 0) {
         return 0;
@@ -74,9 +110,15 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct upst
                                              .tick_ms = FRESH_MS,
                                              .context = out,
                                              .tick = dns_tick,
-                                             .confirm = dns_confirm};
+                                             .confirm = dns_confirm,
+                                             .describe = dns_describe};
 
+    out->daemon = daemon;
     out->replica = replica;
+    out->watches = watches;
+    out->observer =
+        (struct watch_observer){.on_change = dns_on_change, .on_replaced = dns_on_replaced};
+    watch_table_observe(watches, &out->observer);
     return daemon_dns_start(daemon, &source, &out->dns, err);
 }
 
@@ -95,6 +137,10 @@ void server_dns_stop(struct server_dns *dns)
     if (dns->reading) {
         replica_read_cancel(dns->replica, &dns->read);
         dns->reading = false;
+    }
+    if (dns->watches != NULL) {
+        watch_table_ignore(dns->watches, &dns->observer);
+        dns->watches = NULL;
     }
     daemon_dns_stop(dns->dns);
     dns->dns = NULL;

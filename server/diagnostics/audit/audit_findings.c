@@ -227,6 +227,11 @@ static const struct kind {
     [AUDIT_DNS_TTL] = {"dns-ttl", WARNING, REPORTED, "DNS on %n lets resolvers cache %s.",
                        "They name the former primary for that long after a failover. Lower "
                        "dns_config.service_ttl for this service, and reload."},
+    [AUDIT_DNS_CANNOT_ASK] =
+        {"dns-cannot-ask-patroni", INFO, REPORTED,
+         "The agent on %n cannot reach Patroni's REST API for %s.",
+         "It may name a former primary while it or that member cannot reach the servers. Open the "
+         "API's port to this host. With TLS, the host must trust the API's CA."},
     [AUDIT_PATRONI_SERF_HEALTH] = {"patroni-serf-health", WARNING, 0,
                                    "Patroni cluster %c has sessions that depend on serfHealth.",
                                    "A brief network outage or agent failure then causes a "

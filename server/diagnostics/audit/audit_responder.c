@@ -31,6 +31,7 @@ enum {
     CALL_MS = 8000,
     NAMES_BYTES_MAX = 2 * 1024 * 1024, /* maximum size of the list of the primaries' names */
     STEP_NAMES = 128,
+    MEASURE_STEP_MS = 20,
     WRONG_NAMES_MAX = 3, /* Further wrong answers are not reported. */
     /* A longer TTL delays a failover noticeably. It is a third of Patroni's default ttl. */
     NAME_TTL_S_MAX = 10,
@@ -41,7 +42,14 @@ enum {
 /* The tokens that a server checks. That of DNS comes last, because its response has the names. */
 static const enum acl_use uses[] = {ACL_USE_AGENT, ACL_USE_DEFAULT, ACL_USE_FILES, ACL_USE_DNS};
 
-enum session_state { SESSION_NEW, SESSION_TOKENS, SESSION_NAMES, SESSION_FAILED, SESSION_OVER };
+enum session_state {
+    SESSION_NEW,
+    SESSION_TOKENS,
+    SESSION_NAMES,
+    SESSION_REPORT,
+    SESSION_FAILED,
+    SESSION_OVER
+};
 
 struct audit_session {
     LIST_ENTRY(audit_session) entry;
@@ -106,6 +114,7 @@ static void session_connect(struct audit_session *session)
                                                    .address = server->address,
                                                    .port = server->server_port},
                          1);
+    responder->measure(responder->context);
     session_continue(session, SESSION_TOKENS);
 }
 
@@ -368,10 +377,13 @@ static void session_on_timer(uv_timer_t *timer)
         session_check_token(session);
         break;
     case SESSION_NAMES:
-        if (session_check_names(session)) {
-            session_report(session);
+        session_continue(session, session_check_names(session) ? SESSION_REPORT : SESSION_NAMES);
+        break;
+    case SESSION_REPORT:
+        if (session->responder->is_measuring(session->responder->context)) {
+            (void)uv_timer_start(timer, session_on_timer, MEASURE_STEP_MS, 0); /* It is open. */
         } else {
-            session_continue(session, SESSION_NAMES);
+            session_report(session);
         }
         break;
     case SESSION_FAILED:

@@ -27,6 +27,10 @@ struct audit_responder {
     struct replica *replica; /* NULL on a client agent */
     struct dns_server *dns;  /* NULL if DNS is off */
     void *context;
+    /* The first begins the measurements that `inspect` needs. The report waits while the second
+     * returns true, which it must do for at most a few seconds. */
+    void (*measure)(void *context);
+    bool (*is_measuring)(void *context);
     /* Adds the findings that this host has about itself, without a node. */
     void (*inspect)(void *context, struct audit_findings *findings);
     /* On a server, returns an owned object with the settings that all servers should share. */

@@ -46,23 +46,28 @@ static bool ends_with_segments(struct slice path, struct slice segments)
            (path.size == 0 || path.data[path.size - 1] == '/');
 }
 
-bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
-                             struct slice *scope)
+bool patroni_prefix_has_scope(struct slice prefix, struct slice scope)
 {
     struct slice before_group = prefix;
 
-    *scope = session_name;
-    if (member.size == 0 || !slice_take_suffix(scope, member) ||
-        !slice_take_suffix(scope, SLICE_LITERAL("-")) || scope->size == 0) {
+    if (scope.size == 0) {
         return false;
     }
     while (before_group.size > 0 && is_digit(before_group.data[before_group.size - 1])) {
         before_group.size--;
     }
-    return ends_with_segments(prefix, *scope) ||
+    return ends_with_segments(prefix, scope) ||
            (before_group.size < prefix.size &&
             slice_take_suffix(&before_group, SLICE_LITERAL("/")) &&
-            ends_with_segments(before_group, *scope));
+            ends_with_segments(before_group, scope));
+}
+
+bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
+                             struct slice *scope)
+{
+    *scope = session_name;
+    return member.size > 0 && slice_take_suffix(scope, member) &&
+           slice_take_suffix(scope, SLICE_LITERAL("-")) && patroni_prefix_has_scope(prefix, *scope);
 }
 
 void patroni_service_name(struct buffer *out, struct slice scope)

@@ -27,10 +27,12 @@ bool patroni_leader_key(struct slice key, struct slice *prefix);
  * several such splits, because names may contain slashes, and each call finds the next one. Start
  * with an empty `*prefix`. Returns false if there is none left. */
 bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slice *member);
+/* Returns true if `prefix` ends with the path segments `scope` or, as with Citus, with those and a
+ * group's number. */
+bool patroni_prefix_has_scope(struct slice prefix, struct slice scope);
 /* Returns true if `session_name` is the name that Patroni gives to the session of `member` in the
  * cluster whose keys start with `prefix`. That name is SCOPE-MEMBER, where SCOPE is the cluster's
- * name. `prefix` must end with the path segments SCOPE or, as with Citus, SCOPE/<digits>. On a
- * match, sets `*scope`. */
+ * name. patroni_prefix_has_scope must accept it. On a match, sets `*scope`. */
 bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
                              struct slice *scope);
 /* Reads the host and port of the conn_url in `value`, the JSON in a Patroni member key. If the URL

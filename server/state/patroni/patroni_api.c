@@ -4,6 +4,7 @@
 
 #include "kv/util/decimal.h"
 #include "kv/util/hash.h"
+#include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_json.h"
 
 enum { APPLICATION_NAME_BYTES_MAX = 63 }; /* PostgreSQL's limit */
@@ -21,6 +22,41 @@ bool patroni_api_is_promoted(struct slice body)
 bool patroni_api_is_replica(struct slice body)
 {
     return patroni_json_is(patroni_json_get(body, "role"), "replica");
+}
+
+static enum patroni_role role_of(struct slice value)
+{
+    if (patroni_json_is(value, "replica demoted")) {
+        return PATRONI_ROLE_REPLICA;
+    }
+    if (patroni_json_is(value, "primary master")) {
+        return PATRONI_ROLE_PRIMARY;
+    }
+    if (patroni_json_is(value, "standby_leader")) {
+        return PATRONI_ROLE_STANDBY_LEADER;
+    }
+    return PATRONI_ROLE_UNKNOWN;
+}
+
+bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
+                        struct slice member, struct patroni_report *out)
+{
+    const struct slice identity = patroni_json_get(body, "patroni");
+    const struct slice name = patroni_json_get(identity, "name");
+    const struct slice scope = patroni_json_text(patroni_json_get(identity, "scope"));
+    struct slice prefix;
+
+    if (!patroni_leader_key(leader_key, &prefix) || !patroni_prefix_has_scope(prefix, scope) ||
+        (name.size > 0 && !slice_equal(patroni_json_text(name), member))) {
+        return false;
+    }
+    *out = (struct patroni_report){
+        .role = role_of(patroni_json_get(body, "role")),
+        .has_lock = passed,
+        .running = patroni_json_is(patroni_json_get(body, "state"), "running"),
+        .paused = patroni_json_truthy(patroni_json_get(body, "pause")),
+        .timeline = patroni_json_number(patroni_json_get(body, "timeline"))};
+    return true;
 }
 
 bool patroni_standby_next(struct slice *standbys, struct slice *name)

@@ -19,6 +19,25 @@ bool patroni_api_is_replica(struct slice body);
  * must not be paused, because it does not maintain synchronous_standby_names then. */
 bool patroni_api_is_fenced(struct slice body, struct slice standbys);
 
+enum patroni_role {
+    PATRONI_ROLE_UNKNOWN, /* any other, such as "promoted" or "uninitialized" */
+    PATRONI_ROLE_REPLICA, /* "replica" or "demoted" */
+    PATRONI_ROLE_PRIMARY, /* "primary", or "master" before Patroni 4 */
+    PATRONI_ROLE_STANDBY_LEADER,
+};
+/* What a member says about itself in its response to GET /leader. */
+struct patroni_report {
+    enum patroni_role role;
+    bool has_lock; /* The status is 200, so Patroni takes itself for the holder. */
+    bool running, paused;
+    uint64_t timeline; /* 0 if it is not reported */
+};
+/* Reads the response of `member` in the cluster of `leader_key`. `passed` says whether its status
+ * was a success. Returns false and leaves `out` unchanged if the body is not Patroni's, or has
+ * another scope or another name. Patroni reports its name only since version 3.2. */
+bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
+                        struct slice member, struct patroni_report *out);
+
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {
     struct slice name;

@@ -128,8 +128,9 @@ static int tie_report_changes(const struct primary_update *update, const struct 
 static int tie_announce(const struct primary_update *update, const struct primary_tie *tie,
                         unsigned before)
 {
-    struct catalog_key node;
-    const bool valid = catalog_key_begin(&node, tie->node);
+    struct catalog_key node, service;
+    const bool valid =
+        catalog_key_begin(&node, tie->node) && catalog_key_begin(&service, tie->service);
 
     assert(valid); /* Validated by primary_tie_decode. */
     int rc = tie_report_changes(update, tie, before);
@@ -139,7 +140,7 @@ static int tie_announce(const struct primary_update *update, const struct primar
     }
     store_note(update->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
     store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);
-    store_note(update->txn, STORE_TOPIC_SERVICE_TIE, tie->service);
+    store_note(update->txn, STORE_TOPIC_SERVICE_TIE, catalog_key_slice(&service));
     rc = store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
     if (rc != STORE_OK) {
         return rc;

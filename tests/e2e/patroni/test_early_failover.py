@@ -315,4 +315,4 @@ def test_an_open_port_does_not_keep_the_name_of_a_primary_without_an_agent(clust
     agent.call("PUT", "/v1/session/renew/" + pg.sessions[0])
     agent.kill()
     wait_for("the name to go", lambda: not server.addresses(name), 60)
-    assert pg.is_locked() and pg.postgres.connections == pg.api.connections == 0
+    assert pg.is_locked() and pg.postgres.connections == 0 and set(pg.api.paths) <= {"/leader"}

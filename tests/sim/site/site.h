@@ -47,6 +47,7 @@ struct patroni {
     enum role role;       /* the role of its PostgreSQL */
     enum role registered; /* the role that it last registered successfully with its agent */
     uint64_t registered_at;
+    unsigned timeline;   /* that of its last promotion, or 0 */
     enum role published; /* the role that it last wrote to its member key */
     /* With SETUP_BALANCER: the server of its current connection, and of its last registration. */
     const struct host *route, *registrar;
@@ -257,6 +258,8 @@ enum check {
     CHECK_NEEDLESS,
     CHECK_EARLY,
     CHECK_ISOLATION,
+    CHECK_CORRECTED,
+    CHECK_ASKED,
     CHECKS
 };
 
@@ -280,6 +283,8 @@ struct node *check_leader(void);
  * and DNS on every node returns that primary and both replicas. Otherwise returns a static
  * description of what is missing. */
 const char *check_unsettled(void);
+/* Returns the set of the nodes in the node's last answer for the primary's name. */
+unsigned check_primaries_named(const struct node *node);
 /* Records that the servers were rebuilt without a backup, and have therefore lost all ties. */
 void check_data_lost(void);
 /* Reports a violation unless the leader names the member `node`, whose server has been removed. */
@@ -305,6 +310,15 @@ void check_print_summary(void);
 /* Adds the checks in the comma-separated `list` to the bit mask `*set`. Returns false if a name is
  * unknown. */
 bool check_parse(const char *list, unsigned *set);
+
+/* --- site_doubt.c --- */
+
+/* Returns whether the node's agent corrects the primary's name because of Patroni's responses. */
+bool doubt_corrects(const struct node *node);
+/* Appends the member's response to GET /leader, and returns its status. */
+int doubt_respond(const struct node *node, struct buffer *body);
+/* Reports a violation if a correction disagrees with the roles that the members have had lately. */
+void doubt_check(void);
 
 /* --- site_promise.c. These checks run only with site.probes. --- */
 

@@ -61,6 +61,8 @@ static struct {
     [CHECK_ELECTION] = {.name = "election", .allowed = 60 * SECOND},
     [CHECK_CLUSTER] = {.name = "cluster"},
     [CHECK_ISOLATION] = {.name = "isolation"},
+    [CHECK_CORRECTED] = {.name = "corrected", .allowed = SECOND},
+    [CHECK_ASKED] = {.name = "asked"},
     [CHECK_DURABLE] = {.name = "durable"},
     [CHECK_NEEDLESS] = {.name = "needless"},
     [CHECK_EARLY] = {.name = "early"},
@@ -680,7 +682,10 @@ static void check_response(const struct node *node, enum name name)
         catalog_responses[name] = view_of(leader)->responses[name];
         catalog_changed_at[name] = now;
     }
-    const bool wrong = response != catalog_responses[name];
+    /* Two nodes that ask Patroni need not reach the same members. site_doubt.c checks them. */
+    const bool corrected =
+        name == NAME_MASTER && (doubt_corrects(node) || (leader != NULL && doubt_corrects(leader)));
+    const bool wrong = response != catalog_responses[name] && !corrected;
 
     if (view->wrong_since[name] < catalog_changed_at[name]) {
         view->wrong_since[name] = 0;
@@ -720,6 +725,11 @@ static void check_response(const struct node *node, enum name name)
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
              response_text(response, text), holder->host->name);
     }
+}
+
+unsigned check_primaries_named(const struct node *node)
+{
+    return view_of(node)->responses[NAME_MASTER];
 }
 
 void check_named(const struct node *node)
@@ -910,6 +920,7 @@ static void check_tick(void *context)
     }
 
     find_contacts();
+    doubt_check();
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
         check_catalog(node);
         check_progress(node);

@@ -647,6 +647,7 @@ static struct fault server_faults[] = {
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
     {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
     {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
+    {"doubt", fault_doubt, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */

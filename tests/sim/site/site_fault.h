@@ -56,6 +56,12 @@ void fault_replace(void);
 void fault_gossip(void);
 void fault_isolate(void);
 
+/* --- site_doubt.c --- */
+
+/* Cuts an application or the primary off from the servers alone, and checks the application's name
+ * for the primary. It needs `--rule on` and `--layout dedicated`. */
+void fault_doubt(void);
+
 /* --- site_damage.c --- */
 
 /* Restarts any set of servers with damaged logs, and returns when all of them vote again. */

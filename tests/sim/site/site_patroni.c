@@ -24,6 +24,9 @@ static int patroni_on_check(void *context, struct slice request, struct buffer *
         sync_describe(&site.nodes[process_current()->host->index], body);
         return 200;
     }
+    if (slice_starts_with(request, SLICE_LITERAL("GET /leader"))) {
+        return doubt_respond(&site.nodes[process_current()->host->index], body);
+    }
     struct patroni *patroni = context;
     const enum role requested =
         slice_starts_with(request, SLICE_LITERAL("GET /primary")) ? ROLE_PRIMARY : ROLE_REPLICA;
@@ -41,10 +44,15 @@ static void patroni_serve(void *context)
 
 static void patroni_become(const struct node *node, enum role role)
 {
+    static unsigned last_timeline;
+
     if (node->patroni->role != role) {
         trace("%s becomes %s", node->host->name,
               role == ROLE_PRIMARY ? "the primary" : "a replica");
         node->patroni->role = role;
+        if (role == ROLE_PRIMARY) {
+            node->patroni->timeline = ++last_timeline;
+        }
     }
 }
 

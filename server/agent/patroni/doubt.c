@@ -1,0 +1,782 @@
+/* Polls Patroni while the agent is in doubt, and publishes the corrections of its DNS answers. */
+
+#include "server/agent/patroni/doubt.h"
+
+#include <stdlib.h>
+#include <sys/queue.h>
+
+#include "server/agent/mirror/mirror.h"
+#include "server/agent/mirror/mirror_queue.h"
+#include "server/agent/patroni/doubt_rule.h"
+#include "server/base/duration.h"
+#include "server/base/handle.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "server/net/check/probe.h"
+
+enum {
+    /* A shorter loss of contact, as in a change of server, causes no doubt. */
+    DOUBT_GRACE_MS = 1000,
+    /* How often the services are read from the store: normally, and while they are in doubt. */
+    DOUBT_READ_MS = 900,
+    DOUBT_REVISE_MS = 250,
+    /* An audit waits at most this long for its requests. A later audit can use their results. */
+    DOUBT_AUDIT_WAIT_MS = 4000,
+    DOUBT_FAILURE_MS = 10 * 60 * 1000, /* A failed request is reported for this long. */
+};
+
+/* A member's REST API. All instances of the member share it, so that it gets one request in each
+ * interval, however many names lead to it. The slices point into `text`. */
+struct endpoint {
+    LIST_ENTRY(endpoint) entry;
+    struct doubt *doubt;
+    size_t references;
+    bool wanted;         /* An instance is in doubt. */
+    struct probe *probe; /* the request in progress, or NULL */
+    uint64_t probe_ms;   /* when the last request began */
+    /* The last valid response, and when it was requested and received. */
+    struct patroni_report report;
+    uint64_t requested_ms, received_ms;
+    struct errmsg failure; /* why the last request had no valid response, or empty */
+    struct slice url, leader_key, member;
+    char text[];
+};
+
+/* A tied instance. The slices point into `text`. */
+struct instance {
+    struct endpoint *endpoint; /* NULL if the REST API is unknown or must not be asked */
+    unsigned facts;
+    bool primary_tag, standby_tag;
+    bool in_doubt;
+    uint64_t changed_ms; /* A response counts only if it was requested at this time or later. */
+    uint64_t timeline;   /* doubt_cluster.timeline */
+    struct slice node, id, address, leader_key;
+    char text[];
+};
+
+/* A service whose primary has been looked up. */
+struct service {
+    LIST_ENTRY(service) entry;
+    uint64_t asked_ms, read_ms;
+    bool in_doubt;
+    struct instance **instances;
+    size_t count;
+    struct slice name; /* in lower case; points to `text` */
+    char text[];
+};
+
+struct doubt {
+    struct doubt_options options;
+    struct mirror_queue *lookups;
+    uv_timer_t timer;
+    LIST_HEAD(, service) services;
+    LIST_HEAD(, endpoint) endpoints;
+    size_t service_count, request_count;
+    uint64_t lost_ms; /* since when the agent has been out of contact, or 0 */
+    bool in_contact;  /* It is in contact, or has only just lost it. */
+    bool in_doubt;
+    bool audits; /* The next requests go to all members. */
+    uint64_t audit_until_ms;
+    uint64_t poll_ms;          /* when the next requests are due, or 0 if none are planned */
+    uint64_t interval_ms;      /* the time between two of them */
+    struct buffer corrections; /* what DNS uses */
+};
+
+static struct slice copy_to(char **to, struct slice text)
+{
+    const struct slice copy = slice_from(*to, text.size);
+
+    if (text.size > 0) {
+        memcpy(*to, text.data, text.size);
+    }
+    *to += text.size;
+    return copy;
+}
+
+/* --- asking Patroni --- */
+
+static bool endpoint_uses_tls(const struct endpoint *endpoint)
+{
+    return slice_starts_with(endpoint->url, SLICE_LITERAL("https:"));
+}
+
+/* Returns a reference to the endpoint, or NULL if memory runs out. */
+static struct endpoint *endpoint_obtain(struct doubt *doubt, struct slice url,
+                                        const struct tie_facts *facts)
+{
+    struct endpoint *endpoint;
+
+    LIST_FOREACH(endpoint, &doubt->endpoints, entry)
+    {
+        if (slice_equal(endpoint->url, url) && slice_equal(endpoint->member, facts->member) &&
+            slice_equal(endpoint->leader_key, facts->leader_key)) {
+            endpoint->references++;
+            return endpoint;
+        }
+    }
+    endpoint =
+        calloc(1, sizeof(*endpoint) + url.size + facts->leader_key.size + facts->member.size);
+    if (endpoint == NULL) {
+        return NULL;
+    }
+    char *to = endpoint->text;
+
+    endpoint->doubt = doubt;
+    endpoint->references = 1;
+    endpoint->url = copy_to(&to, url);
+    endpoint->leader_key = copy_to(&to, facts->leader_key);
+    endpoint->member = copy_to(&to, facts->member);
+    LIST_INSERT_HEAD(&doubt->endpoints, endpoint, entry);
+    if (endpoint_uses_tls(endpoint)) {
+        /* The first call only starts to load the CAs. */
+        (void)doubt->options.tls(doubt->options.context);
+    }
+    return endpoint;
+}
+
+/* Drops a reference. Accepts NULL. */
+static void endpoint_release(struct endpoint *endpoint)
+{
+    if (endpoint == NULL || --endpoint->references > 0) {
+        return;
+    }
+    if (endpoint->probe != NULL) {
+        probe_cancel(endpoint->probe);
+        endpoint->doubt->request_count--;
+    }
+    LIST_REMOVE(endpoint, entry);
+    free(endpoint);
+}
+
+static void endpoint_on_response(void *context, enum probe_status status, struct slice output)
+{
+    struct endpoint *endpoint = context;
+    struct doubt *doubt = endpoint->doubt;
+    const struct slice body = probe_output_body(output);
+
+    endpoint->probe = NULL;
+    endpoint->failure.text[0] = '\0';
+    doubt->request_count--;
+    if (patroni_api_report(status == PROBE_PASSING, body, endpoint->leader_key, endpoint->member,
+                           &endpoint->report)) {
+        endpoint->requested_ms = endpoint->probe_ms;
+        endpoint->received_ms = uv_now(doubt->options.loop);
+    } else if (body.size > 0) {
+        (void)errmsg_set(&endpoint->failure, 0, "the response of %.*s is not that member's",
+                         (int)endpoint->url.size, endpoint->url.data);
+    } else {
+        (void)errmsg_set(&endpoint->failure, 0, "%.*s", (int)output.size, output.data);
+    }
+}
+
+static void endpoint_poll(struct endpoint *endpoint)
+{
+    struct doubt *doubt = endpoint->doubt;
+    struct probe_spec spec = {.http = endpoint->url,
+                              .timeout_ms = DOUBT_TIMEOUT_MS,
+                              .output_bytes_max = PROBE_OUTPUT_BYTES_MAX,
+                              .disable_redirects = true};
+
+    if (endpoint->probe != NULL || doubt->request_count == DOUBT_REQUESTS_MAX) {
+        return;
+    }
+    if (endpoint_uses_tls(endpoint)) {
+        spec.tls = doubt->options.tls(doubt->options.context);
+    }
+    endpoint->probe = probe_start(doubt->options.loop, &spec, endpoint_on_response, endpoint);
+    if (endpoint->probe != NULL) {
+        endpoint->probe_ms = uv_now(doubt->options.loop);
+        doubt->request_count++;
+        metrics_count(doubt->options.metrics, METRIC_PRIMARY_POLLS, 1);
+    }
+}
+
+/* Sends the requests that are due, and plans the next ones. The wall clock selects the slot,
+ * because the agents that have lost the servers share no other. */
+static void doubt_poll(struct doubt *doubt, uint64_t now_ms)
+{
+    const bool due = doubt->poll_ms != 0;
+    struct endpoint *endpoint;
+    size_t rank;
+
+    if (now_ms < doubt->poll_ms) {
+        return;
+    }
+    LIST_FOREACH(endpoint, &doubt->endpoints, entry)
+    {
+        if (due && (endpoint->wanted || doubt->audits)) {
+            endpoint_poll(endpoint);
+        }
+    }
+    if (due) {
+        doubt->audits = false;
+    }
+    const size_t agent_count = doubt->options.count_agents(doubt->options.context, &rank);
+
+    doubt->interval_ms = doubt_interval_ms(agent_count);
+    /* The timer may have fired just before the slot, which must not be used twice. */
+    const uint64_t skip_ms = due ? doubt->interval_ms / 2 : 0;
+
+    doubt->poll_ms =
+        now_ms + skip_ms + doubt_slot_wait_ms(rank, agent_count, wall_now_ms() + skip_ms);
+}
+
+/* --- reading the catalog --- */
+
+struct doubt_source doubt_source_of_mirror(const struct dns_feed *feed)
+{
+    if (feed == NULL) {
+        return (struct doubt_source){.store = NULL};
+    }
+    return (struct doubt_source){.store = dns_feed_store(feed),
+                                 .mirrored = true,
+                                 .in_contact = dns_feed_is_in_contact(feed)};
+}
+
+/* Returns a reference to the instance's REST API, or NULL. */
+static struct endpoint *instance_endpoint(struct doubt *doubt, const struct catalog_node *node,
+                                          const struct catalog_service *record,
+                                          const struct tie_facts *facts,
+                                          const struct instance *before)
+{
+    const struct slice host =
+        (facts->flags & TIE_API_ON_NODE) != 0 ? node->address : record->address;
+    struct endpoint *known = before != NULL ? before->endpoint : NULL;
+    struct endpoint *endpoint = NULL;
+    struct buffer url = {0};
+
+    /* The member key expires with the lock, which is when its api_url is needed most. */
+    if ((facts->flags & TIE_LIVE) == 0 && known != NULL) {
+        known->references++;
+        return known;
+    }
+    if (facts->api_port == 0 || host.size == 0) {
+        return NULL;
+    }
+    const bool ipv6 = memchr(host.data, ':', host.size) != NULL;
+
+    /* /leader is /primary in an ordinary cluster, and /standby-leader in a standby cluster. */
+    buffer_printf(&url, ipv6 ? "%s://[%.*s]:%u/leader" : "%s://%.*s:%u/leader",
+                  (facts->flags & TIE_API_TLS) != 0 ? "https" : "http", (int)host.size, host.data,
+                  facts->api_port);
+    if (known != NULL && slice_equal(known->url, buffer_slice(&url)) &&
+        slice_equal(known->member, facts->member)) {
+        known->references++; /* This saves the search. */
+        endpoint = known;
+    } else if (!url.failed) {
+        endpoint = endpoint_obtain(doubt, buffer_slice(&url), facts);
+    }
+    buffer_deinit(&url);
+    return endpoint;
+}
+
+/* Returns the earlier version of `instance`, or NULL. */
+static const struct instance *service_find(const struct service *service,
+                                           const struct instance *instance)
+{
+    for (size_t i = 0; i < service->count; i++) {
+        const struct instance *other = service->instances[i];
+
+        if (slice_equal(other->id, instance->id) && slice_equal(other->node, instance->node) &&
+            slice_equal(other->address, instance->address) &&
+            slice_equal(other->leader_key, instance->leader_key)) {
+            return other;
+        }
+    }
+    return NULL;
+}
+
+/* Returns the current version of an instance of `service`, or NULL if memory runs out. */
+static struct instance *instance_new(struct doubt *doubt, const struct service *service,
+                                     const struct catalog_node *node,
+                                     const struct catalog_service *record,
+                                     const struct tie_facts *facts)
+{
+    const struct slice address = record->address.size > 0 ? record->address : node->address;
+    struct instance *instance = calloc(1, sizeof(*instance) + node->name.size + record->id.size +
+                                              address.size + facts->leader_key.size);
+
+    if (instance == NULL) {
+        return NULL;
+    }
+    char *to = instance->text;
+
+    instance->node = copy_to(&to, node->name);
+    instance->id = copy_to(&to, record->id);
+    instance->address = copy_to(&to, address);
+    instance->leader_key = copy_to(&to, facts->leader_key);
+    instance->facts = facts->flags;
+    instance->primary_tag = strings_contain_nocase(record->tags, SLICE_LITERAL("primary")) ||
+                            strings_contain_nocase(record->tags, SLICE_LITERAL("master"));
+    instance->standby_tag = strings_contain_nocase(record->tags, SLICE_LITERAL("standby-leader"));
+    instance->changed_ms = uv_now(doubt->options.loop);
+    const struct instance *before = service_find(service, instance);
+
+    instance->endpoint = instance_endpoint(doubt, node, record, facts, before);
+    if (before != NULL) {
+        instance->in_doubt = before->in_doubt;
+        instance->timeline = before->timeline;
+        if (!doubt_outdates(before->facts, instance->facts)) {
+            instance->changed_ms = before->changed_ms;
+        }
+    }
+    return instance;
+}
+
+static void instances_free(struct instance **instances, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        endpoint_release(instances[i]->endpoint);
+        free(instances[i]);
+    }
+    free(instances);
+}
+
+/* Appends the tied instances of `service` to `list`, as pointers. Returns a store error, which is
+ * STORE_ENOTFOUND if the list is complete. */
+static int service_scan(struct doubt *doubt, const struct service *service,
+                        const struct doubt_source *source, struct store_txn *txn,
+                        struct buffer *list)
+{
+    struct catalog_health health = {0};
+    struct catalog_scan scan;
+    struct catalog_service record;
+    struct catalog_node node;
+    struct tie_facts facts;
+    int rc = catalog_instances_begin(&scan, txn, service->name);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && (rc = catalog_instances_next(&scan, &record, &node)) == STORE_OK) {
+        if (source->mirrored) {
+            rc = tie_facts_read_mirror(txn, &record, &facts);
+        } else {
+            rc = tie_facts_derive(txn, &health, &source->silence, &node, &record, &facts);
+        }
+        if (rc != STORE_OK) {
+            rc = store_ignore_missing(rc);
+            continue;
+        }
+        const bool fits = list->size < DOUBT_INSTANCES_MAX * sizeof(struct instance *) &&
+                          buffer_reserve(list, sizeof(struct instance *)) != NULL;
+        struct instance *instance =
+            fits ? instance_new(doubt, service, &node, &record, &facts) : NULL;
+
+        if (instance == NULL) {
+            rc = STORE_ENOMEM;
+        } else {
+            buffer_append(list, &instance, sizeof(struct instance *));
+        }
+    }
+    catalog_scan_end(&scan);
+    catalog_health_deinit(&health);
+    return rc;
+}
+
+/* Replaces the service's instances with those in the store. After an error it has none, because a
+ * partial list may lack the holder or a rival. */
+static void service_read(struct doubt *doubt, struct service *service,
+                         const struct doubt_source *source)
+{
+    struct buffer list = {0};
+    struct store_txn txn;
+    bool complete = false;
+
+    if (source->store != NULL && store_read_begin(source->store, &txn) == STORE_OK) {
+        complete = service_scan(doubt, service, source, &txn, &list) == STORE_ENOTFOUND;
+        store_read_end(&txn);
+    }
+    instances_free(service->instances, service->count);
+    service->instances = (struct instance **)(void *)list.data;
+    service->count = list.size / sizeof(struct instance *);
+    service->read_ms = uv_now(doubt->options.loop);
+    if (!complete) {
+        instances_free(service->instances, service->count);
+        service->instances = NULL;
+        service->count = 0;
+    }
+}
+
+/* --- correcting the answers --- */
+
+/* Returns the response that counts for the instance at the moment, or a zeroed report. */
+static struct patroni_report instance_report(const struct doubt *doubt,
+                                             const struct instance *instance)
+{
+    const struct endpoint *endpoint = instance->endpoint;
+
+    if (!instance->in_doubt || endpoint == NULL || endpoint->requested_ms < instance->changed_ms ||
+        duration_since_ms(endpoint->received_ms, uv_now(doubt->options.loop)) >
+            doubt->interval_ms * 5 / 2) {
+        return (struct patroni_report){0};
+    }
+    return endpoint->report;
+}
+
+/* Appends a correction if the decision for lookups of `role` differs from the catalog. */
+static void instance_correct(const struct service *service, const struct instance *instance,
+                             enum patroni_role role, enum doubt_decision decision,
+                             struct buffer *corrections)
+{
+    const bool declared = (instance->facts & TIE_DECLARED) != 0;
+    const bool standby = role == PATRONI_ROLE_STANDBY_LEADER;
+    const bool tagged = standby ? instance->standby_tag : instance->primary_tag;
+    const bool listed = (declared || tagged) && (instance->facts & TIE_HIDDEN) == 0;
+
+    /* The tags of a declared instance are fixed, and say which of the roles it represents. */
+    if (declared && standby != (instance->standby_tag && !instance->primary_tag)) {
+        return;
+    }
+    struct dns_correction correction = {.service = service->name,
+                                        .node = instance->node,
+                                        .id = instance->id,
+                                        .leader = standby ? DNS_LEADER_STANDBY : DNS_LEADER_PRIMARY,
+                                        .named = decision == DOUBT_NAMED,
+                                        .warning = (instance->facts & TIE_WARNING) != 0};
+
+    if (declared) {
+        correction.leader = DNS_LEADER_DECLARED;
+    }
+    if (decision != DOUBT_UNCHANGED && correction.named != listed) {
+        dns_correction_put(corrections, &correction);
+    }
+}
+
+/* Decides about the `count` instances of a service that are tied to one leader key. */
+static void cluster_revise(struct doubt *doubt, struct service *service,
+                           struct instance *const *instances, size_t count,
+                           struct buffer *corrections)
+{
+    static const enum patroni_role roles[] = {PATRONI_ROLE_PRIMARY, PATRONI_ROLE_STANDBY_LEADER};
+    const uint64_t now_ms = uv_now(doubt->options.loop);
+    struct doubt_instance inputs[DOUBT_INSTANCES_MAX];
+    enum doubt_decision decisions[DOUBT_INSTANCES_MAX];
+    struct doubt_cluster cluster = {
+        .in_contact = doubt->in_contact, .instances = inputs, .count = count};
+
+    for (size_t i = 0; i < count; i++) {
+        inputs[i] = (struct doubt_instance){.facts = instances[i]->facts,
+                                            .member = (size_t)(uintptr_t)instances[i]->endpoint,
+                                            .report = instance_report(doubt, instances[i])};
+        if (instances[i]->timeline > cluster.timeline) {
+            cluster.timeline = instances[i]->timeline;
+        }
+        if (inputs[i].report.timeline > cluster.timeline) {
+            cluster.timeline = inputs[i].report.timeline;
+        }
+    }
+    const bool in_doubt = doubt_exists(&cluster);
+
+    service->in_doubt |= in_doubt;
+    for (size_t i = 0; i < count; i++) {
+        /* Nothing that Patroni has said outlasts a doubt. A restore can lower the timeline. */
+        if (!instances[i]->in_doubt) {
+            instances[i]->changed_ms = now_ms;
+        }
+        instances[i]->in_doubt = in_doubt;
+        instances[i]->timeline = in_doubt ? cluster.timeline : 0;
+        if (in_doubt && instances[i]->endpoint != NULL) {
+            instances[i]->endpoint->wanted = true;
+        }
+    }
+    for (size_t role = 0; role < ARRAY_COUNT(roles); role++) {
+        doubt_decide(&cluster, roles[role], decisions);
+        for (size_t i = 0; i < count; i++) {
+            instance_correct(service, instances[i], roles[role], decisions[i], corrections);
+        }
+    }
+}
+
+static int instance_compare(const void *left, const void *right)
+{
+    const struct instance *a = *(struct instance *const *)left;
+    const struct instance *b = *(struct instance *const *)right;
+
+    return slice_compare(a->leader_key, b->leader_key);
+}
+
+/* Several clusters, such as the groups of Citus, can share a service. */
+static void service_revise(struct doubt *doubt, struct service *service, struct buffer *corrections)
+{
+    struct instance **instances = service->instances;
+
+    service->in_doubt = false;
+    if (service->count > 0) {
+        qsort(instances, service->count, sizeof(struct instance *), instance_compare);
+    }
+    for (size_t first = 0, end = 0; first < service->count; first = end) {
+        while (end < service->count && instance_compare(&instances[first], &instances[end]) == 0) {
+            end++;
+        }
+        cluster_revise(doubt, service, instances + first, end - first, corrections);
+    }
+}
+
+/* Logs each correction in `list` that is not in `other`. Returns the number of those. */
+static size_t corrections_log(struct slice list, struct slice other, bool begun)
+{
+    struct dns_correction correction, found;
+    size_t count = 0;
+
+    for (struct reader it = reader_from(list); dns_correction_next(&it, &correction);) {
+        const char *text = "no longer correcting the primary's name for an instance";
+
+        if (dns_correction_find(other, correction.node, correction.id, correction.leader, &found) &&
+            found.named == correction.named) {
+            continue;
+        }
+        if (begun && correction.named) {
+            text = "adding an instance to the primary's name, because the lock cannot tell and "
+                   "Patroni reports it as the leader; run `proconsul status`";
+        } else if (begun) {
+            text = "omitting an instance from the primary's name, because the lock cannot tell and "
+                   "Patroni reports that it does not lead; run `proconsul status`";
+        }
+        log_write(begun ? LOG_WARN : LOG_INFO, "agent.dns",
+                  "%s: service=%.*s node=%.*s service_id=\"%.*s\"", text,
+                  (int)correction.service.size, correction.service.data, (int)correction.node.size,
+                  correction.node.data, (int)correction.id.size, correction.id.data);
+        count++;
+    }
+    return count;
+}
+
+/* Takes `corrections`. After a failure, the next revision tries again. */
+static void doubt_publish(struct doubt *doubt, struct buffer corrections)
+{
+    const struct slice before = buffer_slice(&doubt->corrections);
+
+    if (corrections.failed) {
+        buffer_deinit(&corrections);
+    }
+    const struct slice after = buffer_slice(&corrections);
+
+    if (slice_equal(before, after) || !doubt->options.publish(doubt->options.context, after)) {
+        buffer_deinit(&corrections);
+        return;
+    }
+    (void)corrections_log(before, after, false);
+    metrics_count(doubt->options.metrics, METRIC_PRIMARY_CORRECTIONS,
+                  corrections_log(after, before, true));
+    buffer_deinit(&doubt->corrections);
+    doubt->corrections = corrections;
+}
+
+/* --- the event loop --- */
+
+static void service_free(struct doubt *doubt, struct service *service)
+{
+    instances_free(service->instances, service->count);
+    LIST_REMOVE(service, entry);
+    doubt->service_count--;
+    free(service);
+}
+
+/* Reads what may have changed, decides, polls, and sets the timer while that is needed. */
+static void doubt_on_timer(uv_timer_t *timer)
+{
+    struct doubt *doubt = timer->data;
+    const struct doubt_source source = doubt->options.source(doubt->options.context);
+    const uint64_t now_ms = uv_now(doubt->options.loop);
+    struct buffer corrections = {0};
+    struct endpoint *endpoint;
+
+    if (source.in_contact) {
+        doubt->lost_ms = 0;
+    } else if (doubt->lost_ms == 0) {
+        doubt->lost_ms = now_ms;
+    }
+    doubt->in_contact =
+        doubt->lost_ms == 0 || duration_since_ms(doubt->lost_ms, now_ms) < DOUBT_GRACE_MS;
+    LIST_FOREACH(endpoint, &doubt->endpoints, entry)
+    {
+        endpoint->wanted = false;
+    }
+    doubt->in_doubt = false;
+    for (struct service *service = LIST_FIRST(&doubt->services), *next; service != NULL;
+         service = next) {
+        next = LIST_NEXT(service, entry);
+        /* Like the mirror, this module forgets no name that it could not learn again. */
+        if (source.in_contact && duration_since_ms(service->asked_ms, now_ms) > MIRROR_IDLE_MS) {
+            service_free(doubt, service);
+            continue;
+        }
+        if (service->in_doubt || duration_since_ms(service->read_ms, now_ms) >= DOUBT_READ_MS) {
+            service_read(doubt, service, &source);
+        }
+        service_revise(doubt, service, &corrections);
+        doubt->in_doubt |= service->in_doubt;
+    }
+    doubt_publish(doubt, corrections);
+    uint64_t wait_ms = DOUBT_REVISE_MS;
+    const bool polls = doubt->in_doubt || doubt->audits;
+
+    if (polls) {
+        doubt_poll(doubt, now_ms);
+        if (doubt->poll_ms < now_ms + wait_ms) {
+            wait_ms = doubt->poll_ms - now_ms;
+        }
+    } else {
+        doubt->poll_ms = 0;
+    }
+    if (polls || doubt->in_contact != source.in_contact) {
+        (void)uv_timer_start(&doubt->timer, doubt_on_timer, wait_ms, 0); /* Cannot fail. */
+    }
+}
+
+void doubt_tick(struct doubt *doubt)
+{
+    if (doubt != NULL && doubt->service_count > 0 && !uv_is_active((uv_handle_t *)&doubt->timer)) {
+        doubt_on_timer(&doubt->timer);
+    }
+}
+
+void doubt_note_change(struct doubt *doubt)
+{
+    if (doubt != NULL && doubt->in_doubt) {
+        (void)uv_timer_start(&doubt->timer, doubt_on_timer, 0, 0); /* Cannot fail. */
+    }
+}
+
+struct slice doubt_corrections(const struct doubt *doubt)
+{
+    return doubt == NULL ? SLICE_EMPTY : buffer_slice(&doubt->corrections);
+}
+
+/* --- the audit --- */
+
+void doubt_audit(struct doubt *doubt)
+{
+    if (doubt != NULL && !LIST_EMPTY(&doubt->endpoints)) {
+        doubt->audits = true;
+        doubt->audit_until_ms = uv_now(doubt->options.loop) + DOUBT_AUDIT_WAIT_MS;
+        (void)uv_timer_start(&doubt->timer, doubt_on_timer, 0, 0); /* Cannot fail. */
+    }
+}
+
+bool doubt_is_auditing(const struct doubt *doubt)
+{
+    return doubt != NULL && uv_now(doubt->options.loop) < doubt->audit_until_ms &&
+           (doubt->audits || doubt->request_count > 0);
+}
+
+/* Returns why the agent cannot ask the instance's member, or NULL. */
+static const char *instance_failure(const struct instance *instance, uint64_t now_ms)
+{
+    const struct endpoint *endpoint = instance->endpoint;
+
+    if ((instance->facts & TIE_API_ELSEWHERE) != 0) {
+        return "its api_url has the address of neither the instance nor its node";
+    }
+    if ((instance->facts & TIE_LIVE) == 0 || endpoint == NULL ||
+        endpoint->failure.text[0] == '\0' ||
+        duration_since_ms(endpoint->probe_ms, now_ms) > DOUBT_FAILURE_MS) {
+        return NULL;
+    }
+    return endpoint->failure.text;
+}
+
+bool doubt_first_unreachable(const struct doubt *doubt, struct slice *service,
+                             struct buffer *detail)
+{
+    const struct service *at;
+
+    if (doubt == NULL) {
+        return false;
+    }
+    LIST_FOREACH(at, &doubt->services, entry)
+    {
+        for (size_t i = 0; i < at->count; i++) {
+            const struct instance *instance = at->instances[i];
+            const char *failure = instance_failure(instance, uv_now(doubt->options.loop));
+
+            if (failure != NULL) {
+                *service = at->name;
+                buffer_append_slice(detail, instance->id);
+                buffer_printf(detail, ": %s", failure);
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
+/* --- lookups and life cycle --- */
+
+/* Returns the service, which is added if necessary, or NULL if that is not possible. */
+static struct service *service_obtain(struct doubt *doubt, struct slice name)
+{
+    struct service *service;
+
+    LIST_FOREACH(service, &doubt->services, entry)
+    {
+        if (slice_equal(service->name, name)) {
+            return service;
+        }
+    }
+    if (doubt->service_count == DOUBT_SERVICES_MAX ||
+        (service = calloc(1, sizeof(*service) + name.size)) == NULL) {
+        return NULL;
+    }
+    char *to = service->text;
+    const struct doubt_source source = doubt->options.source(doubt->options.context);
+
+    service->name = copy_to(&to, name);
+    LIST_INSERT_HEAD(&doubt->services, service, entry);
+    doubt->service_count++;
+    service_read(doubt, service, &source);
+    return service;
+}
+
+static void doubt_on_lookups(void *context, struct slice list)
+{
+    struct doubt *doubt = context;
+    struct mirror_request lookup;
+
+    for (struct reader it = reader_from(list); mirror_requests_next(&it, &lookup);) {
+        struct service *service = service_obtain(doubt, lookup.name);
+
+        if (service != NULL) {
+            service->asked_ms = uv_now(doubt->options.loop);
+        }
+    }
+}
+
+void doubt_note_lookup(struct doubt *doubt, struct slice service)
+{
+    mirror_queue_add(doubt->lookups,
+                     &(struct mirror_request){.datacenter = SLICE_EMPTY, .name = service});
+}
+
+struct doubt *doubt_new(const struct doubt_options *options)
+{
+    struct doubt *doubt = calloc(1, sizeof(*doubt));
+
+    if (doubt == NULL ||
+        (doubt->lookups = mirror_queue_new(options->loop, doubt_on_lookups, doubt)) == NULL) {
+        free(doubt);
+        return NULL;
+    }
+    doubt->options = *options;
+    (void)uv_timer_init(options->loop, &doubt->timer); /* Cannot fail. */
+    doubt->timer.data = doubt;
+    uv_unref((uv_handle_t *)&doubt->timer);
+    return doubt;
+}
+
+void doubt_free(struct doubt *doubt)
+{
+    if (doubt == NULL) {
+        return;
+    }
+    for (struct service *service = LIST_FIRST(&doubt->services), *next; service != NULL;
+         service = next) {
+        next = LIST_NEXT(service, entry);
+        service_free(doubt, service);
+    }
+    assert(doubt->request_count == 0);
+    buffer_deinit(&doubt->corrections);
+    mirror_queue_free(doubt->lookups);
+    uv_close((uv_handle_t *)&doubt->timer, handle_free_data);
+}

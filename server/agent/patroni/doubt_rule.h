@@ -1,0 +1,51 @@
+#ifndef SERVER_AGENT_PATRONI_DOUBT_RULE_H
+#define SERVER_AGENT_PATRONI_DOUBT_RULE_H
+
+/* The decisions of rule E in docs/reference/primary-name.md: an agent in doubt asks Patroni. The
+ * functions are pure, borrow their arguments, and cannot fail. */
+
+#include "server/cluster/feed/tie_facts.h"
+#include "server/state/patroni/patroni_api.h"
+
+enum {
+    /* The shortest time between two requests of one agent to a member. */
+    DOUBT_INTERVAL_MS_MIN = 1000,
+    /* Each agent of the site lengthens the interval by this much. A member thus gets fewer than 20
+     * requests a second, even if some are late. */
+    DOUBT_SLOT_MS = 55,
+};
+
+/* An instance that is tied to the cluster. */
+struct doubt_instance {
+    unsigned facts;               /* enum tie_fact bits */
+    size_t member;                /* The copies of one member's instance have the same number. */
+    struct patroni_report report; /* zero if no response counts */
+};
+
+/* The instances of one service that are tied to one leader key. */
+struct doubt_cluster {
+    bool in_contact;
+    uint64_t timeline; /* the highest that any member has reported during this doubt */
+    const struct doubt_instance *instances;
+    size_t count;
+};
+
+enum doubt_decision { DOUBT_UNCHANGED, DOUBT_OMITTED, DOUBT_NAMED };
+
+/* Returns true if the lock cannot tell who the primary is. Ignores the reports. */
+bool doubt_exists(const struct doubt_cluster *cluster);
+/* Decides about each instance, for a lookup of the member with `role`. `out` must hold
+ * cluster->count decisions. */
+void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
+                  enum doubt_decision *out);
+/* Returns true if an instance's facts have changed in a way that may be newer than its member's
+ * last response. The expiry of a session and the failure of a node say nothing about a role. */
+bool doubt_outdates(unsigned facts_before, unsigned facts_after);
+
+/* Returns the time between two requests of one agent to a member, in a site of this many agents. */
+uint64_t doubt_interval_ms(size_t agent_count);
+/* Returns the time from `wall_ms` until the next slot of the agent with this `rank`, which is below
+ * `agent_count`. The slots of all agents are evenly spaced. The result is above 0. */
+uint64_t doubt_slot_wait_ms(size_t rank, size_t agent_count, uint64_t wall_ms);
+
+#endif

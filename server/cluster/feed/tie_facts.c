@@ -1,0 +1,248 @@
+/* Derives the facts about a tied instance, and carries them to the DNS mirrors. */
+
+#include "server/cluster/feed/tie_facts.h"
+
+#include "server/state/patroni/patroni_api.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
+
+#define CHECK_ID_PREFIX "_patroni_tie:"
+
+enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
+
+struct endpoint {
+    struct slice host;
+    uint16_t port; /* 0 if the endpoint is unknown */
+    bool tls;
+};
+
+/* --- the REST API --- */
+
+static struct endpoint endpoint_of(struct slice url)
+{
+    struct endpoint endpoint = {.tls = slice_starts_with(url, SLICE_LITERAL("https://"))};
+    uint32_t port;
+
+    if ((!endpoint.tls && !slice_starts_with(url, SLICE_LITERAL("http://"))) ||
+        !patroni_url_endpoint(url, &endpoint.host, &port)) {
+        return endpoint;
+    }
+    if (port == PATRONI_NO_PORT) {
+        port = endpoint.tls ? HTTPS_PORT : HTTP_PORT;
+    }
+    if (port <= UINT16_MAX) {
+        endpoint.port = (uint16_t)port;
+    }
+    return endpoint;
+}
+
+/* Reads the api_url in the member key. Its port is 0 if there is no such key. */
+static int api_read(struct store_txn *txn, const struct primary_tie *tie, struct endpoint *out)
+{
+    struct patroni_member member;
+    struct slice prefix;
+
+    *out = (struct endpoint){.port = 0};
+    if ((tie->flags & PRIMARY_LIVE) == 0 || !patroni_leader_key(tie->leader_key, &prefix)) {
+        return STORE_OK;
+    }
+    const int rc = patroni_member_get(txn, prefix, tie->member, &member);
+
+    if (rc == STORE_OK) {
+        *out = endpoint_of(patroni_json_text(patroni_json_get(member.value, "api_url")));
+    }
+    return store_ignore_missing(rc);
+}
+
+/* --- checks --- */
+
+/* Returns the URL in the output of an HTTP check, which begins with `HTTP GET URL: ` or with
+ * `Get "URL": `. The catalog does not have the definitions of an agent's checks. */
+static struct slice output_url(struct slice output)
+{
+    while (output.size > 0 && !slice_starts_with(output, SLICE_LITERAL("http"))) {
+        output = slice_from(output.data + 1, output.size - 1);
+    }
+    return output;
+}
+
+static bool host_is_loopback(struct slice host)
+{
+    return slice_equal(host, SLICE_LITERAL("127.0.0.1")) ||
+           slice_equal(host, SLICE_LITERAL("::1")) ||
+           slice_equal_nocase(host, SLICE_LITERAL("localhost"));
+}
+
+/* Returns true if `check` asks the member's own REST API. */
+static bool check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
+                            const struct endpoint *api)
+{
+    struct slice id = check->id;
+
+    /* Patroni registers exactly one check, which gets this ID. */
+    if ((tie->flags & PRIMARY_DECLARED) == 0 && slice_take_prefix(&id, SLICE_LITERAL("service:")) &&
+        slice_equal(id, tie->service_id)) {
+        return true;
+    }
+    if (!slice_equal(check->type, SLICE_LITERAL("http"))) {
+        return false;
+    }
+    if (api->port == 0) {
+        return check->service_id.size > 0 && patroni_check_body(check->output).size > 0;
+    }
+    const struct endpoint asked = endpoint_of(output_url(check->output));
+
+    return asked.port == api->port &&
+           (slice_equal_nocase(asked.host, api->host) || host_is_loopback(asked.host));
+}
+
+/* Returns the flags that follow from one check of the instance or its node. */
+static unsigned check_facts(const struct catalog_check *check, const struct primary_tie *tie,
+                            const struct endpoint *api)
+{
+    const bool critical = catalog_check_is_critical(check);
+    const unsigned hidden = critical ? TIE_HIDDEN : 0;
+
+    if (catalog_check_is_passing(check) || primary_ignores_check(tie->flags, check)) {
+        return 0;
+    }
+    if (slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
+        return hidden | TIE_UNHEARD;
+    }
+    if (check_is_of_api(check, tie, api)) {
+        return hidden | TIE_API_FAILING;
+    }
+    return critical ? TIE_HIDDEN | TIE_BLOCKED : TIE_WARNING;
+}
+
+/* --- the facts --- */
+
+static unsigned flag_facts(const struct primary_tie *tie)
+{
+    static const struct {
+        unsigned flag, fact;
+    } pairs[] = {{PRIMARY_DECLARED, TIE_DECLARED}, {PRIMARY_LIVE, TIE_LIVE},
+                 {PRIMARY_HOLDER, TIE_HOLDER},     {PRIMARY_REPLICA, TIE_REPLICA},
+                 {PRIMARY_OMITTED, TIE_HIDDEN},    {PRIMARY_OUTDATED, TIE_BLOCKED}};
+    unsigned facts = tie->holder.size > 0 ? TIE_LOCKED : 0;
+
+    for (size_t i = 0; i < ARRAY_COUNT(pairs); i++) {
+        if ((tie->flags & pairs[i].flag) != 0) {
+            facts |= pairs[i].fact;
+        }
+    }
+    return facts;
+}
+
+static void facts_set_api(struct tie_facts *facts, const struct endpoint *api,
+                          const struct catalog_node *node, const struct catalog_service *service)
+{
+    if (api->port == 0) {
+        return;
+    }
+    /* Whoever may write a member key must not be able to send the agents to any other host. */
+    if (slice_equal_nocase(api->host, node->address)) {
+        facts->flags |= TIE_API_ON_NODE;
+    } else if (!slice_equal_nocase(api->host, service->address)) {
+        facts->flags |= TIE_API_ELSEWHERE;
+        return;
+    }
+    facts->api_port = api->port;
+    facts->flags |= api->tls ? TIE_API_TLS : 0;
+}
+
+int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
+                     const struct tie_silence *silence, const struct catalog_node *node,
+                     const struct catalog_service *service, struct tie_facts *out)
+{
+    const struct catalog_check *check;
+    struct primary_tie tie;
+    struct endpoint api;
+
+    if (!primary_concerns(service)) {
+        return STORE_ENOTFOUND;
+    }
+    int rc = primary_tie_get(txn, node->name, service->id, &tie);
+
+    if (rc != STORE_OK || (rc = api_read(txn, &tie, &api)) != STORE_OK ||
+        (rc = catalog_health_begin(health, txn, node->name, service->id)) != STORE_OK) {
+        return rc;
+    }
+    *out = (struct tie_facts){
+        .flags = flag_facts(&tie), .leader_key = tie.leader_key, .member = tie.member};
+    while ((check = catalog_health_next(health)) != NULL) {
+        out->flags |= check_facts(check, &tie, &api);
+    }
+    if (silence->is_silent != NULL && silence->is_silent(silence->context, node->name)) {
+        out->flags |= TIE_UNHEARD;
+    }
+    /* Behind a load balancer, the holder can leave an outdated copy on a server that has failed. */
+    if ((tie.flags & (PRIMARY_HOLDER | PRIMARY_OUTDATED)) != PRIMARY_HOLDER) {
+        out->flags &= ~(unsigned)TIE_UNHEARD;
+    }
+    facts_set_api(out, &api, node, service);
+    return STORE_OK;
+}
+
+/* --- the mirror --- */
+
+struct check_id {
+    char text[sizeof(CHECK_ID_PREFIX) + PRIMARY_ID_BYTES_MAX];
+};
+
+/* primary_concerns must be true for `service`. */
+static struct slice check_id(struct check_id *id, const struct catalog_service *service)
+{
+    const size_t head = strlen(CHECK_ID_PREFIX);
+
+    assert(head + service->id.size <= sizeof(id->text));
+    memcpy(id->text, CHECK_ID_PREFIX, head);
+    memcpy(id->text + head, service->id.data, service->id.size);
+    return slice_from(id->text, head + service->id.size);
+}
+
+/* The facts are the check's name. The feed sends no other check with a name, so a registration
+ * cannot forge them. */
+void tie_facts_put_check(struct buffer *checks, const struct catalog_service *service,
+                         const struct tie_facts *facts)
+{
+    struct buffer name = {0}, record = {0};
+    struct check_id id;
+
+    buffer_put_u32(&name, facts->flags);
+    buffer_put_u16(&name, facts->api_port);
+    buffer_put_string(&name, facts->leader_key);
+    buffer_put_string(&name, facts->member);
+    catalog_check_encode(&record, &(struct catalog_check){.id = check_id(&id, service),
+                                                          .name = buffer_slice(&name),
+                                                          .status = SLICE_LITERAL("passing"),
+                                                          .service_id = service->id});
+    buffer_put_string(checks, buffer_slice(&record));
+    checks->failed |= name.failed || record.failed;
+    buffer_deinit(&record);
+    buffer_deinit(&name);
+}
+
+int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,
+                          struct tie_facts *out)
+{
+    struct catalog_check check;
+    struct check_id id;
+
+    if (!primary_concerns(service)) {
+        return STORE_ENOTFOUND;
+    }
+    const int rc = catalog_check_get(txn, service->node, check_id(&id, service), &check);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct reader it = reader_from(check.name);
+
+    out->flags = reader_u32(&it);
+    out->api_port = reader_u16(&it);
+    out->leader_key = reader_string(&it);
+    out->member = reader_string(&it);
+    /* A later version may append fields. */
+    return it.failed ? STORE_ENOTFOUND : STORE_OK;
+}

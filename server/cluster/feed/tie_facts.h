@@ -1,0 +1,63 @@
+#ifndef SERVER_CLUSTER_FEED_TIE_FACTS_H
+#define SERVER_CLUSTER_FEED_TIE_FACTS_H
+
+/* What an agent must know about a tied instance to ask its Patroni
+ * (docs/reference/primary-name.md#e-an-agent-in-doubt-asks-patroni). A server derives these facts
+ * from its store. The change feed sends them to the DNS mirrors as a passing check of the instance,
+ * so they always agree with the mirror's other records, and older agents ignore them.
+ *
+ * Functions that return int return an enum store_error. */
+
+#include "kv/catalog/catalog_health.h"
+#include "kv/catalog/primary.h"
+
+/* The values are part of the change feed, so they must not change. */
+enum tie_fact {
+    TIE_DECLARED = 1, /* The service's metadata names the leader key. */
+    TIE_LIVE = 2,     /* A session holds the member key. */
+    TIE_LOCKED = 4,   /* The leader lock has a holder. */
+    TIE_HOLDER = 8,   /* The instance belongs to that holder. */
+    /* The instance belongs to the holder, and the servers do not hear from its agent. */
+    TIE_UNHEARD = 16,
+    TIE_REPLICA = 32, /* Patroni has registered the instance as a replica. */
+    /* Lookups of the primary leave the instance out, whatever its tags are. */
+    TIE_HIDDEN = 64,
+    TIE_API_FAILING = 128, /* A check of Patroni's REST API does not pass. */
+    /* The instance is outdated, or has a critical check that Patroni's response cannot replace.
+     * Maintenance mode is such a check. */
+    TIE_BLOCKED = 256,
+    TIE_WARNING = 512, /* Such a check has a warning. */
+    TIE_API_TLS = 1024,
+    TIE_API_ON_NODE = 2048,   /* The REST API has the node's address instead of the instance's. */
+    TIE_API_ELSEWHERE = 4096, /* It has neither, so it must not be asked. */
+};
+
+struct tie_facts {
+    unsigned flags;
+    /* The port of the member key's api_url. It is 0 if there is none, and with TIE_API_ELSEWHERE.
+     */
+    uint16_t api_port;
+    struct slice leader_key, member;
+};
+
+/* Implements replica_agent_is_silent. If the callback is NULL, no agent is silent. */
+struct tie_silence {
+    bool (*is_silent)(void *context, struct slice node);
+    void *context;
+};
+
+/* Derives the facts from a server's store. `health` is scratch space for this transaction. `out`
+ * borrows from `txn`. Returns STORE_ENOTFOUND if the instance is not tied. */
+int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
+                     const struct tie_silence *silence, const struct catalog_node *node,
+                     const struct catalog_service *service, struct tie_facts *out);
+/* Appends the check that carries `facts` to the encoded checks of a registration for `service`.
+ * Sets checks->failed if memory runs out. */
+void tie_facts_put_check(struct buffer *checks, const struct catalog_service *service,
+                         const struct tie_facts *facts);
+/* Reads the facts from a DNS mirror. `out` borrows from `txn`. Returns STORE_ENOTFOUND if the
+ * instance has none, or if they are malformed. */
+int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,
+                          struct tie_facts *out);
+
+#endif

@@ -1,0 +1,73 @@
+"""Tests that an agent in doubt asks Patroni, with Patroni 3.0.2 and with Patroni 4."""
+import contextlib
+
+import pytest
+from harness import Site, wait_for
+from harness.patroni import MASTER_NAME, require
+from harness.recent_patroni import recent_patroni
+
+pytestmark = pytest.mark.deep
+
+
+@pytest.fixture(scope="module", params=["installed", "recent"])
+def cluster(request):
+    with contextlib.ExitStack() as stack:
+        if request.param == "recent":
+            stack.enter_context(recent_patroni())
+        yield stack.enter_context(Site(1, namespaces=True)).start_patroni(2)
+
+
+@pytest.fixture(scope="module")
+def app(cluster):
+    return cluster.site.start_agent()
+
+
+@pytest.fixture
+def primary(cluster, app):
+    """The primary of the healthy cluster, which the application's agent names."""
+    cluster.wait_replicas(1)
+    member = require("a healthy cluster", cluster.healthy)
+    expect(app, member)
+    wait_for("no correction", lambda: not app.get_json("/v1/agent/corrections"))
+    return member
+
+
+def expect(app, *members):
+    addresses = [member.address for member in members]
+    wait_for("the answer %s" % addresses, lambda: app.addresses(MASTER_NAME) == addresses)
+
+
+def test_an_agent_without_servers_follows_a_switchover(cluster, app, primary):
+    successor = next(member for member in cluster.members if member is not primary)
+    app.host.filter("ip saddr %s drop" % cluster.site.servers[0].address)
+    switchover = {"leader": primary.name, "candidate": successor.name}
+    primary.request("POST", "/switchover", switchover, timeout=60)
+    expect(app, successor)
+    app.host.filter()
+
+
+def test_a_holder_that_has_demoted_itself_is_omitted(cluster, app, primary):
+    server = cluster.site.servers[0]
+    cluster.configure(ttl=120)
+    wait_for(
+        "sessions with the longer TTL",
+        lambda: [one["TTL"] for one in server.get_json("/v1/session/list")] == ["60.0s"] * 2,
+    )
+    primary = require("a healthy cluster", cluster.healthy)
+    expect(app, primary)
+    server.host.filter("ip saddr %s th dport 8300 drop" % primary.address)
+    expect(app)
+    assert cluster.holder() is primary and not primary.is_primary()
+    expect(server)
+    server.host.filter()
+    require("a healthy cluster", cluster.healthy).request("PATCH", "/config", {"ttl": 20})
+
+
+def test_a_primary_in_failsafe_mode_keeps_its_name_without_its_agent(cluster, app, primary):
+    cluster.configure(failsafe_mode=True)
+    wait_for("the list of members", lambda: cluster.key("failsafe").count("http") == 2)
+    primary.agent.kill()
+    wait_for("the lock to expire", lambda: cluster.holder() is None, 180)
+    expect(app, primary)
+    assert primary.is_primary() and app.get_json("/v1/agent/corrections")[0]["Named"]
+    primary.agent.start()

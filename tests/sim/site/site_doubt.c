@@ -1,0 +1,172 @@
+/* The checks and the fault for the rule that an agent in doubt asks Patroni. */
+
+#include <stdio.h>
+
+#include "dns/dns.h"
+#include "tests/sim/site/site_fault.h"
+
+/* A response counts for 2.5 s, and may have taken 2 s to arrive. */
+#define RESPONSE_TIME (5 * SECOND)
+/* An agent notices within this time that it or the holder has lost the servers. */
+#define NOTICE_TIME (6 * SECOND)
+#define CORRECTION_TIME (4 * SECOND)
+
+/* The members that a node's agent adds to the primary's name and omits from it, as sets. */
+static struct corrections {
+    const struct process *agent;
+    unsigned added, omitted;
+    uint64_t unfounded_since;
+} corrections[HOSTS_MAX];
+
+/* When each member last had either role. */
+static uint64_t primary_at[HOSTS_MAX], replica_at[HOSTS_MAX];
+static unsigned request_count;
+
+/* Behind a load balancer, only the instance's ID names the member. */
+static unsigned member_of(const struct dns_correction *correction)
+{
+    struct slice name = correction->id;
+
+    if (!slice_take_prefix(&name, SLICE_LITERAL(SCOPE "/"))) {
+        name = correction->node;
+    }
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        if (slice_equal(name, slice_from_text(node->host->name))) {
+            return node_bit(node);
+        }
+    }
+    fail("corrected: %.*s is no member", (int)name.size, name.data);
+    return 0;
+}
+
+WRAP(int, dns_server_set_corrections, (struct dns_server * dns, struct slice list))
+{
+    struct host *host = process_current()->host;
+    struct corrections *own = &corrections[host->index];
+    struct dns_correction correction;
+
+    *own = (struct corrections){.agent = process_current()};
+    for (struct reader it = reader_from(list); dns_correction_next(&it, &correction);) {
+        if (correction.named) {
+            own->added |= member_of(&correction);
+        } else {
+            own->omitted |= member_of(&correction);
+        }
+    }
+    trace("%s adds the set %#x to the primary's name, and omits %#x", host->name, own->added,
+          own->omitted);
+    host->committed = true; /* Its answers must be checked at once. */
+    return REAL(dns_server_set_corrections)(dns, list);
+}
+
+bool doubt_corrects(const struct node *node)
+{
+    const struct corrections *own = &corrections[node->host->index];
+
+    return node_runs(node) && own->agent == node->agent && (own->added | own->omitted) != 0;
+}
+
+int doubt_respond(const struct node *node, struct buffer *body)
+{
+    const struct patroni *patroni = node->patroni;
+    const bool primary = patroni->role == ROLE_PRIMARY;
+
+    request_count++;
+    buffer_printf(body, "{\"state\":\"running\",\"role\":\"%s\",\"timeline\":%u,\"pause\":%s,",
+                  primary ? "primary" : "replica", patroni->timeline,
+                  now < site.paused_until ? "true" : "false");
+    buffer_printf(body, "\"patroni\":{\"scope\":\"" SCOPE "\",\"name\":\"%s\"}}", node->host->name);
+    return primary ? 200 : 503;
+}
+
+void doubt_check(void)
+{
+    unsigned primaries = 0, replicas = 0; /* the members that have had the role lately */
+
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        const unsigned index = node->host->index;
+        const struct patroni *patroni = node->patroni;
+
+        if (patroni->process != NULL && !patroni->process->dead) {
+            *(patroni->role == ROLE_PRIMARY ? &primary_at[index] : &replica_at[index]) = now;
+        }
+        primaries |= now - primary_at[index] < RESPONSE_TIME ? node_bit(node) : 0;
+        replicas |= now - replica_at[index] < RESPONSE_TIME ? node_bit(node) : 0;
+    }
+    for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
+        struct corrections *own = &corrections[node->host->index];
+        /* A primary is omitted only in favor of another one. */
+        const bool has_rival = (primaries & ~own->omitted) != 0;
+        const unsigned unfounded =
+            (own->added & ~primaries) | (has_rival ? 0 : own->omitted & ~replicas);
+        const bool wrong = doubt_corrects(node) && node_responds(node) && unfounded != 0;
+
+        if (check_exceeds(CHECK_CORRECTED, check_lasting(wrong, &own->unfounded_since))) {
+            fail("corrected: %s corrects the set %#x against its roles", node->host->name,
+                 unfounded);
+        }
+    }
+}
+
+/* --- the fault --- */
+
+/* Blocks `traffic` between `node` and the other servers, but not with the other hosts. */
+static void cut_from_servers(const struct node *node, enum traffic traffic)
+{
+    trace("%s is cut off from the servers", node->host->name);
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
+        if (server != node) {
+            node->host->blocked[server->host->index] = traffic;
+            server->host->blocked[node->host->index] = traffic;
+        }
+    }
+    site.partitioned = true;
+}
+
+/* Requires for `duration` that the first application names exactly the members that are primaries,
+ * at the latest CORRECTION_TIME after a change. */
+static void expect_true_name(uint64_t duration)
+{
+    uint64_t wrong_since = 0;
+    unsigned before = 0;
+
+    for (const uint64_t end = now + duration; now < end; thread_sleep(100 * MS)) {
+        unsigned primaries = 0;
+
+        for (const struct node *node = site.databases; node < site.applications; node++) {
+            primaries |= node->patroni->role == ROLE_PRIMARY ? node_bit(node) : 0;
+        }
+        const unsigned named = check_primaries_named(site.applications);
+        const uint64_t lasting =
+            check_lasting(named != primaries && primaries == before, &wrong_since);
+
+        before = primaries;
+        if (lasting > CORRECTION_TIME && check_exceeds(CHECK_ASKED, 1)) {
+            fail("asked: %s names the set %#x, although the primaries are %#x",
+                 site.applications->host->name, named, primaries);
+        }
+    }
+}
+
+void fault_doubt(void)
+{
+    static unsigned episode;
+
+    thread_sleep(NOTICE_TIME);
+    request_count = 0;
+    thread_sleep(2 * NOTICE_TIME);
+    if (check_exceeds(CHECK_ASKED, request_count)) {
+        fail("asked: the agents of a healthy site have sent %u requests to Patroni", request_count);
+    }
+    /* Behind a load balancer, the holder has no agent that the servers could miss. */
+    if (episode++ % 2 == 0 || site.setup == SETUP_BALANCER) {
+        cut_from_servers(site.applications, TRAFFIC_ALL);
+        thread_sleep(NOTICE_TIME);
+        primary_or_first()->patroni->switchover_requested = true;
+    } else {
+        cut_from_servers(primary_or_first(), TRAFFIC_SERVER); /* Its node does not fail. */
+    }
+    expect_true_name(site.patroni.ttl + 3 * site.patroni.loop_wait);
+    trace("the partition ends");
+    block(0, 0);
+}

@@ -1,0 +1,224 @@
+/* Tests the decisions of an agent that asks Patroni (rule E in docs/reference/primary-name.md). */
+
+#include "server/agent/patroni/doubt_rule.h"
+#include "tests/unit/support/unit.h"
+
+/* A scene has the members A and B. The third instance is a copy of A's on another node. */
+enum { A, B, COPY, INSTANCES, MEMBERS = COPY };
+enum lock { LOCK_A = A, LOCK_B = B, LOCK_UNTIED, LOCK_FREE, LOCKS };
+
+struct scene {
+    struct doubt_instance instances[INSTANCES];
+    struct doubt_cluster cluster;
+    enum lock lock;
+    bool unheard;
+    enum patroni_role role; /* that of the lookup */
+};
+
+/* Takes the next digit of `*number` in the given base. */
+static unsigned take(uint64_t *number, unsigned base)
+{
+    const unsigned digit = (unsigned)(*number % base);
+
+    *number /= base;
+    return digit;
+}
+
+/* Builds the scene with this number. Returns false if the number is beyond the last. */
+static bool scene_make(uint64_t number, struct scene *scene)
+{
+    scene->lock = (enum lock)take(&number, LOCKS);
+    scene->unheard = take(&number, 2) != 0 && scene->lock <= LOCK_B;
+    scene->role = take(&number, 2) != 0 ? PATRONI_ROLE_PRIMARY : PATRONI_ROLE_STANDBY_LEADER;
+    scene->cluster = (struct doubt_cluster){.instances = scene->instances, .count = INSTANCES};
+    scene->cluster.in_contact = take(&number, 2) != 0;
+    scene->cluster.timeline = 2 * take(&number, 2); /* what earlier responses have reported */
+    for (unsigned i = 0; i < MEMBERS; i++) {
+        struct doubt_instance *instance = &scene->instances[i];
+
+        *instance = (struct doubt_instance){.member = i};
+        instance->report.role = (enum patroni_role)take(&number, 4);
+        instance->report.has_lock = take(&number, 2) != 0;
+        instance->report.running = take(&number, 2) != 0;
+        instance->report.paused = take(&number, 2) != 0;
+        instance->report.timeline = take(&number, 3);
+        instance->facts = scene->lock != LOCK_FREE ? TIE_LOCKED : 0;
+        if (scene->lock == (enum lock)i) {
+            instance->facts |= TIE_HOLDER | (scene->unheard ? TIE_UNHEARD : 0);
+        }
+        if (instance->report.timeline > scene->cluster.timeline) {
+            scene->cluster.timeline = instance->report.timeline;
+        }
+    }
+    scene->instances[COPY] = scene->instances[A];
+    scene->instances[take(&number, INSTANCES)].facts |= TIE_BLOCKED;
+    return number == 0;
+}
+
+static bool scene_claims(const struct scene *scene, size_t member)
+{
+    const struct patroni_report *report = &scene->instances[member].report;
+
+    return report->role == scene->role && report->running &&
+           report->timeline == scene->cluster.timeline;
+}
+
+/* The conditions of the manual, for two members. */
+static bool scene_chooses(const struct scene *scene, size_t member)
+{
+    const struct patroni_report *report = &scene->instances[member].report;
+    const bool lock_allows =
+        !scene->cluster.in_contact || scene->lock == LOCK_FREE || scene->lock == (enum lock)member;
+
+    return scene_claims(scene, member) && !scene_claims(scene, 1 - member) && report->has_lock &&
+           !report->paused && lock_allows;
+}
+
+static enum doubt_decision scene_expects(const struct scene *scene, size_t index)
+{
+    const struct doubt_instance *instance = &scene->instances[index];
+
+    if (scene->cluster.in_contact && scene->lock != LOCK_FREE && !scene->unheard) {
+        return DOUBT_UNCHANGED;
+    }
+    if (scene_chooses(scene, instance->member)) {
+        return (instance->facts & TIE_BLOCKED) != 0 ? DOUBT_UNCHANGED : DOUBT_NAMED;
+    }
+    if (scene_chooses(scene, 1 - instance->member) ||
+        instance->report.role == PATRONI_ROLE_REPLICA) {
+        return DOUBT_OMITTED;
+    }
+    return DOUBT_UNCHANGED;
+}
+
+static void every_combination_follows_the_rule(void **state)
+{
+    uint64_t counts[DOUBT_NAMED + 1] = {0};
+    enum doubt_decision decisions[INSTANCES];
+    struct scene scene;
+
+    (void)state;
+    for (uint64_t number = 0; scene_make(number, &scene); number++) {
+        doubt_decide(&scene.cluster, scene.role, decisions);
+        for (size_t i = 0; i < INSTANCES; i++) {
+            const size_t member = scene.instances[i].member;
+            const bool overrules_lock = scene.cluster.in_contact && scene.lock != LOCK_FREE &&
+                                        scene.lock != (enum lock)member;
+            const bool alone = decisions[1 - member] == DOUBT_OMITTED;
+
+            if (decisions[i] != scene_expects(&scene, i) ||
+                (decisions[i] == DOUBT_NAMED && (overrules_lock || !alone))) {
+                fail_msg("scene %llu, instance %zu: %d", (unsigned long long)number, i,
+                         decisions[i]);
+            }
+            counts[decisions[i]]++;
+        }
+    }
+    assert_true(counts[DOUBT_UNCHANGED] > 0 && counts[DOUBT_OMITTED] > 0 &&
+                counts[DOUBT_NAMED] > 0);
+}
+
+static void only_a_change_of_role_outdates_a_response(void **state)
+{
+    enum { LEADS = TIE_LIVE | TIE_LOCKED | TIE_HOLDER, FOLLOWS = TIE_LIVE | TIE_LOCKED };
+    static const struct {
+        const char *name;
+        unsigned before, after;
+        bool outdates;
+    } cases[] = {
+        {"the node fails", LEADS, LEADS | TIE_UNHEARD | TIE_HIDDEN, false},
+        {"the session expires", LEADS | TIE_UNHEARD, TIE_HIDDEN, false},
+        {"the holder's session expires", FOLLOWS, TIE_LIVE, false},
+        {"it releases the lock", LEADS, TIE_LIVE, true},
+        {"it loses the lock to another", LEADS, TIE_LOCKED, true},
+        {"it takes the lock", FOLLOWS, LEADS, true},
+        {"another takes the lock", 0, TIE_LOCKED, true},
+        {"it registers as a replica", TIE_LIVE, TIE_LIVE | TIE_REPLICA, true},
+        {"it registers as the primary", LEADS | TIE_REPLICA, LEADS, true},
+        {"its check fails", LEADS, LEADS | TIE_API_FAILING, true},
+        {"its check passes", LEADS | TIE_API_FAILING, LEADS, true},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        if (doubt_outdates(cases[i].before, cases[i].after) != cases[i].outdates) {
+            fail_msg("%s", cases[i].name);
+        }
+    }
+}
+
+/* All agents begin to doubt at the same moment, and ask in each of their slots. */
+static void a_member_gets_at_most_twenty_requests_a_second(void **state)
+{
+    enum { SPAN_MS = 120 * 1000, START_MS = 987654321 };
+    static const size_t sizes[] = {1, 2, 18, 19, 20, 21, 300, 1000};
+    static unsigned requests[SPAN_MS];
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(sizes); i++) {
+        unsigned in_second = 0;
+
+        memset(requests, 0, sizeof(requests));
+        for (size_t rank = 0; rank < sizes[i]; rank++) {
+            uint64_t at_ms = doubt_slot_wait_ms(rank, sizes[i], START_MS);
+
+            assert_in_range(at_ms, 1, doubt_interval_ms(sizes[i]));
+            for (; at_ms < SPAN_MS; at_ms += doubt_slot_wait_ms(rank, sizes[i], START_MS + at_ms)) {
+                requests[at_ms]++;
+            }
+        }
+        for (size_t at_ms = 0; at_ms < SPAN_MS; at_ms++) {
+            in_second += requests[at_ms];
+            in_second -= at_ms >= 1000 ? requests[at_ms - 1000] : 0;
+            assert_in_range(in_second, 0, 19);
+        }
+    }
+    assert_int_equal(doubt_interval_ms(1), 1000);
+    assert_int_equal(doubt_interval_ms(300), 16500);
+}
+
+static void a_response_must_be_that_of_the_member(void **state)
+{
+    static const struct {
+        const char *leader_key, *identity;
+        bool valid;
+    } cases[] = {
+        {"service/pg/leader", "{\"scope\":\"pg\",\"name\":\"a\"}", true},
+        {"service/pg/leader", "{\"scope\":\"pg\"}", true},
+        {"service/pg/12/leader", "{\"scope\":\"pg\",\"name\":\"a\"}", true},
+        {"service/pg/leader", "{\"scope\":\"pg\",\"name\":\"b\"}", false},
+        {"service/pg/leader", "{\"scope\":\"pg\",\"name\":\"a\",\"name\":\"b\"}", false},
+        {"service/pg/leader", "{\"scope\":\"g\",\"name\":\"a\"}", false},
+        {"service/pg/leader", "{\"name\":\"a\"}", false},
+        {"service/pg/leader", "null", false},
+    };
+    char body[256];
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct patroni_report report = {0};
+
+        (void)snprintf(body, sizeof(body), "{\"role\":\"master\",\"timeline\":7,\"patroni\":%s}",
+                       cases[i].identity);
+        const bool valid =
+            patroni_api_report(true, slice_from_text(body), slice_from_text(cases[i].leader_key),
+                               SLICE_LITERAL("a"), &report);
+
+        if (valid != cases[i].valid || valid != (report.role == PATRONI_ROLE_PRIMARY) ||
+            valid != (report.timeline == 7)) {
+            fail_msg("%s for %s", body, cases[i].leader_key);
+        }
+    }
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(every_combination_follows_the_rule),
+        cmocka_unit_test(only_a_change_of_role_outdates_a_response),
+        cmocka_unit_test(a_member_gets_at_most_twenty_requests_a_second),
+        cmocka_unit_test(a_response_must_be_that_of_the_member),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

@@ -27,8 +27,8 @@ def test_the_recommended_settings_beside_etcd():
     run_campaign("etcd", "--seeds 1005,1014 --products early etcd --patroni recommended")
 
 
-def test_an_agent_that_is_cut_off_follows_a_switchover():
-    run_campaign("cut-off", "--seeds 3001 --products proconsul --patroni recommended")
+def test_failsafe_mode_with_an_early_failover_and_an_agent_that_is_cut_off():
+    run_campaign("failsafe", "--seeds 2005,3001 --products early --patroni recommended")
 
 
 @needs_consul

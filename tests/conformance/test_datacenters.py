@@ -3,7 +3,7 @@ docs/internals/federation.md.
 
 dc1 and dc3 run PROCONSUL_BINARY, and dc2 runs DC2_BINARY (default: the same). Client agents run the
 same program as their servers, or CLIENT_BINARY. With ACLs, dc1 is the primary, so test a mixed pair
-twice, the second time swapped. Consul 1.8.7 passes every test.
+twice, the second time swapped. Consul 1.8.7 and 1.16.4 pass every test.
 
 Error messages are searched for, not compared, because each hop of Consul prefixes them with "rpc
 error making call: ". Where Consul behaves badly, better behavior passes too. TestTls needs the
@@ -24,6 +24,7 @@ import uuid
 import pytest
 
 from harness import BINARY, Site, run_program, setting_up
+from harness.sources import is_proconsul
 from harness.waiting import Timeout
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -80,6 +81,16 @@ def refused(reply, status, text):
 
 def background(function, *arguments):
     return concurrent.futures.ThreadPoolExecutor(1).submit(function, *arguments)
+
+
+def without_empty_members(value):
+    """Later Consul releases add members that are empty unless the service mesh is in use."""
+    if isinstance(value, list):
+        return [without_empty_members(item) for item in value]
+    if isinstance(value, dict):
+        members = {name: without_empty_members(item) for name, item in value.items()}
+        return {name: item for name, item in members.items() if item}
+    return value
 
 
 # --- agents ---
@@ -431,6 +442,10 @@ class TestForwarding(Scenario):
         w.federated()
         # who is asked, and somebody over there
         w.ways = ((w.x1, w.y1), (w.x9, w.y9), (w.y2, w.x1), (w.y9, w.x9))
+        # The client agents of later Consul releases refuse to create a session elsewhere.
+        w.session_ways = [
+            way for way in w.ways if way[0].server or is_proconsul(way[0].agent.binary)
+        ]
 
     def test_keys_are_forwarded(self, w):
         for here, there in w.ways:
@@ -454,7 +469,7 @@ class TestForwarding(Scenario):
             assert here.call("GET", f"kv/{key}?{dc}").status == 404, "after delete"
 
     def test_a_session_needs_a_node_in_the_remote_datacenter(self, w):
-        for here, there in w.ways:
+        for here, there in w.session_ways:
             refused(
                 here.call("PUT", "session/create?dc=" + there.dc, {"Checks": []}),
                 500,
@@ -462,7 +477,7 @@ class TestForwarding(Scenario):
             )
 
     def test_sessions_and_locks_are_forwarded(self, w):
-        for here, there in w.ways:
+        for here, there in w.session_ways:
             key, dc = f"kv/lock/{here.name}", "dc=" + there.dc
             session = here.put(
                 f"session/create?{dc}", {"Node": there.name, "TTL": "30s", "Behavior": "delete"}
@@ -507,7 +522,10 @@ class TestForwarding(Scenario):
                 (f"health/node/{name}-1?", 1),
             ):
                 got = here.get(f"{path}&dc={there.dc}")
-                assert (len(got), got) == (count, there.get(path)), path
+                want = there.get(path)
+                if here.agent.binary != there.agent.binary:
+                    got, want = without_empty_members(got), without_empty_members(want)
+                assert (len(got), got) == (count, want), path
             assert here.get("health/service/" + name) == [], "at home"
             here.put("catalog/deregister", {"Node": name + "-1", "Datacenter": there.dc})
             assert len(there.get("health/service/" + name)) == 1, "after deregister"

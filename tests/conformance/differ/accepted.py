@@ -16,7 +16,7 @@ def repeats_a_member(text):
 
     try:
         json.JSONDecoder(object_pairs_hook=notice).raw_decode(text.strip())
-    except ValueError:
+    except (ValueError, RecursionError):
         pass
     return any(found)
 
@@ -82,6 +82,15 @@ def filtered_names(step, found, ours, theirs):
 
 def members_of_later_releases(step, found, ours, theirs):
     return theirs["status"] == 400 and "namespace" in sent(step)
+
+
+def behavior_of_later_releases(step, found, ours, theirs):
+    """Proconsul follows Consul 1.16 where it differs from 1.8."""
+    if step["path"] == "/v1/agent/check/register":
+        return (ours["status"], theirs["status"]) == (404, 500)
+    if step["path"] == "/v1/operator/autopilot/configuration":
+        return step["method"] == "GET" and found[2] in (0, "0s")
+    return ".Definition.GRPC" in found[0] and found[2] == "<missing>"
 
 
 # --- Proconsul is stricter than Consul ---
@@ -258,6 +267,7 @@ RULES = [
     kinds_of_checks_are_looked_at_first,
     no_keyring,
     members_of_later_releases,
+    behavior_of_later_releases,
     the_last_of_several_members_counts,
     numbers_beyond_64_bits,
     durations_beyond_64_bits,

@@ -41,13 +41,28 @@ def responses_that_consul_cannot_encode(question, steps, found, settings):
     )
 
 
-def addresses_below_the_alternative_domain(question, steps, found, settings):
-    """Consul 1.8 moves the owner of `addr` records to the primary domain. Proconsul and later
-    Consul releases keep the domain of the query."""
+def names_in_the_alternative_domain(question, steps, found, settings):
+    """Consul 1.8 builds the SOA, the targets and the owner of `addr` records from the primary
+    domain. Proconsul and later Consul releases keep the domain of the query."""
+    alternative = settings.get("alt_domain", "").lower().strip(".")
     return (
-        "alt_domain" in settings
+        bool(alternative)
         and found[0].startswith((".records", ".size", ".flags"))
-        and (below(question, "addr") or ".addr." in str(found[1]))
+        and (
+            ".addr." in str(found[1])
+            or below(question, "addr")
+            or (below(question, alternative) and ".records.answer" not in found[0])
+            or (below(question, alternative) and question.get("type") in (2, 6, 33))
+        )
+    )
+
+
+def addresses_of_another_type(question, steps, found, settings):
+    """Consul answers with an address of the other family after a CNAME, and 1.8 answers with an
+    address for every type of `addr` query."""
+    other = {1: "AAAA", 28: "A"}.get(question.get("type"))
+    return found[0] in (".answer", ".records.answer") and (
+        other in re.findall(r"\w+", str(found[2])) or (below(question, "addr") and not found[1])
     )
 
 
@@ -237,7 +252,8 @@ RULES = [
     own_names_are_never_forwarded,
     records_in_a_question,
     responses_that_consul_cannot_encode,
-    addresses_below_the_alternative_domain,
+    names_in_the_alternative_domain,
+    addresses_of_another_type,
     flags_of_errors,
     datacenter_written_as_later,
     backslashes,

@@ -32,7 +32,7 @@ def pytest_collection_modifyitems(config, items):
 
 def pytest_runtest_setup(item):
     if item.get_closest_marker("consul") and not os.environ.get("CONSUL_BINARY"):
-        pytest.skip("because CONSUL_BINARY is not set; use tests/run.sh --release")
+        pytest.skip("because CONSUL_BINARY is not set; use tests/run.sh --consul")
 
 
 def skip_reason(report):

@@ -1,8 +1,9 @@
 #!/bin/sh
-# Prints the path of HashiCorp Consul 1.8.7, or fails with the reason:
+# Prints the path of HashiCorp Consul, or fails with the reason:
 #   sh tests/get_consul.sh DIRECTORY
-# The program is CONSUL_BINARY if that is set. Otherwise the script unpacks Debian 11's package into
-# DIRECTORY, unless it is already there. It installs nothing, and leaves the machine's apt state alone.
+# The program is CONSUL_BINARY if that is set, and may be any release. Otherwise the script unpacks
+# 1.8.7 from Debian 11 into DIRECTORY, unless it is already there. It installs nothing, and leaves the
+# machine's apt state alone.
 set -u
 
 fail() {
@@ -33,12 +34,12 @@ directory=$(realpath -m "$1")
 binary=${CONSUL_BINARY:-$directory/usr/bin/consul}
 if [ -z "${CONSUL_BINARY:-}" ] && [ ! -x "$binary" ]; then
     unpack "$directory" >&2 ||
-        fail "failed to download Debian 11's package consul; set CONSUL_BINARY to Consul 1.8.7"
+        fail "failed to download Debian 11's package consul; set CONSUL_BINARY"
 fi
 # Proconsul can be installed as consul, and then reports a version of Consul as well.
 version=$("$binary" version 2>&1)
 case $version in
-*Proconsul*) fail "$binary is Proconsul; set CONSUL_BINARY to HashiCorp Consul 1.8.7" ;;
-"Consul v1.8.7"*) realpath "$(command -v "$binary")" ;;
-*) fail "$binary is not Consul 1.8.7: $version" ;;
+*Proconsul*) fail "$binary is Proconsul; set CONSUL_BINARY to HashiCorp Consul" ;;
+"Consul v"*) realpath "$(command -v "$binary")" ;;
+*) fail "$binary is not Consul: $version" ;;
 esac

@@ -4,6 +4,7 @@
 #   sh tests/run.sh --system    end-to-end tests and ASan; needs root
 #   sh tests/run.sh --deep      the slowest tests, TSan, fuzzers and mutants; needs root
 #   sh tests/run.sh --release   real Consul and the release files; needs root
+#   sh tests/run.sh --consul    only the tests with real Consul, from CONSUL_BINARY; needs root
 # Further arguments go to ctest, as in `sh tests/run.sh -R patroni`. The last line of the output is
 # "N passed, M failed", and the exit status agrees with it. See docs/internals/testing.md.
 set -u
@@ -47,12 +48,12 @@ require_privileges() {
 
 label=default
 case ${1:-} in
---system | --deep | --release)
+--system | --deep | --release | --consul)
     label=${1#--}
     shift
     ;;
 '' | -[A-Zj]*) ;;
-*) fail "usage: run.sh [--system | --deep | --release] [-R PATTERN]" ;;
+*) fail "usage: run.sh [--system | --deep | --release | --consul] [-R PATTERN]" ;;
 esac
 
 packages="$(build_packages) $packages_default"
@@ -79,7 +80,10 @@ fi
 if [ $label = release ]; then
     git cat-file -e "$(cat tests/last-release)" ||
         fail "--release needs the last release in this copy's git history"
-    CONSUL_BINARY=$(sh tests/get_consul.sh build/consul) || fail "--release needs Consul 1.8.7"
+fi
+if [ $label = release ] || [ $label = consul ]; then
+    CONSUL_BINARY=$(sh tests/get_consul.sh build/consul) || fail "--$label needs real Consul"
+    echo "Testing with $("$CONSUL_BINARY" version | head -n 1)."
     export CONSUL_BINARY
 fi
 

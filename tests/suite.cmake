@@ -289,6 +289,20 @@ foreach(path IN LISTS PYTEST_FILES)
     endif()
   endforeach()
 endforeach()
+# `run.sh --consul` runs only those release tests that need real Consul.
+foreach(path IN LISTS PYTEST_FILES)
+  file(STRINGS ${path} marks REGEX "needs_consul|BOTH_PROGRAMS|mark[.]consul")
+  if(marks)
+    string(REGEX REPLACE "test_(.*)[.]py$" "\\1_with_consul" name ${path})
+    string(MAKE_C_IDENTIFIER ${name} name)
+    set(needs)
+    if(path MATCHES "^release/")
+      set(needs build_dist bare_root)
+    endif()
+    proconsul_test(${name} consul NEEDS ${needs} COMMAND ${PYTEST} tests/${path} -m consul)
+    set_tests_properties(${name} PROPERTIES PROCESSORS 3)
+  endif()
+endforeach()
 proconsul_fixture(unpack_resolvers COMMAND sh tests/e2e/dns/unpack_resolvers.sh build/unpacked)
 
 # --- minimal Debian systems: this machine's release, and the other supported one ---
@@ -318,9 +332,9 @@ proconsul_test(static_e2e release uncounted NEEDS build_dist
 proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
                --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
 set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)
-proconsul_test(consul_secondary release uncounted
+proconsul_test(consul_secondary release consul uncounted
                COMMAND sh -uc [[DC2_BINARY=$CONSUL_BINARY "$@"]] sh ${datacenters})
-proconsul_test(consul_primary release uncounted
+proconsul_test(consul_primary release consul uncounted
                COMMAND sh -uc [[DC2_BINARY=$PROCONSUL_BINARY PROCONSUL_BINARY=$CONSUL_BINARY "$@"]]
                        sh ${datacenters})
 

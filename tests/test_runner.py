@@ -124,14 +124,16 @@ def test_ctest_runs_every_test_under_one_label(tmp_path):
     registered = set()
     for test in json.loads(listing)["tests"]:
         properties = {entry["name"]: entry["value"] for entry in test["properties"]}
-        if "FIXTURES_SETUP" not in properties:
+        if "FIXTURES_SETUP" not in properties and properties["LABELS"] != ["consul"]:
             assert len(LABELS.intersection(properties["LABELS"])) == 1, test["name"]
         command = " ".join(test.get("command", []))
         registered.update(re.findall(r" tests/(\S+) --label=(\w+)$", command))
+        registered.update(re.findall(r" tests/(\S+) -m (consul)$", command))
 
     collected = set()
-    for label in LABELS:
-        command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "--label=" + label]
+    for label in [*LABELS, "consul"]:
+        selection = "-mconsul" if label == "consul" else "--label=" + label
+        command = [sys.executable, "-m", "pytest", "-q", "--collect-only", selection]
         output = subprocess.check_output(command, cwd=HERE, text=True)
         collected.update((path, label) for path in re.findall(r"(?m)^(\S+?)::", output))
     assert registered == collected
@@ -182,7 +184,8 @@ def test_a_unit_program_runs_the_named_cases_and_fails_without_any(unit_program,
     "version, error",
     [
         ("Consul v1.8.7", None),
-        ("Consul v1.9.0", "is not Consul 1.8.7"),
+        ("Consul v1.16.4", None),
+        ("Nomad v1.9.0", "is not Consul"),
         ("Consul v1.8.7; Proconsul v0.4.0", "is Proconsul"),
     ],
 )

@@ -64,6 +64,8 @@ class Relay(socketserver.BaseRequestHandler):
 
     def handle(self):
         self.server.count += 1
+        if self.server.skips_caller and self.client_address[0] in ip(1 + self.server.count % 3):
+            self.server.count += 1
         target = ip(1 + self.server.count % 3)[0], SERF_PORT
         with contextlib.suppress(OSError), socket.create_connection(target) as backend:
             threading.Thread(target=self.copy, args=(backend, self.request), daemon=True).start()
@@ -79,6 +81,8 @@ class Relay(socketserver.BaseRequestHandler):
 def start_balancer(site):
     balancer = socketserver.ThreadingTCPServer((ip(254)[0], SERF_PORT), Relay)
     balancer.count, balancer.daemon_threads = 0, True
+    # A Consul server that reaches itself takes that for a successful join, and stays alone.
+    balancer.skips_caller = site.binary == CONSUL
     site.cleanup.enter_context(balancer)
     threading.Thread(target=balancer.serve_forever, args=(0.05,), daemon=True).start()
     site.cleanup.callback(balancer.shutdown)

@@ -32,7 +32,7 @@ from harness import (
     run_program,
     wait_for,
 )
-from harness.auto_encrypt import call, connect
+from harness.auto_encrypt import call, connect, secondary_archive
 from harness.peers import TOOL
 from harness.streaming import sends_away
 from harness.wire import Caller, Refused, archive, load, rpc, vector
@@ -494,6 +494,22 @@ def test_going_back_reports_what_the_release_of_consul_would_lose():
         cluster.extra["acl"]["tokens"]["site_key"] = MASTER[:-1] + "9"
         cluster.start()
         wait_for("the site key", lambda: "site-tokens" in obstacles("1.21.4"), 60)
+
+
+def test_going_back_reports_certificates_that_agents_or_their_clients_would_reject():
+    settings = {"primary_datacenter": "dc2", "auto_encrypt": {"allow_tls": True}}
+    cluster = Site(1, settings, tls=True, prepare=plain_server)
+    with cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        fake.apart, fake.agents = True, [{**fake.describe()["Member"], "Name": "old"}]
+        wait_for("the site's own CA", lambda: server.get_json("/v1/connect/ca/roots")["Roots"])
+        output = run("back", server)[1]
+        assert "may reject the server old: its server port presents no certificate" in output
+        assert "Consul would replace the CA of auto_encrypt" in output
+
+        assert server.request("PUT", "/v1/snapshot", secondary_archive(300)[0])[0] == 200
+        output = run("back", server)[1]
+        assert "the checks failed" in output and "secondary-ca" not in output
 
 
 @pytest.mark.parametrize("primary", ("dc1", "dc2"))

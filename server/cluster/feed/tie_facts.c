@@ -77,14 +77,16 @@ static bool host_is_loopback(struct slice host)
 static bool check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
                             const struct endpoint *api)
 {
+    const bool http = slice_equal(check->type, SLICE_LITERAL("http"));
     struct slice id = check->id;
 
-    /* Patroni registers exactly one check, which gets this ID. */
+    /* Patroni registers exactly one check, which gets this ID. So does the only check of an
+     * operator's registration, which can have any type. The catalog need not know the type. */
     if ((tie->flags & PRIMARY_DECLARED) == 0 && slice_take_prefix(&id, SLICE_LITERAL("service:")) &&
         slice_equal(id, tie->service_id)) {
-        return true;
+        return http || check->type.size == 0;
     }
-    if (!slice_equal(check->type, SLICE_LITERAL("http"))) {
+    if (!http) {
         return false;
     }
     if (api->port == 0) {

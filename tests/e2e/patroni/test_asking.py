@@ -161,6 +161,7 @@ def cases(site, trusted, untrusted):
     case("untrusted", None, newer, [1], tls=untrusted)
     case("own", None, newer, [2]).fail("service:own/pg2")
     case("other", None, newer, []).fail("disk")
+    case("script", None, newer, []).fail("service:script/pg2", Type="script")
     case("maintenance", None, newer, []).fail("_node_maintenance", of_node=True)
     case("hidden", REPLICA, newer, [], node="secret")
     member = case("files", REPLICA, newer, [2], declared=True)

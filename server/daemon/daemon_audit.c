@@ -130,10 +130,15 @@ static void inspect_mirror(struct metrics *metrics, struct audit_findings *findi
 static void inspect_patroni(const struct doubt *doubt, struct audit_findings *findings)
 {
     struct buffer detail = {0};
-    struct slice service;
+    struct slice node, service;
 
-    if (doubt_first_unreachable(doubt, &service, &detail)) {
-        add_about(findings, AUDIT_DNS_CANNOT_ASK, RESOURCE_SERVICE, service, buffer_slice(&detail));
+    if (doubt_first_unreachable(doubt, &node, &service, &detail)) {
+        const struct audit_subject subject = {.needs = json_array()};
+
+        audit_need(subject.needs, RESOURCE_NODE, node);
+        audit_need(subject.needs, RESOURCE_SERVICE, service);
+        audit_add(findings, AUDIT_DNS_CANNOT_ASK, subject, "%.*s", (int)detail.size, detail.data);
+        json_decref(subject.needs);
     }
     buffer_deinit(&detail);
 }

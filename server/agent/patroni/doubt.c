@@ -677,7 +677,7 @@ static const char *instance_failure(const struct instance *instance, uint64_t no
     return endpoint->failure.text;
 }
 
-bool doubt_first_unreachable(const struct doubt *doubt, struct slice *service,
+bool doubt_first_unreachable(const struct doubt *doubt, struct slice *node, struct slice *service,
                              struct buffer *detail)
 {
     const struct service *at;
@@ -692,6 +692,7 @@ bool doubt_first_unreachable(const struct doubt *doubt, struct slice *service,
             const char *failure = instance_failure(instance, uv_now(doubt->options.loop));
 
             if (failure != NULL) {
+                *node = instance->node;
                 *service = at->name;
                 buffer_append_slice(detail, instance->id);
                 buffer_printf(detail, ": %s", failure);

@@ -80,9 +80,9 @@ void doubt_audit(struct doubt *doubt);
  * Accepts NULL. */
 bool doubt_is_auditing(const struct doubt *doubt);
 /* Returns true if the agent cannot ask a running member. It then appends the member and the reason
- * to `detail`, and sets `*service`, which is valid until the next event loop iteration. Accepts
- * NULL. */
-bool doubt_first_unreachable(const struct doubt *doubt, struct slice *service,
+ * to `detail`, and sets `*node` and `*service`, which are valid until the next event loop
+ * iteration. Accepts NULL. */
+bool doubt_first_unreachable(const struct doubt *doubt, struct slice *node, struct slice *service,
                              struct buffer *detail);
 
 #endif

@@ -258,8 +258,12 @@ def test_a_doubt_begins_and_ends():
 
 
 def test_doctor_says_when_a_host_cannot_ask():
-    with Site(1) as site:
+    with Site(1, acl=True) as site:
         server = site.servers[0]
+        rules = 'operator = "read" service_prefix "" { policy = "read" } '
+        rules += 'node_prefix "" { policy = "read" } '
+        monitor = grant(server, rules)
+        server.call("PUT", "/v1/agent/token/dns", {"Token": monitor})
         primary, replica = pair(site, "pg", LEADS, REPLICA)
         primary.lead()
         expect([server], "master.pg", [1])
@@ -268,6 +272,11 @@ def test_doctor_says_when_a_host_cannot_ask():
         replica.response = None
         finding = finds(server, "dns-cannot-ask-patroni", exactly=False)["dns-cannot-ask-patroni"]
         assert finding["Severity"] == "info" and replica.url in finding["Summary"]
+
+        # The finding has the member's address, so it needs access to the member's node.
+        restricted = grant(server, rules + 'node "%s" { policy = "deny" }' % replica.node)
+        assert "dns-cannot-ask-patroni" in findings(server, token=monitor)
+        assert replica.url not in json.dumps(findings(server, token=restricted))
 
 
 @pytest.mark.deep

@@ -281,6 +281,21 @@ static void report_put_summary(const struct report *report, struct buffer *text)
     }
 }
 
+/* Returns the first line as an owned JSON string, or NULL if memory runs out. A cluster's name can
+ * contain any bytes, and jansson refuses invalid UTF-8, which json_put_string replaces. */
+static json_t *report_summary(const struct report *report)
+{
+    struct buffer text = {0}, quoted = {0};
+
+    report_put_summary(report, &text);
+    json_put_string(&quoted, buffer_slice(&text));
+    json_t *summary = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+
+    buffer_deinit(&text);
+    buffer_deinit(&quoted);
+    return summary;
+}
+
 static int report_put(struct report *report, struct store_txn *txn, struct buffer *out)
 {
     const struct v1 *v1 = v1_of(report->request);
@@ -289,7 +304,6 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
     json_t *clusters = json_loadb(report->listed.data, report->listed.size, JSON_ALLOW_NUL, NULL);
     const bool whole_site = http_param_value(report->request, "cluster").size == 0;
     const uint64_t now_ms = wall_now_ms();
-    struct buffer summary = {0};
 
     for (size_t i = 0; i < json_array_size(clusters); i++) {
         json_t *cluster = json_array_get(clusters, i);
@@ -305,10 +319,9 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
     if (whole_site) {
         report_add_findings(report);
     }
-    report_put_summary(report, &summary);
     json_t *root =
-        json_pack("{s:s,s:s,s:s%,s:b,s:o,s:i,s:i,s:O,s:o}", "Datacenter", v1->config->datacenter,
-                  "Status", complete ? "ok" : "unknown", "Summary", summary.data, summary.size,
+        json_pack("{s:s,s:s,s:o,s:b,s:o,s:i,s:i,s:O,s:o}", "Datacenter", v1->config->datacenter,
+                  "Status", complete ? "ok" : "unknown", "Summary", report_summary(report),
                   "Current", replica_fitness(v1->replica) == REPLICA_FIT, "Servers",
                   servers_summary(v1->replica), "ClusterCount", counts->clusters, "HealthyCount",
                   counts->healthy, "Problems", report->problems, "Clusters", clusters);
@@ -323,7 +336,6 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
     buffer_append_text(out, failed ? "" : text);
     free(text);
     json_decref(root);
-    buffer_deinit(&summary);
     return failed ? STORE_ENOMEM : STORE_OK;
 }
 

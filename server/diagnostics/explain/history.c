@@ -168,8 +168,7 @@ static void history_read(struct history *history, struct store_txn *txn)
         }
         if (explain_moves_lock(&entry)) {
             history_see_lock(history, &entry);
-        } else if (entry.kind == JOURNAL_COMMITS_BLOCKED ||
-                   entry.kind == JOURNAL_COMMITS_UNBLOCKED) {
+        } else if (journal_is_of_commits(entry.kind)) {
             history_see_commits(history, &entry);
         }
     }

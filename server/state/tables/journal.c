@@ -288,8 +288,10 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
                          (text[JOURNAL_SERVICE].size == 0 ||
                           redact_may(caller, RESOURCE_SERVICE, text[JOURNAL_SERVICE]));
 
-    /* An entry about a former primary is made from a key and a session, like one about a lock. */
-    if (text[JOURNAL_SESSION].size == 0 && !journal_is_of_former(entry->kind)) {
+    /* An entry about a former primary or about commits is made from a key and a session, like one
+     * about a lock. */
+    if (text[JOURNAL_SESSION].size == 0 && !journal_is_of_former(entry->kind) &&
+        !journal_is_of_commits(entry->kind)) {
         if (text[JOURNAL_KEY].size > 0 && !redact_may(caller, RESOURCE_KEY, text[JOURNAL_KEY])) {
             /* In an entry without a session, the key is a Patroni leader key and the detail is that
              * key's value, so hide both. */

@@ -164,6 +164,12 @@ static inline bool journal_is_of_former(enum journal_kind kind)
     return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
 }
 
+/* Returns true if entries of this kind begin or end a period without commits. */
+static inline bool journal_is_of_commits(enum journal_kind kind)
+{
+    return kind == JOURNAL_COMMITS_BLOCKED || kind == JOURNAL_COMMITS_UNBLOCKED;
+}
+
 /* The Status of an entry about an expired session whose Patroni cluster was paused. */
 #define JOURNAL_PAUSED SLICE_LITERAL("paused")
 

@@ -197,6 +197,38 @@ static void a_backup_with_blocked_commits_needs_level_7(void **state)
     buffer_deinit(&blocked);
 }
 
+/* Returns true if a token sees the entry, when it may read everything except `denied`. */
+static bool is_seen_without(enum caller_resource denied, struct journal_entry entry)
+{
+    struct buffer encoded = {0};
+
+    permissions_put_head(&encoded, SLICE_LITERAL("accessor"), 0, true);
+    permissions_put_rule(&encoded, denied, SLICE_EMPTY, true, ACCESS_DENY);
+    struct permissions *permissions = permissions_new(buffer_slice(&encoded));
+
+    assert_non_null(permissions);
+    const bool seen = journal_redact(&(struct caller){.permissions = permissions}, &entry);
+
+    free(permissions);
+    buffer_deinit(&encoded);
+    return seen;
+}
+
+static void entries_about_commits_need_access_to_the_key_and_the_session(void **state)
+{
+    struct journal_entry entry = {.text = {[JOURNAL_KEY] = SLICE_LITERAL("service/shop/leader"),
+                                           [JOURNAL_NODE] = SLICE_LITERAL("db-1"),
+                                           [JOURNAL_STATUS] = SLICE_LITERAL("strict-mode")}};
+
+    (void)state;
+    for (entry.kind = JOURNAL_COMMITS_BLOCKED; entry.kind <= JOURNAL_COMMITS_UNBLOCKED;
+         entry.kind++) {
+        assert_true(is_seen_without(RESOURCE_SERVICE, entry));
+        assert_false(is_seen_without(RESOURCE_KEY, entry));
+        assert_false(is_seen_without(RESOURCE_SESSION, entry));
+    }
+}
+
 static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
 {
     struct journal_entry entry = {.kind = JOURNAL_LEADER_ELECTED};
@@ -260,6 +292,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(entries_have_no_rank_below_level_7),
         cmocka_unit_test(a_restore_adds_old_incidents_to_a_full_journal),
         cmocka_unit_test(a_backup_with_blocked_commits_needs_level_7),
+        cmocka_unit_test(entries_about_commits_need_access_to_the_key_and_the_session),
         cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
         cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),
     };

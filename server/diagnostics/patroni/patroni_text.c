@@ -230,6 +230,19 @@ bool patroni_can_be_critical(const char *name)
     return false;
 }
 
+/* In failsafe_mode, a primary outlasts its agent and its lock. Agents that ask Patroni then still
+ * name it, which the servers cannot see. */
+static const char *worst_fact(const struct patroni_health *health)
+{
+    if (health->worst == PATRONI_NO_PRIMARY && health->outcomes[PATRONI_COMMITS] == PATRONI_MAYBE) {
+        return "has no lock holder, but its primary may still be running";
+    }
+    if (health->worst == PATRONI_NOT_IN_DNS && health->failsafe) {
+        return "has no healthy primary in the catalog, so DNS may name none";
+    }
+    return problems[health->worst].fact;
+}
+
 void patroni_put_worst_fact(struct buffer *out, struct slice leader_key,
                             const struct patroni_health *health, uint64_t now_ms)
 {
@@ -241,7 +254,7 @@ void patroni_put_worst_fact(struct buffer *out, struct slice leader_key,
         buffer_printf(out, " has been unable to commit for at least %s.",
                       duration_round(duration_since_ms(since_ms, now_ms)).text);
     } else {
-        buffer_printf(out, " %s.", problems[health->worst].fact);
+        buffer_printf(out, " %s.", worst_fact(health));
     }
 }
 

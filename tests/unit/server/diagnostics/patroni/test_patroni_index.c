@@ -571,6 +571,22 @@ static void a_standby_cluster_is_critical_only_without_its_name(void **state)
     site_close(&site);
 }
 
+static void failsafe_mode_leaves_open_whether_the_primary_runs(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    put(&site, &actor, COMMAND_KV_SET, "config", "{\"failsafe_mode\":true}");
+    advertise(&site, &actor, "primary", "critical", false);
+    expect_verdict(&site, "warning, yes: pg0 has no healthy primary in the catalog, so DNS may "
+                          "name none.");
+    expire(&site, &actor);
+    expect_verdict(&site,
+                   "warning, maybe: pg0 has no lock holder, but its primary may still be running.");
+    site_close(&site);
+}
+
 static void old_data_gives_no_verdict(void **state)
 {
     struct site site;
@@ -629,6 +645,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_full_index_admits_former_primaries_and_refills),
         cmocka_unit_test(an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons),
         cmocka_unit_test(a_standby_cluster_is_critical_only_without_its_name),
+        cmocka_unit_test(failsafe_mode_leaves_open_whether_the_primary_runs),
         cmocka_unit_test(old_data_gives_no_verdict),
         cmocka_unit_test(a_pause_is_a_warning_after_a_day),
         cmocka_unit_test(a_critical_cluster_is_listed_before_a_brief_problem),

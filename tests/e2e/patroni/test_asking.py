@@ -36,7 +36,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
-class Member:
+class FakeMember:
     """The records and the REST API of a member. `tag` is its role in the catalog, and `response`
     overrides the fields of the API's response. With None, the API closes each connection."""
 
@@ -96,8 +96,8 @@ def pair(site, scope, first, second, **options):
     """Returns two members that give these responses. The catalog has the first as the primary."""
     tag = "master" if options.get("declared") else "replica"
     return (
-        Member(site, scope, 1, "master", first, declared=options.get("declared")),
-        Member(site, scope, 2, tag, second, **options),
+        FakeMember(site, scope, 1, "master", first, declared=options.get("declared")),
+        FakeMember(site, scope, 2, tag, second, **options),
     )
 
 
@@ -169,8 +169,8 @@ def cases(site, trusted, untrusted):
     expected["files"] = [2]
     member = case("proxy", REPLICA, newer, [], declared=True)
     member.fail("http", Type="http", Output='Get "http://%s:1/": EOF' % member.address)
-    members.append(Member(site, "standby", 1, "standby-leader", REPLICA))
-    members.append(Member(site, "standby", 2, "replica", LEADS | {"role": "standby_leader"}))
+    members.append(FakeMember(site, "standby", 1, "standby-leader", REPLICA))
+    members.append(FakeMember(site, "standby", 2, "replica", LEADS | {"role": "standby_leader"}))
     expected |= {"standby-leader.standby": [2], "master.standby": []}
     return members, expected
 
@@ -216,8 +216,8 @@ def test_a_doubt_begins_and_ends():
         # Nobody sends heartbeats for the nodes of this cluster, as with Consul's agents.
         calm = pair(site, "calm", LEADS, REPLICA)
         calm[0].lead()
-        old = Member(site, "pg", 1, "master", LEADS, agent=database)
-        new = Member(site, "pg", 2, "replica", REPLICA)
+        old = FakeMember(site, "pg", 1, "master", LEADS, agent=database)
+        new = FakeMember(site, "pg", 2, "replica", REPLICA)
         old.lead()
         asking = [server, app]
         expect([*asking, off], "master.pg", [1])

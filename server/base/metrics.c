@@ -659,6 +659,11 @@ void metrics_put_statsd(struct metrics *metrics, const char *tags, struct buffer
     for (int i = 0; metrics != NULL && i < atomic_load(&metrics->count); i++) {
         struct metrics_entry *entry = metrics->entries[i];
 
+        /* Without tags, this series would get the name of its twin that ends in the peer's ID. */
+        if (tags == NULL &&
+            slice_starts_with(slice_from_text(entry->label), SLICE_LITERAL("peer_id="))) {
+            continue;
+        }
         if (entry->enabled &&
             (entry->kind == METRIC_GAUGE ? atomic_load(&entry->set) : entry->last.count > 0)) {
             metrics_put_statsd_line(metrics, entry, tags, out);

@@ -140,7 +140,7 @@ static void statsd_transmit(struct daemon_statsd *statsd, const struct sockaddr 
     const char *end;
     int error = fd < 0 ? errno : 0;
 
-    while (error == 0 &&
+    while (fd >= 0 &&
            (end = memrchr(rest.data, '\n', rest.size < packet_bytes ? rest.size : packet_bytes)) !=
                NULL) {
         const size_t size = (size_t)(end + 1 - rest.data);

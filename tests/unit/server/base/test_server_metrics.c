@@ -377,6 +377,29 @@ static void threads_that_count_at_once_lose_nothing_across_intervals(void **stat
     metrics_free(metrics);
 }
 
+static void plain_statsd_gets_a_peers_series_once(void **state)
+{
+    struct metrics *metrics = new_metrics(NULL, NULL, 0);
+    struct buffer plain = {0}, tagged = {0};
+
+    (void)state;
+    metrics_count(metrics, metrics_add(metrics, METRIC_COUNTER, "logs.a", "", "help"), 1);
+    metrics_count(metrics, metrics_add(metrics, METRIC_COUNTER, "logs", "peer_id=a", "help"), 1);
+    metrics_rotate(metrics, 1000 + METRICS_INTERVAL_MS, 0);
+    metrics_put_statsd(metrics, NULL, &plain);
+    metrics_put_statsd(metrics, "", &tagged);
+    buffer_append_char(&plain, '\0');
+    buffer_append_char(&tagged, '\0');
+    const char *first = strstr(plain.data, "consul.logs.a:");
+
+    assert_non_null(first);
+    assert_null(strstr(first + 1, "consul.logs.a:"));
+    assert_non_null(strstr(tagged.data, "|#peer_id:a"));
+    buffer_deinit(&tagged);
+    buffer_deinit(&plain);
+    metrics_free(metrics);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -385,6 +408,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_gauge_is_shown_from_when_it_was_set_and_keeps_its_value),
         cmocka_unit_test(a_gauge_ends_when_its_value_is_not_known_any_more),
         cmocka_unit_test(labels_appear_in_both_formats),
+        cmocka_unit_test(plain_statsd_gets_a_peers_series_once),
         cmocka_unit_test(prometheus_sees_totals_over_all_intervals),
         cmocka_unit_test(quantiles_are_accurate_to_a_quarter_at_any_scale),
         cmocka_unit_test(extreme_values_are_handled),

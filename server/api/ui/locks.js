@@ -19,6 +19,8 @@ import {
 const COLOURS = ["#1f66c1", "#0b7a62", "#8447b8", "#a85a00", "#4d6a16", "#b03a78", "#46607a"];
 const RANGES = { "15m": 0.25, "1h": 1, "6h": 6, "24h": 24, "168h": 168, "720h": 720 };
 const BAND_PARTS = 200; // A band shows at most this many of the latest spans and markers.
+// These kinds of journal entry get no marker.
+const UNMARKED = /^(lock-acquired|lock-refused|commits-unblocked|(former-)?primary-)/;
 
 /** The API paths that list the locked keys and the sessions. */
 export const HELD = ["internal/ui/locks", "session/list"];
@@ -294,9 +296,10 @@ export function lock(view) {
     [`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]],
     (response, held) => {
       const { Spans = [], Events = [] } = response ?? {};
-      const marks = Events.filter(
-        (event) => !/^(lock-acquired|lock-refused|commits-unblocked|(former-)?primary-)/.test(event.Entry.Kind),
-      ).map((event) => ({ ...event.Entry, Summary: event.Summary }));
+      const marks = Events.filter((event) => !UNMARKED.test(event.Entry.Kind)).map((event) => ({
+        ...event.Entry,
+        Summary: event.Summary,
+      }));
       const seconds = (span) =>
         span.Current && span.From
           ? Math.max(0, now() - Date.parse(span.From)) / 1000

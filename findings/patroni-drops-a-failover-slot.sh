@@ -25,7 +25,7 @@ apt="$apt -o Dir::State::lists=$directory/lists -o Dir::Cache=$directory"
         apt-get install -qq --yes --download-only --reinstall --no-install-recommends \
             -o Debug::NoLocking=true -o Dir::Cache::archives="$directory" \
             python3-dateutil python3-psutil python3-psycopg2 python3-requests python3-urllib3 python3-yaml &&
-        micromamba create -qy -p "$directory/pg" -c conda-forge --always-copy postgresql=18.6
+        CONDA_PKGS_DIRS="$directory/pkgs" micromamba create -qy -p "$directory/pg" -c conda-forge --always-copy postgresql=18.6
 } >apt.log 2>&1 || { cat apt.log; exit 1; }
 for package in *.deb; do dpkg-deb -x "$package" .; done
 LD_LIBRARY_PATH=$(echo "$directory"/lib/*-linux-gnu* "$directory"/usr/lib/*-linux-gnu* | tr ' ' :)

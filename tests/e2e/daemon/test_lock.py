@@ -35,7 +35,7 @@ def test_the_job_is_stopped_when_renewals_hang(tmp_path):
         assert "The session was not renewed for %d s" % TTL_S in process.log()
 
 
-def test_the_lock_is_released_if_all_processes_get_sigterm(tmp_path):
+def test_the_lock_is_released_if_the_job_and_the_helpers_get_sigterm(tmp_path):
     """systemd stops a unit in this way. The end of a helper is then no loss of contact."""
     with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
         children = pathlib.Path("/proc/%d/task/%d/children" % (process.pid, process.pid))

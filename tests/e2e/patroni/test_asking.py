@@ -227,7 +227,8 @@ def test_a_doubt_begins_and_ends():
         database.kill()
         expect([off], "master.pg", [])
         expect(asking, "master.pg", [1])
-        assert "DNS is corrected: It names pg/pg1 on " + database.name in app.cli("status").stdout
+        text = "DNS is corrected: It names pg/pg1 on " + database.name
+        wait_for("the correction", lambda: text in app.cli("status").stdout)
         assert "adding an instance to the primary's name" in app.log()
         assert counter(app, "primary_corrections") >= 1 and counter(off, "primary_polls") == 0
         assert not calm[0].requests and not calm[1].requests
@@ -253,7 +254,7 @@ def test_a_doubt_begins_and_ends():
         old.response, new.response = None, LEADS | {"timeline": 2}
         server.kill()
         expect([app], "master.pg", [2])
-        assert "It names pg/pg2" in app.cli("status").stdout
+        wait_for("the correction", lambda: "It names pg/pg2" in app.cli("status").stdout)
         assert named(off, "master.pg") == []
 
 
@@ -284,7 +285,9 @@ def test_an_agent_of_a_large_site_asks_less_often():
     with large_cluster(300) as site:
         old, _ = pair(site, "pg", REPLICA, None)
         expect(site.servers[:1], "master.pg", [])
+        deadline = time.monotonic() + 120
         while len(old.requests) < 3:  # The name must not flap between two responses.
+            assert time.monotonic() < deadline
             assert named(site.servers[0], "master.pg") == []
             time.sleep(0.1)
         assert old.requests[2] - old.requests[0] > 2 * 300 / 20 - 5

@@ -901,7 +901,6 @@ static void checks_keep_their_status_over_a_restart(void **state)
     assert_string_equal(catalog_check_has(fixture, "node1", "service:s"), "critical: ");
 }
 
-/* Without its agent, Patroni would lose the lock. */
 /* A check that succeeds while its `listener` is open. It runs only when the test says so. */
 struct flaky {
     struct fixture *fixture;
@@ -996,6 +995,7 @@ static void only_a_new_check_takes_its_first_result_at_once(void **state)
     assert_int_equal(close(flaky.listener), 0);
 }
 
+/* Without its agent, Patroni would lose the lock. */
 static void an_unreadable_directory_is_reported_and_skipped(void **state)
 {
     struct fixture *fixture = *state;

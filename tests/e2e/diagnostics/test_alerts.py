@@ -3,6 +3,7 @@ import contextlib
 import json
 import pathlib
 import re
+import shutil
 import subprocess
 
 import pytest
@@ -109,8 +110,13 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
         for number in range(104):
             one.store("large/%d" % number, "v" * 512000)
         fire("StateLarge")
-        disk.fill(80 * 1024)  # The alert fires below an eighth of this volume.
-        fire("DiskFilling")
+
+        def keep_disk_full():
+            """The alert fires below an eighth of this volume. A snapshot can free space again."""
+            if shutil.disk_usage(disk.path).free > 100 << 20:
+                disk.fill(80 * 1024)
+
+        fire("DiskFilling", keep_disk_full)
         disk.clear()
 
         def hand_over():

@@ -34,7 +34,6 @@ static const struct kind {
     enum severity severity;
     unsigned flags;
     const char *summary, *advice;
-    const char *leaderless_advice; /* replaces advice that cannot work without a quorum, or NULL */
 } kinds[AUDIT_KINDS] = {
     [AUDIT_SECOND_CLUSTER] =
         {"second-cluster", CRITICAL, QUICK | PUBLIC | REPORTED,
@@ -55,8 +54,7 @@ static const struct kind {
          "unless they are templates, and restart its agent."},
     [AUDIT_SERVER_DOWN] = {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
                            "Start the server or fix its network. If it is permanently lost, remove "
-                           "it with proconsul force-leave.",
-                           "Start the server or fix its network."},
+                           "it with proconsul force-leave."},
     [AUDIT_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
                            "%s is running, but has no link to the leader.",
                            "It relays its requests through another server. Check the network and "
@@ -124,8 +122,7 @@ static const struct kind {
                                       "lost, remove its servers with proconsul force-leave -wan."},
     [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
                              "Start the agent or fix its network. If the host is permanently lost, "
-                             "remove it with proconsul force-leave.",
-                             "Start the agent or fix its network."},
+                             "remove it with proconsul force-leave."},
     [AUDIT_HOST_REMOVED] =
         {"host-removed", WARNING, 0,
          "The agent on %n still runs, although its host was removed from the site.",
@@ -542,15 +539,23 @@ static const char *source_of(const struct kind *kind)
     return kind->flags & QUICK ? "quick" : "audit";
 }
 
+/* force-leave needs a quorum, so the advice omits it while there is no leader. */
+static const char *advice_of(const struct kind *kind, bool leaderless)
+{
+    if (leaderless && kind == &kinds[AUDIT_SERVER_DOWN]) {
+        return "Start the server or fix its network.";
+    }
+    if (leaderless && kind == &kinds[AUDIT_MEMBER_FAILED]) {
+        return "Start the agent or fix its network.";
+    }
+    return kind->advice;
+}
+
 /* Appends one finding for `count` rows that differ only in their node. */
 static void put_finding(struct buffer *out, const struct row *rows, size_t count, bool leaderless)
 {
-    const char *advice = rows->kind->advice;
     char code[64];
 
-    if (leaderless && rows->kind->leaderless_advice != NULL) {
-        advice = rows->kind->leaderless_advice;
-    }
     (void)snprintf(code, sizeof(code), "%s%s", rows->kind->code,
                    problem_text(rows->finding, "Status").data);
     json_open(out, '{');
@@ -558,7 +563,7 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     json_member_text(out, "Severity", severity_names[rows->severity]);
     json_member_text(out, "Source", source_of(rows->kind));
     put_text(out, "Summary", rows->kind->summary, rows, count);
-    put_text(out, "Advice", advice, rows, count);
+    put_text(out, "Advice", advice_of(rows->kind, leaderless), rows, count);
     json_member_open(out, "Nodes", '[');
     for (size_t i = 0; i < count && rows[i].node.size > 0; i++) {
         json_next(out);

@@ -10,6 +10,7 @@ import grpc
 import h2.config
 import h2.connection
 import h2.events
+import h2.settings
 import pytest
 from google.protobuf import json_format
 
@@ -373,6 +374,10 @@ def test_unread_output_is_charged_to_its_address_until_the_connection_closes():
         server = cluster.wait_leader()
         register(server, "db", "bulky", Check={"Name": "c", "Output": "a" * 500_000})
         greedy = Peer(server, cluster.network + "101")
+        # The server closes a connection that exceeds its budget while its socket is full. These
+        # responses never fill the socket, however slowly the test reads.
+        greedy.session.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1})
+        greedy.ping()
         streams = [greedy.subscribe("bulky") for _ in range(600)]
         wait_for(
             "all responses", lambda: {*greedy.ping().bodies, *greedy.statuses} == set(streams), 60

@@ -23,7 +23,8 @@ pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs 
 chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf
 mkdocs-material python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
-etcd-client python3-etcd jq ansible-core ansible-lint libfaketime python3-matplotlib"
+etcd-client python3-etcd jq ansible-core ansible-lint openssh-server sudo libfaketime
+python3-matplotlib"
 
 fail() {
     echo "run.sh: $*" >&2

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 BUILD = os.path.dirname(BINARY)
 ENV = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8", "container": "test"}
 TARGETS = "basic multi-user network network-online shutdown sockets sysinit"
-SERVICES = "patroni patroni@ pgbouncer prometheus"  # These are copied from this system.
+SERVICES = "patroni patroni@ pgbouncer prometheus ssh"  # These are copied from this system.
 
 # Records each end of the agent in its log. The unit counts status 1 as a success and restarts the
 # agent, so only MAINPID, which is empty after an exit, shows whether a command has stopped it.

@@ -1,175 +1,18 @@
 """Follows docs/how-to/ansible.md with Debian's Ansible, the Debian package, systemd and real
-Patroni. Ansible runs outside the hosts, and a script stands in for ssh. The tests that take `site`
-share one site, and each leaves it healthy."""
-import contextlib
-import json
+Patroni. The tests that take `site` share one site, and each leaves it healthy."""
 import os
-import pathlib
 import re
 import shutil
-import subprocess
-import types
 
 import pytest
 
-from harness import PATIENT, ROOT, database, run_program, systemd, wait_for
-from harness.database import CREATE_TABLE, Inserter
-from harness.guides import TUTORIAL, GuideHost, GuideSite, guide
+from harness import ROOT, run_program, systemd, wait_for
+from harness.ansible import AGENT_ONLY, CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
+from harness.guides import TUTORIAL, guide
 from harness.network import SUBNET
 from harness.releases import former
-from images import build_image
 
 pytestmark = pytest.mark.deep
-
-# The last two arguments are the host and the command. Status 255 means that it is unreachable.
-SSH = """#!/bin/sh
-shift $(($# - 2))
-pid=$(cat "$0-$1") || exit 255
-exec env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 nsenter -at "$pid" sh -c "$2"
-"""
-CREATE = (
-    "proconsul site create -server db-11={0}11,db-12={0}12,db-13={0}13 "
-    "-database db-11,db-12,db-13 -scope patroni -service db-replica -app app-21"
-).format(SUBNET)
-# These options save time in the runs that do not concern the packages or other programs.
-AGENT_ONLY = " -e 'proconsul_dnsmasq=false proconsul_pgbouncer=false proconsul_patroni_dir='"
-FILES_ONLY = AGENT_ONLY + " -e proconsul_package="
-# A busy test machine must not make the servers unhealthy.
-SERVERS = "performance { raft_multiplier = %(raft_multiplier)d }\n" % PATIENT["performance"]
-LOGIN = {"password": "PASSWORD", "connect_timeout": 0}
-
-
-class EmptyHost(GuideHost):
-    """A host without Proconsul, on which apt works. It loses its disk when it is powered off."""
-
-    def provision(self):
-        shutil.rmtree(self.directory, ignore_errors=True)
-        for path in ("etc/proconsul.d", "etc/patroni", "run/postgresql"):
-            (self.directory / path).mkdir(parents=True)
-        shutil.chown(self.directory / "run/postgresql", "postgres")
-
-    def mounts(self):
-        return {path: point for path, point in super().mounts().items() if point != "/var/lib"}
-
-    def ssh_files(self):
-        directory = pathlib.Path(self.host.site.dir)
-        return [directory / ("ssh-" + name) for name in (self.name, self.address)]
-
-    def boot(self):
-        super().boot()
-        self.run("rm -f /usr/sbin/policy-rc.d /etc/resolv.conf; touch /etc/resolv.conf")
-        if self is not self.owner.app:
-            self.run("rm -rf /var/lib/apt/lists/*")  # Every use of apt would parse them again.
-        # Ansible's backup of a file fails to copy its attributes out of the overlay's lower layer.
-        self.run("touch /etc/pgbouncer/pgbouncer.ini")
-        for path in self.ssh_files():
-            path.write_text(str(self.host.systemd.pid))
-
-    def kill(self):
-        for path in self.ssh_files():
-            path.unlink(missing_ok=True)
-        super().kill()
-
-    def start_patroni(self, scope):
-        self.configure_patroni({})
-        self.run(
-            f"""cp /etc/patroni/config.yml /etc/patroni/{scope}.d
-            sed -i s,config.yml,{scope}.d, /lib/systemd/system/patroni.service
-            systemctl daemon-reload; systemctl start patroni"""
-        )
-
-    def started(self, unit="proconsul.service"):
-        return int(self.run("systemctl show --value -p ActiveEnterTimestampMonotonic " + unit))
-
-    def keyring(self):
-        return json.loads(self.run("cat /var/lib/proconsul/serf/local.keyring"))
-
-
-class ManagedSite(GuideSite):
-    host_class = EmptyHost
-
-    def __init__(self, image):
-        super().__init__()
-        self.site.image, self.path = image, self.app.directory / "site"
-        self.secrets = set()
-        for host in self.running:
-            host.boot()
-        self.app.run("cp /opt/proconsul_*.deb .; dpkg-deb -x proconsul_*.deb unpacked")
-        pathlib.Path(self.site.dir, "ssh").write_text(SSH)
-        pathlib.Path(self.site.dir, "ssh").chmod(0o755)
-
-    def create(self, command):
-        self.app.run(command)
-        self.operator = (self.path / "operator.token").read_text().strip()
-        self.management = (self.path / "management.token").read_text().strip()
-
-    def command(self, arguments):
-        return self.app.run("proconsul site " + arguments, self.management)
-
-    def write(self, name, text):
-        (self.path / name).parent.mkdir(parents=True, exist_ok=True)
-        (self.path / name).write_text(text)
-        self.command("generate")
-
-    def gossip_key(self):
-        return json.loads((self.path / "secrets.json").read_text())["gossip_key"]
-
-    def play(self, options="", fails=False):
-        """Runs the packaged playbook verbosely, and returns its output, which has no secret."""
-        command = guide("ansible", "deploy", **{"/usr/": "unpacked/usr/"}).strip()
-        done = run_program(
-            ["sh", "-c", "%s -vvv --diff %s" % (command, options)],
-            cwd=self.app.directory,
-            env={
-                **systemd.ENV,
-                "HOME": self.site.dir,
-                "ANSIBLE_PYTHON_INTERPRETER": "/usr/bin/python3",
-                "ANSIBLE_REMOTE_USER": "root",
-                "ANSIBLE_SSH_EXECUTABLE": self.site.dir + "/ssh",
-                "ANSIBLE_SSH_TRANSFER_METHOD": "piped",
-            },
-            input="",
-            stderr=subprocess.STDOUT,
-            timeout=900,
-        )
-        failures = re.findall(r"(?ms)^(?:fatal|failed|ERROR).*?(?:^}|\Z)", done.stdout)
-        assert (done.returncode != 0) == fails, "\n".join(failures) or done.stdout[-3000:]
-        self.secrets |= {self.gossip_key(), self.management, "PRIVATE KEY"}
-        assert not [secret for secret in self.secrets if secret in done.stdout]
-        assert not re.search(r"\bsite:\w+:", done.stdout)
-        return done.stdout
-
-    def starts(self, unit="proconsul.service"):
-        return {host: host.started(unit) for host in self.running}
-
-    @contextlib.contextmanager
-    def writing(self, pooled=True):
-        """Like undisturbed(), and also fails if any insert of an application fails or is lost."""
-
-        def connect():
-            if pooled:
-                return database.connect(
-                    self.app.host, "127.0.0.1", port=6432, dbname="shop", **LOGIN
-                )
-            return database.connect(self.app.host, primary.address, **LOGIN)
-
-        with self.undisturbed() as primary:
-            primary.sql("DROP TABLE IF EXISTS t; " + CREATE_TABLE)
-            members = [types.SimpleNamespace(address="0.0.0.0")]
-            with Inserter(members, connect, pause=lambda: 0.2) as writer:
-                yield primary
-                writer.wait_progress()
-            assert writer.errors == 0
-            assert int(primary.sql("SELECT count(*) FROM t")) == len(writer.commits)
-
-
-@pytest.fixture(name="image", scope="module")
-def image_fixture(tmp_path_factory):
-    return build_image(tmp_path_factory)
-
-
-def changed_hosts(output):
-    return set(re.findall(r"(?m)^(\S+) +: ok=\d+ +changed=[1-9]", output))
 
 
 def test_the_role_passes_ansible_lint(tmp_path):
@@ -181,8 +24,8 @@ def test_the_role_passes_ansible_lint(tmp_path):
     )
 
 
-def test_three_commands_give_eleven_empty_hosts_their_agents(image):
-    with ManagedSite(image) as site:
+def test_three_commands_give_eleven_empty_hosts_their_agents():
+    with ManagedSite() as site:
         for host in site.hosts:
             assert host.attempt("command -v proconsul").returncode != 0
         site.app.run(guide("ansible", "install"))
@@ -195,8 +38,8 @@ def test_three_commands_give_eleven_empty_hosts_their_agents(image):
             assert (host.config_dir / "host.hcl").stat().st_mode & 0o777 == 0o600
 
 
-def test_upgrade_a_site_of_the_last_release(image):
-    with ManagedSite(image) as site:
+def test_upgrade_a_site_of_the_last_release():
+    with ManagedSite() as site:
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
             install -s {site.program(former())} former/usr/bin/proconsul
@@ -229,21 +72,13 @@ def test_upgrade_a_site_of_the_last_release(image):
 
 
 @pytest.fixture(name="site", scope="module")
-def create_site(image):
-    with ManagedSite(image) as site:
-        site.app.run(guide("ansible", "install"))
-        site.create(CREATE + " -dbname shop=postgres")
-        site.write("group_vars/proconsul.yml", guide("ansible", "proconsul.yml"))
-        site.write("local/servers.hcl", SERVERS)
-        for host in site.of("db"):
-            site.write("local/hosts/%s.hcl" % host.name, TUTORIAL["db-replica.hcl"])
-        for path in ("/etc/resolv.conf", "/etc/pgbouncer/userlist.txt"):
-            site.app.host.path(path).write_text(TUTORIAL[path])
+def create_site():
+    with ManagedSite() as site:
+        site.describe()
         assert len(changed_hosts(site.play("--check"))) == 4
         assert not [name for host in site.of("db") for name in os.listdir(host.config_dir)]
         site.play()
-        for host in site.of("db"):
-            host.start_patroni("patroni")
+        site.start_patroni()
         yield site
 
 

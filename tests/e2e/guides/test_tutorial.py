@@ -12,10 +12,10 @@ import pytest
 from harness import ROOT, Site, blocks, run_program, systemd, wait_for
 from harness.database import pg_bin
 from harness.guides import TUTORIAL, GuideSite, guide
+from harness.images import PAGE, STEPS, build_image
 from harness.network import SUBNET
 from harness.recent_patroni import recent_patroni
 from harness.site_files import succeed
-from images import PAGE, STEPS, build_image
 
 FILES = re.findall(r"```(?!sh )\w+ (\S+)", STEPS)
 VERSION = pathlib.Path(pg_bin()).parent.name
@@ -107,8 +107,8 @@ def wait_output(host, script, pattern):
 
 
 @pytest.fixture(name="image", scope="module")
-def image_fixture(tmp_path_factory):
-    return build_image(tmp_path_factory)
+def image_fixture():
+    return build_image()
 
 
 @pytest.fixture(name="site")

@@ -96,7 +96,7 @@ ENTRIES = [
     (check_docs.check_metrics, "server/daemon/daemon_loss.c", "net.packet_loss"),
     (check_docs.check_metrics, "server/daemon/server/wan_routes.c", "wan.datacenter.requests"),
     (check_docs.check_findings, FINDINGS_PAGE, "dns-ttl"),
-    (check_docs.check_findings, "server/diagnostics/audit/audit_findings.c", "dns-ttl"),
+    (check_docs.check_findings, "server/diagnostics/doctor/doctor_findings.c", "dns-ttl"),
     (check_docs.check_alerts, METRICS_PAGE, "ProconsulDown"),
 ]
 

@@ -55,9 +55,9 @@ static void print_count(json_int_t count, const char *noun)
     (void)printf("%" JSON_INTEGER_FORMAT " %s%s", count, noun, count == 1 ? "" : "s");
 }
 
-static void print_audit(const json_t *audit)
+static void print_result(const json_t *diagnosis)
 {
-    const json_t *findings = json_object_get(audit, "Findings");
+    const json_t *findings = json_object_get(diagnosis, "Findings");
     json_int_t problems = 0;
 
     for (size_t i = 0; i < json_array_size(findings); i++) {
@@ -72,9 +72,9 @@ static void print_audit(const json_t *audit)
         print_count(problems, "problem");
     }
     (void)printf(" found. Audited ");
-    print_count(json_integer_value(json_object_get(audit, "Hosts")), "host");
+    print_count(json_integer_value(json_object_get(diagnosis, "Hosts")), "host");
     (void)printf(" and ");
-    print_count(json_integer_value(json_object_get(audit, "Clusters")), "Patroni cluster");
+    print_count(json_integer_value(json_object_get(diagnosis, "Clusters")), "Patroni cluster");
     (void)printf(".\n");
 }
 
@@ -123,21 +123,21 @@ int cli_doctor(const struct cli_call *call)
         (void)snprintf(path + strlen(path), sizeof(path) - strlen(path), "&settle=%" PRId64 "ns",
                        cli_option_duration(call, "settle", 0));
     }
-    json_t *audit = cli_fetch_next(call, path, DOCTOR_TIMEOUT_S, &response, &err);
-    json_t *findings = json_object_get(audit, "Findings");
+    json_t *diagnosis = cli_fetch_next(call, path, DOCTOR_TIMEOUT_S, &response, &err);
+    json_t *findings = json_object_get(diagnosis, "Findings");
 
     if (!json_is_array(findings)) {
-        json_decref(audit);
+        json_decref(diagnosis);
         return cli_fail_diagnosis(call, "auditing the site", response.status, err.text);
     }
     const int status = doctor_filter(call, findings);
 
     if (cli_wants_json(call)) {
-        (void)json_object_set_new(audit, "Status", json_string(statuses[status]));
-        cli_print_json(audit);
+        (void)json_object_set_new(diagnosis, "Status", json_string(statuses[status]));
+        cli_print_json(diagnosis);
     } else {
-        print_audit(audit);
+        print_result(diagnosis);
     }
-    json_decref(audit);
+    json_decref(diagnosis);
     return status;
 }

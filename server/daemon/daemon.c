@@ -397,7 +397,7 @@ void daemon_drain(void *context)
 
     /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
-    daemon_stop_audit(daemon);
+    daemon_stop_doctor(daemon);
     http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_end_loop, daemon);
     v1_left(&daemon->v1);
     /* End the blocking queries that the agent serves itself, such as /v1/event/list. */
@@ -640,7 +640,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     log_write(LOG_INFO, "agent", "Starting Proconsul: version=%s node=%s id=%s", PROCONSUL_VERSION,
               config->node_name, daemon->node_id_text);
     if (daemon_metrics_start(daemon, err) != 0 || daemon_security_start(daemon, err) != 0 ||
-        daemon->role->start(daemon->context, err) != 0 || daemon_start_audit(daemon, err) != 0) {
+        daemon->role->start(daemon->context, err) != 0 || daemon_start_doctor(daemon, err) != 0) {
         return -1;
     }
     if (config->pid_file != NULL) {
@@ -705,7 +705,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     const bool guarded = process_guard_start(daemon_stop_signalled, &life);
     daemon_watches_set(daemon, NULL);
     daemon_files_stop(daemon);
-    daemon_stop_audit(daemon);
+    daemon_stop_doctor(daemon);
     role->stop(context);
     buffer_deinit(&daemon->unapplied);
     if (guarded) {

@@ -18,7 +18,7 @@
 #include "server/base/metrics.h"
 #include "server/config/config.h"
 #include "server/daemon/client_certificate.h"
-#include "server/diagnostics/audit/audit_responder.h"
+#include "server/diagnostics/doctor/doctor_responder.h"
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
@@ -137,8 +137,8 @@ struct daemon {
     struct daemon_statsd statsd[2]; /* for the two config.statsd_addresses */
     struct trust trust;             /* authentication settings of the server port */
     struct daemon_loss loss;
-    struct audit_responder responder; /* Its loop is NULL unless it is running. */
-    struct buffer unapplied;          /* the keys whose change at the last reload needs a restart */
+    struct doctor_responder responder; /* Its loop is NULL unless it is running. */
+    struct buffer unapplied; /* the keys whose change at the last reload needs a restart */
     bool reload_failed;
     struct http_tls https;
     struct daemon_auto_encrypt auto_encrypt;

@@ -94,7 +94,7 @@ void daemon_on_gossip(void *context, const struct gossip_event *event)
     if (event->type == GOSSIP_EVENT_RESPONSE) {
         v1_keyring_hear(&daemon->v1, false, event);
     } else if (event->type == GOSSIP_EVENT_DIRECT) {
-        daemon_audit_hear(daemon, event->name, event->payload);
+        daemon_doctor_hear(daemon, event->name, event->payload);
     } else if (event->type == GOSSIP_EVENT_KEYRING && daemon->v1.wan != NULL) {
         wan_lan_keys_changed(daemon->v1.wan);
     }

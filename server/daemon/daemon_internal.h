@@ -38,17 +38,17 @@ struct events *daemon_events_new(struct daemon *daemon);
  * - A query response goes to the keyring request that is waiting for it. */
 void daemon_on_gossip(void *context, const struct gossip_event *event);
 
-/* --- daemon_audit.c --- */
+/* --- daemon_doctor.c --- */
 
 /* Lets this agent take part in audits of the site, and lets a server run them. Call it after
  * the role has started.
  * Returns 0, or -1 with `err` set. */
-int daemon_start_audit(struct daemon *daemon, struct errmsg *err);
+int daemon_start_doctor(struct daemon *daemon, struct errmsg *err);
 /* Fails the requests that wait for an audit, and abandons this agent's reports. Call it before any
  * other component stops. It is safe to call twice. */
-void daemon_stop_audit(struct daemon *daemon);
-/* Handles an untrusted gossip datagram of an audit (enum audit_message). */
-void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice message);
+void daemon_stop_doctor(struct daemon *daemon);
+/* Handles an untrusted gossip datagram of an audit (enum doctor_message). */
+void daemon_doctor_hear(struct daemon *daemon, struct slice sender, struct slice message);
 
 /* --- daemon_metrics.c --- */
 

@@ -21,7 +21,7 @@ enum {
     DOUBT_READ_MS = 900,
     DOUBT_REVISE_MS = 250,
     /* An audit waits at most this long for its requests. A later audit can use their results. */
-    DOUBT_AUDIT_WAIT_MS = 4000,
+    DOUBT_DOCTOR_WAIT_MS = 4000,
     DOUBT_FAILURE_MS = 10 * 60 * 1000, /* A failed request is reported for this long. */
 };
 
@@ -75,8 +75,8 @@ struct doubt {
     uint64_t lost_ms; /* since when the agent has been out of contact, or 0 */
     bool in_contact;  /* It is in contact, or has only just lost it. */
     bool in_doubt;
-    bool audits; /* The next requests go to all members. */
-    uint64_t audit_until_ms;
+    bool asks_all; /* The next requests go to all members. */
+    uint64_t doctor_until_ms;
     uint64_t poll_ms;          /* when the next requests are due, or 0 if none are planned */
     uint64_t interval_ms;      /* the time between two of them */
     struct buffer corrections; /* what DNS uses */
@@ -204,12 +204,12 @@ static void doubt_poll(struct doubt *doubt, uint64_t now_ms)
     }
     LIST_FOREACH(endpoint, &doubt->endpoints, entry)
     {
-        if (due && (endpoint->wanted || doubt->audits)) {
+        if (due && (endpoint->wanted || doubt->asks_all)) {
             endpoint_poll(endpoint);
         }
     }
     if (due) {
-        doubt->audits = false;
+        doubt->asks_all = false;
     }
     const size_t agent_count = doubt->options.count_agents(doubt->options.context, &rank);
 
@@ -610,7 +610,7 @@ static void doubt_on_timer(uv_timer_t *timer)
     }
     doubt_publish(doubt, corrections);
     uint64_t wait_ms = DOUBT_REVISE_MS;
-    const bool polls = doubt->in_doubt || doubt->audits;
+    const bool polls = doubt->in_doubt || doubt->asks_all;
 
     if (polls) {
         doubt_poll(doubt, now_ms);
@@ -646,19 +646,19 @@ struct slice doubt_corrections(const struct doubt *doubt)
 
 /* --- the audit --- */
 
-void doubt_audit(struct doubt *doubt)
+void doubt_ask_for_doctor(struct doubt *doubt)
 {
     if (doubt != NULL && !LIST_EMPTY(&doubt->endpoints)) {
-        doubt->audits = true;
-        doubt->audit_until_ms = uv_now(doubt->options.loop) + DOUBT_AUDIT_WAIT_MS;
+        doubt->asks_all = true;
+        doubt->doctor_until_ms = uv_now(doubt->options.loop) + DOUBT_DOCTOR_WAIT_MS;
         (void)uv_timer_start(&doubt->timer, doubt_on_timer, 0, 0); /* Cannot fail. */
     }
 }
 
-bool doubt_is_auditing(const struct doubt *doubt)
+bool doubt_doctor_is_waiting(const struct doubt *doubt)
 {
-    return doubt != NULL && uv_now(doubt->options.loop) < doubt->audit_until_ms &&
-           (doubt->audits || doubt->request_count > 0);
+    return doubt != NULL && uv_now(doubt->options.loop) < doubt->doctor_until_ms &&
+           (doubt->asks_all || doubt->request_count > 0);
 }
 
 /* Returns why the agent cannot ask the instance's member, or NULL. */

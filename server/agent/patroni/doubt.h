@@ -75,10 +75,10 @@ struct slice doubt_corrections(const struct doubt *doubt);
 
 /* Sends one request to each member in this agent's next slot, even without a doubt. Accepts NULL.
  */
-void doubt_audit(struct doubt *doubt);
+void doubt_ask_for_doctor(struct doubt *doubt);
 /* Returns true while it is worth waiting for those requests, which is for a few seconds at most.
  * Accepts NULL. */
-bool doubt_is_auditing(const struct doubt *doubt);
+bool doubt_doctor_is_waiting(const struct doubt *doubt);
 /* Returns true if the agent cannot ask a running member. It then appends the member and the reason
  * to `detail`, and sets `*node` and `*service`, which are valid until the next event loop
  * iteration. Accepts NULL. */

@@ -5,7 +5,7 @@
 import { callApi, card, clock, count, h } from "./parts.js";
 
 const SHOWN = 20; // findings that the card lists
-const AUDIT_MINUTES = 10; // All open pages together cause one audit per server in this time.
+const DOCTOR_MINUTES = 10; // All open pages together cause one audit per server in this time.
 const SEVERITIES = ["critical", "warning", "info"];
 // The page follows the status of the Patroni clusters and the critical checks anyway, so it
 // replaces these older findings of the audit.
@@ -21,7 +21,7 @@ async function run(view, maxAge) {
   const own = Object.assign(audit, { running: true });
   try {
     const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}`);
-    Object.assign(own, { result: data, error: null, dueMs: Date.now() + AUDIT_MINUTES * 60000 });
+    Object.assign(own, { result: data, error: null, dueMs: Date.now() + DOCTOR_MINUTES * 60000 });
   } catch (error) {
     Object.assign(own, { error: error.message, dueMs: Date.now() + 60000 });
   }
@@ -56,7 +56,7 @@ export function findingsCard(view, site, current, failing) {
   const token = sessionStorage.getItem("token");
   if (audit.token !== token) audit = { token, dueMs: 0 };
   if (available && !audit.running && Date.now() >= audit.dueMs)
-    run(view, audit.result ? `${AUDIT_MINUTES}m` : "1m");
+    run(view, audit.result ? `${DOCTOR_MINUTES}m` : "1m");
   const asRow = (one) => [one.Severity, one.Summary, one.Advice];
   const rows = [
     ...current,

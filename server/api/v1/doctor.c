@@ -7,10 +7,10 @@
 #include "kv/util/units.h"
 #include "server/api/v1/v1.h"
 #include "server/base/duration.h"
-#include "server/diagnostics/audit/audit.h"
+#include "server/diagnostics/doctor/doctor.h"
 
 struct doctor_request {
-    struct audit_waiter waiter;
+    struct doctor_waiter waiter;
     struct http_request *request;
 };
 
@@ -18,11 +18,11 @@ static void doctor_reply(struct http_request *request, bool quick)
 {
     struct buffer json = {0};
 
-    (quick ? audit_put_quick : audit_put_result)(v1_of(request)->audit, &request->caller, &json);
+    (quick ? doctor_put_quick : doctor_put_result)(v1_of(request)->doctor, &request->caller, &json);
     http_reply_json_take(request, &json);
 }
 
-static void doctor_on_done(struct audit_waiter *waiter, bool finished)
+static void doctor_on_done(struct doctor_waiter *waiter, bool finished)
 {
     struct doctor_request *pending = CONTAINER_OF(waiter, struct doctor_request, waiter);
     struct http_request *request = pending->request;
@@ -44,7 +44,7 @@ static void doctor_on_cancel(struct http_request *request)
     struct doctor_request *pending = request->state;
 
     if (pending != NULL) {
-        audit_cancel(v1_of(request)->audit, &pending->waiter);
+        doctor_cancel(v1_of(request)->doctor, &pending->waiter);
         request->state = NULL;
         free(pending);
     }
@@ -67,7 +67,7 @@ static bool doctor_read_duration(struct http_request *request, const char *name,
     return true;
 }
 
-static void doctor_wait(struct http_request *request, uint64_t settle_ms)
+static void doctor_start_request(struct http_request *request, uint64_t settle_ms)
 {
     struct doctor_request *pending = malloc(sizeof(*pending));
 
@@ -79,7 +79,7 @@ static void doctor_wait(struct http_request *request, uint64_t settle_ms)
                                                   .settle_ms = settle_ms,
                                                   .from_host = caller_is_host(&request->caller)},
                                        .request = request};
-    if (!audit_wait(v1_of(request)->audit, &pending->waiter)) {
+    if (!doctor_wait(v1_of(request)->doctor, &pending->waiter)) {
         free(pending);
         http_reply_error(request, 429,
                          "too many requests are waiting for an audit; try again later");
@@ -92,22 +92,22 @@ static void doctor_wait(struct http_request *request, uint64_t settle_ms)
 
 static void doctor_get(struct http_request *request)
 {
-    const struct audit *audit = v1_of(request)->audit;
+    const struct doctor *doctor = v1_of(request)->doctor;
     const bool quick = http_has_param(request, "quick");
-    uint64_t settle_ms = AUDIT_SETTLE_MS, max_age_ms = 0;
+    uint64_t settle_ms = DOCTOR_SETTLE_MS, max_age_ms = 0;
 
     if (!doctor_read_duration(request, "settle", &settle_ms) ||
         !doctor_read_duration(request, "max_age", &max_age_ms) ||
         !http_check_datacenter(request, 0)) {
         return;
     }
-    settle_ms = settle_ms < AUDIT_SETTLE_MS ? settle_ms : AUDIT_SETTLE_MS;
-    if (audit == NULL) {
+    settle_ms = settle_ms < DOCTOR_SETTLE_MS ? settle_ms : DOCTOR_SETTLE_MS;
+    if (doctor == NULL) {
         http_reply_failure(request, 0, replica_strerror(REPLICA_ESTOPPED));
-    } else if (quick || audit_age_ms(audit, settle_ms) < max_age_ms) {
+    } else if (quick || doctor_age_ms(doctor, settle_ms) < max_age_ms) {
         doctor_reply(request, quick);
     } else {
-        doctor_wait(request, settle_ms);
+        doctor_start_request(request, settle_ms);
     }
 }
 
@@ -115,7 +115,8 @@ static void doctor_get(struct http_request *request)
 
 static bool doctor_read_ticket(const struct http_request *request, struct uuid *ticket)
 {
-    return v1_of(request)->audit != NULL && uuid_parse(http_param_value(request, "ticket"), ticket);
+    return v1_of(request)->doctor != NULL &&
+           uuid_parse(http_param_value(request, "ticket"), ticket);
 }
 
 static void doctor_check(struct http_request *request)
@@ -125,7 +126,7 @@ static void doctor_check(struct http_request *request)
     struct uuid ticket;
 
     if (use != ACL_USES && doctor_read_ticket(request, &ticket) &&
-        audit_check_token(v1_of(request)->audit, &ticket, use, &request->caller, &json)) {
+        doctor_check_token(v1_of(request)->doctor, &ticket, use, &request->caller, &json)) {
         http_reply_json_take(request, &json);
     } else {
         http_reply_empty(request, 404);
@@ -136,7 +137,7 @@ static void doctor_report(struct http_request *request)
 {
     struct uuid ticket;
     const bool taken = doctor_read_ticket(request, &ticket) &&
-                       audit_take_report(v1_of(request)->audit, &ticket, request->body);
+                       doctor_take_report(v1_of(request)->doctor, &ticket, request->body);
 
     http_reply_empty(request, taken ? 200 : 404);
 }
@@ -144,7 +145,7 @@ static void doctor_report(struct http_request *request)
 static uint64_t doctor_report_bytes_max(const struct http_request *request)
 {
     (void)request;
-    return AUDIT_REPORT_BYTES_MAX;
+    return DOCTOR_REPORT_BYTES_MAX;
 }
 
 const struct http_route v1_routes_doctor[] = {
@@ -152,9 +153,9 @@ const struct http_route v1_routes_doctor[] = {
      .handler = doctor_get, .admits_hosts = true},
     {"/v1/operator/status", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_OPERATOR,
      .handler = v1_site_status, .admits_hosts = true},
-    {AUDIT_CHECK_PATH, HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_ALL,
+    {DOCTOR_CHECK_PATH, HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_AUTHZ_ALL,
      .handler = doctor_check, .agents_only = true, .ignores_dc = true},
-    {AUDIT_REPORT_PATH, HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_PUBLIC, .handler = doctor_report,
+    {DOCTOR_REPORT_PATH, HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_PUBLIC, .handler = doctor_report,
      .body_bytes_max = doctor_report_bytes_max, .agents_only = true, .ignores_dc = true},
     {.path = NULL},
 };

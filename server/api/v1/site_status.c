@@ -9,7 +9,7 @@
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
-#include "server/diagnostics/audit/audit.h"
+#include "server/diagnostics/doctor/doctor.h"
 #include "server/diagnostics/explain/history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
@@ -80,7 +80,7 @@ static void report_add_findings(struct report *report)
     json_t *finding, *server = NULL;
     size_t i;
 
-    audit_put_quick(v1_of(report->request)->audit, &report->request->caller, &json);
+    doctor_put_quick(v1_of(report->request)->doctor, &report->request->caller, &json);
     json_t *quick = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
 
     report->listed.failed |= quick == NULL;
@@ -201,7 +201,7 @@ static json_t *servers_summary(const struct replica *replica)
 {
     struct replica_vitals servers[REPLICA_HEALTH_MAX];
     const size_t count = replica_vitals(replica, servers, REPLICA_HEALTH_MAX);
-    const int spare = audit_spare_servers(servers, count);
+    const int spare = doctor_spare_servers(servers, count);
     const char *leader = NULL;
     size_t up = 0;
 
@@ -387,7 +387,7 @@ static int status_chunk(struct http_request *request, struct store_txn *txn,
     const struct v1 *v1 = v1_of(request);
     struct report *report = chunk->state;
 
-    if (v1->audit == NULL) {
+    if (v1->doctor == NULL) {
         return STORE_EIO; /* The server is stopping. */
     }
     if (report == NULL) {

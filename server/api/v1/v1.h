@@ -20,7 +20,7 @@
 
 struct acl_lookups;
 struct agent;
-struct audit;
+struct doctor;
 struct backup_status;
 struct certificate_report;
 struct coordinate_batch;
@@ -56,7 +56,7 @@ struct v1 {
     struct wan *wan; /* the WAN pool; NULL on a client agent */
     struct agent *agent;
     const struct doubt *doubt; /* NULL unless DNS may ask Patroni */
-    struct audit *audit;       /* NULL on a client agent, and during shutdown */
+    struct doctor *doctor;     /* NULL on a client agent, and during shutdown */
     struct events *events;     /* the recent user events */
     /* coordinate updates that wait to be written to the Raft log */
     struct coordinate_batch *coordinates;

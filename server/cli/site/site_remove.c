@@ -189,10 +189,10 @@ static bool agent_check(struct site *site, const char *host, const json_t *used,
 /* Only the hosts of the description count, so a host that is being removed blocks nothing. */
 static bool agents_check(struct site *site, json_t *ids)
 {
-    json_t *members = NULL, *audit = NULL;
+    json_t *members = NULL, *diagnosis = NULL;
     bool good = fetch(site, "/v1/agent/members", &members) &&
-                fetch(site, "/v1/operator/doctor?settle=0s", &audit);
-    const json_t *used = json_object_get(audit, "Tokens");
+                fetch(site, "/v1/operator/doctor?settle=0s", &diagnosis);
+    const json_t *used = json_object_get(diagnosis, "Tokens");
 
     if (good && used == NULL) {
         return site_error(site,

@@ -1,6 +1,6 @@
 /* Describes each kind of finding, and keeps, exchanges and formats sets of findings. */
 
-#include "server/diagnostics/audit/audit_findings.h"
+#include "server/diagnostics/doctor/doctor_findings.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -18,12 +18,12 @@ enum severity { CRITICAL, WARNING, INFO, SEVERITIES };
 static const char *const severity_names[SEVERITIES] = {"critical", "warning", "info"};
 
 enum {
-    QUICK = 1 << 0,      /* audit_check_servers finds it, without asking any host. */
+    QUICK = 1 << 0,      /* doctor_check_servers finds it, without asking any host. */
     PUBLIC = 1 << 1,     /* It names only servers, so operator:read is enough to see it. */
     REPORTED = 1 << 2,   /* A host finds it, and sends it in its report. */
     ASKED = 1 << 3,      /* The server finds it while it serves a host's requests. */
-    BRIEF = 1 << 4,      /* It must last for AUDIT_BRIEF_MS. */
-    SWITCHOVER = 1 << 5, /* Like BRIEF, but during a switchover for AUDIT_SETTLE_MS. */
+    BRIEF = 1 << 4,      /* It must last for DOCTOR_BRIEF_MS. */
+    SWITCHOVER = 1 << 5, /* Like BRIEF, but during a switchover for DOCTOR_SETTLE_MS. */
     LEADERLESS = 1 << 6, /* Every host has it while there is no leader. */
     VARYING = 1 << 7,    /* Its detail changes while the problem lasts. */
 };
@@ -34,242 +34,249 @@ static const struct kind {
     enum severity severity;
     unsigned flags;
     const char *summary, *advice;
-} kinds[AUDIT_KINDS] = {
-    [AUDIT_SECOND_CLUSTER] =
+} kinds[DOCTOR_KINDS] = {
+    [DOCTOR_SECOND_CLUSTER] =
         {"second-cluster", CRITICAL, QUICK | PUBLIC | REPORTED,
          "The server at %s belongs to a second set of servers for this datacenter.",
          "Each set can grant the same leader lock. Stop the servers that were set up by mistake, "
          "and follow docs/how-to/recovery.md#two-sets-of-servers."},
-    [AUDIT_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
-                          "The servers have not bootstrapped yet.", "%s"},
-    [AUDIT_NO_LEADER] =
+    [DOCTOR_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
+                           "The servers have not bootstrapped yet.", "%s"},
+    [DOCTOR_NO_LEADER] =
         {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The servers have no leader.",
          "All writes fail, and Patroni will demote its primaries. Make sure that "
          "more than half of the servers are running and can reach each other. If they are "
          "permanently lost, follow docs/how-to/recovery.md#recover-from-a-lost-majority."},
-    [AUDIT_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
-    [AUDIT_ADDRESS_CHANGED] =
+    [DOCTOR_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
+    [DOCTOR_ADDRESS_CHANGED] =
         {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of %s.",
          "The other members cannot reach that host. Correct its bind_addr and advertise_addr "
          "unless they are templates, and restart its agent."},
-    [AUDIT_SERVER_DOWN] = {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
-                           "Start the server or fix its network. If it is permanently lost, remove "
-                           "it with proconsul force-leave."},
-    [AUDIT_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
-                           "%s is running, but has no link to the leader.",
-                           "It relays its requests through another server. Check the network and "
-                           "the firewall between it and the leader."},
-    [AUDIT_FILES_UNUSABLE] =
+    [DOCTOR_SERVER_DOWN] =
+        {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
+         "Start the server or fix its network. If it is permanently lost, remove "
+         "it with proconsul force-leave."},
+    [DOCTOR_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
+                            "%s is running, but has no link to the leader.",
+                            "It relays its requests through another server. Check the network and "
+                            "the firewall between it and the leader."},
+    [DOCTOR_FILES_UNUSABLE] =
         {"files-unusable", CRITICAL, QUICK | PUBLIC,
          "The Raft log or the snapshots on %n are damaged or cannot be written.",
          "The server does not vote. It keeps trying the files, and replaces damaged ones once the "
          "other servers have a leader. Check its log and its disk, and see "
          "docs/how-to/recovery.md#unusable-files."},
-    [AUDIT_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
-                            "One more server failure would lose quorum.",
-                            "Restart or replace the missing servers, or add a server. Do not stop "
-                            "any server until then."},
-    [AUDIT_SERVERS_MISSING] = {"servers-missing", WARNING, QUICK | PUBLIC | BRIEF,
-                               "The site has %s.",
-                               "Start or replace the servers that were removed. If the smaller "
-                               "number is intended, lower bootstrap_expect."},
-    [AUDIT_BOOTSTRAP_SET] =
+    [DOCTOR_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
+                             "One more server failure would lose quorum.",
+                             "Restart or replace the missing servers, or add a server. Do not stop "
+                             "any server until then."},
+    [DOCTOR_SERVERS_MISSING] = {"servers-missing", WARNING, QUICK | PUBLIC | BRIEF,
+                                "The site has %s.",
+                                "Start or replace the servers that were removed. If the smaller "
+                                "number is intended, lower bootstrap_expect."},
+    [DOCTOR_BOOTSTRAP_SET] =
         {"bootstrap-set", WARNING, QUICK | PUBLIC,
          "The server on %n is in bootstrap mode, although there are several servers.",
          "With an empty data_dir and no retry_join, it would grant locks by itself. Remove "
          "bootstrap, set bootstrap_expect to the number of servers, and restart it."},
-    [AUDIT_AUTOPILOT_STRICT] =
+    [DOCTOR_AUTOPILOT_STRICT] =
         {"autopilot-too-strict", WARNING, QUICK | PUBLIC,
          "Autopilot may never promote a new server, because its configuration is too strict.",
          "Run `proconsul operator autopilot set-config %s`."},
-    [AUDIT_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
-                            "Disk writes on %n are stalled.",
-                            "Check the kernel log and the storage of data_dir."},
-    [AUDIT_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC, "%s is running out of space.",
-                          "Free disk space, but delete no files in data_dir. If the state is too "
-                          "large, delete unused keys or increase limits.state_max_size."},
-    [AUDIT_DISK_DAMAGE] =
+    [DOCTOR_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
+                             "Disk writes on %n are stalled.",
+                             "Check the kernel log and the storage of data_dir."},
+    [DOCTOR_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC, "%s is running out of space.",
+                           "Free disk space, but delete no files in data_dir. If the state is too "
+                           "large, delete unused keys or increase limits.state_max_size."},
+    [DOCTOR_DISK_DAMAGE] =
         {"disk-damage", WARNING, QUICK | PUBLIC,
          "A snapshot or the Raft log on %n was damaged within the last hour.",
          "The server replaces the file by itself. Check its log and the storage of data_dir."},
-    [AUDIT_STATE_MISMATCH] =
+    [DOCTOR_STATE_MISMATCH] =
         {"state-mismatch", CRITICAL, QUICK | PUBLIC,
          "The data on %n differed from that of other servers within the last hour.",
          "A server that differs from a majority fetches a new copy. Check its log and its "
          "machine's memory."},
-    [AUDIT_DISK_SLOW] = {"disk-slow", WARNING, QUICK | PUBLIC | BRIEF,
-                         "Disk writes on %n are slow.",
-                         "A sync takes more than 50 ms on average. Reduce other load on the disk, "
-                         "or move data_dir to a dedicated one."},
-    [AUDIT_SERVER_BEHIND] = {"server-behind", WARNING, QUICK | PUBLIC | BRIEF, "%s is catching up.",
-                             "Do not stop another server until it has caught up."},
-    [AUDIT_SERVER_UNFIT] = {"server-unfit", WARNING, REPORTED | PUBLIC | BRIEF | LEADERLESS,
-                            "The data on %n is out of date, or cannot be written.",
-                            "Agents and lookups use the other servers meanwhile. Check the "
-                            "server's log, its disk and its connection to the leader."},
-    [AUDIT_SERVER_VERSIONS] = {"server-versions", WARNING, QUICK | PUBLIC,
-                               "The servers run different versions.",
-                               "Finish the upgrade. The versions are %s."},
-    [AUDIT_AGENT_VERSIONS] = {"agent-versions", WARNING, 0,
-                              "The agent on %n runs another version than the servers.",
-                              "Finish the upgrade. The agent's version is %s."},
-    [AUDIT_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC, "The servers disagree on %s.",
-                               "The behavior depends on which server leads or responds. "
-                               "Correct the configuration of %n."},
-    [AUDIT_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
-                                      "Datacenter %s is unreachable.",
-                                      "Check its servers and the WAN link. If it is permanently "
-                                      "lost, remove its servers with proconsul force-leave -wan."},
-    [AUDIT_MEMBER_FAILED] = {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
-                             "Start the agent or fix its network. If the host is permanently lost, "
-                             "remove it with proconsul force-leave."},
-    [AUDIT_HOST_REMOVED] =
+    [DOCTOR_DISK_SLOW] = {"disk-slow", WARNING, QUICK | PUBLIC | BRIEF,
+                          "Disk writes on %n are slow.",
+                          "A sync takes more than 50 ms on average. Reduce other load on the disk, "
+                          "or move data_dir to a dedicated one."},
+    [DOCTOR_SERVER_BEHIND] = {"server-behind", WARNING, QUICK | PUBLIC | BRIEF,
+                              "%s is catching up.",
+                              "Do not stop another server until it has caught up."},
+    [DOCTOR_SERVER_UNFIT] = {"server-unfit", WARNING, REPORTED | PUBLIC | BRIEF | LEADERLESS,
+                             "The data on %n is out of date, or cannot be written.",
+                             "Agents and lookups use the other servers meanwhile. Check the "
+                             "server's log, its disk and its connection to the leader."},
+    [DOCTOR_SERVER_VERSIONS] = {"server-versions", WARNING, QUICK | PUBLIC,
+                                "The servers run different versions.",
+                                "Finish the upgrade. The versions are %s."},
+    [DOCTOR_AGENT_VERSIONS] = {"agent-versions", WARNING, 0,
+                               "The agent on %n runs another version than the servers.",
+                               "Finish the upgrade. The agent's version is %s."},
+    [DOCTOR_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC, "The servers disagree on %s.",
+                                "The behavior depends on which server leads or responds. "
+                                "Correct the configuration of %n."},
+    [DOCTOR_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
+                                       "Datacenter %s is unreachable.",
+                                       "Check its servers and the WAN link. If it is permanently "
+                                       "lost, remove its servers with proconsul force-leave -wan."},
+    [DOCTOR_MEMBER_FAILED] =
+        {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
+         "Start the agent or fix its network. If the host is permanently lost, "
+         "remove it with proconsul force-leave."},
+    [DOCTOR_HOST_REMOVED] =
         {"host-removed", WARNING, 0,
          "The agent on %n still runs, although its host was removed from the site.",
          "Stop it with systemctl disable --now proconsul.socket proconsul.service. If you cannot, "
          "change the gossip key to shut it out."},
-    [AUDIT_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on %n did not report.",
-                           "Check that the agent is running and is not overloaded, and that UDP on "
-                           "the gossip port is open between it and %s."},
-    [AUDIT_HOST_CANNOT_CONNECT] =
+    [DOCTOR_HOST_SILENT] =
+        {"host-silent", WARNING, 0, "The agent on %n did not report.",
+         "Check that the agent is running and is not overloaded, and that UDP on "
+         "the gossip port is open between it and %s."},
+    [DOCTOR_HOST_CANNOT_CONNECT] =
         {"host-cannot-connect", CRITICAL, REPORTED | BRIEF | VARYING,
          "The agent on %n cannot open a connection to a server.",
          "Check the firewall for the server port, the path's MTU, and the certificates "
          "of both hosts. The error was: %s"},
-    [AUDIT_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
-                         "The agent on %n is not connected to any server.",
-                         "Patroni on that host will demote its primary. The agent's log gives the "
-                         "reason."},
-    [AUDIT_PACKET_LOSS] = {"packet-loss", WARNING, REPORTED,
-                           "Packets from %s to %n are being lost.",
-                           "Check the network between these hosts. The metric net.packet_loss "
-                           "shows the rate."},
-    [AUDIT_HOST_STARVED] =
+    [DOCTOR_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
+                          "The agent on %n is not connected to any server.",
+                          "Patroni on that host will demote its primary. The agent's log gives the "
+                          "reason."},
+    [DOCTOR_PACKET_LOSS] = {"packet-loss", WARNING, REPORTED,
+                            "Packets from %s to %n are being lost.",
+                            "Check the network between these hosts. The metric net.packet_loss "
+                            "shows the rate."},
+    [DOCTOR_HOST_STARVED] =
         {"host-starved", WARNING, REPORTED, "The agent on %n is paused again and again.",
          "Check the host's CPU load, CPU limits and swapping, and its hypervisor."},
-    [AUDIT_HOST_FILE] = {"host-file", WARNING, REPORTED | VARYING,
-                         "The agent on %n cannot read or write a file in data_dir.",
-                         "Repair the disk or the file before you restart the agent. %s"},
-    [AUDIT_LIMIT_NEAR] = {"limit-near", WARNING, REPORTED,
-                          "The agent on %n is near its limit on %s.",
-                          "Find the program that uses it up, or raise the limit. See "
-                          "docs/reference/limits.md#limits-that-patroni-shares."},
-    [AUDIT_CLOCK_DIFFERS] = {"clock-differs", WARNING, 0,
-                             "The clock of %n differs from that of %s.",
-                             "Certificates, tokens that expire and the journal depend on the time. "
-                             "Check NTP on these hosts."},
-    [AUDIT_RELOAD_FAILED] = {"reload-failed", WARNING, REPORTED, "The last reload on %n failed.",
-                             "The agent uses its previous configuration, and may not start again. "
-                             "Run proconsul reload on that host to see the error, and correct it."},
-    [AUDIT_RESTART_PENDING] = {"restart-pending", WARNING, REPORTED,
-                               "The configuration of %n has changes that need a restart.",
-                               "Restart the agents one at a time, or undo the changes of%s."},
-    [AUDIT_CERTIFICATE_INVALID] = {"certificate-invalid", CRITICAL, REPORTED,
-                                   "A certificate on %n cannot be used.", "%s"},
-    [AUDIT_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,
-                                    "A certificate on %n is about to expire.", "%s"},
-    [AUDIT_KEYRING_DIFFERS] = {"keyring-differs", WARNING, 0,
-                               "The gossip keys on %n differ from those of most members.",
-                               "Repeat the last step of the rotation before you remove a key. See "
-                               "docs/how-to/security.md#the-gossip-key."},
-    [AUDIT_KEYRING_ROTATION] = {"keyring-rotation", WARNING, REPORTED,
-                                "The gossip keyring on %n has %s keys.",
-                                "Each of them admits a host to the site. Finish the rotation as in "
+    [DOCTOR_HOST_FILE] = {"host-file", WARNING, REPORTED | VARYING,
+                          "The agent on %n cannot read or write a file in data_dir.",
+                          "Repair the disk or the file before you restart the agent. %s"},
+    [DOCTOR_LIMIT_NEAR] = {"limit-near", WARNING, REPORTED,
+                           "The agent on %n is near its limit on %s.",
+                           "Find the program that uses it up, or raise the limit. See "
+                           "docs/reference/limits.md#limits-that-patroni-shares."},
+    [DOCTOR_CLOCK_DIFFERS] =
+        {"clock-differs", WARNING, 0, "The clock of %n differs from that of %s.",
+         "Certificates, tokens that expire and the journal depend on the time. "
+         "Check NTP on these hosts."},
+    [DOCTOR_RELOAD_FAILED] =
+        {"reload-failed", WARNING, REPORTED, "The last reload on %n failed.",
+         "The agent uses its previous configuration, and may not start again. "
+         "Run proconsul reload on that host to see the error, and correct it."},
+    [DOCTOR_RESTART_PENDING] = {"restart-pending", WARNING, REPORTED,
+                                "The configuration of %n has changes that need a restart.",
+                                "Restart the agents one at a time, or undo the changes of%s."},
+    [DOCTOR_CERTIFICATE_INVALID] = {"certificate-invalid", CRITICAL, REPORTED,
+                                    "A certificate on %n cannot be used.", "%s"},
+    [DOCTOR_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,
+                                     "A certificate on %n is about to expire.", "%s"},
+    [DOCTOR_KEYRING_DIFFERS] = {"keyring-differs", WARNING, 0,
+                                "The gossip keys on %n differ from those of most members.",
+                                "Repeat the last step of the rotation before you remove a key. See "
                                 "docs/how-to/security.md#the-gossip-key."},
-    [AUDIT_GOSSIP_UNVERIFIED] = {"gossip-unverified", WARNING, REPORTED,
-                                 "Gossip on %n has a key, but does not require encryption.",
-                                 "Finish turning on encryption: set %s to true, and restart the "
-                                 "agents one at a time."},
-    [AUDIT_BACKUP_OVERDUE] = {"backup-overdue", CRITICAL, REPORTED, "The backup on %n is overdue.",
+    [DOCTOR_KEYRING_ROTATION] =
+        {"keyring-rotation", WARNING, REPORTED, "The gossip keyring on %n has %s keys.",
+         "Each of them admits a host to the site. Finish the rotation as in "
+         "docs/how-to/security.md#the-gossip-key."},
+    [DOCTOR_GOSSIP_UNVERIFIED] = {"gossip-unverified", WARNING, REPORTED,
+                                  "Gossip on %n has a key, but does not require encryption.",
+                                  "Finish turning on encryption: set %s to true, and restart the "
+                                  "agents one at a time."},
+    [DOCTOR_BACKUP_OVERDUE] = {"backup-overdue", CRITICAL, REPORTED, "The backup on %n is overdue.",
+                               "Check backup.directory and its free space. %s"},
+    [DOCTOR_BACKUP_FAILED] = {"backup-failed", WARNING, REPORTED, "The last backup on %n failed.",
                               "Check backup.directory and its free space. %s"},
-    [AUDIT_BACKUP_FAILED] = {"backup-failed", WARNING, REPORTED, "The last backup on %n failed.",
-                             "Check backup.directory and its free space. %s"},
-    [AUDIT_TOKEN_UNKNOWN] = {"token-unknown", CRITICAL, ASKED | BRIEF,
-                             "The %s token of %n does not exist or has expired.",
-                             "Set a valid one in acl.tokens.%s and reload, or use proconsul acl "
-                             "set-agent-token."},
-    [AUDIT_TOKEN_DENIED] = {"token-denied", WARNING, ASKED | BRIEF,
-                            "The agent token of %n may not write its own node.",
-                            "Set acl.tokens.agent to a token with node:write on the node's name, "
-                            "and reload."},
-    [AUDIT_TOKEN_EXPIRING] = {"token-expiring", WARNING, ASKED,
-                              "The %s token of %n expires within 30 days.",
-                              "Replace it with a token that does not expire."},
-    [AUDIT_REGISTRATION_REJECTED] = {"registration-rejected", CRITICAL, REPORTED | BRIEF,
-                                     "The catalog rejects the service or check %s of %n.",
-                                     "DNS does not reflect its state. Give it a token with write "
-                                     "access, for example in "
-                                     "acl.tokens.config_file_service_registration. The agent's log "
-                                     "gives the reason."},
-    [AUDIT_REGISTRATION_LOST] =
+    [DOCTOR_TOKEN_UNKNOWN] = {"token-unknown", CRITICAL, ASKED | BRIEF,
+                              "The %s token of %n does not exist or has expired.",
+                              "Set a valid one in acl.tokens.%s and reload, or use proconsul acl "
+                              "set-agent-token."},
+    [DOCTOR_TOKEN_DENIED] = {"token-denied", WARNING, ASKED | BRIEF,
+                             "The agent token of %n may not write its own node.",
+                             "Set acl.tokens.agent to a token with node:write on the node's name, "
+                             "and reload."},
+    [DOCTOR_TOKEN_EXPIRING] = {"token-expiring", WARNING, ASKED,
+                               "The %s token of %n expires within 30 days.",
+                               "Replace it with a token that does not expire."},
+    [DOCTOR_REGISTRATION_REJECTED] =
+        {"registration-rejected", CRITICAL, REPORTED | BRIEF,
+         "The catalog rejects the service or check %s of %n.",
+         "DNS does not reflect its state. Give it a token with write "
+         "access, for example in "
+         "acl.tokens.config_file_service_registration. The agent's log "
+         "gives the reason."},
+    [DOCTOR_REGISTRATION_LOST] =
         {"registration-lost", WARNING, REPORTED,
          "The agent on %n has lost the registration of %s, so its check does not run.",
          "Keep the agent's data_dir across restarts. To make Patroni register again, change its "
          "consul.service_tags and reload it."},
-    [AUDIT_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
-                          "DNS on %n does not resolve %s.",
-                          "The DNS token may not read the service or its node. Set acl.tokens.dns "
-                          "to a token with service:read and node:read, and reload."},
-    [AUDIT_DNS_WRONG] = {"dns-wrong", CRITICAL, REPORTED | BRIEF, "DNS on %n answers %s.",
-                         "Applications on that host do not reach the primary. Compare the agent's "
-                         "domain and dns_config with those of the servers, and check its log."},
-    [AUDIT_DNS_STALE] = {"dns-stale", CRITICAL, REPORTED | BRIEF | LEADERLESS,
-                         "DNS on %n answers from data that is more than 10 seconds old.",
-                         "It may name a former primary. Check that host's connection to the "
-                         "servers."},
-    [AUDIT_DNS_DROPPED] = {"dns-dropped", WARNING, REPORTED,
-                           "DNS on %n could not store an update within the last hour.",
-                           "Lookups of that name fail until it has been fetched again. The host's "
-                           "log has the name and the reason."},
-    [AUDIT_DNS_TTL] = {"dns-ttl", WARNING, REPORTED, "DNS on %n lets resolvers cache %s.",
-                       "They name the former primary for that long after a failover. Lower "
-                       "dns_config.service_ttl for this service, and reload."},
-    [AUDIT_DNS_CANNOT_ASK] =
+    [DOCTOR_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
+                           "DNS on %n does not resolve %s.",
+                           "The DNS token may not read the service or its node. Set acl.tokens.dns "
+                           "to a token with service:read and node:read, and reload."},
+    [DOCTOR_DNS_WRONG] = {"dns-wrong", CRITICAL, REPORTED | BRIEF, "DNS on %n answers %s.",
+                          "Applications on that host do not reach the primary. Compare the agent's "
+                          "domain and dns_config with those of the servers, and check its log."},
+    [DOCTOR_DNS_STALE] = {"dns-stale", CRITICAL, REPORTED | BRIEF | LEADERLESS,
+                          "DNS on %n answers from data that is more than 10 seconds old.",
+                          "It may name a former primary. Check that host's connection to the "
+                          "servers."},
+    [DOCTOR_DNS_DROPPED] = {"dns-dropped", WARNING, REPORTED,
+                            "DNS on %n could not store an update within the last hour.",
+                            "Lookups of that name fail until it has been fetched again. The host's "
+                            "log has the name and the reason."},
+    [DOCTOR_DNS_TTL] = {"dns-ttl", WARNING, REPORTED, "DNS on %n lets resolvers cache %s.",
+                        "They name the former primary for that long after a failover. Lower "
+                        "dns_config.service_ttl for this service, and reload."},
+    [DOCTOR_DNS_CANNOT_ASK] =
         {"dns-cannot-ask-patroni", INFO, REPORTED,
          "The agent on %n cannot reach Patroni's REST API for %s.",
          "It may name a former primary while it or that member cannot reach the servers. Open the "
          "API's port to this host. With TLS, the host must trust the API's CA."},
-    [AUDIT_PATRONI_SERF_HEALTH] = {"patroni-serf-health", WARNING, 0,
-                                   "Patroni cluster %c has sessions that depend on serfHealth.",
-                                   "A brief network outage or agent failure then causes a "
-                                   "failover. Set consul.checks to [] in Patroni on %s. It applies "
-                                   "to the next session of each member."},
-    [AUDIT_PATRONI_TIMING] = {"patroni-timing", WARNING, 0,
-                              "Patroni cluster %c has a ttl below loop_wait + 2 * retry_timeout.",
-                              "The lock can expire while the primary is still running. Raise ttl "
-                              "to at least %s with patronictl edit-config."},
-    [AUDIT_PATRONI_DENIED] =
+    [DOCTOR_PATRONI_SERF_HEALTH] =
+        {"patroni-serf-health", WARNING, 0,
+         "Patroni cluster %c has sessions that depend on serfHealth.",
+         "A brief network outage or agent failure then causes a "
+         "failover. Set consul.checks to [] in Patroni on %s. It applies "
+         "to the next session of each member."},
+    [DOCTOR_PATRONI_TIMING] = {"patroni-timing", WARNING, 0,
+                               "Patroni cluster %c has a ttl below loop_wait + 2 * retry_timeout.",
+                               "The lock can expire while the primary is still running. Raise ttl "
+                               "to at least %s with patronictl edit-config."},
+    [DOCTOR_PATRONI_DENIED] =
         {"patroni-denied", WARNING, REPORTED,
          "Requests that Patroni sends to the agent on %s are denied.",
          "That member cannot hold the lock or register its service. Correct consul.token in "
          "Patroni, or the token's policy. The log of %n names the missing permission."},
-    [AUDIT_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
-                              "Patroni does not fail over until you run patronictl resume."},
-    [AUDIT_PATRONI_SLOW_DETECTION] =
+    [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
+                               "Patroni does not fail over until you run patronictl resume."},
+    [DOCTOR_PATRONI_SLOW_DETECTION] =
         {"patroni-slow-standby-detection", INFO, 0,
          "The dynamic configuration of Patroni cluster %c lacks the recommended %s.",
          "Commits may wait longer for a silent synchronous standby. The members' local settings "
          "were not checked. See docs/how-to/patroni-settings.md for the values and their price."},
-    [AUDIT_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
-                               "Early failover is not armed for Patroni cluster %c: %s.",
-                               "A failover waits for the TTL. The web UI and "
-                               "docs/reference/early-failover.md#status explain this state."},
-    [AUDIT_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
-                           "Early failover is armed for Patroni cluster %c.",
-                           "The lock ends early if the primary is out of service."},
-    [AUDIT_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
-                              "The check %s is critical on %n.",
-                              "Instances with a critical check are excluded from DNS. Run "
-                              "proconsul explain node NAME, or see the output in the web UI."},
-    [AUDIT_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF, "The audit is incomplete: %s.",
-                          "Correct the other problems, and run it again."},
-    [AUDIT_NOT_AUDITED] = {"not-audited", INFO, 0,
-                           "The agent on %n runs Consul and cannot be audited.",
-                           "Its certificates, tokens and DNS answers were not checked. Upgrade it "
-                           "to include it."},
-    [AUDIT_HIDDEN] = {"hidden", WARNING, PUBLIC, "This token may not see %s of the findings.",
-                      "Use a token that may read all nodes, services and Patroni keys, such as "
-                      "monitoring.token."},
+    [DOCTOR_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
+                                "Early failover is not armed for Patroni cluster %c: %s.",
+                                "A failover waits for the TTL. The web UI and "
+                                "docs/reference/early-failover.md#status explain this state."},
+    [DOCTOR_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
+                            "Early failover is armed for Patroni cluster %c.",
+                            "The lock ends early if the primary is out of service."},
+    [DOCTOR_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
+                               "The check %s is critical on %n.",
+                               "Instances with a critical check are excluded from DNS. Run "
+                               "proconsul explain node NAME, or see the output in the web UI."},
+    [DOCTOR_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF, "The audit is incomplete: %s.",
+                           "Correct the other problems, and run it again."},
+    [DOCTOR_NOT_CHECKED] = {"not-audited", INFO, 0,
+                            "The agent on %n runs Consul and cannot be audited.",
+                            "Its certificates, tokens and DNS answers were not checked. Upgrade it "
+                            "to include it."},
+    [DOCTOR_HIDDEN] = {"hidden", WARNING, PUBLIC, "This token may not see %s of the findings.",
+                       "Use a token that may read all nodes, services and Patroni keys, such as "
+                       "monitoring.token."},
 };
 
 static const struct kind *kind_of(const json_t *finding)
@@ -294,12 +301,12 @@ static enum severity severity_of(const json_t *finding)
 
 /* --- sets of findings --- */
 
-void audit_keep(struct audit_findings *findings, const char *id, json_t *finding)
+void doctor_keep(struct doctor_findings *findings, const char *id, json_t *finding)
 {
     if (findings->map == NULL) {
         findings->map = json_object();
     }
-    if (json_object_size(findings->map) >= AUDIT_FINDINGS_MAX ||
+    if (json_object_size(findings->map) >= DOCTOR_FINDINGS_MAX ||
         json_object_set_nocheck(findings->map, id, finding) != 0) {
         findings->overflowed = true;
     }
@@ -313,10 +320,10 @@ static void finding_set(json_t *finding, const char *name, const char *text)
     }
 }
 
-void audit_add(struct audit_findings *findings, enum audit_kind kind, struct audit_subject subject,
-               const char *format, ...)
+void doctor_add(struct doctor_findings *findings, enum doctor_kind kind,
+                struct doctor_subject subject, const char *format, ...)
 {
-    char detail[AUDIT_DETAIL_BYTES_MAX];
+    char detail[DOCTOR_DETAIL_BYTES_MAX];
     struct buffer id = {0};
     va_list arguments;
     json_t *finding = json_pack("{s:i,s:O*,s:O*}", "Kind", kind, "Needs", subject.needs, "Problem",
@@ -334,44 +341,45 @@ void audit_add(struct audit_findings *findings, enum audit_kind kind, struct aud
     if (finding == NULL || id.failed) {
         findings->overflowed = true;
     } else if (json_object_get(findings->map, id.data) == NULL) {
-        audit_keep(findings, id.data, finding);
+        doctor_keep(findings, id.data, finding);
     }
     json_decref(finding);
     buffer_deinit(&id);
 }
 
-void audit_need(json_t *needs, enum caller_resource resource, struct slice name)
+void doctor_need(json_t *needs, enum caller_resource resource, struct slice name)
 {
     (void)json_array_append_new(
         needs, json_pack("[i,o]", resource, json_stringn_nocheck(name.data, name.size)));
 }
 
-void audit_findings_deinit(struct audit_findings *findings)
+void doctor_findings_deinit(struct doctor_findings *findings)
 {
     json_decref(findings->map);
-    *findings = (struct audit_findings){0};
+    *findings = (struct doctor_findings){0};
 }
 
-uint64_t audit_settle_ms(const json_t *finding, const json_t *switching)
+uint64_t doctor_settle_ms(const json_t *finding, const json_t *switching)
 {
     const unsigned flags = kind_of(finding)->flags;
 
     if ((flags & SWITCHOVER) &&
         (json_object_get(switching, json_get_text(finding, "LeaderKey")) != NULL ||
          json_object_get(switching, json_get_text(finding, "Node")) != NULL)) {
-        return AUDIT_SETTLE_MS;
+        return DOCTOR_SETTLE_MS;
     }
-    return flags & (BRIEF | SWITCHOVER) ? AUDIT_BRIEF_MS : 0;
+    return flags & (BRIEF | SWITCHOVER) ? DOCTOR_BRIEF_MS : 0;
 }
 
-const char *audit_reporter(const json_t *finding)
+const char *doctor_reporter(const json_t *finding)
 {
     return kind_of(finding)->flags & (REPORTED | ASKED) ? json_get_text(finding, "Node") : NULL;
 }
 
 /* --- the reports of hosts --- */
 
-void audit_put_reported(const struct audit_findings *findings, struct buffer *out, size_t bytes_max)
+void doctor_put_reported(const struct doctor_findings *findings, struct buffer *out,
+                         size_t bytes_max)
 {
     const char *id;
     json_t *finding;
@@ -402,16 +410,16 @@ void audit_put_reported(const struct audit_findings *findings, struct buffer *ou
     }
 }
 
-void audit_add_reported(struct audit_findings *findings, const char *node, const json_t *reported,
-                        bool current)
+void doctor_add_reported(struct doctor_findings *findings, const char *node, const json_t *reported,
+                         bool current)
 {
     const json_t *sent = json_object_get(reported, "Needs");
     int kind = 0;
 
-    while (kind < AUDIT_KINDS && strcmp(kinds[kind].code, json_get_text(reported, "Code")) != 0) {
+    while (kind < DOCTOR_KINDS && strcmp(kinds[kind].code, json_get_text(reported, "Code")) != 0) {
         kind++;
     }
-    if (kind == AUDIT_KINDS || !(kinds[kind].flags & REPORTED) ||
+    if (kind == DOCTOR_KINDS || !(kinds[kind].flags & REPORTED) ||
         (!current && (kinds[kind].flags & LEADERLESS))) {
         return;
     }
@@ -423,12 +431,13 @@ void audit_add_reported(struct audit_findings *findings, const char *node, const
         const struct slice name = json_slice(json_array_get(need, 1));
 
         if ((resource == RESOURCE_NODE || resource == RESOURCE_SERVICE) &&
-            name.size < AUDIT_DETAIL_BYTES_MAX) {
-            audit_need(needs, (enum caller_resource)resource, name);
+            name.size < DOCTOR_DETAIL_BYTES_MAX) {
+            doctor_need(needs, (enum caller_resource)resource, name);
         }
     }
-    audit_add(findings, (enum audit_kind)kind, (struct audit_subject){.node = node, .needs = needs},
-              "%s", json_get_text(reported, "Detail"));
+    doctor_add(findings, (enum doctor_kind)kind,
+               (struct doctor_subject){.node = node, .needs = needs}, "%s",
+               json_get_text(reported, "Detail"));
     json_decref(needs);
 }
 
@@ -454,7 +463,7 @@ static bool is_visible(const json_t *finding, const struct caller *caller)
     if (caller_is_host(caller)) {
         return node.size == 0 || caller_reaches(caller, node) ||
                (kind_of(finding)->flags & QUICK) ||
-               kind_of(finding) == &kinds[AUDIT_CHECK_CRITICAL];
+               kind_of(finding) == &kinds[DOCTOR_CHECK_CRITICAL];
     }
     for (size_t i = 0; i < json_array_size(needs); i++) {
         const json_t *need = json_array_get(needs, i);
@@ -533,7 +542,7 @@ static void put_text(struct buffer *out, const char *name, const char *template,
 
 static const char *source_of(const struct kind *kind)
 {
-    if (kind == &kinds[AUDIT_PATRONI_STATUS]) {
+    if (kind == &kinds[DOCTOR_PATRONI_STATUS]) {
         return "patroni";
     }
     return kind->flags & QUICK ? "quick" : "audit";
@@ -542,10 +551,10 @@ static const char *source_of(const struct kind *kind)
 /* force-leave needs a quorum, so the advice omits it while there is no leader. */
 static const char *advice_of(const struct kind *kind, bool leaderless)
 {
-    if (leaderless && kind == &kinds[AUDIT_SERVER_DOWN]) {
+    if (leaderless && kind == &kinds[DOCTOR_SERVER_DOWN]) {
         return "Start the server or fix its network.";
     }
-    if (leaderless && kind == &kinds[AUDIT_MEMBER_FAILED]) {
+    if (leaderless && kind == &kinds[DOCTOR_MEMBER_FAILED]) {
         return "Start the agent or fix its network.";
     }
     return kind->advice;
@@ -576,7 +585,7 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     buffer_append_char(out, '}');
 }
 
-static struct row row_of_note(enum audit_kind kind, enum severity severity, const char *detail)
+static struct row row_of_note(enum doctor_kind kind, enum severity severity, const char *detail)
 {
     return (struct row){NULL,       &kinds[kind], severity, SLICE_EMPTY, slice_from_text(detail),
                         SLICE_EMPTY};
@@ -587,7 +596,7 @@ static void put_rows(struct buffer *out, struct row *rows, size_t count)
     bool leaderless = false;
 
     for (size_t i = 0; i < count; i++) {
-        leaderless |= rows[i].kind == &kinds[AUDIT_NO_LEADER];
+        leaderless |= rows[i].kind == &kinds[DOCTOR_NO_LEADER];
     }
     qsort(rows, count, sizeof(*rows), row_compare);
     json_member_text(out, "Status",
@@ -602,8 +611,8 @@ static void put_rows(struct buffer *out, struct row *rows, size_t count)
     buffer_append_char(out, ']');
 }
 
-void audit_put_findings(const struct audit_findings *findings, const struct caller *caller,
-                        struct buffer *out)
+void doctor_put_findings(const struct doctor_findings *findings, const struct caller *caller,
+                         struct buffer *out)
 {
     struct row *rows = calloc(json_object_size(findings->map) + 2, sizeof(*rows));
     enum severity hidden_severity = INFO;
@@ -635,10 +644,10 @@ void audit_put_findings(const struct audit_findings *findings, const struct call
     /* A monitor with too weak a token must not conclude that the site is healthy. */
     if (hidden > 0) {
         (void)snprintf(hidden_text, sizeof(hidden_text), "%zu", hidden);
-        rows[count++] = row_of_note(AUDIT_HIDDEN, hidden_severity, hidden_text);
+        rows[count++] = row_of_note(DOCTOR_HIDDEN, hidden_severity, hidden_text);
     }
     if (findings->overflowed) {
-        rows[count++] = row_of_note(AUDIT_INCOMPLETE, WARNING, "there are too many findings");
+        rows[count++] = row_of_note(DOCTOR_INCOMPLETE, WARNING, "there are too many findings");
     }
     put_rows(out, rows, count);
     free(rows);

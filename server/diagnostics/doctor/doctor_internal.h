@@ -1,23 +1,23 @@
-#ifndef SERVER_DIAGNOSTICS_AUDIT_AUDIT_INTERNAL_H
-#define SERVER_DIAGNOSTICS_AUDIT_AUDIT_INTERNAL_H
+#ifndef SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_INTERNAL_H
+#define SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_INTERNAL_H
 
-/* One round of an audit, and the checks that fill it. audit.c runs them in the order of this file.
+/* One round of an audit, and the checks that fill it. doctor.c runs them in the order of this file.
  * A function that ends in _step does a few milliseconds of work, and returns true when its part of
  * the round is complete. */
 
-#include "server/diagnostics/audit/audit.h"
+#include "server/diagnostics/doctor/doctor.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
 
-enum audit_host_state { AUDIT_HOST_CALLED, AUDIT_HOST_CONNECTED, AUDIT_HOST_DONE };
+enum doctor_host_state { DOCTOR_HOST_CALLED, DOCTOR_HOST_CONNECTED, DOCTOR_HOST_DONE };
 
-struct audit_host {
+struct doctor_host {
     char name[GOSSIP_NAME_BYTES_MAX + 1];
     bool server;
     /* A random number that only this host is told. Its first two bytes are the host's position. It
      * authorizes the host's requests, because the host's tokens may be the problem. */
     struct uuid ticket;
-    enum audit_host_state state;
+    enum doctor_host_state state;
     unsigned checked_uses;  /* one bit for each token that has been checked */
     uint64_t call_ms;       /* when to send the datagram again */
     uint64_t deadline_ms;   /* 0 until the host has been asked */
@@ -28,12 +28,12 @@ struct audit_host {
     json_t *settings;  /* NULL unless a server has reported them */
 };
 
-struct audit_round {
-    const struct audit_options *options;
-    struct audit_findings findings;
+struct doctor_round {
+    const struct doctor_options *options;
+    struct doctor_findings findings;
     bool current; /* This server's store is up to date, so conclusions may be drawn from it. */
 
-    /* audit_patroni.c */
+    /* doctor_patroni.c */
     struct patroni_scan scan;
     bool scanned;
     struct buffer clusters; /* a queue of strings, each the JSON of a cluster from the scan */
@@ -45,11 +45,11 @@ struct audit_round {
     json_t *names;
     void *next_name; /* the iterator of `names` at the first one without an answer */
 
-    /* audit_checks.c */
+    /* doctor_checks.c */
     struct buffer next_check; /* the key at which the scan of the health checks continues */
 
-    /* audit_hosts.c */
-    struct audit_host *hosts;
+    /* doctor_hosts.c */
+    struct doctor_host *hosts;
     size_t host_count;
     size_t called_count; /* The hosts before this position have been asked for a report. */
     size_t report_count;
@@ -57,29 +57,29 @@ struct audit_round {
 };
 
 /* Adds the findings that follow from this server's knowledge of the servers and members. */
-void audit_check_servers(const struct audit_options *options, struct audit_findings *findings);
+void doctor_check_servers(const struct doctor_options *options, struct doctor_findings *findings);
 
 /* Checks the Patroni clusters, and collects round->roles and round->names. */
-bool audit_patroni_step(struct audit_round *round);
+bool doctor_patroni_step(struct doctor_round *round);
 /* Resolves round->names from this server's store, without ACLs. */
-bool audit_names_step(struct audit_round *round);
+bool doctor_names_step(struct doctor_round *round);
 /* Reports the critical health checks that do not merely reflect a Patroni member's role. */
-bool audit_checks_step(struct audit_round *round);
+bool doctor_checks_step(struct doctor_round *round);
 
 /* Chooses the hosts to ask. If `only` is not NULL, they are the names of that object's members. */
-void audit_hosts_begin(struct audit_round *round, const json_t *only);
+void doctor_hosts_begin(struct doctor_round *round, const json_t *only);
 /* Asks the next hosts for a report, and gives up on those that take too long. */
-bool audit_hosts_step(struct audit_round *round);
+bool doctor_hosts_step(struct doctor_round *round);
 /* Compares the versions, keyrings and settings in the reports. */
-void audit_hosts_compare(struct audit_round *round);
-/* These two implement audit_check_token and audit_take_report. */
-bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticket, enum acl_use use,
-                             const struct caller *caller, struct buffer *out);
-bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticket,
-                             struct slice report);
-void audit_hosts_deinit(struct audit_round *round);
+void doctor_hosts_compare(struct doctor_round *round);
+/* These two implement doctor_check_token and doctor_take_report. */
+bool doctor_hosts_check_token(struct doctor_round *round, const struct uuid *ticket,
+                              enum acl_use use, const struct caller *caller, struct buffer *out);
+bool doctor_hosts_take_report(struct doctor_round *round, const struct uuid *ticket,
+                              struct slice report);
+void doctor_hosts_deinit(struct doctor_round *round);
 
 /* Records that a part of the round was skipped because of a store error. Returns true. */
-bool audit_store_failed(struct audit_round *round, int rc);
+bool doctor_store_failed(struct doctor_round *round, int rc);
 
 #endif

@@ -13,19 +13,19 @@
 #include "server/base/wall.h"
 #include "server/cluster/backup/backup_status.h"
 #include "server/daemon/daemon_internal.h"
-#include "server/diagnostics/audit/audit.h"
+#include "server/diagnostics/doctor/doctor.h"
 
 enum {
-    AUDIT_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
-    AUDIT_STALLS_MIN = 5,      /* A shorter series of stalls is not reported. */
-    AUDIT_LIMIT_PERCENT = 80,  /* A limit is reported once this much of it is used. */
+    DOCTOR_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
+    DOCTOR_STALLS_MIN = 5,      /* A shorter series of stalls is not reported. */
+    DOCTOR_LIMIT_PERCENT = 80,  /* A limit is reported once this much of it is used. */
     DAY_S = 24 * 3600,
 };
 
-static const struct audit_subject host = {0};
+static const struct doctor_subject host = {0};
 
 static void inspect_certificates(const struct certificate_report *report,
-                                 struct audit_findings *findings)
+                                 struct doctor_findings *findings)
 {
     for (size_t i = 0; i < report->count; i++) {
         const struct certificate_status *status = &report->items[i];
@@ -40,131 +40,131 @@ static void inspect_certificates(const struct certificate_report *report,
             (void)snprintf(left, sizeof(left), ", and has %lld full days left",
                            (long long)(status->seconds_left / DAY_S));
         }
-        audit_add(findings, works ? AUDIT_CERTIFICATE_EXPIRING : AUDIT_CERTIFICATE_INVALID, host,
-                  "%c%s. It is used on the %s port%s.", toupper((unsigned char)status->problem[0]),
-                  status->problem + 1, status->port, left);
+        doctor_add(findings, works ? DOCTOR_CERTIFICATE_EXPIRING : DOCTOR_CERTIFICATE_INVALID, host,
+                   "%c%s. It is used on the %s port%s.", toupper((unsigned char)status->problem[0]),
+                   status->problem + 1, status->port, left);
     }
 }
 
-static void inspect_backup(const struct backup_status *backup, struct audit_findings *findings)
+static void inspect_backup(const struct backup_status *backup, struct doctor_findings *findings)
 {
     char time[WALL_TEXT_BYTES];
 
     if (backup->overdue || backup->error[0] != '\0') {
-        audit_add(findings, backup->overdue ? AUDIT_BACKUP_OVERDUE : AUDIT_BACKUP_FAILED, host,
-                  "Last backup: %s. Last error: %s.",
-                  backup->last_ms != 0 ? wall_format(backup->last_ms, time) : "none",
-                  backup->error[0] != '\0' ? backup->error : "none");
+        doctor_add(findings, backup->overdue ? DOCTOR_BACKUP_OVERDUE : DOCTOR_BACKUP_FAILED, host,
+                   "Last backup: %s. Last error: %s.",
+                   backup->last_ms != 0 ? wall_format(backup->last_ms, time) : "none",
+                   backup->error[0] != '\0' ? backup->error : "none");
     }
 }
 
-static void inspect_gossip(const struct daemon *daemon, struct audit_findings *findings)
+static void inspect_gossip(const struct daemon *daemon, struct doctor_findings *findings)
 {
     const struct config *config = daemon->config;
     const size_t keys = gossip_keyring(pool_gossip(membership_pool(daemon->membership)))->count;
 
     if (membership_foreign_server(daemon->membership)[0] != '\0') {
-        audit_add(findings, AUDIT_SECOND_CLUSTER, host, "%s",
-                  membership_foreign_server(daemon->membership));
+        doctor_add(findings, DOCTOR_SECOND_CLUSTER, host, "%s",
+                   membership_foreign_server(daemon->membership));
     }
     if (keys > 1) {
-        audit_add(findings, AUDIT_KEYRING_ROTATION, host, "%zu", keys);
+        doctor_add(findings, DOCTOR_KEYRING_ROTATION, host, "%zu", keys);
     }
     if (keys > 0 && !(config->encrypt_verify_outgoing && config->encrypt_verify_incoming)) {
-        audit_add(findings, AUDIT_GOSSIP_UNVERIFIED, host, "encrypt_verify_%s",
-                  config->encrypt_verify_outgoing ? "incoming" : "outgoing");
+        doctor_add(findings, DOCTOR_GOSSIP_UNVERIFIED, host, "encrypt_verify_%s",
+                   config->encrypt_verify_outgoing ? "incoming" : "outgoing");
     }
 }
 
-static void inspect_loss(const struct daemon *daemon, struct audit_findings *findings)
+static void inspect_loss(const struct daemon *daemon, struct doctor_findings *findings)
 {
     for (size_t i = 0; i < DAEMON_LOSS_PEERS_MAX; i++) {
         const struct daemon_loss_peer *peer = &daemon->loss.peers[i];
 
         if (peer->lossy_ms != 0 &&
-            duration_since_ms(peer->lossy_ms, uv_now(daemon->loop)) < AUDIT_LOSS_MS) {
-            audit_add(findings, AUDIT_PACKET_LOSS, host, "%s", peer->ip);
+            duration_since_ms(peer->lossy_ms, uv_now(daemon->loop)) < DOCTOR_LOSS_MS) {
+            doctor_add(findings, DOCTOR_PACKET_LOSS, host, "%s", peer->ip);
         }
     }
 }
 
 /* Adds a finding whose detail reveals a node or a service. An empty service name means none. */
-static void add_about(struct audit_findings *findings, enum audit_kind kind,
+static void add_about(struct doctor_findings *findings, enum doctor_kind kind,
                       enum caller_resource resource, struct slice name, struct slice detail)
 {
-    const struct audit_subject subject = {.needs = json_array()};
+    const struct doctor_subject subject = {.needs = json_array()};
 
     if (name.size > 0 || resource == RESOURCE_NODE) {
-        audit_need(subject.needs, resource, name);
+        doctor_need(subject.needs, resource, name);
     }
-    audit_add(findings, kind, subject, "%.*s", (int)detail.size, detail.data);
+    doctor_add(findings, kind, subject, "%.*s", (int)detail.size, detail.data);
     json_decref(subject.needs);
 }
 
-static void inspect_registrations(const struct agent *agent, struct audit_findings *findings)
+static void inspect_registrations(const struct agent *agent, struct doctor_findings *findings)
 {
     struct slice service;
     const char *id = agent_first_rejected(agent, &service);
     const struct catalog_service *inherited = agent_first_inherited(agent);
 
     if (id != NULL) {
-        add_about(findings, AUDIT_REGISTRATION_REJECTED, RESOURCE_SERVICE, service,
+        add_about(findings, DOCTOR_REGISTRATION_REJECTED, RESOURCE_SERVICE, service,
                   slice_from_text(id));
     }
     if (inherited != NULL) {
-        add_about(findings, AUDIT_REGISTRATION_LOST, RESOURCE_SERVICE, inherited->name,
+        add_about(findings, DOCTOR_REGISTRATION_LOST, RESOURCE_SERVICE, inherited->name,
                   inherited->id);
     }
 }
 
-static void inspect_mirror(struct metrics *metrics, struct audit_findings *findings)
+static void inspect_mirror(struct metrics *metrics, struct doctor_findings *findings)
 {
     enum { REPORTED_S = 60 * 60 };
 
     if (metrics_value(metrics, METRIC_DNS_MIRROR_FAILURE_TIME) + REPORTED_S >
         (double)wall_now_ms() / 1000) {
-        audit_add(findings, AUDIT_DNS_DROPPED, host, "%s", "");
+        doctor_add(findings, DOCTOR_DNS_DROPPED, host, "%s", "");
     }
 }
 
-static void inspect_patroni(const struct doubt *doubt, struct audit_findings *findings)
+static void inspect_patroni(const struct doubt *doubt, struct doctor_findings *findings)
 {
     struct buffer detail = {0};
     struct slice node, service;
 
     if (doubt_first_unreachable(doubt, &node, &service, &detail)) {
-        const struct audit_subject subject = {.needs = json_array()};
+        const struct doctor_subject subject = {.needs = json_array()};
 
-        audit_need(subject.needs, RESOURCE_NODE, node);
-        audit_need(subject.needs, RESOURCE_SERVICE, service);
-        audit_add(findings, AUDIT_DNS_CANNOT_ASK, subject, "%.*s", (int)detail.size, detail.data);
+        doctor_need(subject.needs, RESOURCE_NODE, node);
+        doctor_need(subject.needs, RESOURCE_SERVICE, service);
+        doctor_add(findings, DOCTOR_DNS_CANNOT_ASK, subject, "%.*s", (int)detail.size, detail.data);
         json_decref(subject.needs);
     }
     buffer_deinit(&detail);
 }
 
-static void inspect_machine(const struct daemon *daemon, struct audit_findings *findings)
+static void inspect_machine(const struct daemon *daemon, struct doctor_findings *findings)
 {
     struct errmsg problem;
 
     if ((daemon->agent != NULL && agent_file_problem(daemon->agent, &problem)) ||
         membership_file_problem(daemon->membership, &problem)) {
-        audit_add(findings, AUDIT_HOST_FILE, host, "%s", problem.text);
+        doctor_add(findings, DOCTOR_HOST_FILE, host, "%s", problem.text);
     }
-    if (daemon->stall_count >= AUDIT_STALLS_MIN) {
-        audit_add(findings, AUDIT_HOST_STARVED, host, "%s", "");
+    if (daemon->stall_count >= DOCTOR_STALLS_MIN) {
+        doctor_add(findings, DOCTOR_HOST_STARVED, host, "%s", "");
     }
 }
 
 /* `used` is the fraction of the limit that is in use. */
-static void inspect_limit(struct audit_findings *findings, const char *name, double used)
+static void inspect_limit(struct doctor_findings *findings, const char *name, double used)
 {
-    if (used * 100 >= AUDIT_LIMIT_PERCENT) {
-        audit_add(findings, AUDIT_LIMIT_NEAR, host, "%s", name);
+    if (used * 100 >= DOCTOR_LIMIT_PERCENT) {
+        doctor_add(findings, DOCTOR_LIMIT_NEAR, host, "%s", name);
     }
 }
 
-static void inspect_limits(const struct daemon *daemon, struct audit_findings *findings)
+static void inspect_limits(const struct daemon *daemon, struct doctor_findings *findings)
 {
     struct usage usage;
 
@@ -185,14 +185,14 @@ static void inspect_limits(const struct daemon *daemon, struct audit_findings *f
 
 /* A host whose address has changed receives no call for a report, but it still connects to a
  * server. A live member is exempt, because its host may have several addresses. */
-static void inspect_clients(const struct daemon *daemon, struct audit_findings *findings)
+static void inspect_clients(const struct daemon *daemon, struct doctor_findings *findings)
 {
     const char *denied = http_server_denied_patroni(daemon->http);
-    char ip[INET6_ADDRSTRLEN], text[AUDIT_DETAIL_BYTES_MAX];
+    char ip[INET6_ADDRSTRLEN], text[DOCTOR_DETAIL_BYTES_MAX];
     struct sockaddr_storage from;
 
     if (denied != NULL) {
-        add_about(findings, AUDIT_PATRONI_DENIED, RESOURCE_NODE, slice_from_text(denied),
+        add_about(findings, DOCTOR_PATRONI_DENIED, RESOURCE_NODE, slice_from_text(denied),
                   slice_from_text(denied));
     }
     for (size_t i = 0; i < membership_count(daemon->membership); i++) {
@@ -204,14 +204,14 @@ static void inspect_clients(const struct daemon *daemon, struct audit_findings *
             strcmp(ip, member->address) != 0) {
             (void)snprintf(text, sizeof(text), "%s has changed from %s to %s", member->name,
                            member->address, ip);
-            add_about(findings, AUDIT_ADDRESS_CHANGED, RESOURCE_NODE, slice_from_text(member->name),
-                      slice_from_text(text));
+            add_about(findings, DOCTOR_ADDRESS_CHANGED, RESOURCE_NODE,
+                      slice_from_text(member->name), slice_from_text(text));
         }
     }
 }
 
 /* The most important findings come first, because a short report omits the last ones. */
-static void audit_inspect(void *context, struct audit_findings *findings)
+static void doctor_inspect(void *context, struct doctor_findings *findings)
 {
     struct daemon *daemon = context;
     const struct v1 *v1 = &daemon->v1;
@@ -219,21 +219,21 @@ static void audit_inspect(void *context, struct audit_findings *findings)
     daemon_certificates_watch(daemon);
     inspect_certificates(&daemon->certificates, findings);
     if (v1->server_name != NULL && v1->server_name(v1->context) == NULL) {
-        audit_add(findings, AUDIT_NO_SERVER, host, "%s", "");
+        doctor_add(findings, DOCTOR_NO_SERVER, host, "%s", "");
     }
     if (daemon->agent != NULL) {
         inspect_registrations(daemon->agent, findings);
     }
     /* The error is not reported, because it can quote a secret from the configuration. */
     if (daemon->reload_failed) {
-        audit_add(findings, AUDIT_RELOAD_FAILED, host, "%s", "");
+        doctor_add(findings, DOCTOR_RELOAD_FAILED, host, "%s", "");
     }
     if (daemon->http != NULL) {
         inspect_clients(daemon, findings);
     }
     if (daemon->unapplied.size > 0) {
-        audit_add(findings, AUDIT_RESTART_PENDING, host, "%.*s", (int)daemon->unapplied.size,
-                  daemon->unapplied.data);
+        doctor_add(findings, DOCTOR_RESTART_PENDING, host, "%.*s", (int)daemon->unapplied.size,
+                   daemon->unapplied.data);
     }
     if (v1->backup != NULL) {
         inspect_backup(v1->backup, findings);
@@ -246,22 +246,22 @@ static void audit_inspect(void *context, struct audit_findings *findings)
     inspect_patroni(daemon->doubt, findings);
 }
 
-static void audit_measure(void *context)
+static void doctor_measure(void *context)
 {
     const struct daemon *daemon = context;
 
-    doubt_audit(daemon->doubt);
+    doubt_ask_for_doctor(daemon->doubt);
 }
 
-static bool audit_is_measuring(void *context)
+static bool doctor_is_measuring(void *context)
 {
     const struct daemon *daemon = context;
 
-    return doubt_is_auditing(daemon->doubt);
+    return doubt_doctor_is_waiting(daemon->doubt);
 }
 
 /* Returns the settings that all servers should share. None of them is a secret. */
-static json_t *audit_settings(void *context)
+static json_t *doctor_settings(void *context)
 {
     /* Clients choose the server whose HTTP and DNS ports they use, so these may differ. */
     static const char *const local[] = {"takeover",
@@ -303,7 +303,7 @@ static json_t *audit_settings(void *context)
     return settings;
 }
 
-int daemon_start_audit(struct daemon *daemon, struct errmsg *err)
+int daemon_start_doctor(struct daemon *daemon, struct errmsg *err)
 {
     struct v1 *v1 = &daemon->v1;
 
@@ -313,33 +313,33 @@ int daemon_start_audit(struct daemon *daemon, struct errmsg *err)
     daemon->responder.membership = daemon->membership;
     daemon->responder.replica = v1->replica;
     daemon->responder.context = daemon;
-    daemon->responder.measure = audit_measure;
-    daemon->responder.is_measuring = audit_is_measuring;
-    daemon->responder.inspect = audit_inspect;
-    daemon->responder.settings = audit_settings;
+    daemon->responder.measure = doctor_measure;
+    daemon->responder.is_measuring = doctor_is_measuring;
+    daemon->responder.inspect = doctor_inspect;
+    daemon->responder.settings = doctor_settings;
     if (v1->replica == NULL) {
         return 0;
     }
-    v1->audit = audit_new(&(struct audit_options){.loop = daemon->loop,
-                                                  .config = daemon->config,
-                                                  .replica = v1->replica,
-                                                  .membership = daemon->membership,
-                                                  .router = v1->router,
-                                                  .patroni = v1->patroni});
-    return v1->audit == NULL ? errmsg_set(err, -1, "out of memory") : 0;
+    v1->doctor = doctor_new(&(struct doctor_options){.loop = daemon->loop,
+                                                     .config = daemon->config,
+                                                     .replica = v1->replica,
+                                                     .membership = daemon->membership,
+                                                     .router = v1->router,
+                                                     .patroni = v1->patroni});
+    return v1->doctor == NULL ? errmsg_set(err, -1, "out of memory") : 0;
 }
 
-void daemon_stop_audit(struct daemon *daemon)
+void daemon_stop_doctor(struct daemon *daemon)
 {
-    struct audit *audit = daemon->v1.audit;
+    struct doctor *doctor = daemon->v1.doctor;
 
     daemon->responder.loop = NULL;
-    audit_responder_stop(&daemon->responder);
-    audit_free(audit);
-    daemon->v1.audit = NULL;
+    doctor_responder_stop(&daemon->responder);
+    doctor_free(doctor);
+    daemon->v1.doctor = NULL;
 }
 
-void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice message)
+void daemon_doctor_hear(struct daemon *daemon, struct slice sender, struct slice message)
 {
     struct reader reader = reader_from(message);
     const uint8_t type = reader_u8(&reader);
@@ -348,10 +348,10 @@ void daemon_audit_hear(struct daemon *daemon, struct slice sender, struct slice 
     if (reader.failed || daemon->responder.loop == NULL) {
         return;
     }
-    if (type == AUDIT_MESSAGE_CALL) {
-        audit_responder_call(&daemon->responder, sender, &ticket);
-    } else if (type == AUDIT_MESSAGE_REPORT && daemon->v1.audit != NULL) {
-        (void)audit_take_report(daemon->v1.audit, &ticket,
-                                slice_from(reader.at, (size_t)(reader.end - reader.at)));
+    if (type == DOCTOR_MESSAGE_CALL) {
+        doctor_responder_call(&daemon->responder, sender, &ticket);
+    } else if (type == DOCTOR_MESSAGE_REPORT && daemon->v1.doctor != NULL) {
+        (void)doctor_take_report(daemon->v1.doctor, &ticket,
+                                 slice_from(reader.at, (size_t)(reader.end - reader.at)));
     }
 }

@@ -6,7 +6,7 @@
 #include "kv/util/units.h"
 #include "server/cluster/forward/router.h"
 #include "server/config/config.h"
-#include "server/diagnostics/audit/audit_internal.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
 #include "server/state/tables/autopilot.h"
@@ -18,48 +18,48 @@ enum {
     CONTACT_MS_MIN = 50, /* A healthy follower is silent for this long between heartbeats. */
 };
 
-static const struct audit_subject site = {0};
+static const struct doctor_subject site = {0};
 
-static void check_server(struct audit_findings *findings, const struct replica_vitals *server,
+static void check_server(struct doctor_findings *findings, const struct replica_vitals *server,
                          uint64_t newest_index)
 {
     const struct replica_condition *condition = &server->condition;
     const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
-    const struct audit_subject subject = {.node = name};
+    const struct doctor_subject subject = {.node = name};
 
     if (server->heard && server->unusable) {
-        audit_add(findings, AUDIT_FILES_UNUSABLE, subject, "%s", "");
+        doctor_add(findings, DOCTOR_FILES_UNUSABLE, subject, "%s", "");
         return;
     }
     if (server->cut_off) {
-        audit_add(findings, AUDIT_SERVER_LINK, subject, "%s", name);
+        doctor_add(findings, DOCTOR_SERVER_LINK, subject, "%s", name);
         return;
     }
     if (!server->heard) {
-        audit_add(findings, AUDIT_SERVER_DOWN, subject, "%s", name);
+        doctor_add(findings, DOCTOR_SERVER_DOWN, subject, "%s", name);
         return;
     }
     if (condition->disk_stalled) {
-        audit_add(findings, AUDIT_DISK_STALLED, subject, "%s", "");
+        doctor_add(findings, DOCTOR_DISK_STALLED, subject, "%s", "");
     } else if (condition->sync_us > SLOW_SYNC_US) {
-        audit_add(findings, AUDIT_DISK_SLOW, subject, "%s", "");
+        doctor_add(findings, DOCTOR_DISK_SLOW, subject, "%s", "");
     }
     if (server->damage) {
-        audit_add(findings, AUDIT_DISK_DAMAGE, subject, "%s", "");
+        doctor_add(findings, DOCTOR_DISK_DAMAGE, subject, "%s", "");
     }
     if (server->mismatch) {
-        audit_add(findings, AUDIT_STATE_MISMATCH, subject, "%s", "");
+        doctor_add(findings, DOCTOR_STATE_MISMATCH, subject, "%s", "");
     }
     if (condition->short_of_space) {
-        audit_add(findings, AUDIT_DISK_SPACE, subject, "%s", name);
+        doctor_add(findings, DOCTOR_DISK_SPACE, subject, "%s", name);
     }
     if (server->catching_up || (condition->version[0] != '\0' &&
                                 newest_index - condition->applied_index > BEHIND_ENTRIES)) {
-        audit_add(findings, AUDIT_SERVER_BEHIND, subject, "%s", name);
+        doctor_add(findings, DOCTOR_SERVER_BEHIND, subject, "%s", name);
     }
 }
 
-static void check_versions(struct audit_findings *findings, const struct replica_vitals *servers,
+static void check_versions(struct doctor_findings *findings, const struct replica_vitals *servers,
                            size_t count)
 {
     struct buffer list = {0};
@@ -77,13 +77,13 @@ static void check_versions(struct audit_findings *findings, const struct replica
         }
     }
     if (mixed) {
-        audit_add(findings, AUDIT_SERVER_VERSIONS, site, "%.*s", (int)list.size,
-                  buffer_slice(&list).data);
+        doctor_add(findings, DOCTOR_SERVER_VERSIONS, site, "%.*s", (int)list.size,
+                   buffer_slice(&list).data);
     }
     buffer_deinit(&list);
 }
 
-int audit_spare_servers(const struct replica_vitals *servers, size_t count)
+int doctor_spare_servers(const struct replica_vitals *servers, size_t count)
 {
     int voters = 0, working = 0;
 
@@ -95,17 +95,17 @@ int audit_spare_servers(const struct replica_vitals *servers, size_t count)
     return working - (voters / 2 + 1);
 }
 
-static void add_no_cluster(const struct membership *membership, struct audit_findings *findings)
+static void add_no_cluster(const struct membership *membership, struct doctor_findings *findings)
 {
     const char *advice = membership_bootstrap_obstacle(membership);
 
     if (advice[0] == '\0') {
         advice = "Start the number of servers set in bootstrap_expect, and check their retry_join.";
     }
-    audit_add(findings, AUDIT_NO_CLUSTER, site, "%s", advice);
+    doctor_add(findings, DOCTOR_NO_CLUSTER, site, "%s", advice);
 }
 
-static void check_quorum(const struct audit_options *options, struct audit_findings *findings,
+static void check_quorum(const struct doctor_options *options, struct doctor_findings *findings,
                          const struct replica_vitals *servers, size_t count)
 {
     size_t voters = 0;
@@ -117,67 +117,67 @@ static void check_quorum(const struct audit_options *options, struct audit_findi
     }
     if (replica_has_unusable_files(options->replica)) {
         /* This server takes no part in Raft, so it cannot know whether there is a leader. */
-        audit_add(findings, AUDIT_FILES_UNUSABLE,
-                  (struct audit_subject){.node = options->config->node_name}, "%s", "");
+        doctor_add(findings, DOCTOR_FILES_UNUSABLE,
+                   (struct doctor_subject){.node = options->config->node_name}, "%s", "");
     } else if (count == 0) {
         add_no_cluster(options->membership, findings);
     } else if (!led) {
-        audit_add(findings, AUDIT_NO_LEADER, site, "%s", "");
-    } else if (voters > 1 && audit_spare_servers(servers, count) <= 0) {
+        doctor_add(findings, DOCTOR_NO_LEADER, site, "%s", "");
+    } else if (voters > 1 && doctor_spare_servers(servers, count) <= 0) {
         /* A cluster with a single server has no tolerance by design. */
-        audit_add(findings, AUDIT_NO_TOLERANCE, site, "%s", "");
+        doctor_add(findings, DOCTOR_NO_TOLERANCE, site, "%s", "");
     }
     /* Autopilot removes a dead server, after which the rest look healthy. */
     if (count > 0 && count < options->config->bootstrap_expect) {
-        audit_add(findings, AUDIT_SERVERS_MISSING, site, "only %zu of its %u servers", count,
-                  options->config->bootstrap_expect);
+        doctor_add(findings, DOCTOR_SERVERS_MISSING, site, "only %zu of its %u servers", count,
+                   options->config->bootstrap_expect);
     }
 }
 
-static void check_members(const struct membership *membership, struct audit_findings *findings)
+static void check_members(const struct membership *membership, struct doctor_findings *findings)
 {
     for (size_t i = membership_server_count(membership); i < membership_count(membership); i++) {
         const struct member *member = membership_at(membership, i);
 
         if (member->status == MEMBER_FAILED) {
-            audit_add(findings, AUDIT_MEMBER_FAILED, (struct audit_subject){.node = member->name},
-                      "%s", "");
+            doctor_add(findings, DOCTOR_MEMBER_FAILED,
+                       (struct doctor_subject){.node = member->name}, "%s", "");
         }
     }
 }
 
-static void check_bootstrap(const struct membership *membership, struct audit_findings *findings,
+static void check_bootstrap(const struct membership *membership, struct doctor_findings *findings,
                             size_t server_count)
 {
     if (membership_foreign_server(membership)[0] != '\0') {
-        audit_add(findings, AUDIT_SECOND_CLUSTER,
-                  (struct audit_subject){.node = membership_at(membership, 0)->name}, "%s",
-                  membership_foreign_server(membership));
+        doctor_add(findings, DOCTOR_SECOND_CLUSTER,
+                   (struct doctor_subject){.node = membership_at(membership, 0)->name}, "%s",
+                   membership_foreign_server(membership));
     }
     for (size_t i = 0; server_count > 1 && i < membership_server_count(membership); i++) {
         const struct member *member = membership_at(membership, i);
 
         if (member->bootstrap && member->status == MEMBER_ALIVE) {
-            audit_add(findings, AUDIT_BOOTSTRAP_SET, (struct audit_subject){.node = member->name},
-                      "%s", "");
+            doctor_add(findings, DOCTOR_BOOTSTRAP_SET,
+                       (struct doctor_subject){.node = member->name}, "%s", "");
         }
     }
 }
 
-static void check_datacenters(const struct router *router, struct audit_findings *findings)
+static void check_datacenters(const struct router *router, struct doctor_findings *findings)
 {
     const char *names[ROUTER_DATACENTERS_MAX + 1];
     const size_t count = router_datacenters(router, names);
 
     for (size_t i = 1; i < count; i++) {
         if (router_state(router, slice_from_text(names[i])) != ROUTER_REACHABLE) {
-            audit_add(findings, AUDIT_DATACENTER_UNREACHABLE, site, "%s", names[i]);
+            doctor_add(findings, DOCTOR_DATACENTER_UNREACHABLE, site, "%s", names[i]);
         }
     }
 }
 
 /* Before 0.8.0, and in Consul 1.8, a partial update set the other members to zero. */
-static void check_autopilot(const struct audit_options *options, struct audit_findings *findings)
+static void check_autopilot(const struct doctor_options *options, struct doctor_findings *findings)
 {
     struct autopilot_config config;
     struct store_txn txn;
@@ -195,13 +195,13 @@ static void check_autopilot(const struct audit_options *options, struct audit_fi
         config.last_contact_threshold_ns / NS_PER_MS * options->config->raft_multiplier;
 
     if (contact_ms < CONTACT_MS_MIN || config.max_trailing_logs == 0) {
-        audit_add(findings, AUDIT_AUTOPILOT_STRICT, site,
-                  "-last-contact-threshold=%dms -max-trailing-logs=%d",
-                  (int)(AUTOPILOT_LAST_CONTACT_NS / NS_PER_MS), AUTOPILOT_TRAILING_LOGS);
+        doctor_add(findings, DOCTOR_AUTOPILOT_STRICT, site,
+                   "-last-contact-threshold=%dms -max-trailing-logs=%d",
+                   (int)(AUTOPILOT_LAST_CONTACT_NS / NS_PER_MS), AUTOPILOT_TRAILING_LOGS);
     }
 }
 
-void audit_check_servers(const struct audit_options *options, struct audit_findings *findings)
+void doctor_check_servers(const struct doctor_options *options, struct doctor_findings *findings)
 {
     struct replica_vitals servers[REPLICA_HEALTH_MAX];
     const size_t count = replica_vitals(options->replica, servers, REPLICA_HEALTH_MAX);

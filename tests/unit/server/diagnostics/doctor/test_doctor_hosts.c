@@ -4,15 +4,15 @@
 #include <stdlib.h>
 
 #include "server/base/json.h"
-#include "server/diagnostics/audit/audit_internal.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
 #include "tests/unit/support/unit.h"
 
 #define EMPTY_REPORT SLICE_LITERAL("{\"Findings\":[]}")
 
 /* Returns a round in which the hosts "a" and "b" have been asked. */
-static struct audit_round round_of_two(void)
+static struct doctor_round round_of_two(void)
 {
-    struct audit_round round = {.current = true, .host_count = 2, .called_count = 2};
+    struct doctor_round round = {.current = true, .host_count = 2, .called_count = 2};
 
     round.hosts = calloc(2, sizeof(*round.hosts));
     assert_non_null(round.hosts);
@@ -25,48 +25,48 @@ static struct audit_round round_of_two(void)
 }
 
 /* Frees the round, and returns its result, which the caller releases. */
-static json_t *round_result(struct audit_round *round)
+static json_t *round_result(struct doctor_round *round)
 {
     struct buffer out = {0};
 
     buffer_append_char(&out, '{');
-    audit_put_findings(&round->findings, &(struct caller){.unrestricted = true}, &out);
+    doctor_put_findings(&round->findings, &(struct caller){.unrestricted = true}, &out);
     buffer_append_char(&out, '}');
     json_t *result = json_loadb(out.data, out.size, 0, NULL);
 
     assert_non_null(result);
     buffer_deinit(&out);
-    audit_hosts_deinit(round);
-    audit_findings_deinit(&round->findings);
+    doctor_hosts_deinit(round);
+    doctor_findings_deinit(&round->findings);
     return result;
 }
 
 static void a_report_needs_the_hosts_own_ticket(void **state)
 {
-    struct audit_round round = round_of_two();
+    struct doctor_round round = round_of_two();
     struct uuid forged = round.hosts[0].ticket;
 
     (void)state;
     for (uint16_t position = 1; position <= 2; position++) {
         memcpy(&forged, &position, sizeof(position));
-        assert_false(audit_hosts_take_report(&round, &forged, EMPTY_REPORT));
+        assert_false(doctor_hosts_take_report(&round, &forged, EMPTY_REPORT));
     }
-    assert_false(audit_hosts_take_report(&round, &round.hosts[0].ticket, SLICE_LITERAL("{}")));
-    assert_true(audit_hosts_take_report(&round, &round.hosts[0].ticket, EMPTY_REPORT));
-    assert_false(audit_hosts_take_report(&round, &round.hosts[0].ticket, EMPTY_REPORT));
+    assert_false(doctor_hosts_take_report(&round, &round.hosts[0].ticket, SLICE_LITERAL("{}")));
+    assert_true(doctor_hosts_take_report(&round, &round.hosts[0].ticket, EMPTY_REPORT));
+    assert_false(doctor_hosts_take_report(&round, &round.hosts[0].ticket, EMPTY_REPORT));
     assert_int_equal(round.report_count, 1);
     json_decref(round_result(&round));
 }
 
 static void a_host_reports_only_about_itself(void **state)
 {
-    struct audit_round round = round_of_two();
+    struct doctor_round round = round_of_two();
     const struct slice report = SLICE_LITERAL(
         "{\"Findings\":[{\"Code\":\"no-leader\"},{\"Code\":\"of-a-later-version\"},7,"
         "{\"Code\":\"packet-loss\",\"Detail\":\"%s%n\",\"Node\":\"a\",\"Needs\":[[99,\"x\"]]}]}");
 
     (void)state;
-    assert_true(audit_hosts_take_report(&round, &round.hosts[1].ticket, report));
+    assert_true(doctor_hosts_take_report(&round, &round.hosts[1].ticket, report));
     json_t *result = round_result(&round);
     const json_t *findings = json_object_get(result, "Findings");
 
@@ -78,14 +78,14 @@ static void a_host_reports_only_about_itself(void **state)
 
 static void a_full_set_says_that_it_is_incomplete(void **state)
 {
-    struct audit_round round = round_of_two();
+    struct doctor_round round = round_of_two();
     char node[16];
 
     (void)state;
-    for (int i = 0; i <= AUDIT_FINDINGS_MAX; i++) {
+    for (int i = 0; i <= DOCTOR_FINDINGS_MAX; i++) {
         (void)snprintf(node, sizeof(node), "n%04d", i);
-        audit_add(&round.findings, AUDIT_NOT_AUDITED, (struct audit_subject){.node = node}, "%s",
-                  "");
+        doctor_add(&round.findings, DOCTOR_NOT_CHECKED, (struct doctor_subject){.node = node}, "%s",
+                   "");
     }
     json_t *result = round_result(&round);
     const json_t *findings = json_object_get(result, "Findings");

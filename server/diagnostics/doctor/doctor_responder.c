@@ -1,7 +1,7 @@
 /* Prepares and sends a host's report. Each step runs from the session's timer, so that none runs
  * inside a callback of gossip or of the connection. */
 
-#include "server/diagnostics/audit/audit_responder.h"
+#include "server/diagnostics/doctor/doctor_responder.h"
 
 #include <openssl/evp.h>
 #include <stdio.h>
@@ -16,7 +16,7 @@
 #include "server/base/wall.h"
 #include "server/cluster/forward/upstream.h"
 #include "server/config/config.h"
-#include "server/diagnostics/audit/audit.h"
+#include "server/diagnostics/doctor/doctor.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 #include "server/replica/replica.h"
@@ -51,9 +51,9 @@ enum session_state {
     SESSION_OVER
 };
 
-struct audit_session {
-    LIST_ENTRY(audit_session) entry;
-    struct audit_responder *responder;
+struct doctor_session {
+    LIST_ENTRY(doctor_session) entry;
+    struct doctor_responder *responder;
     uv_timer_t timer;
     char server[GOSSIP_NAME_BYTES_MAX + 1];
     struct uuid ticket;
@@ -61,38 +61,38 @@ struct audit_session {
     struct upstream *upstream;
     uint64_t called_ms; /* the time of the server's last call before any gap */
     size_t next_use;
-    struct buffer names; /* the JSON array from audit_check_token */
+    struct buffer names; /* the JSON array from doctor_check_token */
     size_t names_at;     /* the offset of the bracket or comma before the next name */
     size_t wrong_count;
     bool ttl_reported;
-    struct audit_findings findings;
+    struct doctor_findings findings;
 };
 
 static void session_on_timer(uv_timer_t *timer);
 
-static void session_continue(struct audit_session *session, enum session_state state)
+static void session_continue(struct doctor_session *session, enum session_state state)
 {
     session->state = state;
     (void)uv_timer_start(&session->timer, session_on_timer, 1, 0); /* The handle is open. */
 }
 
-static bool session_was_stalled(const struct audit_session *session)
+static bool session_was_stalled(const struct doctor_session *session)
 {
     return uv_now(session->responder->loop) >= session->called_ms + CALL_GAP_MS;
 }
 
-static void session_free(struct audit_session *session)
+static void session_free(struct doctor_session *session)
 {
     LIST_REMOVE(session, entry);
     upstream_free(session->upstream);
     buffer_deinit(&session->names);
-    audit_findings_deinit(&session->findings);
+    doctor_findings_deinit(&session->findings);
     uv_close((uv_handle_t *)&session->timer, handle_free_data);
 }
 
-static void session_connect(struct audit_session *session)
+static void session_connect(struct doctor_session *session)
 {
-    const struct audit_responder *responder = session->responder;
+    const struct doctor_responder *responder = session->responder;
     const struct member *server =
         membership_find_name(responder->membership, slice_from_text(session->server));
     const struct upstream_options options = {.loop = responder->loop,
@@ -119,7 +119,7 @@ static void session_connect(struct audit_session *session)
 }
 
 /* Sends `request` with the ticket. `path` must end so that a query parameter can follow. */
-static void session_call(struct audit_session *session, const char *path,
+static void session_call(struct doctor_session *session, const char *path,
                          struct upstream_request request, upstream_done done)
 {
     char ticket[UUID_TEXT_BYTES + 1], target[160];
@@ -138,7 +138,7 @@ static void session_call(struct audit_session *session, const char *path,
 
 static void session_on_checked(void *context, const struct upstream_response *response)
 {
-    struct audit_session *session = context;
+    struct doctor_session *session = context;
 
     if (response->status == 200) {
         buffer_clear(&session->names);
@@ -151,14 +151,14 @@ static void session_on_checked(void *context, const struct upstream_response *re
                (upstream_server_name(session->upstream) == NULL && session_was_stalled(session))) {
         session_continue(session, SESSION_OVER); /* The server calls again if it still waits. */
     } else {
-        audit_add(&session->findings, AUDIT_HOST_CANNOT_CONNECT, (struct audit_subject){0}, "%.*s",
-                  (int)(response->body.size < 200 ? response->body.size : 200),
-                  response->body.data);
+        doctor_add(&session->findings, DOCTOR_HOST_CANNOT_CONNECT, (struct doctor_subject){0},
+                   "%.*s", (int)(response->body.size < 200 ? response->body.size : 200),
+                   response->body.data);
         session_continue(session, SESSION_FAILED);
     }
 }
 
-static bool token_is_used(const struct audit_responder *responder, enum acl_use use)
+static bool token_is_used(const struct doctor_responder *responder, enum acl_use use)
 {
     if (use == ACL_USE_DNS) {
         return responder->dns != NULL;
@@ -166,9 +166,9 @@ static bool token_is_used(const struct audit_responder *responder, enum acl_use 
     return use == ACL_USE_AGENT || responder->config->acl.tokens[use][0] != '\0';
 }
 
-static void session_check_token(struct audit_session *session)
+static void session_check_token(struct doctor_session *session)
 {
-    const struct audit_responder *responder = session->responder;
+    const struct doctor_responder *responder = session->responder;
     char path[96];
 
     while (session->next_use < ARRAY_COUNT(uses) &&
@@ -181,7 +181,7 @@ static void session_check_token(struct audit_session *session)
     }
     const enum acl_use use = uses[session->next_use++];
 
-    (void)snprintf(path, sizeof(path), AUDIT_CHECK_PATH "?stale&use=%s&", acl_use_name(use));
+    (void)snprintf(path, sizeof(path), DOCTOR_CHECK_PATH "?stale&use=%s&", acl_use_name(use));
     session_call(session, path,
                  (struct upstream_request){.method = "GET",
                                            .token = acl_secret_for(&responder->config->acl, use)},
@@ -191,7 +191,7 @@ static void session_check_token(struct audit_session *session)
 /* --- DNS --- */
 
 /* Such a server answers from another one, so its own store says nothing about its answers. */
-static bool is_unfit_server(const struct audit_responder *responder)
+static bool is_unfit_server(const struct doctor_responder *responder)
 {
     return responder->replica != NULL && replica_fitness(responder->replica) != REPLICA_FIT;
 }
@@ -213,7 +213,7 @@ static bool addresses_are_within(const char *found, const char *expected)
     return true;
 }
 
-static void session_check_name(struct audit_session *session, struct dns_peek *peek,
+static void session_check_name(struct doctor_session *session, struct dns_peek *peek,
                                const json_t *primary)
 {
     const char *name = json_slice(json_array_get(primary, 0)).data;
@@ -227,28 +227,28 @@ static void session_check_name(struct audit_session *session, struct dns_peek *p
     }
     const bool wrong = !peeked.found || !addresses_are_within(peeked.text, expected);
     const bool cached = !wrong && peeked.ttl_s > NAME_TTL_S_MAX && !session->ttl_reported;
-    const struct audit_subject subject = {.needs = wrong || cached ? json_array() : NULL};
+    const struct doctor_subject subject = {.needs = wrong || cached ? json_array() : NULL};
 
     if (subject.needs != NULL) {
-        audit_need(subject.needs, RESOURCE_NODE, json_slice(json_array_get(primary, 2)));
-        audit_need(subject.needs, RESOURCE_SERVICE, json_slice(json_array_get(primary, 3)));
+        doctor_need(subject.needs, RESOURCE_NODE, json_slice(json_array_get(primary, 2)));
+        doctor_need(subject.needs, RESOURCE_SERVICE, json_slice(json_array_get(primary, 3)));
     }
     if (wrong && session->wrong_count++ < WRONG_NAMES_MAX) {
-        audit_add(&session->findings, AUDIT_DNS_WRONG, subject, "%s with %s instead of %s", name,
-                  peeked.text, expected);
+        doctor_add(&session->findings, DOCTOR_DNS_WRONG, subject, "%s with %s instead of %s", name,
+                   peeked.text, expected);
     } else if (cached) {
         session->ttl_reported = true;
-        audit_add(&session->findings, AUDIT_DNS_TTL, subject, "%s for %u seconds", name,
-                  peeked.ttl_s);
+        doctor_add(&session->findings, DOCTOR_DNS_TTL, subject, "%s for %u seconds", name,
+                   peeked.ttl_s);
     }
     json_decref(subject.needs);
 }
 
 /* Checks the next names, and returns true if none is left. */
-static bool session_check_names(struct audit_session *session)
+static bool session_check_names(struct doctor_session *session)
 {
     const struct buffer *names = &session->names;
-    const struct audit_responder *responder = session->responder;
+    const struct doctor_responder *responder = session->responder;
     struct dns_peek *peek = responder->dns == NULL || is_unfit_server(responder)
                                 ? NULL
                                 : dns_server_peek(responder->dns);
@@ -272,16 +272,16 @@ static bool session_check_names(struct audit_session *session)
     return done;
 }
 
-static void session_check_staleness(struct audit_session *session)
+static void session_check_staleness(struct doctor_session *session)
 {
     struct dns_stats stats;
 
     if (is_unfit_server(session->responder)) {
-        audit_add(&session->findings, AUDIT_SERVER_UNFIT, (struct audit_subject){0}, "%s", "");
+        doctor_add(&session->findings, DOCTOR_SERVER_UNFIT, (struct doctor_subject){0}, "%s", "");
     } else if (session->responder->dns != NULL) {
         dns_server_stats(session->responder->dns, &stats);
         if (stats.age_known && stats.age_ms > STALE_MS) {
-            audit_add(&session->findings, AUDIT_DNS_STALE, (struct audit_subject){0}, "%s", "");
+            doctor_add(&session->findings, DOCTOR_DNS_STALE, (struct doctor_subject){0}, "%s", "");
         }
     }
 }
@@ -309,9 +309,9 @@ static void put_keyring(struct buffer *out, const struct gossip_keyring *keyring
 }
 
 /* Appends the report. A short one must fit into a datagram. */
-static void session_put_report(struct audit_session *session, bool is_short, struct buffer *out)
+static void session_put_report(struct doctor_session *session, bool is_short, struct buffer *out)
 {
-    const struct audit_responder *responder = session->responder;
+    const struct doctor_responder *responder = session->responder;
     json_t *settings =
         responder->config->server && !is_short ? responder->settings(responder->context) : NULL;
     char *text = json_dumps(settings, JSON_COMPACT);
@@ -326,9 +326,9 @@ static void session_put_report(struct audit_session *session, bool is_short, str
         json_member_json(out, "Settings", text);
     }
     json_member_open(out, "Findings", '[');
-    audit_put_reported(&session->findings, out,
-                       (is_short ? GOSSIP_DIRECT_BYTES_MAX : AUDIT_REPORT_BYTES_MAX) -
-                           strlen("]}"));
+    doctor_put_reported(&session->findings, out,
+                        (is_short ? GOSSIP_DIRECT_BYTES_MAX : DOCTOR_REPORT_BYTES_MAX) -
+                            strlen("]}"));
     buffer_append_text(out, "]}");
     free(text);
     json_decref(settings);
@@ -340,12 +340,12 @@ static void session_on_reported(void *context, const struct upstream_response *r
     session_continue(context, SESSION_OVER);
 }
 
-static void session_report(struct audit_session *session)
+static void session_report(struct doctor_session *session)
 {
     struct buffer report = {0};
 
     session_put_report(session, false, &report);
-    session_call(session, AUDIT_REPORT_PATH "?",
+    session_call(session, DOCTOR_REPORT_PATH "?",
                  (struct upstream_request){.method = "PUT", .body = buffer_slice(&report)},
                  session_on_reported);
     buffer_deinit(&report);
@@ -353,11 +353,11 @@ static void session_report(struct audit_session *session)
 
 /* Reports through gossip, because the reason why no connection is possible is what the operator
  * needs to know. An expired certificate is the usual one. */
-static void session_report_failure(struct audit_session *session)
+static void session_report_failure(struct doctor_session *session)
 {
     struct buffer message = {0};
 
-    buffer_append_char(&message, AUDIT_MESSAGE_REPORT);
+    buffer_append_char(&message, DOCTOR_MESSAGE_REPORT);
     buffer_append(&message, &session->ticket, sizeof(session->ticket));
     session_put_report(session, true, &message);
     gossip_send_direct(pool_gossip(membership_pool(session->responder->membership)),
@@ -367,7 +367,7 @@ static void session_report_failure(struct audit_session *session)
 
 static void session_on_timer(uv_timer_t *timer)
 {
-    struct audit_session *session = timer->data;
+    struct doctor_session *session = timer->data;
 
     switch (session->state) {
     case SESSION_NEW:
@@ -396,10 +396,10 @@ static void session_on_timer(uv_timer_t *timer)
     }
 }
 
-void audit_responder_call(struct audit_responder *responder, struct slice server,
-                          const struct uuid *ticket)
+void doctor_responder_call(struct doctor_responder *responder, struct slice server,
+                           const struct uuid *ticket)
 {
-    struct audit_session *session;
+    struct doctor_session *session;
     size_t count = 0;
 
     LIST_FOREACH(session, &responder->sessions, entry)
@@ -427,7 +427,7 @@ void audit_responder_call(struct audit_responder *responder, struct slice server
     session_continue(session, SESSION_NEW);
 }
 
-void audit_responder_stop(struct audit_responder *responder)
+void doctor_responder_stop(struct doctor_responder *responder)
 {
     while (!LIST_EMPTY(&responder->sessions)) {
         session_free(LIST_FIRST(&responder->sessions));

@@ -9,7 +9,7 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
-#include "server/diagnostics/audit/audit_internal.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/replica/replica.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
@@ -27,11 +27,11 @@ enum {
 };
 
 struct cluster {
-    struct audit_round *round;
+    struct doctor_round *round;
     struct store_txn *txn;
     const json_t *status; /* the result of patroni_evaluate */
     struct slice prefix;  /* empty if the leader key is not one of Patroni's */
-    struct audit_subject subject;
+    struct doctor_subject subject;
 };
 
 /* Returns the value of one of the cluster's keys, which is empty if it is missing or too large. */
@@ -48,8 +48,8 @@ static void cluster_need_key(const struct cluster *cluster, struct slice suffix,
 {
     struct patroni_key key;
 
-    audit_need(cluster->subject.needs, RESOURCE_KEY,
-               patroni_key(&key, cluster->prefix, suffix, name));
+    doctor_need(cluster->subject.needs, RESOURCE_KEY,
+                patroni_key(&key, cluster->prefix, suffix, name));
 }
 
 static bool cluster_has(const struct cluster *cluster, const char *status)
@@ -96,27 +96,27 @@ static void cluster_check_standby_detection(const struct cluster *cluster, struc
         config_number(config, "loop_wait", DEFAULT_LOOP_WAIT) > PATRONI_RECOMMENDED_LOOP_WAIT_S;
 
     if ((slow_loop || slow_sender) && cluster_waits_for_standby(cluster, config)) {
-        audit_add(&cluster->round->findings, AUDIT_PATRONI_SLOW_DETECTION, cluster->subject,
-                  "%s%s%s", slow_loop ? "loop_wait" : "", slow_loop && slow_sender ? " and " : "",
-                  slow_sender ? "wal_sender_timeout" : "");
+        doctor_add(&cluster->round->findings, DOCTOR_PATRONI_SLOW_DETECTION, cluster->subject,
+                   "%s%s%s", slow_loop ? "loop_wait" : "", slow_loop && slow_sender ? " and " : "",
+                   slow_sender ? "wal_sender_timeout" : "");
     }
 }
 
 /* Checks the cluster's dynamic configuration. `config` may be empty. */
 static void cluster_check_settings(const struct cluster *cluster, struct slice config)
 {
-    struct audit_findings *findings = &cluster->round->findings;
+    struct doctor_findings *findings = &cluster->round->findings;
     /* This rule is in Patroni's documentation of the three settings. */
     const int64_t needed_s = config_number(config, "loop_wait", DEFAULT_LOOP_WAIT) +
                              2 * config_number(config, "retry_timeout", DEFAULT_RETRY_TIMEOUT);
 
     if (config_number(config, "ttl", DEFAULT_TTL) < needed_s) {
-        audit_add(findings, AUDIT_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
+        doctor_add(findings, DOCTOR_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
     }
     /* A long pause is one of the cluster's problems. */
     if (json_is_true(json_object_get(cluster->status, "Paused")) &&
         !cluster_has(cluster, "paused")) {
-        audit_add(findings, AUDIT_PATRONI_PAUSED, cluster->subject, "%s", "");
+        doctor_add(findings, DOCTOR_PATRONI_PAUSED, cluster->subject, "%s", "");
     }
     cluster_check_standby_detection(cluster, config);
 }
@@ -129,14 +129,14 @@ static void cluster_check_early_failover(const struct cluster *cluster)
     if (strcmp(state, "off") != 0) {
         const bool armed = strcmp(state, "armed") == 0;
 
-        audit_add(&cluster->round->findings, armed ? AUDIT_EARLY_ARMED : AUDIT_EARLY_NOT_ARMED,
-                  cluster->subject, "%s", armed ? "" : state);
+        doctor_add(&cluster->round->findings, armed ? DOCTOR_EARLY_ARMED : DOCTOR_EARLY_NOT_ARMED,
+                   cluster->subject, "%s", armed ? "" : state);
     }
 }
 
 static void cluster_note_role(const struct cluster *cluster, bool leads, const json_t *member)
 {
-    char role[AUDIT_DETAIL_BYTES_MAX];
+    char role[DOCTOR_DETAIL_BYTES_MAX];
 
     (void)snprintf(role, sizeof(role), "%s %s", leads ? "primary" : "replica",
                    json_get_text(member, "Node"));
@@ -144,14 +144,14 @@ static void cluster_note_role(const struct cluster *cluster, bool leads, const j
 }
 
 /* Adds the clusters whose lock a switchover has recently released to round->switching. */
-static void round_find_switchovers(struct audit_round *round, struct store_txn *txn)
+static void round_find_switchovers(struct doctor_round *round, struct store_txn *txn)
 {
     struct journal_scan scan;
     struct journal_entry entry;
     char key[JOURNAL_TEXT_BYTES_MAX + 1];
 
     round->switching = json_object();
-    if (journal_scan_begin(&scan, txn, 0, wall_now_ms() - AUDIT_SETTLE_MS) != STORE_OK) {
+    if (journal_scan_begin(&scan, txn, 0, wall_now_ms() - DOCTOR_SETTLE_MS) != STORE_OK) {
         return;
     }
     for (int i = 0; i < JOURNAL_ENTRIES_MAX && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
@@ -178,7 +178,7 @@ static bool cluster_is_switching(const struct cluster *cluster)
 
 static void cluster_check_members(const struct cluster *cluster)
 {
-    struct audit_findings *findings = &cluster->round->findings;
+    struct doctor_findings *findings = &cluster->round->findings;
     const json_t *members = json_object_get(cluster->status, "Members");
     struct buffer fragile = {0}; /* the members whose session depends on serfHealth */
     const bool switching = cluster_is_switching(cluster);
@@ -206,8 +206,8 @@ static void cluster_check_members(const struct cluster *cluster)
         }
     }
     if (fragile.size > 0) {
-        audit_add(findings, AUDIT_PATRONI_SERF_HEALTH, cluster->subject, "%.*s", (int)fragile.size,
-                  fragile.data);
+        doctor_add(findings, DOCTOR_PATRONI_SERF_HEALTH, cluster->subject, "%.*s",
+                   (int)fragile.size, fragile.data);
     }
     buffer_deinit(&fragile);
 }
@@ -218,7 +218,7 @@ static void cluster_check_members(const struct cluster *cluster)
 static bool cluster_check_status(const struct cluster *cluster)
 {
     const json_t *problems = json_object_get(cluster->status, "Problems");
-    struct audit_subject subject = cluster->subject;
+    struct doctor_subject subject = cluster->subject;
     bool critical = false;
 
     for (size_t i = 0; i < json_array_size(problems); i++) {
@@ -242,7 +242,7 @@ static bool cluster_check_status(const struct cluster *cluster)
         } else if (severe && !(critical && json_object_get(subject.problem, "Reason") != NULL)) {
             status = "";
         }
-        audit_add(&cluster->round->findings, AUDIT_PATRONI_STATUS, subject, "%s", status);
+        doctor_add(&cluster->round->findings, DOCTOR_PATRONI_STATUS, subject, "%s", status);
         critical = critical || severe;
     }
     return critical;
@@ -253,7 +253,7 @@ static void cluster_add_name(const struct cluster *cluster, json_t *instance)
 {
     const json_t *tags = json_object_get(instance, "Tags");
     const char *tag = "";
-    char name[AUDIT_DETAIL_BYTES_MAX];
+    char name[DOCTOR_DETAIL_BYTES_MAX];
 
     for (size_t i = 0; i < json_array_size(tags) && tag[0] == '\0'; i++) {
         const char *text = json_slice(json_array_get(tags, i)).data;
@@ -270,7 +270,7 @@ static void cluster_add_name(const struct cluster *cluster, json_t *instance)
                                         "Service", json_object_get(instance, "Service")));
 }
 
-static void cluster_check(struct audit_round *round, struct store_txn *txn, const json_t *status)
+static void cluster_check(struct doctor_round *round, struct store_txn *txn, const json_t *status)
 {
     const struct slice leader_key = json_get_slice(status, "LeaderKey");
     const json_t *instances = json_object_get(status, "Instances");
@@ -280,14 +280,14 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
                               .subject = {.leader_key = leader_key.data, .needs = json_array()}};
 
     round->cluster_count++;
-    audit_need(cluster.subject.needs, RESOURCE_KEY, leader_key);
+    doctor_need(cluster.subject.needs, RESOURCE_KEY, leader_key);
     const bool critical = cluster_check_status(&cluster);
 
     for (size_t i = 0; i < json_array_size(instances); i++) {
         json_t *instance = json_array_get(instances, i);
 
-        audit_need(cluster.subject.needs, RESOURCE_NODE, json_get_slice(instance, "Node"));
-        audit_need(cluster.subject.needs, RESOURCE_SERVICE, json_get_slice(instance, "Service"));
+        doctor_need(cluster.subject.needs, RESOURCE_NODE, json_get_slice(instance, "Node"));
+        doctor_need(cluster.subject.needs, RESOURCE_SERVICE, json_get_slice(instance, "Service"));
         if (!critical && json_is_true(json_object_get(instance, "Primary"))) {
             cluster_add_name(&cluster, instance);
         }
@@ -304,12 +304,12 @@ static void cluster_check(struct audit_round *round, struct store_txn *txn, cons
     json_decref(cluster.subject.needs);
 }
 
-/* Queues a cluster for audit_patroni_step, because parsing takes longer than the scan allows for.
+/* Queues a cluster for doctor_patroni_step, because parsing takes longer than the scan allows for.
  */
 static bool cluster_queue(void *context, struct slice leader_key, struct slice status,
                           struct slice json)
 {
-    struct audit_round *round = context;
+    struct doctor_round *round = context;
 
     (void)leader_key;
     (void)status;
@@ -318,7 +318,7 @@ static bool cluster_queue(void *context, struct slice leader_key, struct slice s
 }
 
 /* Refills the queue from the scan. Returns 0 or a store error. */
-static int clusters_refill(struct audit_round *round)
+static int clusters_refill(struct doctor_round *round)
 {
     static const struct caller anyone = {.unrestricted = true};
     struct buffer unused = {0};
@@ -337,7 +337,7 @@ static int clusters_refill(struct audit_round *round)
 }
 
 /* Checks the next clusters in the queue. Returns 0 or a store error. */
-static int clusters_check(struct audit_round *round)
+static int clusters_check(struct doctor_round *round)
 {
     const struct slice queue = buffer_slice(&round->clusters);
     struct reader reader =
@@ -366,7 +366,7 @@ static int clusters_check(struct audit_round *round)
     return STORE_OK;
 }
 
-bool audit_patroni_step(struct audit_round *round)
+bool doctor_patroni_step(struct doctor_round *round)
 {
     const bool queued = round->clusters_at < round->clusters.size;
 
@@ -376,10 +376,10 @@ bool audit_patroni_step(struct audit_round *round)
     }
     const int rc = queued ? clusters_check(round) : clusters_refill(round);
 
-    return rc != STORE_OK && audit_store_failed(round, rc);
+    return rc != STORE_OK && doctor_store_failed(round, rc);
 }
 
-bool audit_names_step(struct audit_round *round)
+bool doctor_names_step(struct doctor_round *round)
 {
     struct dns_config config = round->options->config->dns;
 
@@ -391,7 +391,7 @@ bool audit_names_step(struct audit_round *round)
     struct dns_peek *peek = dns_peek_new(&config, replica_store(round->options->replica), NULL);
 
     if (peek == NULL) {
-        return audit_store_failed(round, STORE_ENOMEM);
+        return doctor_store_failed(round, STORE_ENOMEM);
     }
     for (int i = 0; i < STEP_NAMES && round->next_name != NULL; i++) {
         struct dns_peeked peeked;

@@ -8,7 +8,7 @@
 #include "server/base/version.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
-#include "server/diagnostics/audit/audit_internal.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 #include "server/replica/replica.h"
@@ -47,9 +47,9 @@ static bool member_can_report(const struct member *member)
     return member->server_port != 0 || member_tag(member, GOSSIP_TAG_MEMBER_OF).size > 0;
 }
 
-static void hosts_add(struct audit_round *round, const struct member *member)
+static void hosts_add(struct doctor_round *round, const struct member *member)
 {
-    struct audit_host *host = &round->hosts[round->host_count];
+    struct doctor_host *host = &round->hosts[round->host_count];
     const uint16_t position = (uint16_t)round->host_count++;
 
     memcpy(host->name, member->name, sizeof(host->name));
@@ -58,7 +58,7 @@ static void hosts_add(struct audit_round *round, const struct member *member)
     memcpy(&host->ticket, &position, sizeof(position));
 }
 
-void audit_hosts_begin(struct audit_round *round, const json_t *only)
+void doctor_hosts_begin(struct doctor_round *round, const json_t *only)
 {
     const struct membership *membership = round->options->membership;
     const size_t count = membership_count(membership);
@@ -76,24 +76,24 @@ void audit_hosts_begin(struct audit_round *round, const json_t *only)
             continue;
         }
         if (replica_member_is_removed(round->options->replica, member)) {
-            audit_add(&round->findings, AUDIT_HOST_REMOVED,
-                      (struct audit_subject){.node = member->name}, "%s", "");
+            doctor_add(&round->findings, DOCTOR_HOST_REMOVED,
+                       (struct doctor_subject){.node = member->name}, "%s", "");
         } else if (!member_can_report(member)) {
-            audit_add(&round->findings, AUDIT_NOT_AUDITED,
-                      (struct audit_subject){.node = member->name}, "%s", "");
+            doctor_add(&round->findings, DOCTOR_NOT_CHECKED,
+                       (struct doctor_subject){.node = member->name}, "%s", "");
         } else if (round->hosts == NULL || round->host_count == HOSTS_MAX) {
-            audit_add(&round->findings, AUDIT_INCOMPLETE, (struct audit_subject){0},
-                      "only %zu hosts were asked", round->host_count);
+            doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){0},
+                       "only %zu hosts were asked", round->host_count);
         } else {
             hosts_add(round, member);
         }
     }
 }
 
-static void host_call(const struct audit_round *round, struct audit_host *host, uint64_t now_ms)
+static void host_call(const struct doctor_round *round, struct doctor_host *host, uint64_t now_ms)
 {
     struct pool *pool = membership_pool(round->options->membership);
-    char message[1 + sizeof(host->ticket)] = {AUDIT_MESSAGE_CALL};
+    char message[1 + sizeof(host->ticket)] = {DOCTOR_MESSAGE_CALL};
 
     memcpy(message + 1, &host->ticket, sizeof(host->ticket));
     host->call_ms = now_ms + CALL_REPEAT_MS;
@@ -101,19 +101,20 @@ static void host_call(const struct audit_round *round, struct audit_host *host, 
                        slice_from(message, sizeof(message)));
 }
 
-static void host_give_up(struct audit_round *round, struct audit_host *host)
+static void host_give_up(struct doctor_round *round, struct doctor_host *host)
 {
     const struct member *member =
         membership_find_name(round->options->membership, slice_from_text(host->name));
 
-    host->state = AUDIT_HOST_DONE;
+    host->state = DOCTOR_HOST_DONE;
     if (member != NULL && member->status != MEMBER_LEAVING && member->status != MEMBER_LEFT) {
-        audit_add(&round->findings, AUDIT_HOST_SILENT, (struct audit_subject){.node = host->name},
-                  "%s", round->options->config->node_name);
+        doctor_add(&round->findings, DOCTOR_HOST_SILENT,
+                   (struct doctor_subject){.node = host->name}, "%s",
+                   round->options->config->node_name);
     }
 }
 
-bool audit_hosts_step(struct audit_round *round)
+bool doctor_hosts_step(struct doctor_round *round)
 {
     const uint64_t now_ms = uv_now(round->options->loop);
     size_t calls = round->called_count == 0 ? CALLS_AT_FIRST : CALLS_PER_STEP;
@@ -124,25 +125,25 @@ bool audit_hosts_step(struct audit_round *round)
         round->hosts[round->called_count++].deadline_ms = now_ms + SILENCE_MS;
     }
     for (size_t i = 0; i < round->called_count; i++) {
-        struct audit_host *host = &round->hosts[i];
+        struct doctor_host *host = &round->hosts[i];
 
-        if (host->state != AUDIT_HOST_DONE && now_ms >= host->deadline_ms) {
+        if (host->state != DOCTOR_HOST_DONE && now_ms >= host->deadline_ms) {
             host_give_up(round, host);
-        } else if (host->state == AUDIT_HOST_CALLED && now_ms >= host->call_ms) {
+        } else if (host->state == DOCTOR_HOST_CALLED && now_ms >= host->call_ms) {
             host_call(round, host, now_ms);
         }
-        done = done && host->state == AUDIT_HOST_DONE;
+        done = done && host->state == DOCTOR_HOST_DONE;
     }
     return done && round->called_count == round->host_count;
 }
 
 /* Returns the host that holds the ticket, unless it has already reported. */
-static struct audit_host *host_of(const struct audit_round *round, const struct uuid *ticket)
+static struct doctor_host *host_of(const struct doctor_round *round, const struct uuid *ticket)
 {
     uint16_t position;
 
     memcpy(&position, ticket, sizeof(position));
-    if (position >= round->called_count || round->hosts[position].state == AUDIT_HOST_DONE ||
+    if (position >= round->called_count || round->hosts[position].state == DOCTOR_HOST_DONE ||
         !uuid_equal(&round->hosts[position].ticket, ticket)) {
         return NULL;
     }
@@ -152,7 +153,7 @@ static struct audit_host *host_of(const struct audit_round *round, const struct 
 /* --- tokens --- */
 
 /* Lists the names that the host's DNS token may resolve, and reports the others. */
-static void host_put_names(struct audit_round *round, const struct audit_host *host,
+static void host_put_names(struct doctor_round *round, const struct doctor_host *host,
                            const struct caller *caller, struct buffer *out)
 {
     json_t *needs = json_array();
@@ -175,43 +176,43 @@ static void host_put_names(struct audit_round *round, const struct audit_host *h
             buffer_append_char(out, ']');
         } else if (texts[1].size > 0 && denied_count++ == 0) {
             denied = name;
-            audit_need(needs, RESOURCE_SERVICE, texts[3]);
+            doctor_need(needs, RESOURCE_SERVICE, texts[3]);
         }
     }
-    const struct audit_subject subject = {.node = host->name, .needs = needs};
+    const struct doctor_subject subject = {.node = host->name, .needs = needs};
 
     if (denied_count == 1) {
-        audit_add(&round->findings, AUDIT_DNS_DENIED, subject, "%s", denied);
+        doctor_add(&round->findings, DOCTOR_DNS_DENIED, subject, "%s", denied);
     } else if (denied_count > 1) {
-        audit_add(&round->findings, AUDIT_DNS_DENIED, subject, "%s and %zu more", denied,
-                  denied_count - 1);
+        doctor_add(&round->findings, DOCTOR_DNS_DENIED, subject, "%s and %zu more", denied,
+                   denied_count - 1);
     }
     json_decref(needs);
 }
 
-static void host_check_token(struct audit_round *round, const struct audit_host *host,
+static void host_check_token(struct doctor_round *round, const struct doctor_host *host,
                              enum acl_use use, const struct caller *caller, struct buffer *out)
 {
-    const struct audit_subject subject = {.node = host->name};
+    const struct doctor_subject subject = {.node = host->name};
     const uint64_t expires_ms = caller->permissions != NULL ? caller->permissions->expires_ms : 0;
 
     if (!caller->unrestricted && caller->permissions == NULL) {
-        audit_add(&round->findings, AUDIT_TOKEN_UNKNOWN, subject, "%s", acl_use_name(use));
+        doctor_add(&round->findings, DOCTOR_TOKEN_UNKNOWN, subject, "%s", acl_use_name(use));
         return;
     }
     if (acl_is_expired(expires_ms, wall_now_ms() + ACL_EXPIRY_WARNING_MS)) {
-        audit_add(&round->findings, AUDIT_TOKEN_EXPIRING, subject, "%s", acl_use_name(use));
+        doctor_add(&round->findings, DOCTOR_TOKEN_EXPIRING, subject, "%s", acl_use_name(use));
     }
     if (use == ACL_USE_AGENT &&
         !caller_may(caller, RESOURCE_NODE, slice_from_text(host->name), ACCESS_WRITE)) {
-        audit_add(&round->findings, AUDIT_TOKEN_DENIED, subject, "%s", "");
+        doctor_add(&round->findings, DOCTOR_TOKEN_DENIED, subject, "%s", "");
     }
     if (use == ACL_USE_DNS) {
         host_put_names(round, host, caller, out);
     }
 }
 
-static void host_record_token(struct audit_host *host, const struct caller *caller)
+static void host_record_token(struct doctor_host *host, const struct caller *caller)
 {
     if (host->token_ids == NULL) {
         host->token_ids = json_array();
@@ -223,16 +224,16 @@ static void host_record_token(struct audit_host *host, const struct caller *call
     }
 }
 
-bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticket, enum acl_use use,
-                             const struct caller *caller, struct buffer *out)
+bool doctor_hosts_check_token(struct doctor_round *round, const struct uuid *ticket,
+                              enum acl_use use, const struct caller *caller, struct buffer *out)
 {
-    struct audit_host *host = host_of(round, ticket);
+    struct doctor_host *host = host_of(round, ticket);
 
     if (host == NULL) {
         return false;
     }
-    if (host->state == AUDIT_HOST_CALLED) {
-        host->state = AUDIT_HOST_CONNECTED;
+    if (host->state == DOCTOR_HOST_CALLED) {
+        host->state = DOCTOR_HOST_CONNECTED;
         host->deadline_ms = uv_now(round->options->loop) + REPORT_MS;
     }
     buffer_append_char(out, '[');
@@ -250,21 +251,22 @@ bool audit_hosts_check_token(struct audit_round *round, const struct uuid *ticke
 
 /* The host has read its clock between the call and now, so a delay cannot cause this finding.
  * `time_ms` is 0 if the report lacks it. */
-static void host_check_clock(struct audit_round *round, const struct audit_host *host,
+static void host_check_clock(struct doctor_round *round, const struct doctor_host *host,
                              json_int_t time_ms)
 {
     if (time_ms > 0 && ((uint64_t)time_ms + CLOCK_TOLERANCE_MS < host->asked_wall_ms ||
                         (uint64_t)time_ms > wall_now_ms() + CLOCK_TOLERANCE_MS)) {
-        audit_add(&round->findings, AUDIT_CLOCK_DIFFERS, (struct audit_subject){.node = host->name},
-                  "%s", round->options->config->node_name);
+        doctor_add(&round->findings, DOCTOR_CLOCK_DIFFERS,
+                   (struct doctor_subject){.node = host->name}, "%s",
+                   round->options->config->node_name);
     }
 }
 
-bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticket,
-                             struct slice report)
+bool doctor_hosts_take_report(struct doctor_round *round, const struct uuid *ticket,
+                              struct slice report)
 {
-    struct audit_host *host = host_of(round, ticket);
-    json_t *root = host == NULL || report.size > AUDIT_REPORT_BYTES_MAX
+    struct doctor_host *host = host_of(round, ticket);
+    json_t *root = host == NULL || report.size > DOCTOR_REPORT_BYTES_MAX
                        ? NULL
                        : json_loadb(report.data, report.size, 0, NULL);
     const json_t *findings = json_object_get(root, "Findings");
@@ -275,8 +277,8 @@ bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticke
         return false;
     }
     for (size_t i = 0; i < json_array_size(findings) && i < HOST_FINDINGS_MAX; i++) {
-        audit_add_reported(&round->findings, host->name, json_array_get(findings, i),
-                           round->current);
+        doctor_add_reported(&round->findings, host->name, json_array_get(findings, i),
+                            round->current);
     }
     host_check_clock(round, host, json_integer_value(json_object_get(root, "Time")));
     /* A text that is too long counts as missing. */
@@ -286,7 +288,7 @@ bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticke
     if (host->server && strcmp(host->version, PROCONSUL_VERSION) == 0) {
         host->settings = json_incref(settings);
     }
-    host->state = AUDIT_HOST_DONE;
+    host->state = DOCTOR_HOST_DONE;
     round->report_count++;
     (void)json_object_set(round->tokens, host->name, host->token_ids);
     json_decref(root);
@@ -294,13 +296,13 @@ bool audit_hosts_take_report(struct audit_round *round, const struct uuid *ticke
 }
 
 /* Returns the host whose keyring most hosts share, if there is one (Boyer and Moore's vote). */
-static const struct audit_host *hosts_usual_keyring(const struct audit_round *round)
+static const struct doctor_host *hosts_usual_keyring(const struct doctor_round *round)
 {
-    const struct audit_host *usual = NULL;
+    const struct doctor_host *usual = NULL;
     size_t lead = 0;
 
     for (size_t i = 0; i < round->host_count; i++) {
-        const struct audit_host *host = &round->hosts[i];
+        const struct doctor_host *host = &round->hosts[i];
 
         if (host->keyring[0] != '\0') {
             usual = lead == 0 ? host : usual;
@@ -312,7 +314,7 @@ static const struct audit_host *hosts_usual_keyring(const struct audit_round *ro
 
 /* Returns the value of a setting that the most servers have, or NULL. The servers come first among
  * the hosts. */
-static const json_t *servers_usual_value(const struct audit_round *round, const char *name)
+static const json_t *servers_usual_value(const struct doctor_round *round, const char *name)
 {
     const json_t *usual = NULL;
     size_t usual_count = 0;
@@ -332,7 +334,7 @@ static const json_t *servers_usual_value(const struct audit_round *round, const 
     return usual;
 }
 
-static void server_compare_settings(struct audit_round *round, const struct audit_host *host)
+static void server_compare_settings(struct doctor_round *round, const struct doctor_host *host)
 {
     const char *name;
     json_t *value;
@@ -345,36 +347,36 @@ static void server_compare_settings(struct audit_round *round, const struct audi
             char *own = json_dumps(value, JSON_ENCODE_ANY | JSON_REAL_PRECISION(12));
             char *other = json_dumps(usual, JSON_ENCODE_ANY | JSON_REAL_PRECISION(12));
 
-            audit_add(&round->findings, AUDIT_SETTING_DIFFERS,
-                      (struct audit_subject){.node = host->name}, "%s (%s instead of %s)", name,
-                      own != NULL ? own : "?", other != NULL ? other : "?");
+            doctor_add(&round->findings, DOCTOR_SETTING_DIFFERS,
+                       (struct doctor_subject){.node = host->name}, "%s (%s instead of %s)", name,
+                       own != NULL ? own : "?", other != NULL ? other : "?");
             free(own);
             free(other);
         }
     }
 }
 
-void audit_hosts_compare(struct audit_round *round)
+void doctor_hosts_compare(struct doctor_round *round)
 {
-    const struct audit_host *usual = hosts_usual_keyring(round);
+    const struct doctor_host *usual = hosts_usual_keyring(round);
 
     for (size_t i = 0; i < round->host_count; i++) {
-        const struct audit_host *host = &round->hosts[i];
-        const struct audit_subject subject = {.node = host->name};
+        const struct doctor_host *host = &round->hosts[i];
+        const struct doctor_subject subject = {.node = host->name};
 
         if (usual != NULL && host->keyring[0] != '\0' &&
             strcmp(host->keyring, usual->keyring) != 0) {
-            audit_add(&round->findings, AUDIT_KEYRING_DIFFERS, subject, "%s", "");
+            doctor_add(&round->findings, DOCTOR_KEYRING_DIFFERS, subject, "%s", "");
         }
         if (!host->server && host->version[0] != '\0' &&
             strcmp(host->version, PROCONSUL_VERSION) != 0) {
-            audit_add(&round->findings, AUDIT_AGENT_VERSIONS, subject, "%s", host->version);
+            doctor_add(&round->findings, DOCTOR_AGENT_VERSIONS, subject, "%s", host->version);
         }
         server_compare_settings(round, host);
     }
 }
 
-void audit_hosts_deinit(struct audit_round *round)
+void doctor_hosts_deinit(struct doctor_round *round)
 {
     for (size_t i = 0; i < round->host_count; i++) {
         json_decref(round->hosts[i].settings);

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
-#include "server/diagnostics/audit/audit_internal.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/replica/replica.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
@@ -47,11 +47,11 @@ static struct slice path_in(struct slice output)
  * Such a check has never changed its status, and agents defer a change of only the output for
  * minutes. The catalog can therefore still have a connection error from before Patroni started, or
  * no output at all. */
-static bool check_reflects_role(const struct audit_round *round, const struct catalog_check *check)
+static bool check_reflects_role(const struct doctor_round *round, const struct catalog_check *check)
 {
     const bool pending = check->output.size == 0 && slice_equal(check->type, SLICE_LITERAL("http"));
     const struct slice path = pending ? SLICE_LITERAL("replica") : path_in(check->output);
-    char role[AUDIT_DETAIL_BYTES_MAX];
+    char role[DOCTOR_DETAIL_BYTES_MAX];
 
     for (size_t i = 0; i < ARRAY_COUNT(role_paths) && check->service_id.size > 0; i++) {
         if (slice_equal(path, slice_from_text(role_paths[i].path))) {
@@ -73,9 +73,9 @@ static bool check_reflects_tag(const struct catalog_check *check)
            patroni_api_is_replica(body) && patroni_check_contact(check->output) == PATRONI_RESPONDS;
 }
 
-static void check_evaluate(struct audit_round *round, const struct catalog_check *check)
+static void check_evaluate(struct doctor_round *round, const struct catalog_check *check)
 {
-    char node[AUDIT_DETAIL_BYTES_MAX];
+    char node[DOCTOR_DETAIL_BYTES_MAX];
 
     /* Failed members have their own findings, and maintenance mode is intended. */
     if (!catalog_check_is_critical(check) || slice_equal(check->id, SLICE_LITERAL("serfHealth")) ||
@@ -86,22 +86,22 @@ static void check_evaluate(struct audit_round *round, const struct catalog_check
         return;
     }
     /* The leftovers of one application must not displace the hosts' findings, which come later. */
-    if (json_object_size(round->findings.map) >= AUDIT_FINDINGS_MAX / 2) {
+    if (json_object_size(round->findings.map) >= DOCTOR_FINDINGS_MAX / 2) {
         round->findings.overflowed = true;
         return;
     }
     json_t *needs = json_array();
 
     if (check->service_name.size > 0) {
-        audit_need(needs, RESOURCE_SERVICE, check->service_name);
+        doctor_need(needs, RESOURCE_SERVICE, check->service_name);
     }
-    audit_add(&round->findings, AUDIT_CHECK_CRITICAL,
-              (struct audit_subject){.node = node, .needs = needs}, "%.*s", (int)check->id.size,
-              check->id.data);
+    doctor_add(&round->findings, DOCTOR_CHECK_CRITICAL,
+               (struct doctor_subject){.node = node, .needs = needs}, "%.*s", (int)check->id.size,
+               check->id.data);
     json_decref(needs);
 }
 
-static int checks_scan(struct audit_round *round, struct catalog_scan *scan)
+static int checks_scan(struct doctor_round *round, struct catalog_scan *scan)
 {
     struct catalog_check check;
     int rc = round->next_check.size == 0
@@ -121,19 +121,19 @@ static int checks_scan(struct audit_round *round, struct catalog_scan *scan)
     return round->next_check.failed ? STORE_ENOMEM : rc;
 }
 
-bool audit_checks_step(struct audit_round *round)
+bool doctor_checks_step(struct doctor_round *round)
 {
     struct store_txn txn;
     struct catalog_scan scan;
     int rc = store_read_begin(replica_store(round->options->replica), &txn);
 
     if (rc != STORE_OK) {
-        return audit_store_failed(round, rc);
+        return doctor_store_failed(round, rc);
     }
     if ((rc = catalog_checks_begin(&scan, &txn, SLICE_EMPTY)) == STORE_OK) {
         rc = checks_scan(round, &scan);
         catalog_scan_end(&scan);
     }
     store_read_end(&txn);
-    return rc == STORE_ENOTFOUND || (rc != STORE_OK && audit_store_failed(round, rc));
+    return rc == STORE_ENOTFOUND || (rc != STORE_OK && doctor_store_failed(round, rc));
 }

@@ -1,15 +1,15 @@
-#ifndef SERVER_DIAGNOSTICS_AUDIT_AUDIT_RESPONDER_H
-#define SERVER_DIAGNOSTICS_AUDIT_AUDIT_RESPONDER_H
+#ifndef SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_RESPONDER_H
+#define SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_RESPONDER_H
 
-/* The part of an audit (audit.h) that runs on every server and client agent. When a server asks for
- * a report, the host opens a connection to that server. It presents each of its tokens, compares
- * its DNS answers with the server's, and sends its findings. The connection is separate from the
- * one that carries Patroni's requests, and is closed afterwards. */
+/* The part of an audit (doctor.h) that runs on every server and client agent. When a server asks
+ * for a report, the host opens a connection to that server. It presents each of its tokens,
+ * compares its DNS answers with the server's, and sends its findings. The connection is separate
+ * from the one that carries Patroni's requests, and is closed afterwards. */
 
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "server/diagnostics/audit/audit_findings.h"
+#include "server/diagnostics/doctor/doctor_findings.h"
 
 struct config;
 struct dns_server;
@@ -18,8 +18,8 @@ struct replica;
 struct trust;
 
 /* The caller sets the members up to `settings`, and zeroes the rest. The pointers are borrowed
- * until audit_responder_stop. */
-struct audit_responder {
+ * until doctor_responder_stop. */
+struct doctor_responder {
     uv_loop_t *loop;
     const struct config *config;
     const struct trust *trust;
@@ -32,18 +32,18 @@ struct audit_responder {
     void (*measure)(void *context);
     bool (*is_measuring)(void *context);
     /* Adds the findings that this host has about itself, without a node. */
-    void (*inspect)(void *context, struct audit_findings *findings);
+    void (*inspect)(void *context, struct doctor_findings *findings);
     /* On a server, returns an owned object with the settings that all servers should share. */
     json_t *(*settings)(void *context);
-    LIST_HEAD(, audit_session) sessions; /* at most one for each server */
+    LIST_HEAD(, doctor_session) sessions; /* at most one for each server */
 };
 
 /* Starts a report to the member `server`, which has sent the untrusted `ticket`. Does nothing if
  * that is not a server of this cluster, or if a report to it is in progress. It may be called from
  * a gossip callback. */
-void audit_responder_call(struct audit_responder *responder, struct slice server,
-                          const struct uuid *ticket);
+void doctor_responder_call(struct doctor_responder *responder, struct slice server,
+                           const struct uuid *ticket);
 /* Abandons the reports in progress. Their memory is freed in a later loop iteration. */
-void audit_responder_stop(struct audit_responder *responder);
+void doctor_responder_stop(struct doctor_responder *responder);
 
 #endif

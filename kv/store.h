@@ -116,9 +116,9 @@ enum store_topic {
     /* Like STORE_TOPIC_TIE, but only the status of one of the instance's checks has changed. If the
      * key is a node's name alone, the check is the node's serfHealth. */
     STORE_TOPIC_TIE_HEALTH,
-    STORE_TOPIC_AGENT_CA, /* The CAs for agents' certificates; the key is empty. */
-    STORE_TOPIC_QUERY,    /* All prepared queries; the key is empty. */
-    STORE_TOPIC_TAKEOVER, /* The record of a migration from Consul; the key is empty. */
+    STORE_TOPIC_AGENT_CA,  /* The CAs for agents' certificates; the key is empty. */
+    STORE_TOPIC_QUERY,     /* All prepared queries; the key is empty. */
+    STORE_TOPIC_MIGRATION, /* The record of a migration from Consul; the key is empty. */
     /* The ties or claims of a Patroni cluster; the key is its leader key, or empty for all. */
     STORE_TOPIC_PATRONI,
     STORE_TOPIC_SERVICE_TIE, /* The ties of a service's instances; the key is its lower-case name.

@@ -7,7 +7,7 @@
 
 #include "kv/util/macros.h"
 #include "server/agent/patroni/doubt.h"
-#include "server/api/consul/migrate/takeover_settings.h"
+#include "server/api/consul/migrate/migration_settings.h"
 #include "server/base/duration.h"
 #include "server/base/usage.h"
 #include "server/base/wall.h"
@@ -292,7 +292,7 @@ static json_t *doctor_settings(void *context)
         {"gossip_lan.suspicion_mult", json_integer(config->gossip_lan.suspicion_mult)},
         {"reconnect_timeout", json_sprintf("%us", config->reconnect_timeout_s)},
     };
-    json_t *settings = takeover_settings(config, &daemon->trust);
+    json_t *settings = migration_settings(config, &daemon->trust);
 
     for (size_t i = 0; i < ARRAY_COUNT(local); i++) {
         (void)json_object_del(settings, local[i]);

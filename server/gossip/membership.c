@@ -78,7 +78,7 @@ static void own_tags(const struct membership *membership, const struct member *s
 
     *out = (struct own_tags){.count = 0};
     uuid_format(&identity->id, out->id);
-    tag_add(out, "role", server && !membership->takeover.hidden ? "consul" : "node");
+    tag_add(out, "role", server && !membership->migration.hidden ? "consul" : "node");
     tag_add(out, "dc", identity->datacenter);
     tag_add(out, "segment", "");
     tag_add(out, "id", out->id);
@@ -120,12 +120,12 @@ static void own_tags(const struct membership *membership, const struct member *s
         (void)snprintf(out->wan_port, sizeof(out->wan_port), "%u", membership->wan_port);
         tag_add(out, MEMBER_TAG_WAN_PORT, out->wan_port);
     }
-    if (membership->takeover.phase != NULL) {
-        tag_add(out, MEMBER_TAG_TAKEOVER, membership->takeover.phase);
+    if (membership->migration.phase != NULL) {
+        tag_add(out, MEMBER_TAG_MIGRATION, membership->migration.phase);
     }
-    if (membership->takeover.settings != 0) {
+    if (membership->migration.settings != 0) {
         (void)snprintf(out->settings, sizeof(out->settings), "%016llx",
-                       (unsigned long long)membership->takeover.settings);
+                       (unsigned long long)membership->migration.settings);
         tag_add(out, "settings", out->settings);
     }
     if (self->bootstrap) {
@@ -517,13 +517,14 @@ void membership_wan_port(struct membership *membership, uint16_t port)
     self_announce(membership);
 }
 
-void membership_takeover(struct membership *membership, const struct membership_takeover *takeover)
+void membership_migration(struct membership *membership,
+                          const struct membership_migration *migration)
 {
-    struct membership_takeover *own = &membership->takeover;
+    struct membership_migration *own = &membership->migration;
 
-    if (own->phase != takeover->phase || own->hidden != takeover->hidden ||
-        own->settings != takeover->settings) {
-        *own = *takeover;
+    if (own->phase != migration->phase || own->hidden != migration->hidden ||
+        own->settings != migration->settings) {
+        *own = *migration;
         self_announce(membership);
     }
     apply_admission(membership);
@@ -682,7 +683,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->acls = options->acls;
     membership->tls = options->tls;
     (void)slice_copy_text(options->token_id, membership->token_id, sizeof(membership->token_id));
-    membership->takeover.hidden = options->hidden;
+    membership->migration.hidden = options->hidden;
     membership->policy = options->policy;
     if (options->advertised_reconnect_s > 0) {
         (void)snprintf(membership->reconnect, sizeof(membership->reconnect), "%us",

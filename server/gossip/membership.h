@@ -41,7 +41,7 @@ enum member_status {
 /* The port on which a server listens for WAN gossip. */
 #define MEMBER_TAG_WAN_PORT "wan_join_port"
 /* A gossip tag of Proconsul servers: the phase of a migration from Consul. */
-#define MEMBER_TAG_TAKEOVER "takeover"
+#define MEMBER_TAG_MIGRATION "takeover"
 
 /* A member of the datacenter. A pointer to it is valid until the next event loop iteration. */
 struct member {
@@ -126,7 +126,7 @@ struct membership_options {
     bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
     bool tls;                /* the initial value for membership_set_tls */
     struct slice token_id;   /* the initial value of MEMBER_TAG_TOKEN */
-    bool hidden;             /* the initial value of membership_takeover.hidden */
+    bool hidden;             /* the initial value of membership_migration.hidden */
     bool bootstrap;
     uint32_t bootstrap_expect;
     /* the gossip_lan settings, or all zero for the defaults (GOSSIP_TIMING_LAN) */
@@ -261,8 +261,8 @@ void membership_set_tls(struct membership *membership, bool tls);
 /* Advertises the port of this server's WAN pool, so that the other servers can join it there. */
 void membership_wan_port(struct membership *membership, uint16_t port);
 /* What a server advertises about a migration from Consul. */
-struct membership_takeover {
-    /* The value of MEMBER_TAG_TAKEOVER as a static string, or NULL for no tag. */
+struct membership_migration {
+    /* The value of MEMBER_TAG_MIGRATION as a static string, or NULL for no tag. */
     const char *phase;
     /* The server advertises the role of a client, so that Consul's agents do not use it. */
     bool hidden;
@@ -270,7 +270,8 @@ struct membership_takeover {
 };
 /* Copies `takeover`, and advertises it if it has changed. Also applies the current result of
  * membership_policy.admission. A server calls this periodically. */
-void membership_takeover(struct membership *membership, const struct membership_takeover *takeover);
+void membership_migration(struct membership *membership,
+                          const struct membership_migration *migration);
 /* Returns the seconds since a Consul server was last expelled, or -1 if none is known to have been.
  */
 int64_t membership_expelled_age_s(const struct membership *membership);

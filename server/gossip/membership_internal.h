@@ -131,7 +131,7 @@ struct membership {
     bool synced;
     bool bootstrapped; /* This server has Raft state. */
     uint16_t wan_port; /* 0 unless this server listens for WAN gossip */
-    struct membership_takeover takeover;
+    struct membership_migration migration;
     struct membership_policy policy;
     bool expels; /* Consul servers are being expelled. */
     struct {

@@ -309,7 +309,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_LEADER_START:
     case COMMAND_REAP:
     case COMMAND_RESTORE:
-    case COMMAND_TAKEOVER:
+    case COMMAND_MIGRATION:
     case COMMAND_CLUSTER_ID:
     case COMMAND_FEATURE_LEVEL:
     case COMMAND_AGENT_CAS:

@@ -90,7 +90,7 @@ struct snapshot_request {
     bool keeps_bootstrap;
     char bootstrap[sizeof(uint64_t)];
     /* set by ?takeover: the serial number that the migration record must have, or 0 */
-    uint64_t takeover_serial;
+    uint64_t migration_serial;
     struct archive *archive;
     struct uuid id;
     enum command_restore_step proposed; /* the step of the latest command */
@@ -289,14 +289,15 @@ static void restore_done(struct snapshot_request *snapshot)
  * A change of the migration record aborts a restore, but not one that begins later. */
 static bool restore_is_overtaken(const struct snapshot_request *snapshot)
 {
-    struct takeover record = {0};
+    struct migration_record record = {0};
     struct store_txn txn;
 
-    if (snapshot->takeover_serial != 0 && store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
-        (void)takeover_get(&txn, &record); /* An error leaves the serial number at 0. */
+    if (snapshot->migration_serial != 0 &&
+        store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
+        (void)migration_get(&txn, &record); /* An error leaves the serial number at 0. */
         store_read_end(&txn);
     }
-    return record.serial != snapshot->takeover_serial;
+    return record.serial != snapshot->migration_serial;
 }
 
 static struct restore_proposal *restore_find(struct snapshot_request *snapshot,
@@ -651,7 +652,7 @@ static void snapshot_handle(struct http_request *request)
         http_has_param(request, "without-acls") &&
         !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
     snapshot->unchecked = request->caller.unrestricted;
-    snapshot->takeover_serial = serial;
+    snapshot->migration_serial = serial;
     snapshot->id = random_uuid();
     snapshot_start(snapshot, STEP_OPEN);
 }

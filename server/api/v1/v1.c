@@ -19,7 +19,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_event,
     v1_routes_event_list,
     v1_routes_operator,
-    v1_routes_takeover,
+    v1_routes_migration,
     v1_routes_overview,
     v1_routes_journal,
     v1_routes_doctor,

@@ -136,7 +136,7 @@ extern const struct http_route v1_routes_query[];
 extern const struct http_route v1_routes_session[];
 extern const struct http_route v1_routes_snapshot[];
 extern const struct http_route v1_routes_status[];
-extern const struct http_route v1_routes_takeover[];
+extern const struct http_route v1_routes_migration[];
 extern const struct http_route v1_routes_txn[];
 /* Returns the NULL-terminated list `tables` plus the web UI's route, if the configuration enables
  * the UI. The result is stored in `v1` and is valid as long as `v1` is. */

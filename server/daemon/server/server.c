@@ -25,16 +25,16 @@ static void server_on_member(void *context, const struct member *member)
     /* The rest scans all members. A client agent matters to it only if it may have taken the name
      * of a Consul server. */
     if (member->server_port == 0 && !member_is_consul_server(member) &&
-        !server->takeover.consul.any) {
+        !server->migration.consul.any) {
         return;
     }
     if (server->wan != NULL) {
         wan_lan_changed(server->wan);
     }
-    server_takeover_members_changed(&server->takeover);
+    server_migration_members_changed(&server->migration);
     /* The server port must know of a Consul server before that server's agents connect. */
     if (member_is_consul_server(member)) {
-        server_takeover_tick(&server->takeover);
+        server_migration_tick(&server->migration);
     }
 }
 
@@ -81,7 +81,7 @@ static void server_on_leader_changed(void *context)
         daemon_announce_leader(&server->daemon);
     }
     server->leads = leads;
-    server_takeover_tick(&server->takeover);
+    server_migration_tick(&server->migration);
     server_acl_tick(&server->acl);
 }
 
@@ -204,7 +204,7 @@ static bool server_gate(void *context, struct http_request *request)
 {
     struct server *server = context;
 
-    return server_takeover_gate(&server->takeover, request) &&
+    return server_migration_gate(&server->migration, request) &&
            server_delegate_gate(&server->delegate, request);
 }
 
@@ -237,7 +237,7 @@ static int server_start_http(struct server *server, struct errmsg *err)
                        &(struct rpc_port_options){.config = server->daemon.config,
                                                   .replica = server->replica,
                                                   .http = server->daemon.http,
-                                                  .takeover = &server->takeover,
+                                                  .migration = &server->migration,
                                                   .stopping = &server->daemon.stopping});
     }
     return rc;
@@ -258,24 +258,24 @@ static void server_on_acl_records_changed(void *context)
     agent_catalog_changed(server->daemon.agent);
 }
 
-static void server_start_takeover(struct server *server)
+static void server_start_migration(struct server *server)
 {
     struct daemon *daemon = &server->daemon;
-    const struct server_takeover_options options = {.loop = daemon->loop,
-                                                    .config = daemon->config,
-                                                    .trust = &daemon->trust,
-                                                    .store = server->store,
-                                                    .watches = server->watches,
-                                                    .replica = server->replica,
-                                                    .membership = daemon->membership,
-                                                    .admission = &daemon->admission,
-                                                    .wan = server->wan,
-                                                    .http = daemon->http,
-                                                    .stopping = &daemon->stopping,
-                                                    .context = server,
-                                                    .set_standby = server_set_standby};
+    const struct server_migration_options options = {.loop = daemon->loop,
+                                                     .config = daemon->config,
+                                                     .trust = &daemon->trust,
+                                                     .store = server->store,
+                                                     .watches = server->watches,
+                                                     .replica = server->replica,
+                                                     .membership = daemon->membership,
+                                                     .admission = &daemon->admission,
+                                                     .wan = server->wan,
+                                                     .http = daemon->http,
+                                                     .stopping = &daemon->stopping,
+                                                     .context = server,
+                                                     .set_standby = server_set_standby};
 
-    server_takeover_start(&server->takeover, &options);
+    server_migration_start(&server->migration, &options);
 }
 
 static void server_start_acl(struct server *server)
@@ -408,7 +408,7 @@ static int server_start(void *context, struct errmsg *err)
                                                              .trust = daemon_trust_agents});
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
-    server_start_takeover(server);
+    server_start_migration(server);
     if (server_start_lookups(server, err) != 0) {
         return -1;
     }
@@ -434,7 +434,7 @@ static void server_stop(void *context)
     server_delegate_stop(&server->delegate);
     subscribe_free(server->subscribe);
     server->subscribe = NULL;
-    server_takeover_stop(&server->takeover);
+    server_migration_stop(&server->migration);
     server_acl_stop(&server->acl);
     acl_lookups_stop(&server->acl_lookups);
     server_ca_stop(&server->ca);
@@ -559,7 +559,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     client_catalog_tick(&server->catalog.relay);
     subscriptions_expire(server->daemon.v1.subscriptions, uv_now(server->daemon.loop));
     wan_routes_tick(&server->wan_routes, elapsed_ms);
-    server_takeover_tick(&server->takeover);
+    server_migration_tick(&server->migration);
     server_report_tick(&server->report, elapsed_ms);
     replica_freshness(server->replica, &freshness);
     server->rpc.was_led |= freshness.known_leader;

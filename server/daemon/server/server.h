@@ -7,7 +7,7 @@
 
 #include "kv/store.h"
 #include "kv/watch.h"
-#include "server/api/consul/migrate/server_takeover.h"
+#include "server/api/consul/migrate/server_migration.h"
 #include "server/api/consul/rpc/rpc_port.h"
 #include "server/api/consul/subscribe/subscribe.h"
 #include "server/base/version.h"
@@ -55,7 +55,7 @@ struct server {
     struct rpc_port rpc;
     struct feed *feed;           /* the changes to the catalog, for DNS mirrors and Consul agents */
     struct subscribe *subscribe; /* serves the health subscriptions of Consul agents */
-    struct server_takeover takeover;
+    struct server_migration migration;
 };
 
 /* Starts the WAN pool and keeps the router informed of its members. The LAN pool must be running.

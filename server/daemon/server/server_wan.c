@@ -7,7 +7,7 @@ static void wan_on_change(void *context)
 {
     struct server *server = context;
 
-    server_takeover_members_changed(&server->takeover);
+    server_migration_members_changed(&server->migration);
     wan_routes_changed(&server->wan_routes);
 }
 

@@ -365,8 +365,8 @@ static int apply_type(struct apply *apply, const struct command *command,
         return apply_acl(apply, command);
     case COMMAND_QUERY:
         return apply_query(apply, command);
-    case COMMAND_TAKEOVER:
-        return takeover_set(apply->txn, &command->takeover, &apply->result->ok);
+    case COMMAND_MIGRATION:
+        return migration_set(apply->txn, &command->migration, &apply->result->ok);
     case COMMAND_ACL_COPY:
         return apply_acl_copy(apply, command);
     case COMMAND_ACL_STATUS:

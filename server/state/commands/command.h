@@ -17,9 +17,9 @@
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/state/commands/catalog_register.h"
+#include "server/state/commands/migration.h"
 #include "server/state/commands/query_write.h"
 #include "server/state/commands/restore.h"
-#include "server/state/commands/takeover.h"
 #include "server/state/commands/txn.h"
 #include "server/state/primary/claim.h"
 #include "server/state/primary/early.h"
@@ -79,8 +79,8 @@ enum command_type {
     COMMAND_PRIMARY_KEEP = 18,
     COMMAND_AGENT_CAS = 19, /* Adds CAs for agents' certificates (state/tables/agent_ca.h). */
     COMMAND_QUERY = 20,     /* Writes a prepared query (state/commands/query_write.h). */
-    COMMAND_TAKEOVER =
-        25, /* Sets the phase of a migration from Consul (state/commands/takeover.h). */
+    COMMAND_MIGRATION =
+        25, /* Sets the phase of a migration from Consul (state/commands/migration.h). */
     /* Raises the cluster's feature level (state/tables/feature_level.h), and may set the size limit
      * of the state (state/commands/state_limit.h). */
     COMMAND_FEATURE_LEVEL = 26,
@@ -182,8 +182,8 @@ void command_encode_early_record(struct buffer *out, const struct early_record *
 /* Encodes the early end of a primary's session (early_end_apply). The result's `ok` is true if the
  * conditions still held. */
 void command_encode_early_end(struct buffer *out, const struct early_end *end);
-/* Encodes a change of the migration's phase. Servers apply it with takeover_set. */
-void command_encode_takeover(struct buffer *out, const struct takeover *change);
+/* Encodes a change of the migration's phase. Servers apply it with migration_set. */
+void command_encode_migration(struct buffer *out, const struct migration_record *change);
 /* Encodes a write of an ACL token, policy or role. Servers apply it with acl_apply. */
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record);
 /* Encodes a write of a prepared query. Servers apply it with query_apply. */

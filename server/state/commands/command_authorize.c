@@ -53,7 +53,7 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
         may = caller_may(caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE);
         break;
     case COMMAND_ACL:
-    case COMMAND_TAKEOVER:
+    case COMMAND_MIGRATION:
     case COMMAND_RESTORE:
         may = caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE);
         break;

@@ -69,7 +69,7 @@ struct command {
         };
         struct agent_cas agent_cas;
         bool primary_on;
-        struct takeover takeover;
+        struct migration_record migration;
         struct primary_keep keep;
         struct claim_dismissal dismissal;
         struct early_record early_record;

@@ -176,9 +176,9 @@ void command_encode_query(struct buffer *out, enum query_verb verb, const struct
     query_encode(out, query);
 }
 
-void command_encode_takeover(struct buffer *out, const struct takeover *change)
+void command_encode_migration(struct buffer *out, const struct migration_record *change)
 {
-    encode_header(out, COMMAND_TAKEOVER);
+    encode_header(out, COMMAND_MIGRATION);
     buffer_put_u8(out, (uint8_t)change->phase);
     buffer_put_u8(out, change->hidden);
     buffer_put_u64(out, change->serial);
@@ -379,7 +379,7 @@ bool command_grows(struct slice command)
     /* The autopilot configuration is one small record, and an operator may need to change it to
      * repair the cluster. It is therefore accepted even when the store is nearly full. */
     case COMMAND_AUTOPILOT:
-    case COMMAND_TAKEOVER:
+    case COMMAND_MIGRATION:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_DISMISS:
@@ -582,12 +582,12 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return out->query.verb >= QUERY_CREATE && out->query.verb <= QUERY_DELETE &&
                query_decode(slice_from(rest.data + 1, rest.size - 1), &out->query.record) &&
                !uuid_is_zero(&out->query.record.id);
-    case COMMAND_TAKEOVER:
-        out->takeover.phase = reader_u8(&reader);
-        out->takeover.hidden = reader_u8(&reader) != 0;
-        out->takeover.serial = reader_u64(&reader);
-        return reader_done(&reader) && out->takeover.phase != TAKEOVER_NONE &&
-               out->takeover.phase < TAKEOVER_PHASES;
+    case COMMAND_MIGRATION:
+        out->migration.phase = reader_u8(&reader);
+        out->migration.hidden = reader_u8(&reader) != 0;
+        out->migration.serial = reader_u64(&reader);
+        return reader_done(&reader) && out->migration.phase != MIGRATION_NONE &&
+               out->migration.phase < MIGRATION_PHASES;
     case COMMAND_ACL_COPY:
         return acl_copy_decode(rest, &out->acl_copy);
     case COMMAND_ACL_STATUS:

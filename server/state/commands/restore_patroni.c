@@ -7,8 +7,8 @@
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/util/macros.h"
+#include "server/state/commands/migration.h"
 #include "server/state/commands/restore_internal.h"
-#include "server/state/commands/takeover.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim.h"
 
@@ -280,12 +280,12 @@ int restore_spare_patroni(struct store_txn *txn, uint64_t index,
         {STORE_SERVICE, visit_registration},
         {STORE_CHECK, visit_registration},
     };
-    struct takeover takeover;
+    struct migration_record migration;
     /* During a migration, the copy from Consul is newer than the state that it replaces. */
-    int rc = takeover_get(txn, &takeover);
+    int rc = migration_get(txn, &migration);
 
-    if (rc != STORE_OK || takeover.phase == TAKEOVER_STANDBY ||
-        takeover.phase == TAKEOVER_SWITCHING || takeover.phase == TAKEOVER_RETURNED) {
+    if (rc != STORE_OK || migration.phase == MIGRATION_STANDBY ||
+        migration.phase == MIGRATION_SWITCHING || migration.phase == MIGRATION_RETURNED) {
         return rc;
     }
     for (size_t i = 0; rc == STORE_OK && i < ARRAY_COUNT(passes); i++) {

@@ -1,5 +1,5 @@
 """Tests `proconsul migrate` and the standby of the servers against a fake Consul server.
-test_takeover.py and tests/release run the same guide against real servers if CONSUL_BINARY is
+test_migration_from_consul.py and tests/release run the same guide against real servers if CONSUL_BINARY is
 set."""
 import collections
 import contextlib
@@ -36,7 +36,7 @@ from harness.auto_encrypt import call, connect, secondary_archive
 from harness.peers import TOOL
 from harness.streaming import sends_away
 from harness.wire import Caller, Refused, archive, load, rpc, vector
-from takeover import new_server, plain_server, step
+from migration import new_server, plain_server, step
 
 gossip_tool = load("../gossip/gossip-tool")
 ALIVE, LEAVING = 1, 2

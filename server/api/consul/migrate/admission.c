@@ -4,16 +4,16 @@
 
 #include "server/gossip/pool.h"
 
-static bool phase_owns_data(enum takeover_phase phase)
+static bool phase_owns_data(enum migration_phase phase)
 {
-    return phase == TAKEOVER_SWITCHED || phase == TAKEOVER_RETURNING ||
-           phase == TAKEOVER_ESTABLISHED;
+    return phase == MIGRATION_SWITCHED || phase == MIGRATION_RETURNING ||
+           phase == MIGRATION_ESTABLISHED;
 }
 
-/* Returns the phase that a member advertises, or TAKEOVER_PHASES if there is none. */
-static enum takeover_phase member_phase(const struct member *member)
+/* Returns the phase that a member advertises, or MIGRATION_PHASES if there is none. */
+static enum migration_phase member_phase(const struct member *member)
 {
-    return takeover_phase_parse(member_tag(member, MEMBER_TAG_TAKEOVER));
+    return migration_phase_parse(member_tag(member, MEMBER_TAG_MIGRATION));
 }
 
 bool member_owns_data(const struct member *member)
@@ -22,11 +22,11 @@ bool member_owns_data(const struct member *member)
 }
 
 /* Returns the phase that decides who owns the data. */
-static enum takeover_phase deciding_phase(const struct admission *admission,
-                                          const struct membership *membership)
+static enum migration_phase deciding_phase(const struct admission *admission,
+                                           const struct membership *membership)
 {
     /* A server that knows the phase does not rely on the other servers' tags, which lag. */
-    if (admission->phase != TAKEOVER_NONE) {
+    if (admission->phase != MIGRATION_NONE) {
         return admission->phase;
     }
     for (size_t i = 0; i < membership_server_count(membership); i++) {
@@ -36,7 +36,7 @@ static enum takeover_phase deciding_phase(const struct admission *admission,
             return member_phase(server);
         }
     }
-    return TAKEOVER_NONE;
+    return MIGRATION_NONE;
 }
 
 bool admission_refuses_consul(const struct admission *admission,
@@ -49,15 +49,15 @@ static struct membership_admission policy_admission(void *context,
                                                     const struct membership *membership)
 {
     const struct admission *admission = context;
-    const enum takeover_phase phase = deciding_phase(admission, membership);
+    const enum migration_phase phase = deciding_phase(admission, membership);
 
     return (struct membership_admission){
         .refuses_consul = phase_owns_data(phase),
         /* An expulsion cannot be undone, and the data may have been returned to Consul by now. */
-        .expels_consul = phase_owns_data(phase) && phase != TAKEOVER_RETURNING,
+        .expels_consul = phase_owns_data(phase) && phase != MIGRATION_RETURNING,
         /* Only after a migration does an agent of this site have a reason to know a Consul server.
          */
-        .admits_strays = phase == TAKEOVER_SWITCHED,
+        .admits_strays = phase == MIGRATION_SWITCHED,
         .undecided = admission->rebuilding,
     };
 }
@@ -84,7 +84,7 @@ static void policy_join(void *context, struct membership *membership, const char
 
 struct membership_policy admission_start(struct admission *admission, uv_loop_t *loop)
 {
-    *admission = (struct admission){.phase = TAKEOVER_NONE, .joins.loop = loop};
+    *admission = (struct admission){.phase = MIGRATION_NONE, .joins.loop = loop};
     return (struct membership_policy){.context = admission,
                                       .admission = policy_admission,
                                       .on_peeked = policy_on_peeked,

@@ -6,12 +6,13 @@
 
 #include "server/api/consul/migrate/delayed_join.h"
 #include "server/gossip/membership.h"
-#include "server/state/commands/takeover.h"
+#include "server/state/commands/migration.h"
 
 /* Only a server changes the first three members. */
 struct admission {
-    /* The phase that this server knows. With TAKEOVER_NONE, the tags of the live servers decide. */
-    enum takeover_phase phase;
+    /* The phase that this server knows. With MIGRATION_NONE, the tags of the live servers decide.
+     */
+    enum migration_phase phase;
     bool delays_joins; /* membership_join() uses `joins`. */
     bool rebuilding;   /* The phase is unknown, because of replica_is_rebuilding(). */
     struct delayed_joins joins;

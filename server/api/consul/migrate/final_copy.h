@@ -11,7 +11,7 @@
 #include "server/config/config.h"
 #include "server/gossip/membership.h"
 #include "server/net/port.h"
-#include "server/state/commands/takeover.h"
+#include "server/state/commands/migration.h"
 
 enum {
     /* The command has this long after Consul's last write to complete the switch itself. */
@@ -25,7 +25,7 @@ struct final_copy_options {
     uv_loop_t *loop;
     const struct config *config;
     const struct trust *trust;
-    const struct takeover *record; /* The owner keeps it current. */
+    const struct migration_record *record; /* The owner keeps it current. */
 };
 
 struct final_copy;
@@ -35,7 +35,7 @@ struct final_copy;
  * out. */
 struct final_copy *final_copy_new(const struct final_copy_options *options,
                                   const struct member *source, const struct member *self);
-/* Abandons the copy. Call it as soon as the phase is no longer TAKEOVER_SWITCHING, or a Consul
+/* Abandons the copy. Call it as soon as the phase is no longer MIGRATION_SWITCHING, or a Consul
  * server has returned. Accepts NULL. */
 void final_copy_free(struct final_copy *copy);
 

@@ -11,11 +11,11 @@ enum rpc_service rpc_port_service(const struct rpc_port *rpc_port)
     if (*rpc_port->options.stopping) {
         return RPC_SERVES_NO_MORE;
     }
-    if (server_takeover_standby(rpc_port->options.takeover)) {
-        /* During the handover, server_takeover_gate makes all but stale reads wait. */
-        return rpc_port->options.takeover->handover ? RPC_SERVES_ALL : RPC_SERVES_NONE;
+    if (server_migration_standby(rpc_port->options.migration)) {
+        /* During the handover, server_migration_gate makes all but stale reads wait. */
+        return rpc_port->options.migration->handover ? RPC_SERVES_ALL : RPC_SERVES_NONE;
     }
-    if (server_takeover_contested(rpc_port->options.takeover)) {
+    if (server_migration_contested(rpc_port->options.migration)) {
         return RPC_SERVES_NONE;
     }
     /* A Consul agent cannot be told to prefer another server, but it tries one after an error. The
@@ -45,7 +45,7 @@ static enum rpc_service rpc_service_untrusted(void *context)
 {
     const struct rpc_port *rpc_port = context;
 
-    return rpc_port->options.takeover->standby && !rpc_port->options.takeover->handover
+    return rpc_port->options.migration->standby && !rpc_port->options.migration->handover
                ? RPC_SERVES_NONE
                : RPC_SERVES_NO_MORE;
 }

@@ -3,7 +3,7 @@
 
 /* Accepts the RPCs of Consul agents on the server port, and decides when to serve them. */
 
-#include "server/api/consul/migrate/server_takeover.h"
+#include "server/api/consul/migrate/server_migration.h"
 #include "server/api/consul/rpc/rpc.h"
 
 /* All pointers are borrowed. */
@@ -11,7 +11,7 @@ struct rpc_port_options {
     const struct config *config;
     struct replica *replica;
     struct http_server *http;
-    struct server_takeover *takeover;
+    struct server_migration *migration;
     const bool *stopping; /* Becomes true when the shutdown begins. */
 };
 

@@ -12,23 +12,24 @@
 
 static void each_phase_has_its_admission_settings(void **state)
 {
-    static const struct membership_admission expected[TAKEOVER_PHASES] = {
-        [TAKEOVER_SWITCHED] = {.refuses_consul = true,
-                               .expels_consul = true,
-                               .admits_strays = true},
-        [TAKEOVER_RETURNING] = {.refuses_consul = true},
-        [TAKEOVER_ESTABLISHED] = {.refuses_consul = true, .expels_consul = true},
+    static const struct membership_admission expected[MIGRATION_PHASES] = {
+        [MIGRATION_SWITCHED] = {.refuses_consul = true,
+                                .expels_consul = true,
+                                .admits_strays = true},
+        [MIGRATION_RETURNING] = {.refuses_consul = true},
+        [MIGRATION_ESTABLISHED] = {.refuses_consul = true, .expels_consul = true},
     };
     struct admission admission;
     const struct membership_policy policy = admission_start(&admission, NULL);
 
     (void)state;
-    for (admission.phase = TAKEOVER_STANDBY; admission.phase < TAKEOVER_PHASES; admission.phase++) {
+    for (admission.phase = MIGRATION_STANDBY; admission.phase < MIGRATION_PHASES;
+         admission.phase++) {
         /* A server that knows the phase does not read the members. */
         const struct membership_admission found = policy.admission(policy.context, NULL);
 
         if (memcmp(&found, &expected[admission.phase], sizeof(found)) != 0) {
-            fail_msg("%s: refuses=%d expels=%d strays=%d", takeover_phase_name(admission.phase),
+            fail_msg("%s: refuses=%d expels=%d strays=%d", migration_phase_name(admission.phase),
                      found.refuses_consul, found.expels_consul, found.admits_strays);
         }
     }

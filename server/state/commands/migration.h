@@ -1,5 +1,5 @@
-#ifndef SERVER_STATE_COMMANDS_TAKEOVER_H
-#define SERVER_STATE_COMMANDS_TAKEOVER_H
+#ifndef SERVER_STATE_COMMANDS_MIGRATION_H
+#define SERVER_STATE_COMMANDS_MIGRATION_H
 
 /* The replicated record of a migration from Consul (docs/internals/migration.md). It says whether
  * Consul or Proconsul owns the site's data. A restore does not change it. */
@@ -10,20 +10,20 @@
 #include "kv/store.h"
 
 /* The values are stored and sent in commands. */
-enum takeover_phase {
-    TAKEOVER_NONE = 0,      /* No migration has begun. */
-    TAKEOVER_STANDBY = 1,   /* Consul owns the data, and the store holds at most a copy. */
-    TAKEOVER_SWITCHING = 2, /* Like STANDBY, but the last Consul server may be leaving. */
-    TAKEOVER_SWITCHED = 3,  /* Proconsul owns the data. */
-    TAKEOVER_RETURNING = 4, /* Like SWITCHED, but the data is frozen for a copy to Consul. */
-    TAKEOVER_RETURNED = 5,  /* The operator has given the data back to Consul. */
+enum migration_phase {
+    MIGRATION_NONE = 0,      /* No migration has begun. */
+    MIGRATION_STANDBY = 1,   /* Consul owns the data, and the store holds at most a copy. */
+    MIGRATION_SWITCHING = 2, /* Like STANDBY, but the last Consul server may be leaving. */
+    MIGRATION_SWITCHED = 3,  /* Proconsul owns the data. */
+    MIGRATION_RETURNING = 4, /* Like SWITCHED, but the data is frozen for a copy to Consul. */
+    MIGRATION_RETURNED = 5,  /* The operator has given the data back to Consul. */
     /* The cluster came into use without a migration, so Proconsul owns the data. */
-    TAKEOVER_ESTABLISHED = 6,
-    TAKEOVER_PHASES
+    MIGRATION_ESTABLISHED = 6,
+    MIGRATION_PHASES
 };
 
-struct takeover {
-    enum takeover_phase phase;
+struct migration_record {
+    enum migration_phase phase;
     /* The standby began before Consul's agents could see the servers, which therefore pose as
      * client agents until the switch. Only the first write sets this field. */
     bool hidden;
@@ -33,16 +33,16 @@ struct takeover {
 };
 
 /* Returns the static name of a phase, as used in the API and in gossip. */
-const char *takeover_phase_name(enum takeover_phase phase);
-/* Returns the phase with this name, or TAKEOVER_PHASES if there is none. */
-enum takeover_phase takeover_phase_parse(struct slice name);
+const char *migration_phase_name(enum migration_phase phase);
+/* Returns the phase with this name, or MIGRATION_PHASES if there is none. */
+enum migration_phase migration_phase_parse(struct slice name);
 
-/* Reads the record. A missing record reads as TAKEOVER_NONE with serial number 0. Returns 0 or a
+/* Reads the record. A missing record reads as MIGRATION_NONE with serial number 0. Returns 0 or a
  * store error, in which case `*out` is unchanged. */
-int takeover_get(struct store_txn *txn, struct takeover *out);
+int migration_get(struct store_txn *txn, struct migration_record *out);
 /* Sets the phase to change->phase if the serial number is still change->serial, and sets `*done`
  * accordingly. A successful write also aborts any restore in progress, so that a copy from Consul
  * cannot replace the state after the switch. Returns 0 or a store error. */
-int takeover_set(struct store_txn *txn, const struct takeover *change, bool *done);
+int migration_set(struct store_txn *txn, const struct migration_record *change, bool *done);
 
 #endif

@@ -7,18 +7,18 @@
 
 static const struct {
     const char *name;
-    struct takeover change, stored;
+    struct migration_record change, stored;
     bool done;
 } story[] = {
     {"a serial number from the future",
-     {TAKEOVER_SWITCHED, false, 1},
-     {TAKEOVER_NONE, false, 0},
+     {MIGRATION_SWITCHED, false, 1},
+     {MIGRATION_NONE, false, 0},
      false},
-    {"the first server's", {TAKEOVER_STANDBY, true, 0}, {TAKEOVER_STANDBY, true, 1}, true},
-    {"a slower server's", {TAKEOVER_ESTABLISHED, false, 0}, {TAKEOVER_STANDBY, true, 1}, false},
-    {"a rehearsal", {TAKEOVER_STANDBY, false, 1}, {TAKEOVER_STANDBY, true, 2}, true},
-    {"the switch", {TAKEOVER_SWITCHED, false, 2}, {TAKEOVER_SWITCHED, true, 3}, true},
-    {"a concurrent run", {TAKEOVER_SWITCHING, false, 2}, {TAKEOVER_SWITCHED, true, 3}, false},
+    {"the first server's", {MIGRATION_STANDBY, true, 0}, {MIGRATION_STANDBY, true, 1}, true},
+    {"a slower server's", {MIGRATION_ESTABLISHED, false, 0}, {MIGRATION_STANDBY, true, 1}, false},
+    {"a rehearsal", {MIGRATION_STANDBY, false, 1}, {MIGRATION_STANDBY, true, 2}, true},
+    {"the switch", {MIGRATION_SWITCHED, false, 2}, {MIGRATION_SWITCHED, true, 3}, true},
+    {"a concurrent run", {MIGRATION_SWITCHING, false, 2}, {MIGRATION_SWITCHED, true, 3}, false},
 };
 
 static void a_change_needs_the_current_serial_number(void **state)
@@ -30,17 +30,17 @@ static void a_change_needs_the_current_serial_number(void **state)
     for (size_t i = 0; i < sizeof(story) / sizeof(story[0]); i++) {
         struct buffer command = {0};
         struct command_result result;
-        struct takeover stored;
+        struct migration_record stored;
 
-        command_encode_takeover(&command, &story[i].change);
+        command_encode_migration(&command, &story[i].change);
         fixture_begin(&fixture);
         assert_int_equal(
             command_apply(&fixture.txn, 1, i + 1, buffer_slice(&command), NULL, &result), 0);
-        assert_int_equal(takeover_get(&fixture.txn, &stored), STORE_OK);
+        assert_int_equal(migration_get(&fixture.txn, &stored), STORE_OK);
         if (result.ok != story[i].done || stored.phase != story[i].stored.phase ||
             stored.hidden != story[i].stored.hidden || stored.serial != story[i].stored.serial) {
             fail_msg("%s: done %d, phase %s, hidden %d, serial %llu", story[i].name, result.ok,
-                     takeover_phase_name(stored.phase), stored.hidden,
+                     migration_phase_name(stored.phase), stored.hidden,
                      (unsigned long long)stored.serial);
         }
         fixture_commit(&fixture);
@@ -54,12 +54,12 @@ static void malformed_commands_are_invalid(void **state)
     struct buffer command = {0};
 
     (void)state;
-    for (enum takeover_phase phase = TAKEOVER_NONE; phase <= TAKEOVER_PHASES; phase++) {
+    for (enum migration_phase phase = MIGRATION_NONE; phase <= MIGRATION_PHASES; phase++) {
         buffer_clear(&command);
-        command_encode_takeover(&command, &(struct takeover){.phase = phase});
+        command_encode_migration(&command, &(struct migration_record){.phase = phase});
 
         assert_int_equal(command_valid(buffer_slice(&command)),
-                         phase != TAKEOVER_NONE && phase != TAKEOVER_PHASES);
+                         phase != MIGRATION_NONE && phase != MIGRATION_PHASES);
         assert_false(command_valid(slice_from(command.data, command.size - 1)));
     }
     buffer_deinit(&command);

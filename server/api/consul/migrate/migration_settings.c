@@ -1,6 +1,6 @@
 /* Lists the settings that a migration compares. */
 
-#include "server/api/consul/migrate/takeover_settings.h"
+#include "server/api/consul/migrate/migration_settings.h"
 
 #include <stdlib.h>
 
@@ -39,7 +39,7 @@ static json_t *settings_rate(const struct rate *rate, bool enforced)
     return json_real(rate->limited && enforced ? rate->per_second : -1);
 }
 
-json_t *takeover_settings(const struct config *config, const struct trust *trust)
+json_t *migration_settings(const struct config *config, const struct trust *trust)
 {
     const struct config_reloadable *now = &config->reloadable;
     const struct {
@@ -96,9 +96,9 @@ json_t *takeover_settings(const struct config *config, const struct trust *trust
     return out;
 }
 
-uint64_t takeover_settings_digest(const struct config *config, const struct trust *trust)
+uint64_t migration_settings_digest(const struct config *config, const struct trust *trust)
 {
-    json_t *settings = takeover_settings(config, trust);
+    json_t *settings = migration_settings(config, trust);
     char *text = json_dumps(settings, JSON_COMPACT);
     const uint64_t digest = text == NULL ? 0 : hash_slice(HASH_INITIAL, slice_from_text(text));
 

@@ -18,7 +18,7 @@ from harness.patroni import PatroniCluster
 from harness.peers import BOTH_PROGRAMS, needs_consul
 from harness.tls import GOSSIP_KEY
 from harness.wire import WIRE, archive, vector
-from takeover import new_server, step
+from migration import new_server, step
 
 pytestmark = pytest.mark.default
 

@@ -1,5 +1,5 @@
-#ifndef SERVER_API_CONSUL_MIGRATE_SERVER_TAKEOVER_H
-#define SERVER_API_CONSUL_MIGRATE_SERVER_TAKEOVER_H
+#ifndef SERVER_API_CONSUL_MIGRATE_SERVER_MIGRATION_H
+#define SERVER_API_CONSUL_MIGRATE_SERVER_MIGRATION_H
 
 /* A server's part in a migration from Consul (docs/internals/migration.md). While Consul owns the
  * site's data, the server is in standby and does not serve its own data. None of these functions
@@ -11,10 +11,10 @@
 #include "kv/watch.h"
 #include "server/api/consul/migrate/admission.h"
 #include "server/api/http/http.h"
-#include "server/state/commands/takeover.h"
+#include "server/state/commands/migration.h"
 
-/* All pointers are borrowed until server_takeover_stop. */
-struct server_takeover_options {
+/* All pointers are borrowed until server_migration_stop. */
+struct server_migration_options {
     uv_loop_t *loop;
     const struct config *config;
     const struct trust *trust;
@@ -32,10 +32,10 @@ struct server_takeover_options {
 };
 
 /* A zeroed struct has not started. Other modules only read `standby` and `handover`. */
-struct server_takeover {
-    struct server_takeover_options options;
-    struct takeover record; /* a copy of the replicated record */
-    struct watch watch;     /* keeps `record` current */
+struct server_migration {
+    struct server_migration_options options;
+    struct migration_record record; /* a copy of the replicated record */
+    struct watch watch;             /* keeps `record` current */
     struct {
         bool counted; /* the other fields reflect the current gossip member list */
         bool any, alive;
@@ -57,30 +57,30 @@ struct server_takeover {
     /* The cluster is not established yet, but has sessions with a TTL. They are being renewed or
      * will soon expire. */
     bool in_use;
-    bool warned; /* The log says that server_takeover_contested is true. */
+    bool warned; /* The log says that server_migration_contested is true. */
     uint64_t started_ms;
     /* Until then, a Consul server that a postponed join has found counts like a member. */
     uint64_t postponed_end_ms;
     uint64_t propose_ms; /* earliest time of the next proposal; UINT64_MAX while one is in flight */
-    LIST_HEAD(, takeover_waiter) waiters; /* requests that wait for the handover to end */
+    LIST_HEAD(, migration_waiter) waiters; /* requests that wait for the handover to end */
 };
 
 /* Starts to watch the replicated migration record. The replica, the membership and the HTTP server
  * must be running. */
-void server_takeover_start(struct server_takeover *takeover,
-                           const struct server_takeover_options *options);
+void server_migration_start(struct server_migration *migration,
+                            const struct server_migration_options *options);
 /* Brings the state up to date. Call it periodically. */
-void server_takeover_tick(struct server_takeover *takeover);
+void server_migration_tick(struct server_migration *migration);
 /* Notes that the members of the LAN or WAN pool have changed. */
-void server_takeover_members_changed(struct server_takeover *takeover);
+void server_migration_members_changed(struct server_migration *migration);
 /* Returns whether the server is in standby, taking the latest changes of members into account. */
-bool server_takeover_standby(struct server_takeover *takeover);
+bool server_migration_standby(struct server_migration *migration);
 /* Returns whether the server serves its own clients although Consul's agents belong to a Consul
- * server. Call server_takeover_standby first. */
-bool server_takeover_contested(const struct server_takeover *takeover);
+ * server. Call server_migration_standby first. */
+bool server_migration_contested(const struct server_migration *migration);
 /* Fails the waiting requests and stops watching the record. Safe to call if never started. */
-void server_takeover_stop(struct server_takeover *takeover);
-/* The callback for http_options.gate, with the struct server_takeover as its context. */
-bool server_takeover_gate(void *context, struct http_request *request);
+void server_migration_stop(struct server_migration *migration);
+/* The callback for http_options.gate, with the struct server_migration as its context. */
+bool server_migration_gate(void *context, struct http_request *request);
 
 #endif

@@ -3,27 +3,27 @@
 
 #include <stdlib.h>
 
-#include "server/api/consul/migrate/takeover_settings.h"
+#include "server/api/consul/migrate/migration_settings.h"
 #include "server/api/v1/v1.h"
 #include "server/gossip/membership.h"
-#include "server/state/commands/takeover.h"
+#include "server/state/commands/migration.h"
 
-static int takeover_read(struct http_request *request, struct store_txn *txn,
-                         struct http_read_result *result)
+static int migration_read(struct http_request *request, struct store_txn *txn,
+                          struct http_read_result *result)
 {
     const struct v1 *v1 = v1_of(request);
-    struct takeover record;
-    const int rc = takeover_get(txn, &record);
+    struct migration_record record;
+    const int rc = migration_get(txn, &record);
 
     if (rc != STORE_OK) {
         return rc;
     }
     json_t *json =
-        json_pack("{s:s, s:I, s:b, s:o, s:o, s:I}", "Phase", takeover_phase_name(record.phase),
+        json_pack("{s:s, s:I, s:b, s:o, s:o, s:I}", "Phase", migration_phase_name(record.phase),
                   "Serial", (json_int_t)record.serial, "Standby", v1->standby, "Settings",
-                  takeover_settings(v1->config, v1->trust), "Digest",
-                  json_sprintf("%016llx",
-                               (unsigned long long)takeover_settings_digest(v1->config, v1->trust)),
+                  migration_settings(v1->config, v1->trust), "Digest",
+                  json_sprintf("%016llx", (unsigned long long)migration_settings_digest(v1->config,
+                                                                                        v1->trust)),
                   "SecondsSinceExpulsion", (json_int_t)membership_expelled_age_s(v1->membership));
     char *text = json_dumps(json, JSON_COMPACT);
 
@@ -37,19 +37,20 @@ static int takeover_read(struct http_request *request, struct store_txn *txn,
     return STORE_OK;
 }
 
-static void takeover_handle(struct http_request *request)
+static void migration_handle(struct http_request *request)
 {
-    struct takeover change = {.phase = takeover_phase_parse(http_param_value(request, "phase"))};
+    struct migration_record change = {
+        .phase = migration_phase_parse(http_param_value(request, "phase"))};
     struct errmsg err;
 
     if (request->method == HTTP_METHOD_GET) {
-        http_read_start(request, &(struct http_read_spec){.run = takeover_read});
+        http_read_start(request, &(struct http_read_spec){.run = migration_read});
         return;
     }
     if (!http_check_datacenter(request, 0)) {
         return;
     }
-    if (change.phase == TAKEOVER_NONE || change.phase == TAKEOVER_PHASES ||
+    if (change.phase == MIGRATION_NONE || change.phase == MIGRATION_PHASES ||
         !http_parse_u64(http_param_value(request, "cas"), &change.serial, &err)) {
         http_reply_error(request, 400,
                          "phase must be the name of a phase, and cas must be "
@@ -57,13 +58,13 @@ static void takeover_handle(struct http_request *request)
     } else {
         struct buffer *command = http_command(request);
 
-        command_encode_takeover(command, &change);
+        command_encode_migration(command, &change);
         http_write_start(request, command, NULL);
     }
 }
 
-const struct http_route v1_routes_takeover[] = {
+const struct http_route v1_routes_migration[] = {
     {"/v1/operator/takeover", HTTP_METHOD_GET | HTTP_METHOD_PUT, "OPTIONS,GET,PUT",
-     RESOURCE_OPERATOR, .handler = takeover_handle},
+     RESOURCE_OPERATOR, .handler = migration_handle},
     {.path = NULL},
 };

@@ -1,5 +1,5 @@
-#ifndef SERVER_API_CONSUL_MIGRATE_TAKEOVER_SETTINGS_H
-#define SERVER_API_CONSUL_MIGRATE_TAKEOVER_SETTINGS_H
+#ifndef SERVER_API_CONSUL_MIGRATE_MIGRATION_SETTINGS_H
+#define SERVER_API_CONSUL_MIGRATE_MIGRATION_SETTINGS_H
 
 /* The settings that decide whether a request succeeds. `proconsul migrate` checks that they are
  * equal on all servers, and compares them with Consul's. */
@@ -12,8 +12,8 @@ struct trust;
 
 /* Returns the settings under the names of their configuration keys. The caller owns the result,
  * from which members are missing if memory runs out. */
-json_t *takeover_settings(const struct config *config, const struct trust *trust);
+json_t *migration_settings(const struct config *config, const struct trust *trust);
 /* Returns a hash of the settings, or 0 if memory runs out. */
-uint64_t takeover_settings_digest(const struct config *config, const struct trust *trust);
+uint64_t migration_settings_digest(const struct config *config, const struct trust *trust);
 
 #endif

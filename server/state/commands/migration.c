@@ -1,0 +1,69 @@
+/* Storage of the migration record in STORE_SETTING. */
+
+#include "server/state/commands/migration.h"
+
+#include "server/state/commands/restore.h"
+
+#define MIGRATION_KEY SLICE_LITERAL("takeover")
+
+const char *migration_phase_name(enum migration_phase phase)
+{
+    static const char *const names[MIGRATION_PHASES] = {
+        "none", "standby", "switching", "switched", "returning", "returned", "established"};
+
+    return names[phase];
+}
+
+enum migration_phase migration_phase_parse(struct slice name)
+{
+    enum migration_phase phase = MIGRATION_NONE;
+
+    while (phase < MIGRATION_PHASES &&
+           !slice_equal(name, slice_from_text(migration_phase_name(phase)))) {
+        phase++;
+    }
+    return phase;
+}
+
+int migration_get(struct store_txn *txn, struct migration_record *out)
+{
+    struct slice value;
+    const int rc = store_get(txn, STORE_SETTING, MIGRATION_KEY, &value);
+
+    if (rc == STORE_ENOTFOUND) {
+        *out = (struct migration_record){.phase = MIGRATION_NONE};
+        return STORE_OK;
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct reader reader = reader_from(value);
+    const uint8_t phase = reader_u8(&reader);
+    const bool hidden = reader_u8(&reader) != 0;
+    const uint64_t serial = reader_u64(&reader);
+
+    if (!reader_done(&reader) || phase >= MIGRATION_PHASES) {
+        return STORE_ECORRUPT;
+    }
+    *out = (struct migration_record){.phase = phase, .hidden = hidden, .serial = serial};
+    return STORE_OK;
+}
+
+int migration_set(struct store_txn *txn, const struct migration_record *change, bool *done)
+{
+    struct migration_record before = {0};
+    struct buffer record = {0};
+    int rc = migration_get(txn, &before);
+
+    *done = rc == STORE_OK && before.serial == change->serial;
+    if (!*done) {
+        return rc;
+    }
+    buffer_put_u8(&record, (uint8_t)change->phase);
+    buffer_put_u8(&record, before.serial == 0 ? change->hidden : before.hidden);
+    buffer_put_u64(&record, before.serial + 1);
+    rc = store_put_buffer(txn, STORE_SETTING, MIGRATION_KEY, &record);
+    store_note(txn, STORE_TOPIC_MIGRATION, SLICE_EMPTY);
+    /* A server records MIGRATION_ESTABLISHED by itself, which must not disturb an operator. */
+    return rc != STORE_OK || change->phase == MIGRATION_ESTABLISHED ? rc : restore_abort(txn, NULL);
+}

@@ -360,12 +360,12 @@ bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *ses
                        struct slice *sender)
 {
     struct reader reader = reader_from(payload);
-    struct journal_entry evidence;
+    struct journal_entry origin;
 
     *request = reader_u64(&reader);
     *session = reader_uuid(&reader);
     *sender = slice_from(reader.at, (size_t)(reader.end - reader.at));
-    return !reader.failed && (sender->size == 0 || journal_decode(*sender, &evidence));
+    return !reader.failed && (sender->size == 0 || journal_decode(*sender, &origin));
 }
 
 void message_put_timers(struct buffer *out, uint64_t term, uint64_t index)
@@ -413,7 +413,7 @@ bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,
 {
     struct reader rest = reader_from(payload);
     struct message_timer timer;
-    struct journal_entry evidence;
+    struct journal_entry origin;
 
     if (payload.size > MESSAGE_TIMERS_BYTES_MAX) {
         return false;
@@ -423,7 +423,7 @@ bool message_get_timers(struct slice payload, uint64_t *term, uint64_t *index,
     *reader = rest;
     while (message_next_timer(&rest, &timer)) {
         if (timer.sender.size > MESSAGE_TIMER_SENDER_BYTES_MAX ||
-            (timer.sender.size > 0 && !journal_decode(timer.sender, &evidence))) {
+            (timer.sender.size > 0 && !journal_decode(timer.sender, &origin))) {
             return false;
         }
     }

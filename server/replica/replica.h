@@ -218,11 +218,12 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
                      void *context);
 
 /* Like replica_propose, but also records the command's effects in the journal, the cluster's event
- * history. `evidence` describes the circumstances of the command, such as which client sent it, and
- * is copied into the journal entries. If the server field of `evidence` is empty, it is set to this
+ * history. `origin` describes the circumstances of the command, such as which client sent it, and
+ * is copied into the journal entries. If the server field of `origin` is empty, it is set to this
  * server's name. */
-void replica_attest(struct replica *replica, struct slice command,
-                    const struct journal_entry *evidence, replica_propose_done done, void *context);
+void replica_propose_journaled(struct replica *replica, struct slice command,
+                               const struct journal_entry *origin, replica_propose_done done,
+                               void *context);
 /* Fails the queued writes that have the callback `done`, so that they are not forwarded to another
  * leader. That callback must not propose anything. */
 void replica_write_withdraw(struct replica *replica, replica_propose_done done);

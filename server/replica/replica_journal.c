@@ -19,18 +19,18 @@
 
 /* --- deciding what to record --- */
 
-/* Counts a command from the client that `evidence` describes. Returns true if the journal should
+/* Counts a command from the client that `origin` describes. Returns true if the journal should
  * ignore that client. A client that takes locks constantly would push all other history out of the
  * journal. It is therefore ignored until it stays within the limit for a whole
  * REPLICA_SENDER_WINDOW_MS. */
-static bool journal_mutes(struct replica *replica, const struct journal_entry *evidence)
+static bool journal_mutes(struct replica *replica, const struct journal_entry *origin)
 {
     const uint64_t window = replica_now_ms(replica) / REPLICA_SENDER_WINDOW_MS;
     uint64_t hash = 0;
 
     for (int field = JOURNAL_ADDRESS; field <= JOURNAL_AGENT; field++) {
-        for (size_t i = 0; i < evidence->text[field].size; i++) {
-            hash = hash * 131 + (uint8_t)evidence->text[field].data[i];
+        for (size_t i = 0; i < origin->text[field].size; i++) {
+            hash = hash * 131 + (uint8_t)origin->text[field].data[i];
         }
     }
     struct replica_sender *sender = &replica->journal.senders[hash % REPLICA_SENDERS];
@@ -42,7 +42,7 @@ static bool journal_mutes(struct replica *replica, const struct journal_entry *e
         *sender = (struct replica_sender){.hash = hash, .window = window, .muted = muted};
     }
     if (++sender->count > REPLICA_SENDER_LOCKS_MAX && !sender->muted) {
-        struct journal_entry note = *evidence;
+        struct journal_entry note = *origin;
 
         sender->muted = true;
         note.kind = JOURNAL_SENDER_MUTED;
@@ -69,11 +69,11 @@ static bool journal_takes_locks(struct replica *replica, struct slice command)
 
 /* --- evidence: the circumstances that are attached to a command --- */
 
-/* Returns a copy of `evidence`. If `evidence` names no server, the copy gets this server's name. */
+/* Returns a copy of `origin`. If `origin` names no server, the copy gets this server's name. */
 static struct journal_entry journal_signed(const struct replica *replica,
-                                           const struct journal_entry *evidence)
+                                           const struct journal_entry *origin)
 {
-    struct journal_entry entry = *evidence;
+    struct journal_entry entry = *origin;
 
     if (entry.text[JOURNAL_SERVER].size == 0) {
         entry.text[JOURNAL_SERVER] = slice_from_text(replica->options.self.name);
@@ -103,24 +103,25 @@ static bool journal_precedes_switchover(struct replica *replica, struct slice co
     return scheduled && due_ms > replica_wall_ms(replica, replica_now_ms(replica)) + CLOCK_SKEW_MS;
 }
 
-void replica_attest(struct replica *replica, struct slice command,
-                    const struct journal_entry *evidence, replica_propose_done done, void *context)
+void replica_propose_journaled(struct replica *replica, struct slice command,
+                               const struct journal_entry *origin, replica_propose_done done,
+                               void *context)
 {
-    struct buffer attested = {0};
+    struct buffer journaled = {0};
 
     if (command.size > 0 && replica->options.journal &&
-        (command_importance(command) != COMMAND_ROUTINE || evidence->cause != JOURNAL_NO_CAUSE ||
-         !journal_mutes(replica, evidence) || journal_takes_locks(replica, command))) {
-        struct journal_entry entry = journal_signed(replica, evidence);
+        (command_importance(command) != COMMAND_ROUTINE || origin->cause != JOURNAL_NO_CAUSE ||
+         !journal_mutes(replica, origin) || journal_takes_locks(replica, command))) {
+        struct journal_entry entry = journal_signed(replica, origin);
 
         if (journal_precedes_switchover(replica, command)) {
             entry.cause = JOURNAL_NOT_DUE;
         }
-        command_encode_attested(&attested, &entry, command);
-        command = attested.failed ? command : buffer_slice(&attested);
+        command_encode_journaled(&journaled, &entry, command);
+        command = journaled.failed ? command : buffer_slice(&journaled);
     }
     replica_propose(replica, command, done, context);
-    buffer_deinit(&attested);
+    buffer_deinit(&journaled);
 }
 
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
@@ -147,7 +148,7 @@ void replica_note(struct replica *replica, const struct journal_entry *note)
     struct buffer command = {0};
 
     entry.time_ms = entry.time_ms != 0 ? entry.time_ms : wall_now_ms();
-    command_encode_attested(&command, &entry, SLICE_EMPTY);
+    command_encode_journaled(&command, &entry, SLICE_EMPTY);
     if (replica->options.journal && !command.failed && notes->size < REPLICA_NOTES_BYTES_MAX) {
         buffer_put_string(notes, buffer_slice(&command));
     }

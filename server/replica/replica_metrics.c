@@ -325,7 +325,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_ACL_COPY:
     case COMMAND_ACL_STATUS:
     case COMMAND_MEMBER:
-    case COMMAND_ATTESTED:
+    case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
         break;
     }

@@ -219,19 +219,19 @@ static uint64_t session_hold(struct replica *replica, uint64_t now_ms)
     return waits ? sessions->held_ms : now_ms;
 }
 
-struct journal_entry replica_session_evidence(const struct replica *replica,
-                                              const struct session_renewal *last)
+struct journal_entry replica_session_journal_origin(const struct replica *replica,
+                                                    const struct session_renewal *last)
 {
-    struct journal_entry evidence = {0};
+    struct journal_entry origin = {0};
 
     if (last != NULL) {
         /* `sender` identifies the client that last renewed the session. If it is empty, decoding
          * fails and the journal entry simply names no client. */
-        (void)journal_decode(slice_from(last->sender, last->size), &evidence);
-        evidence.since_ms = replica_wall_ms(replica, last->at_ms);
+        (void)journal_decode(slice_from(last->sender, last->size), &origin);
+        origin.since_ms = replica_wall_ms(replica, last->at_ms);
     }
-    evidence.cause = JOURNAL_TTL_EXPIRED;
-    return evidence;
+    origin.cause = JOURNAL_TTL_EXPIRED;
+    return origin;
 }
 
 /* Proposes the destruction of the sessions that have expired. `now_ms` is the time at the start of
@@ -250,7 +250,7 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
     while (replica->sessions.expiries < REPLICA_EXPIRIES_MAX &&
            session_timers_next_ms(replica->sessions.timers) <= reached_ms) {
         const struct session_timer *timer = session_timers_first(replica->sessions.timers);
-        const struct journal_entry evidence = replica_session_evidence(replica, timer->renewal);
+        const struct journal_entry origin = replica_session_journal_origin(replica, timer->renewal);
         struct session_expiry *expiry = malloc(sizeof(*expiry));
 
         buffer_clear(&replica->command);
@@ -266,8 +266,8 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
         replica->sessions.expiries++;
         session_set_ending(replica->sessions.timers, &expiry->id, UINT64_MAX,
                            SESSION_EXPIRY_PENDING);
-        replica_attest(replica, buffer_slice(&replica->command), &evidence, session_on_expiry_done,
-                       expiry);
+        replica_propose_journaled(replica, buffer_slice(&replica->command), &origin,
+                                  session_on_expiry_done, expiry);
     }
 }
 

@@ -87,8 +87,8 @@ void replica_session_applied(struct replica *replica);
 void replica_session_replaced(struct replica *replica);
 /* Returns the details that the journal records about an expired session. `last` is the session's
  * last renewal, or NULL if this leader has received none. The result points into `last`. */
-struct journal_entry replica_session_evidence(const struct replica *replica,
-                                              const struct session_renewal *last);
+struct journal_entry replica_session_journal_origin(const struct replica *replica,
+                                                    const struct session_renewal *last);
 void replica_session_expire(struct replica *replica, uint64_t now_ms);
 void replica_session_reap(struct replica *replica);
 uint64_t replica_session_next_ms(const struct replica *replica);

@@ -260,7 +260,7 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
 
     assert(stamped); /* The command was validated earlier. */
     assert(*count < REPLICA_BATCH_MAX);
-    if (command_type_of(slice_from(command, size)) == COMMAND_ATTESTED) {
+    if (command_type_of(slice_from(command, size)) == COMMAND_JOURNALED) {
         command_stamp_wall(command, wall_now_ms());
     }
     replica->writes.batch[(*count)++] =

@@ -25,7 +25,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     rc = rc != 0 ? rc : store_write_begin(store, &txn);
     while (rc == 0 && journal_decode(reader_bytes(&it, reader_u8(&it)), &entry) &&
-           entry.kind != JOURNAL_EVIDENCE) {
+           entry.kind != JOURNAL_ORIGIN) {
         rc = journal_append(&txn, &entry);
     }
     struct inquiry *inquiry = explain_begin(&question);

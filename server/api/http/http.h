@@ -661,7 +661,7 @@ struct buffer *http_command(struct http_request *request);
 /* Returns a journal entry that records who sent the request: the client's address, the agent that
  * the client connected to, and the token's accessor ID. The strings in the entry are borrowed. They
  * are valid until the next call or the end of the request. */
-struct journal_entry http_evidence(const struct http_request *request);
+struct journal_entry http_journal_origin(const struct http_request *request);
 /* Authorizes `command` with command_authorize, validates it with validate_command, and proposes a
  * copy of it to Raft. If a check fails, responds (with 403 for a denial and 400 for an invalid
  * command) and returns false. Otherwise holds the request, and later calls `done` with the request

@@ -410,7 +410,7 @@ struct http_server {
     struct buffer packed;  /* Scratch buffer for a body that is compressed in a single call. */
     struct buffer body;    /* Scratch buffer for the result of a read. */
     struct buffer command; /* Scratch buffer for encoding commands. */
-    /* The client address that http_evidence last converted to text. It is kept so that the
+    /* The client address that http_journal_origin last converted to text. It is kept so that the
      * conversion can be skipped for the next request from the same address. */
     unsigned char sender[16];
     char sender_text[INET6_ADDRSTRLEN]; /* The text form of `sender`. */

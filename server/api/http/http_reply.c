@@ -280,7 +280,7 @@ static void reply_note_denial(const struct http_request *request)
     struct http_server *http = request->conn->http;
 
     if (http_is_from_patroni(request) &&
-        slice_copy_text(http_evidence(request).text[JOURNAL_AGENT], http->denied_node,
+        slice_copy_text(http_journal_origin(request).text[JOURNAL_AGENT], http->denied_node,
                         sizeof(http->denied_node))) {
         http->denied_until_ms = uv_now(http->options.loop) + REMEMBERED_MS;
     }
@@ -328,7 +328,7 @@ static void reply_log_failure(const struct http_request *request, int status, st
         LOG_ERROR, "agent.http",
         "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s%.*s",
         request->conn->method, (int)(url_size < 512 ? url_size : 512), request->path.data,
-        http_evidence(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
+        http_journal_origin(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
         agent != NULL ? agent : "", (int)accessor.size, accessor.data, (int)denial.size,
         denial.size > 0 ? denial.data : "");
     buffer_deinit(&denial);

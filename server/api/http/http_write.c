@@ -60,7 +60,7 @@ struct buffer *http_command(struct http_request *request)
     return command;
 }
 
-struct journal_entry http_evidence(const struct http_request *request)
+struct journal_entry http_journal_origin(const struct http_request *request)
 {
     static const unsigned char zeros[12];
     struct http_server *http = request->conn->http;
@@ -118,9 +118,9 @@ static void write_submit(struct http_request *request, struct slice command,
     if (command_importance(command) == COMMAND_IGNORED) {
         replica_propose(replica, command, done, context);
     } else {
-        const struct journal_entry evidence = http_evidence(request);
+        const struct journal_entry origin = http_journal_origin(request);
 
-        replica_attest(replica, command, &evidence, done, context);
+        replica_propose_journaled(replica, command, &origin, done, context);
     }
 }
 

@@ -58,7 +58,7 @@ static struct slice client_address(const struct http_request *request)
             return slice_from(forwarded.data, i);
         }
     }
-    return forwarded.size > 0 ? forwarded : http_evidence(request).text[JOURNAL_ADDRESS];
+    return forwarded.size > 0 ? forwarded : http_journal_origin(request).text[JOURNAL_ADDRESS];
 }
 
 /* Returns the node by whose distance the instances are sorted, QUERY_NEAR_IP or an empty slice. */

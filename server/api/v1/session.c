@@ -238,7 +238,7 @@ static void session_renew(struct http_request *request)
         session_not_found(request);
         return;
     }
-    const struct journal_entry sender = http_evidence(request);
+    const struct journal_entry sender = http_journal_origin(request);
 
     http_request_hold(request);
     replica_session_renew(v1_of(request)->replica, &request->id, &sender, session_on_renewed,

@@ -340,7 +340,7 @@ static void restore_send(struct restore_proposal *proposal)
 {
     struct snapshot_request *snapshot = proposal->snapshot;
     const struct slice command = buffer_slice(&proposal->command);
-    struct journal_entry evidence = {0};
+    struct journal_entry origin = {0};
     const char *obstacle = NULL;
 
     if (snapshot_stopping(snapshot)) {
@@ -363,10 +363,11 @@ static void restore_send(struct restore_proposal *proposal)
         return;
     }
     if (!snapshot->request->cancelled) {
-        evidence = http_evidence(snapshot->request);
+        origin = http_journal_origin(snapshot->request);
     }
-    evidence.kind = JOURNAL_STATE_RESTORED;
-    replica_attest(snapshot->v1->replica, command, &evidence, restore_on_proposed, proposal);
+    origin.kind = JOURNAL_STATE_RESTORED;
+    replica_propose_journaled(snapshot->v1->replica, command, &origin, restore_on_proposed,
+                              proposal);
 }
 
 /* Proposes the command for `step`, with snapshot->records as its data. */

@@ -49,7 +49,7 @@ static void reconcile_on_done(void *context, enum replica_error error,
 }
 
 static void reconcile_propose(struct reconcile *reconcile, const struct buffer *command,
-                              const struct journal_entry *evidence)
+                              const struct journal_entry *origin)
 {
     struct reconcile_proposal *proposal = calloc(1, sizeof(*proposal));
 
@@ -61,8 +61,8 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
     proposal->reconcile = reconcile;
     LIST_INSERT_HEAD(&reconcile->proposals, proposal, entry);
     reconcile->in_flight++;
-    replica_attest(reconcile->options.replica, buffer_slice(command), evidence, reconcile_on_done,
-                   proposal);
+    replica_propose_journaled(reconcile->options.replica, buffer_slice(command), origin,
+                              reconcile_on_done, proposal);
 }
 
 /* Builds the journal entry that records a member's new status. For a failed member, the entry also
@@ -109,9 +109,9 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
     log_write(LOG_INFO, "agent.leader", "member %.*s is %s", (int)name.size, name.data,
               texts[status]);
     struct buffer reporters = {0};
-    const struct journal_entry evidence = reconcile_testify(context, status, name, &reporters);
+    const struct journal_entry origin = reconcile_testify(context, status, name, &reporters);
 
-    reconcile_propose(context, command, &evidence);
+    reconcile_propose(context, command, &origin);
     buffer_deinit(&reporters);
 }
 

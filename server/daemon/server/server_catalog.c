@@ -227,12 +227,12 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
      * propose an empty command instead. The replica rejects that as malformed, which reports a
      * failure to the agent, and the agent retries the write later. */
     if (rc != CALLER_EDENIED && rc != CALLER_EMISSING && rc != VALIDATE_EINVAL) {
-        const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
-                                                   slice_from_text(catalog->config->node_name)};
+        const struct journal_entry origin = {.text[JOURNAL_AGENT] =
+                                                 slice_from_text(catalog->config->node_name)};
 
         command = guarded.size > 0 ? buffer_slice(&guarded) : command;
-        replica_attest(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &evidence,
-                       server_catalog_on_written, write);
+        replica_propose_journaled(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &origin,
+                                  server_catalog_on_written, write);
     } else {
         (void)uv_idle_init(catalog->loop, &write->handle); /* Cannot fail. */
         write->handle.data = write;

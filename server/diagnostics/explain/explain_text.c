@@ -22,7 +22,7 @@ struct diagnosis {
 };
 
 static const char *const summaries[JOURNAL_KINDS] = {
-    [JOURNAL_EVIDENCE] = "",
+    [JOURNAL_ORIGIN] = "",
     [JOURNAL_SESSION_CREATED] = "Session {Holder} was created on {Node}[ with a TTL of {TTL}]",
     [JOURNAL_SESSION_ENDED] = "Session {Holder} ended",
     [JOURNAL_LOCK_ACQUIRED] = "{Holder} on {Node} acquired {Key}",
@@ -221,7 +221,7 @@ static void put_line(struct buffer *out, const struct explain_case *found,
 {
     struct buffer line = {0};
 
-    if (entry->kind != JOURNAL_EVIDENCE) {
+    if (entry->kind != JOURNAL_ORIGIN) {
         say(&line, sentence, entry, found->entry.time_ms);
     }
     if (line.size > 0) {

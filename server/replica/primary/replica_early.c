@@ -136,12 +136,12 @@ static void early_gather(struct replica *replica, const struct replica_probed *c
 
 /* --- proposing --- */
 
-static void early_propose(struct replica *replica, const struct journal_entry *evidence)
+static void early_propose(struct replica *replica, const struct journal_entry *origin)
 {
     if (!replica->command.failed) {
         replica->early.proposals++;
-        replica_attest(replica, buffer_slice(&replica->command), evidence, early_on_proposed,
-                       replica);
+        replica_propose_journaled(replica, buffer_slice(&replica->command), origin,
+                                  early_on_proposed, replica);
     }
 }
 
@@ -183,7 +183,7 @@ static void early_propose_end(struct replica *replica, const struct replica_prob
                               const struct named_evidence *gathered, const char *standby)
 {
     const struct early_plan *plan = &cluster->plan;
-    struct journal_entry evidence = replica_session_evidence(
+    struct journal_entry origin = replica_session_journal_origin(
         replica, session_timers_last_renewal(replica->sessions.timers, &plan->session));
     struct buffer reporters = {0};
     char detail[PRIMARY_ADDRESS_BYTES_MAX + 96];
@@ -192,13 +192,13 @@ static void early_propose_end(struct replica *replica, const struct replica_prob
     (void)snprintf(detail, sizeof(detail), "ports %u and %u of %s accepted no connection for %g s",
                    plan->target.ports[0], plan->target.ports[1], plan->target.host,
                    plan->delay_ms / 1000.0);
-    evidence.cause = JOURNAL_EARLY_FAILOVER;
-    evidence.text[JOURNAL_DETAIL] = slice_from_text(detail);
-    evidence.text[JOURNAL_REPORTERS] = buffer_slice(&reporters);
+    origin.cause = JOURNAL_EARLY_FAILOVER;
+    origin.text[JOURNAL_DETAIL] = slice_from_text(detail);
+    origin.text[JOURNAL_REPORTERS] = buffer_slice(&reporters);
     log_write(LOG_WARN, EARLY_LOG,
               "ending the primary's session early, because %s: key=\"%.*s\" probers=\"%.*s\"",
               detail, (int)cluster->leader_key.size, cluster->leader_key.data,
-              (int)evidence.text[JOURNAL_REPORTERS].size, evidence.text[JOURNAL_REPORTERS].data);
+              (int)origin.text[JOURNAL_REPORTERS].size, origin.text[JOURNAL_REPORTERS].data);
     buffer_clear(&replica->command);
     command_encode_early_end(&replica->command,
                              &(struct early_end){.leader_key = cluster->leader_key,
@@ -209,7 +209,7 @@ static void early_propose_end(struct replica *replica, const struct replica_prob
                                                  .standby = slice_from_text(standby)});
     assert(replica->early.ending_count < EARLY_CLUSTERS_MAX);
     replica->early.ending[replica->early.ending_count++] = plan->session;
-    early_propose(replica, &evidence);
+    early_propose(replica, &origin);
     buffer_deinit(&reporters);
 }
 

@@ -229,8 +229,8 @@ void replica_primary_sweep(struct replica *replica, uint64_t now_ms)
     for (struct reader it = reader_from(buffer_slice(&commands));
          !commands.failed && !reader_done(&it);) {
         replica->primary.proposals++;
-        replica_attest(replica, reader_string(&it), &(struct journal_entry){0}, primary_on_proposed,
-                       replica);
+        replica_propose_journaled(replica, reader_string(&it), &(struct journal_entry){0},
+                                  primary_on_proposed, replica);
     }
     buffer_deinit(&commands);
 }

@@ -396,7 +396,7 @@ static int apply_type(struct apply *apply, const struct command *command,
         return early_record_apply(primary, &command->early_record);
     case COMMAND_EARLY_END:
         return apply_early_end(apply, command, primary);
-    case COMMAND_ATTESTED:
+    case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
         apply->result->ok = true;
         return 0;
@@ -480,16 +480,16 @@ static int apply_command(struct apply *apply, const struct command *command)
     return rc != 0 ? rc : primary_follow(&primary, mark);
 }
 
-static int apply_attested(struct apply *apply, const struct command *command)
+static int apply_journaled(struct apply *apply, const struct command *command)
 {
-    struct journal_recorder recorder = {.evidence = command->evidence,
+    struct journal_recorder recorder = {.origin = command->origin,
                                         .compared = command->type == COMMAND_KV &&
                                                     command->kv.verb == COMMAND_KV_DELETE_CAS};
 
-    if (command->type == COMMAND_SESSION_DESTROY && recorder.evidence.cause == JOURNAL_NO_CAUSE) {
-        recorder.evidence.cause = JOURNAL_DESTROYED;
+    if (command->type == COMMAND_SESSION_DESTROY && recorder.origin.cause == JOURNAL_NO_CAUSE) {
+        recorder.origin.cause = JOURNAL_DESTROYED;
     }
-    recorder.evidence.index = apply->index;
+    recorder.origin.index = apply->index;
     journal_recorder_begin(&recorder, apply->txn);
     const int rc = apply_command(apply, command);
     const int written = journal_recorder_end(&recorder, apply->txn, rc == 0 && apply->result->ok);
@@ -540,7 +540,8 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
 
     apply.index += apply.offset;
     if (rc == 0) {
-        rc = command.attested ? apply_attested(&apply, &command) : apply_command(&apply, &command);
+        rc =
+            command.journaled ? apply_journaled(&apply, &command) : apply_command(&apply, &command);
     }
     if (rc == 0) {
         /* Some lookups treat an error like a missing record, so ask the transaction as well. */

@@ -70,7 +70,7 @@ enum command_type {
     COMMAND_ACL = 15,        /* Writes a token, policy or role (state/tables/acl.h). */
     /* Carries details for the event journal, such as the time and the sender. It may wrap another
      * command, whose effects are then recorded in the journal. */
-    COMMAND_ATTESTED = 16,
+    COMMAND_JOURNALED = 16,
     /* Turns on or off the rule that only the holder of a Patroni leader key is listed as the
      * primary (state/primary/primary_write.h). */
     COMMAND_PRIMARY_SWITCH = 17,
@@ -85,7 +85,7 @@ enum command_type {
      * of the state (state/commands/state_limit.h). */
     COMMAND_FEATURE_LEVEL = 26,
     /* Wraps a command with the facts on which its authorization relied (state/tables/facts.h). It
-     * can itself be wrapped in a COMMAND_ATTESTED. */
+     * can itself be wrapped in a COMMAND_JOURNALED. */
     COMMAND_GUARDED = 27,
     COMMAND_DISMISS = 30, /* Ends a warning about a Patroni cluster (state/primary/claim.h). */
     COMMAND_PRIMARY_EXPIRE = 31, /* Ages the ties of removed nodes (primary_expire). */
@@ -199,13 +199,13 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
 /* Encodes a batch of coordinates, in the format that coordinates_valid accepts. */
 void command_encode_coordinates(struct buffer *out, struct slice batch);
 
-/* Wraps an encoded command, so that its effects are recorded in the journal. `evidence` holds the
- * details for the journal entries, such as the time and the sender. If evidence->kind is not
- * JOURNAL_EVIDENCE, `evidence` is also stored as an entry of its own, and `command` may be
+/* Wraps an encoded command, so that its effects are recorded in the journal. `origin` holds the
+ * details for the journal entries, such as the time and the sender. If origin->kind is not
+ * JOURNAL_ORIGIN, `origin` is also stored as an entry of its own, and `command` may be
  * empty. */
-void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
-                             struct slice command);
-/* Returns the command inside a COMMAND_ATTESTED, a COMMAND_GUARDED or both, borrowed from
+void command_encode_journaled(struct buffer *out, const struct journal_entry *origin,
+                              struct slice command);
+/* Returns the command inside a COMMAND_JOURNALED, a COMMAND_GUARDED or both, borrowed from
  * `command`. Returns any other input unchanged. */
 struct slice command_unwrap(struct slice command);
 /* Classifies commands by how important they are for the event journal (state/tables/journal.h). */
@@ -216,7 +216,7 @@ enum command_importance {
 };
 /* Classifies an encoded command by its type and verb, without validating it. */
 enum command_importance command_importance(struct slice command);
-/* Writes the leader's wall clock, as Unix time, into a valid encoded COMMAND_ATTESTED. The journal
+/* Writes the leader's wall clock, as Unix time, into a valid encoded COMMAND_JOURNALED. The journal
  * uses it as the time of the command's entries. */
 void command_stamp_wall(void *command, uint64_t wall_ms);
 

@@ -73,7 +73,7 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
     case COMMAND_EARLY_END:
     case COMMAND_SESSION_TOKEN:
     case COMMAND_MEMBER:
-    case COMMAND_ATTESTED:
+    case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
         break;
     }

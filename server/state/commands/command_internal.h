@@ -11,10 +11,10 @@
 struct command {
     enum command_type type;
     uint64_t now_ms;
-    /* True if the encoded command is a COMMAND_ATTESTED, which carries details for the journal in
-     * `evidence`. If it wraps another command, `type` is the wrapped command's type. */
-    bool attested;
-    struct journal_entry evidence;
+    /* True if the encoded command is a COMMAND_JOURNALED, which carries details for the journal in
+     * `origin`. If it wraps another command, `type` is the wrapped command's type. */
+    bool journaled;
+    struct journal_entry origin;
     /* The encoded facts of a COMMAND_GUARDED, or empty. `type` is the wrapped command's type. */
     struct slice facts;
     /* The gossip member's status in a COMMAND_MEMBER. The member's node and checks are in

@@ -250,14 +250,14 @@ void command_encode_coordinates(struct buffer *out, struct slice batch)
     buffer_append_slice(out, batch);
 }
 
-void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
-                             struct slice command)
+void command_encode_journaled(struct buffer *out, const struct journal_entry *origin,
+                              struct slice command)
 {
-    encode_header(out, COMMAND_ATTESTED);
+    encode_header(out, COMMAND_JOURNALED);
     /* Placeholder for the wall-clock time, which command_stamp_wall fills in. */
     buffer_put_u64(out, 0);
     buffer_put_string(out, command);
-    journal_encode(out, evidence);
+    journal_encode(out, origin);
 }
 
 void command_encode_guarded(struct buffer *out, struct slice command, struct slice facts)
@@ -283,12 +283,12 @@ static struct slice unwrap(struct slice command, enum command_type wrapper, size
 
 struct slice command_unwrap(struct slice command)
 {
-    return unwrap(unwrap(command, COMMAND_ATTESTED, sizeof(uint64_t)), COMMAND_GUARDED, 0);
+    return unwrap(unwrap(command, COMMAND_JOURNALED, sizeof(uint64_t)), COMMAND_GUARDED, 0);
 }
 
 enum feature_level command_feature_level(struct slice command)
 {
-    struct reader reader = reader_from(unwrap(command, COMMAND_ATTESTED, sizeof(uint64_t)));
+    struct reader reader = reader_from(unwrap(command, COMMAND_JOURNALED, sizeof(uint64_t)));
     const uint8_t version = reader_u8(&reader);
 
     return version > FEATURE_LEVEL_0_4 ? (enum feature_level)version : FEATURE_LEVEL_0_4;
@@ -390,7 +390,7 @@ bool command_grows(struct slice command)
     case COMMAND_FEATURE_LEVEL:
     case COMMAND_CLUSTER_ID:
     case COMMAND_AGENT_CAS:
-    case COMMAND_ATTESTED:
+    case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
         break;
     }
@@ -648,21 +648,21 @@ bool command_decode(struct slice bytes, struct command *out)
     const uint8_t version = reader_u8(&reader);
 
     out->facts = SLICE_EMPTY;
-    out->attested = version == COMMAND_VERSION && reader_u8(&reader) == COMMAND_ATTESTED;
-    if (!out->attested) {
+    out->journaled = version == COMMAND_VERSION && reader_u8(&reader) == COMMAND_JOURNALED;
+    if (!out->journaled) {
         return decode_guarded(bytes, out);
     }
     const uint64_t now_ms = reader_u64(&reader);
     const uint64_t wall_ms = reader_u64(&reader);
     const struct slice wrapped = reader_string(&reader);
 
-    out->type = COMMAND_ATTESTED;
+    out->type = COMMAND_JOURNALED;
     if (reader.failed || (wrapped.size > 0 && !decode_guarded(wrapped, out)) ||
-        !journal_decode(slice_from(reader.at, (size_t)(reader.end - reader.at)), &out->evidence)) {
+        !journal_decode(slice_from(reader.at, (size_t)(reader.end - reader.at)), &out->origin)) {
         return false;
     }
     out->now_ms = now_ms;
-    out->evidence.time_ms = out->evidence.time_ms != 0 ? out->evidence.time_ms : wall_ms;
+    out->origin.time_ms = out->origin.time_ms != 0 ? out->origin.time_ms : wall_ms;
     return true;
 }
 

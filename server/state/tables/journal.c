@@ -126,12 +126,12 @@ void journal_encode(struct buffer *out, const struct journal_entry *entry)
 }
 
 void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
-                           const struct journal_entry *evidence)
+                           const struct journal_entry *origin)
 {
     struct journal_entry effect = *entry;
 
-    effect.time_ms = evidence->time_ms;
-    effect.since_ms = encoded_since_ms(evidence);
+    effect.time_ms = origin->time_ms;
+    effect.since_ms = encoded_since_ms(origin);
     journal_encode(out, &effect);
 }
 
@@ -155,7 +155,7 @@ bool journal_decode(struct slice bytes, struct journal_entry *out)
     if (!reader_done(&it) || out->kind >= JOURNAL_KINDS || out->cause >= JOURNAL_CAUSES) {
         return false;
     }
-    if (out->kind == JOURNAL_EVIDENCE && out->since_ms == NOT_DUE_SINCE_MS) {
+    if (out->kind == JOURNAL_ORIGIN && out->since_ms == NOT_DUE_SINCE_MS) {
         out->cause = JOURNAL_NOT_DUE;
         out->since_ms = 0;
     }
@@ -175,7 +175,7 @@ bool journal_record_decode(struct slice key, struct slice value, struct journal_
             out->cause = JOURNAL_STEPPED_DOWN;
         }
     }
-    return out->kind != JOURNAL_EVIDENCE;
+    return out->kind != JOURNAL_ORIGIN;
 }
 
 bool journal_record_valid(struct slice key, struct slice value)
@@ -501,7 +501,7 @@ static int journal_put(struct store_txn *txn, uint64_t id, const struct journal_
     struct buffer record = {0};
     uint64_t last = 0;
 
-    assert(entry->kind != JOURNAL_EVIDENCE);
+    assert(entry->kind != JOURNAL_ORIGIN);
     journal_encode(&record, entry);
     int rc = record.failed ? STORE_ENOMEM : store_index_get(txn, JOURNAL_LAST_ID, &last);
 

@@ -6,7 +6,7 @@
  * deterministic.
  *
  * The state machine cannot know the time of a command, its sender, or a session's last renewal. The
- * proposing server attaches these facts to the command as "evidence" (command_encode_attested).
+ * proposing server attaches these facts to the command as "evidence" (command_encode_journaled).
  * Only commands with evidence write to the journal. */
 
 #include <stdbool.h>
@@ -34,7 +34,7 @@ enum {
 enum journal_kind {
     /* Marks a struct journal_entry that only carries details about a command, such as its sender.
      * It is never stored. */
-    JOURNAL_EVIDENCE,
+    JOURNAL_ORIGIN,
     JOURNAL_SESSION_CREATED,
     JOURNAL_SESSION_ENDED,
     JOURNAL_LOCK_ACQUIRED,
@@ -110,7 +110,7 @@ enum journal_field {
     JOURNAL_STATUS,
     JOURNAL_DETAIL,
     /* The remaining fields describe where a command came from. They are copied from the details
-     * that the proposing server attached to the command (command_encode_attested). */
+     * that the proposing server attached to the command (command_encode_journaled). */
     JOURNAL_ADDRESS,
     JOURNAL_AGENT,
     JOURNAL_SERVER,
@@ -147,7 +147,7 @@ void journal_encode(struct buffer *out, const struct journal_entry *entry);
 /* Like journal_encode, for an effect of the command that has this evidence. The entry gets the
  * evidence's times instead of its own. */
 void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
-                           const struct journal_entry *evidence);
+                           const struct journal_entry *origin);
 /* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
  * false if the entry is malformed. */
 bool journal_decode(struct slice bytes, struct journal_entry *out);
@@ -246,9 +246,9 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry);
 struct journal_recorder {
     struct journal_hook journal_hook;
     /* The details, such as the time and the sender, that the proposing server attached to the
-     * command. `index` and `time_ms` must be set. Unless the kind is JOURNAL_EVIDENCE, the details
+     * command. `index` and `time_ms` must be set. Unless the kind is JOURNAL_ORIGIN, the details
      * describe an event of their own and are also stored as the command's first entry. */
-    struct journal_entry evidence;
+    struct journal_entry origin;
     bool compared; /* True if the command is a compare-and-set delete (?cas). */
     /* The remaining fields are private. */
     struct buffer entries;
@@ -261,7 +261,7 @@ struct journal_recorder {
 
 /* Starts collecting journal entries for the changes made in `txn`, until journal_recorder_end. To
  * do so, it installs the recorder as the transaction's journal hook. The caller must have set
- * `evidence` and `compared`, and zeroed the other fields. */
+ * `origin` and `compared`, and zeroed the other fields. */
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
 /* Stores the collected entries, removes the hook and frees the recorder's memory. Pass false for
  * `happened` if the command had no effect. Only the entries about refused lock attempts are then

@@ -101,7 +101,7 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_PRIMARY_REMOVED:
         rank = JOURNAL_RANK_CLUE;
         break;
-    case JOURNAL_EVIDENCE:
+    case JOURNAL_ORIGIN:
     case JOURNAL_SESSION_CREATED:
     case JOURNAL_SESSION_ENDED:
     case JOURNAL_LOCK_REFUSED:

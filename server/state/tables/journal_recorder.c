@@ -37,22 +37,22 @@ static bool recorder_found(struct store_txn *txn, int rc)
 static void recorder_add(struct store_txn *txn, struct journal_entry *entry)
 {
     struct journal_recorder *recorder = recorder_of(txn);
-    const struct journal_entry *evidence = &recorder->evidence;
+    const struct journal_entry *origin = &recorder->origin;
     struct buffer record = {0};
     struct acl_record token;
 
     if (recorder->count++ >= JOURNAL_COMMAND_ENTRIES_MAX) {
         return;
     }
-    entry->time_ms = evidence->time_ms;
+    entry->time_ms = origin->time_ms;
     for (int field = JOURNAL_ADDRESS; field < JOURNAL_FIELDS; field++) {
-        entry->text[field] = evidence->text[field];
+        entry->text[field] = origin->text[field];
     }
-    if (evidence->text[JOURNAL_ACCESSOR].size > 0 &&
-        recorder_found(txn, acl_get(txn, ACL_TOKEN, evidence->text[JOURNAL_ACCESSOR], &token))) {
+    if (origin->text[JOURNAL_ACCESSOR].size > 0 &&
+        recorder_found(txn, acl_get(txn, ACL_TOKEN, origin->text[JOURNAL_ACCESSOR], &token))) {
         entry->text[JOURNAL_TOKEN] = token.description;
     }
-    journal_encode_effect(&record, entry, evidence);
+    journal_encode_effect(&record, entry, origin);
     buffer_put_string(&recorder->entries, buffer_slice(&record));
     recorder->entries.failed |= record.failed;
     buffer_deinit(&record);
@@ -72,7 +72,7 @@ static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
 {
     bool paused;
 
-    return recorder_of(txn)->evidence.cause == JOURNAL_TTL_EXPIRED &&
+    return recorder_of(txn)->origin.cause == JOURNAL_TTL_EXPIRED &&
            recorder_found(txn, patroni_session_is_paused(txn, session, &paused)) && paused;
 }
 
@@ -83,16 +83,16 @@ static void describe_end(struct store_txn *txn, struct journal_entry *entry)
     struct catalog_check check;
 
     if (recorder->check.size == 0) {
-        entry->cause = recorder->evidence.cause != JOURNAL_NO_CAUSE ? recorder->evidence.cause
-                                                                    : JOURNAL_NODE_REMOVED;
+        entry->cause = recorder->origin.cause != JOURNAL_NO_CAUSE ? recorder->origin.cause
+                                                                  : JOURNAL_NODE_REMOVED;
         entry->text[JOURNAL_STATUS] = recorder->paused ? JOURNAL_PAUSED : SLICE_EMPTY;
         if (entry->cause == JOURNAL_EARLY_FAILOVER) {
-            entry->text[JOURNAL_DETAIL] = recorder->evidence.text[JOURNAL_DETAIL];
+            entry->text[JOURNAL_DETAIL] = recorder->origin.text[JOURNAL_DETAIL];
         }
     } else if (recorder_found(txn, catalog_check_get(txn, entry->text[JOURNAL_NODE],
                                                      recorder->check, &check))) {
-        entry->cause = recorder->evidence.kind == JOURNAL_MEMBER_FAILED ? JOURNAL_NODE_FAILED
-                                                                        : JOURNAL_CHECK_CRITICAL;
+        entry->cause = recorder->origin.kind == JOURNAL_MEMBER_FAILED ? JOURNAL_NODE_FAILED
+                                                                      : JOURNAL_CHECK_CRITICAL;
         describe_check(entry, &check);
     } else {
         entry->cause = JOURNAL_CHECK_REMOVED;
@@ -104,7 +104,7 @@ static void describe_end(struct store_txn *txn, struct journal_entry *entry)
  * they are recognized by address. */
 static bool sent_by_node(struct store_txn *txn, struct slice name)
 {
-    const struct slice *sender = recorder_of(txn)->evidence.text;
+    const struct slice *sender = recorder_of(txn)->origin.text;
     struct catalog_node node;
 
     if (sender[JOURNAL_AGENT].size > 0) {
@@ -140,7 +140,7 @@ static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key
  * for the same cause, and has no later entry for the session and key. */
 static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *refusal)
 {
-    const uint64_t now_ms = recorder_of(txn)->evidence.time_ms;
+    const uint64_t now_ms = recorder_of(txn)->origin.time_ms;
     struct journal_scan scan;
     struct journal_entry entry;
     bool repeats = false;
@@ -226,7 +226,7 @@ void journal_see_check(struct store_txn *txn, const struct catalog_check *check)
     /* Skip the change if the command has a journal entry of its own. That is the case when a
      * COMMAND_MEMBER writes the serfHealth check, and the entry about the member already has the
      * same information. */
-    if (txn->journal_hook != NULL && recorder_of(txn)->evidence.kind == JOURNAL_EVIDENCE) {
+    if (txn->journal_hook != NULL && recorder_of(txn)->origin.kind == JOURNAL_ORIGIN) {
         struct journal_entry entry = {.kind = JOURNAL_CHECK_CHANGED,
                                       .text[JOURNAL_NODE] = check->node};
 
@@ -259,12 +259,12 @@ void journal_see_service(struct store_txn *txn, enum journal_kind kind,
 
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn)
 {
-    struct journal_entry own = recorder->evidence;
+    struct journal_entry own = recorder->origin;
 
     assert(txn->journal_hook == NULL);
     recorder->journal_hook.on_event = recorder_on_event;
     txn->journal_hook = &recorder->journal_hook;
-    if (own.kind != JOURNAL_EVIDENCE) {
+    if (own.kind != JOURNAL_ORIGIN) {
         recorder_add(txn, &own);
     }
 }
@@ -280,7 +280,7 @@ int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *tx
         const bool decoded = journal_decode(reader_string(&it), &entry);
 
         assert(decoded); /* recorder_add encoded these bytes. */
-        entry.index = recorder->evidence.index;
+        entry.index = recorder->origin.index;
         if (happened || entry.kind == JOURNAL_LOCK_REFUSED) {
             rc = journal_append(txn, &entry);
         }

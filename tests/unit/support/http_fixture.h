@@ -268,10 +268,11 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     fake_queue(replica, proposal);
 }
 
-void replica_attest(struct replica *replica, struct slice command,
-                    const struct journal_entry *evidence, replica_propose_done done, void *context)
+void replica_propose_journaled(struct replica *replica, struct slice command,
+                               const struct journal_entry *origin, replica_propose_done done,
+                               void *context)
 {
-    (void)evidence;
+    (void)origin;
     replica_propose(replica, command, done, context);
 }
 

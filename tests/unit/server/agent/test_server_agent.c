@@ -595,9 +595,9 @@ static struct backup backup_save(struct fixture *fixture)
 static void backup_restore(struct fixture *fixture, const struct backup *backup, bool journal)
 {
     const struct uuid id = {{(uint8_t)fixture->http.replica.index, 1}};
-    const struct journal_entry evidence = {.kind = JOURNAL_STATE_RESTORED, .time_ms = 1};
+    const struct journal_entry origin = {.kind = JOURNAL_STATE_RESTORED, .time_ms = 1};
     struct buffer command = {0};
-    struct buffer attested = {0};
+    struct buffer journaled = {0};
 
     command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, 0);
     apply(fixture, &command);
@@ -606,9 +606,9 @@ static void backup_restore(struct fixture *fixture, const struct backup *backup,
     command_encode_restore(&command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY,
                            backup->record_count);
     if (journal) {
-        command_encode_attested(&attested, &evidence, buffer_slice(&command));
+        command_encode_journaled(&journaled, &origin, buffer_slice(&command));
     }
-    apply(fixture, journal ? &attested : &command);
+    apply(fixture, journal ? &journaled : &command);
     buffer_deinit(&command);
 }
 

@@ -384,19 +384,19 @@ static void a_query_that_was_renamed_meanwhile_is_not_deleted(void **state)
     assert_int_equal(apply(site, &deletion), COMMAND_OUTDATED);
 }
 
-static void a_command_with_facts_can_be_attested(void **state)
+static void a_command_with_facts_can_be_journaled(void **state)
 {
     struct site *site = *state;
 
-    struct buffer command = {0}, attested = {0};
+    struct buffer command = {0}, journaled = {0};
 
     apply_write(site, node_a);
     encode(&command, &web_on_a);
     assert_int_equal(authorize(site, site->tenant, &command), 0);
-    command_encode_attested(&attested, &(struct journal_entry){0}, buffer_slice(&command));
-    assert_int_equal(command_feature_level(buffer_slice(&attested)), FEATURE_LEVEL_0_5);
-    assert_int_equal(command_type_of(command_unwrap(buffer_slice(&attested))), COMMAND_REGISTER);
-    assert_int_equal(apply(site, &attested), COMMAND_DONE);
+    command_encode_journaled(&journaled, &(struct journal_entry){0}, buffer_slice(&command));
+    assert_int_equal(command_feature_level(buffer_slice(&journaled)), FEATURE_LEVEL_0_5);
+    assert_int_equal(command_type_of(command_unwrap(buffer_slice(&journaled))), COMMAND_REGISTER);
+    assert_int_equal(apply(site, &journaled), COMMAND_DONE);
     command.size--;
     assert_false(command_valid(buffer_slice(&command)));
     buffer_deinit(&command);
@@ -411,7 +411,7 @@ int main(int argc, char **argv)
         TEST(a_service_token_is_denied_everything_else),
         TEST(a_node_token_reports_but_does_not_redefine_a_check),
         TEST(a_query_that_was_renamed_meanwhile_is_not_deleted),
-        TEST(a_command_with_facts_can_be_attested),
+        TEST(a_command_with_facts_can_be_journaled),
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

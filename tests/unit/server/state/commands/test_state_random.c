@@ -278,7 +278,7 @@ static void generate(struct generator *generator, struct buffer *command)
         make_member,        make_patroni_write, make_patroni_write, make_session_write,
         make_session_write, make_transaction,   make_query_write,   make_acl_write,
         make_housekeeping};
-    const struct journal_entry evidence = {.time_ms = 1000000000};
+    const struct journal_entry origin = {.time_ms = 1000000000};
     struct buffer plain = {0};
 
     generator->out = &plain;
@@ -289,7 +289,7 @@ static void generate(struct generator *generator, struct buffer *command)
     generator->out = NULL;
     buffer_clear(command);
     if (below(generator, 2) == 0) {
-        command_encode_attested(command, &evidence, buffer_slice(&plain));
+        command_encode_journaled(command, &origin, buffer_slice(&plain));
     } else {
         buffer_append_slice(command, buffer_slice(&plain));
     }

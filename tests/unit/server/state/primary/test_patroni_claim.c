@@ -65,17 +65,17 @@ struct run {
 
 static void run_apply(struct run *run, enum journal_cause cause)
 {
-    struct buffer attested = {0};
+    struct buffer journaled = {0};
     struct command_result result;
 
-    command_encode_attested(&attested, &(struct journal_entry){.cause = cause, .time_ms = 1},
-                            buffer_slice(&run->command));
+    command_encode_journaled(&journaled, &(struct journal_entry){.cause = cause, .time_ms = 1},
+                             buffer_slice(&run->command));
     assert_int_equal(
-        command_apply(&run->fixture.txn, 1, ++run->index, buffer_slice(&attested), NULL, &result),
+        command_apply(&run->fixture.txn, 1, ++run->index, buffer_slice(&journaled), NULL, &result),
         0);
     assert_int_equal(result.status, COMMAND_DONE);
     buffer_clear(&run->command);
-    buffer_deinit(&attested);
+    buffer_deinit(&journaled);
 }
 
 static void run_kv(struct run *run, enum command_kv_verb verb, const char *suffix,

@@ -68,18 +68,18 @@ static void the_version_of_a_command_gives_the_level_that_it_needs(void **state)
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct buffer command = {0}, attested = {0};
+        struct buffer command = {0}, journaled = {0};
 
         command_encode_leader_start(&command);
         command.data[0] = (char)cases[i].version;
-        command_encode_attested(&attested, &(struct journal_entry){0}, buffer_slice(&command));
+        command_encode_journaled(&journaled, &(struct journal_entry){0}, buffer_slice(&command));
         assert_int_equal(command_valid(buffer_slice(&command)), cases[i].level != 0);
         if (cases[i].level != 0) {
             assert_int_equal(command_feature_level(buffer_slice(&command)), cases[i].level);
-            assert_int_equal(command_feature_level(buffer_slice(&attested)), cases[i].level);
+            assert_int_equal(command_feature_level(buffer_slice(&journaled)), cases[i].level);
         }
         buffer_deinit(&command);
-        buffer_deinit(&attested);
+        buffer_deinit(&journaled);
     }
 }
 
@@ -100,16 +100,16 @@ static void a_command_for_an_unsupported_level_is_invalid(void **state)
 /* Returns whether the command needs the old rules, and frees it. */
 static bool needs_old_rules(struct fixture *fixture, struct buffer *command)
 {
-    struct buffer attested = {0};
+    struct buffer journaled = {0};
     struct store_txn txn;
     bool plain, wrapped;
 
-    command_encode_attested(&attested, &(struct journal_entry){0}, buffer_slice(command));
+    command_encode_journaled(&journaled, &(struct journal_entry){0}, buffer_slice(command));
     assert_int_equal(store_read_begin(fixture->store, &txn), 0);
     assert_int_equal(command_needs_old_rules(&txn, buffer_slice(command), &plain), 0);
-    assert_int_equal(command_needs_old_rules(&txn, buffer_slice(&attested), &wrapped), 0);
+    assert_int_equal(command_needs_old_rules(&txn, buffer_slice(&journaled), &wrapped), 0);
     store_read_end(&txn);
-    buffer_deinit(&attested);
+    buffer_deinit(&journaled);
     buffer_deinit(command);
     assert_int_equal(plain, wrapped);
     return plain;

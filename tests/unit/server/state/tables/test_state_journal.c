@@ -229,7 +229,7 @@ static void entries_about_commits_need_access_to_the_key_and_the_session(void **
     }
 }
 
-static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
+static void a_journaled_command_is_not_nested_and_gets_the_leaders_time(void **state)
 {
     struct journal_entry entry = {.kind = JOURNAL_LEADER_ELECTED};
     struct buffer once = {0}, twice = {0};
@@ -238,8 +238,8 @@ static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
     struct fixture fixture;
 
     (void)state;
-    command_encode_attested(&once, &entry, SLICE_EMPTY);
-    command_encode_attested(&twice, &entry, buffer_slice(&once));
+    command_encode_journaled(&once, &entry, SLICE_EMPTY);
+    command_encode_journaled(&twice, &entry, buffer_slice(&once));
     assert_false(command_valid(buffer_slice(&twice)));
     command_stamp_wall(once.data, NOW_MS);
     fixture_open(&fixture);
@@ -258,13 +258,13 @@ static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
 /* Servers of the previous release must store the same bytes. */
 static void a_switchover_that_is_not_due_keeps_its_encoding(void **state)
 {
-    const struct journal_entry evidence = {.cause = JOURNAL_NOT_DUE};
+    const struct journal_entry origin = {.cause = JOURNAL_NOT_DUE};
     const uint64_t id = 0;
     struct journal_entry entry = {.kind = JOURNAL_LOCK_LOST, .cause = JOURNAL_SWITCHOVER}, read;
     struct buffer bytes = {0}, expected = {0};
 
     (void)state;
-    journal_encode(&bytes, &evidence);
+    journal_encode(&bytes, &origin);
     journal_encode(&expected, &(struct journal_entry){.since_ms = 1});
     assert_true(slice_equal(buffer_slice(&bytes), buffer_slice(&expected)));
     assert_true(journal_decode(buffer_slice(&bytes), &read));
@@ -272,7 +272,7 @@ static void a_switchover_that_is_not_due_keeps_its_encoding(void **state)
 
     buffer_clear(&bytes);
     buffer_clear(&expected);
-    journal_encode_effect(&bytes, &entry, &evidence);
+    journal_encode_effect(&bytes, &entry, &origin);
     entry.since_ms = 1;
     journal_encode(&expected, &entry);
     assert_true(slice_equal(buffer_slice(&bytes), buffer_slice(&expected)));
@@ -293,7 +293,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_restore_adds_old_incidents_to_a_full_journal),
         cmocka_unit_test(a_backup_with_blocked_commits_needs_level_7),
         cmocka_unit_test(entries_about_commits_need_access_to_the_key_and_the_session),
-        cmocka_unit_test(evidence_is_not_nested_and_gets_the_leaders_time),
+        cmocka_unit_test(a_journaled_command_is_not_nested_and_gets_the_leaders_time),
         cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),
     };
 

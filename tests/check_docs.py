@@ -171,7 +171,7 @@ def check_settings(write=False):
 COMPUTED_METRICS = {
     "server/api/http/http_timing.c": (r'sizeof\(name\), "(\w+)\.%s', ["%s.<METHOD>.<path>"]),
     "server/daemon/server/wan_routes.c": (r'\[WAN_\w+\] =\s*\{"([^"]+)"', ["%s"]),
-    "server/replica/replica_metrics.c": (
+    "server/consensus/consensus_metrics.c": (
         r'follower_metric\(\s*metrics,\s*\w+,\s*"([^"]+)"',
         ["raft.replication.%s.<id>", "raft.replication.%s"],
     ),

@@ -176,34 +176,34 @@ def check_unit_tests():
             yield "%s: use SKIP_BECAUSE instead of skip()" % path
 
 
-def check_replica_state():
-    """struct replica names a file beside each part of its state. No other file may assign to that
+def check_consensus_state():
+    """struct consensus names a file beside each part of its state. No other file may assign to that
     part."""
     owners = dict(
-        re.findall(r"(\w+); +/\* (replica_\w+\.c) \*/", read("server/replica/replica_internal.h"))
+        re.findall(r"(\w+); +/\* (consensus_\w+\.c) \*/", read("server/consensus/consensus_internal.h"))
     )
     if not owners:
-        yield "server/replica/replica_internal.h: found no owners in struct replica"
-    for path in files("server/replica"):
+        yield "server/consensus/consensus_internal.h: found no owners in struct consensus"
+    for path in files("server/consensus"):
         for part in re.findall(
-            r"replica->(\w+)(?:\.\w+|\[[^]]*\])*\s*(?:[-+|]?=[^=]|\+\+|--)", read(path)
+            r"consensus->(\w+)(?:\.\w+|\[[^]]*\])*\s*(?:[-+|]?=[^=]|\+\+|--)", read(path)
         ):
             if owners.get(part) not in (None, os.path.basename(path)):
-                yield "%s: only %s may change replica->%s" % (path, owners[part], part)
+                yield "%s: only %s may change consensus->%s" % (path, owners[part], part)
 
 
-def check_replica_calls():
-    """A file that calls another part of the replica must include that part's header itself.
+def check_consensus_calls():
+    """A file that calls another part of server/consensus must include that part's header.
 
-    The compiler cannot check this, because replica_internal.h includes most of those headers for
+    The compiler cannot check this, because consensus_internal.h includes most of those headers for
     the structs that it embeds.
     """
-    for header in files("server/replica"):
-        if not fnmatch.fnmatch(header, "*/replica_*.h"):
+    for header in files("server/consensus"):
+        if not fnmatch.fnmatch(header, "*/consensus_*.h"):
             continue
-        functions = set(re.findall(r"\b(replica_\w+)\(", read(header)))
-        for path in files("server/replica"):
-            called = functions & set(re.findall(r"\b(replica_\w+)\(", read(path)))
+        functions = set(re.findall(r"\b(consensus_\w+)\(", read(header)))
+        for path in files("server/consensus"):
+            called = functions & set(re.findall(r"\b(consensus_\w+)\(", read(path)))
             if called and path != header and '#include "%s"' % header not in read(path):
                 yield "%s: calls %s, so it must include %s" % (path, min(called), header)
 
@@ -274,8 +274,8 @@ def main():
         check_placement(),
         check_name_lookups(),
         check_unit_tests(),
-        check_replica_state(),
-        check_replica_calls(),
+        check_consensus_state(),
+        check_consensus_calls(),
         check_words(),
     ]
     checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]

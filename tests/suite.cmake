@@ -57,11 +57,11 @@ set(THREADED "^test_(wal|kv_store|dns|server)")
 # These tests add no threads to those of the others. They are slow under ThreadSanitizer, or start
 # threads after a fork, which it does not support.
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
-                             "server_(http_(gzip|listing|stream)|repair|mirror_feed|replica_unknown))$")
+                             "server_(http_(gzip|listing|stream)|repair|mirror_feed|consensus_unknown))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
-  if(name MATCHES "^test_server_(membership|recovery|replica|http_stream|resolve)$")
+  if(name MATCHES "^test_server_(membership|recovery|consensus|http_stream|resolve)$")
     set(options COST 60)
   endif()
 

@@ -311,18 +311,18 @@ int daemon_start_doctor(struct daemon *daemon, struct errmsg *err)
     daemon->responder.config = daemon->config;
     daemon->responder.trust = &daemon->trust;
     daemon->responder.membership = daemon->membership;
-    daemon->responder.replica = v1->replica;
+    daemon->responder.consensus = v1->consensus;
     daemon->responder.context = daemon;
     daemon->responder.measure = doctor_measure;
     daemon->responder.is_measuring = doctor_is_measuring;
     daemon->responder.inspect = doctor_inspect;
     daemon->responder.settings = doctor_settings;
-    if (v1->replica == NULL) {
+    if (v1->consensus == NULL) {
         return 0;
     }
     v1->doctor = doctor_new(&(struct doctor_options){.loop = daemon->loop,
                                                      .config = daemon->config,
-                                                     .replica = v1->replica,
+                                                     .consensus = v1->consensus,
                                                      .membership = daemon->membership,
                                                      .router = v1->router,
                                                      .patroni = v1->patroni});

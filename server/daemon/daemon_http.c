@@ -106,7 +106,7 @@ int daemon_start_http(struct daemon *daemon, struct http_options *options, struc
         return errmsg_set(err, -1, "out of memory");
     }
     daemon->v1.store = options->store;
-    daemon->v1.replica = options->replica;
+    daemon->v1.consensus = options->consensus;
     daemon->v1.agent = daemon->agent;
     daemon->v1.monitor = daemon->monitor;
 

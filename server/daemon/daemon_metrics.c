@@ -111,8 +111,8 @@ void daemon_metrics_read(void *context)
     metrics_read_runtime(daemon->metrics);
     metrics_read_members(daemon);
     daemon_certificates_watch(daemon);
-    if (daemon->v1.replica != NULL) {
-        replica_metrics(daemon->v1.replica);
+    if (daemon->v1.consensus != NULL) {
+        consensus_metrics(daemon->v1.consensus);
     }
     http_server_metrics(daemon->http);
     if (daemon->agent != NULL) {

@@ -33,7 +33,7 @@ struct hello_agent {
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
 };
 /* A bit in the status that a server sends to a client agent (mux_conn_set_status). It is set while
- * the server is not REPLICA_FIT. */
+ * the server is not CONSENSUS_FIT. */
 enum { HELLO_SERVER_UNFIT = 1 };
 /* The bits of that status that identify the server's cluster. They are 0 if the server has no
  * cluster ID yet. */

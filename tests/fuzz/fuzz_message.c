@@ -4,8 +4,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/replica/membership/removed_servers.h"
-#include "server/replica/message.h"
+#include "server/consensus/membership/removed_servers.h"
+#include "server/consensus/message.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -91,7 +91,7 @@ static void check_rpc(struct slice payload)
     }
     (void)message_get_read(payload, &request, &quorum);
     (void)message_get_renew(payload, &request, &session, &(struct slice){0});
-    (void)message_get_vitals(payload, &(struct replica_condition){0});
+    (void)message_get_vitals(payload, &(struct consensus_condition){0});
     (void)message_get_peer_status(payload, &peer_status);
     (void)message_get_state_report(payload, &(struct message_state_report){0});
     (void)message_get_rejoin(payload, &request, &(raft_term){0});

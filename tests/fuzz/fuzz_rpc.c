@@ -17,9 +17,9 @@ static enum rpc_service fuzz_service(void *context)
     return RPC_SERVES_ALL;
 }
 
-static void fuzz_freshness(void *context, struct replica_freshness *out)
+static void fuzz_freshness(void *context, struct consensus_freshness *out)
 {
-    *out = (struct replica_freshness){.known_leader = context == NULL};
+    *out = (struct consensus_freshness){.known_leader = context == NULL};
 }
 
 static void fuzz_adapter(const struct http_adapter *adapter, struct slice bytes)

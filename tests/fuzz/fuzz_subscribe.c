@@ -94,7 +94,7 @@ static void fuzz_apply(struct buffer *command)
 {
     struct command_result result;
 
-    fake_apply(&fixture.replica, command, &result);
+    fake_apply(&fixture.consensus, command, &result);
     buffer_deinit(command);
 }
 
@@ -134,15 +134,16 @@ static void fuzz_token(enum acl_verb verb)
 
 static void fuzz_server(struct subscribe *subscribe, uint8_t choice)
 {
-    struct replica *replica = &fixture.replica;
-    struct replica_read *read = TAILQ_FIRST(&replica->reads);
+    struct consensus *consensus = &fixture.consensus;
+    struct consensus_read *read = TAILQ_FIRST(&consensus->reads);
 
     switch (choice % 8) {
     case 0:
-        replica->hold = !replica->hold;
+        consensus->hold = !consensus->hold;
         break;
     case 1:
-        replica->failure = replica->failure == REPLICA_OK ? REPLICA_ENOLEADER : REPLICA_OK;
+        consensus->failure =
+            consensus->failure == CONSENSUS_OK ? CONSENSUS_ENOLEADER : CONSENSUS_OK;
         break;
     case 2:
         fixture.config.acl.enabled = !fixture.config.acl.enabled;
@@ -169,8 +170,8 @@ static void fuzz_server(struct subscribe *subscribe, uint8_t choice)
         break;
     default:
         if (read != NULL) {
-            TAILQ_REMOVE(&replica->reads, read, entry);
-            read->done(read->context, replica->failure, &(struct replica_freshness){0});
+            TAILQ_REMOVE(&consensus->reads, read, entry);
+            read->done(read->context, consensus->failure, &(struct consensus_freshness){0});
         }
     }
 }
@@ -283,7 +284,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct subscribe *subscribe =
         subscribe_new(&(struct subscribe_options){.loop = &fixture.loop,
                                                   .store = fixture.server.store,
-                                                  .replica = &fixture.replica,
+                                                  .consensus = &fixture.consensus,
                                                   .router = (void *)&fixture, /* never used */
                                                   .watches = fixture.server.watches,
                                                   .feed = feed,
@@ -291,8 +292,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                                                   .datacenter = "dc1",
                                                   .service = fuzz_service});
 
-    fixture.config.acl.enabled = fixture.replica.hold = false;
-    fixture.replica.failure = REPLICA_OK;
+    fixture.config.acl.enabled = fixture.consensus.hold = false;
+    fixture.consensus.failure = CONSENSUS_OK;
     offered = SUBSCRIBE_SERVES_ALL;
     remotes_begun = 0;
     connected = true;
@@ -308,11 +309,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     assert(connected || subscribe->call_count == 0);
     subscribe_free(subscribe);
-    fake_step(&fixture.replica.step_timer); /* A transfer of the leadership may be waiting. */
+    fake_step(&fixture.consensus.step_timer); /* A transfer of the leadership may be waiting. */
     do {
         (void)uv_run(&fixture.loop, UV_RUN_NOWAIT);
     } while (connected);
-    assert(remotes_open == 0 && TAILQ_EMPTY(&fixture.replica.reads));
+    assert(remotes_open == 0 && TAILQ_EMPTY(&fixture.consensus.reads));
     feed_free(feed);
     assert(watch_table_count(fixture.server.watches) == 0);
     budget_unref(lease.budget); /* It asserts that nothing is still charged. */

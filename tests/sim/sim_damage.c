@@ -1,6 +1,6 @@
 /* Makes the files of servers unusable, by lasting damage or by a passing error of the storage. It
- * models how server/replica/storage/replica_rejoin.c resumes with the files or replaces them. Any
- * number of servers can be affected, and each can crash between any two steps. The usual checks
+ * models how server/consensus/storage/consensus_rejoin.c resumes with the files or replaces them.
+ * Any number of servers can be affected, and each can crash between any two steps. The usual checks
  * then show that forgetting votes and entries in this way is safe, and sim_damage_demand_recovery
  * shows that no operator is needed. */
 
@@ -348,7 +348,7 @@ void sim_damage_demand_recovery(struct sim *sim, uint64_t limit_ms)
                   "a server stays without files although its storage works");
 }
 
-/* --- catching up, as in server/replica/membership/replica_catch_up.c --- */
+/* --- catching up, as in server/consensus/membership/consensus_catch_up.c --- */
 
 bool sim_damage_may_promote(const struct sim *sim, raft_id id)
 {

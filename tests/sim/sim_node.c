@@ -692,8 +692,8 @@ static bool sim_node_receive(struct sim *sim, const struct sim_event *event)
     return false;
 }
 
-/* Records a received snapshot. As in server/replica/storage/replica_snapshot.c, the snapshot stays
- * on disk even if the Raft core does not install it. */
+/* Records a received snapshot. As in server/consensus/storage/consensus_snapshot.c, the snapshot
+ * stays on disk even if the Raft core does not install it. */
 static void sim_node_received(struct sim *sim, const struct sim_event *event)
 {
     struct sim_disk *disk = &sim->nodes[event->node].disk;

@@ -1,4 +1,4 @@
-/* Models how server/replica handles requests. A write is appended to the leader's log, and
+/* Models how server/consensus handles requests. A write is appended to the leader's log, and
  * completes when the client's server has applied it. For a read, the leader reports its commit
  * index. The read waits until the client's server has applied that index. */
 

@@ -1,6 +1,6 @@
-/* Models the leader's session handling in server/replica/replica_session.c. The leader proposes the
- * first command of its term. It starts all TTL timers once it has applied the entries of earlier
- * terms. From then on, it ends expired sessions and handles renewals. */
+/* Models the leader's session handling in server/consensus/consensus_session.c. The leader proposes
+ * the first command of its term. It starts all TTL timers once it has applied the entries of
+ * earlier terms. From then on, it ends expired sessions and handles renewals. */
 
 #include <inttypes.h>
 #include <stdlib.h>

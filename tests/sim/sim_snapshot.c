@@ -118,7 +118,7 @@ void sim_snapshot_close(struct sim *sim, size_t node)
     server->snapshots = NULL;
 }
 
-/* Follows the startup sequence in server/replica/storage/replica_open.c. */
+/* Follows the startup sequence in server/consensus/storage/consensus_open.c. */
 void sim_snapshot_open(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];

@@ -1,5 +1,5 @@
-/* Models servers with a full disk. As in server/replica/storage/replica_space.c, a leader with a
- * full disk rejects writes and transfers leadership to a server that has space. Unlike a real
+/* Models servers with a full disk. As in server/consensus/storage/consensus_space.c, a leader with
+ * a full disk rejects writes and transfers leadership to a server that has space. Unlike a real
  * leader, it knows the state of the other servers' disks without delay. Some runs end by keeping
  * the leader's disk full and checking that the other servers make progress. */
 

@@ -73,7 +73,7 @@ void sim_state_replaced(struct sim *sim, size_t node)
     sim_server_applied(sim, node);
 }
 
-/* Follows the startup sequence in server/replica/storage/replica_open.c. */
+/* Follows the startup sequence in server/consensus/storage/consensus_open.c. */
 void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state)
 {
     struct sim_server *server = &sim->full->servers[node];

@@ -1,4 +1,4 @@
-/* Models the store's write transaction in server/replica/replica_apply.c. The transaction stays
+/* Models the store's write transaction in server/consensus/consensus_apply.c. The transaction stays
  * open across batches of entries, and clients get their responses before it is committed. A read of
  * the store commits it first. After a crash or a failed commit, its entries are applied again from
  * the log. */

@@ -200,7 +200,7 @@ static bool wal_open_once(struct sim *sim, size_t node, struct raft_state *state
     return false;
 }
 
-/* Reconciles the log with the snapshot, as server/replica/storage/replica_open.c does. Returns
+/* Reconciles the log with the snapshot, as server/consensus/storage/consensus_open.c does. Returns
  * false if the disk is too full for that. */
 static bool wal_fit_snapshot(struct sim *sim, size_t node, struct raft_state *state)
 {

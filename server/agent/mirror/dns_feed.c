@@ -246,7 +246,7 @@ static bool fetch_failover(struct feed_fetch *fetch, const struct mirror_fetch *
     const struct dns_feed_agent *agent = &fetch->feed->options.agent;
     const struct query_fetch_options options = {.config = agent->config,
                                                 .store = agent->store,
-                                                .replica = agent->replica,
+                                                .consensus = agent->consensus,
                                                 .router = agent->router};
     const struct query_fetch_request want = {.key = what->name,
                                              .token =

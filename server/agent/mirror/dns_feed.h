@@ -21,7 +21,7 @@ struct dns_feed_agent {
     struct upstream *upstream; /* The servers of the own datacenter. */
     /* A server sets these three instead, for the mirrors of other datacenters. */
     struct router *router;
-    struct replica *replica;
+    struct consensus *consensus;
     struct store *store;
     void *context;
     /* Returns the DNS responder, or NULL. The responder starts after the feeds and stops before

@@ -30,9 +30,9 @@
 #include "server/base/json.h"
 #include "server/base/metrics.h"
 #include "server/base/rate.h"
+#include "server/consensus/consensus.h"
 #include "server/net/http/http_writer.h"
 #include "server/net/unix_socket.h"
-#include "server/replica/replica.h"
 #include "server/state/tables/acl.h"
 
 struct budget;
@@ -200,10 +200,10 @@ struct http_options {
     struct upstream *upstream;
     /* On a server, the connections to other datacenters. NULL on a client agent. */
     struct router *router;
-    /* The store that serves reads. `store`, `replica` and `watches` are NULL on a client agent,
+    /* The store that serves reads. `store`, `consensus` and `watches` are NULL on a client agent,
      * whose local endpoints do not need them. */
     struct store *store;
-    struct replica *replica;
+    struct consensus *consensus;
     struct watch_table *watches;
     /* On a server, looks elsewhere for a token if the store lacks it. If it returns true, it must
      * call http_acl_resume later, unless the request is cancelled. May be NULL. */
@@ -639,7 +639,7 @@ bool http_read_blocks(const struct http_request *request, uint64_t index);
 /* Returns the X-Consul headers for the response to a read with this result. */
 struct http_meta http_read_meta(const struct http_request *request,
                                 const struct http_read_result *result,
-                                const struct replica_freshness *freshness);
+                                const struct consensus_freshness *freshness);
 /* Returns Consul's static name for the request's consistency mode, such as "leader". */
 const char *http_read_consistency(const struct http_request *request);
 /* Replaces the key of watch number `index` of the request's http_read_spec. Call it from `run` if
@@ -670,7 +670,7 @@ struct journal_entry http_journal_origin(const struct http_request *request);
  * `done` never sees COMMAND_OUTDATED, because the command is then authorized and proposed again. If
  * that fails, this module responds itself and does not call `done`. */
 bool http_write_propose(struct http_request *request, struct slice command,
-                        replica_propose_done done);
+                        consensus_propose_done done);
 /* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event
  * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
  * result->ok.

@@ -455,7 +455,7 @@ static bool leader_is_optional(const struct http_request *request)
 
     return http_is_local(request->path) ||
            (http_has_param(request, "stale") &&
-            (diagnoses || replica_has_state(request->conn->http->options.replica)));
+            (diagnoses || consensus_has_state(request->conn->http->options.consensus)));
 }
 
 /* Returns true if the request locks a Patroni member key with a session that this server does not
@@ -503,10 +503,11 @@ static bool leader_is_needed(const struct http_request *request)
 {
     const bool writes = request->method != HTTP_METHOD_GET && !http_is_local(request->path);
     const bool of_key = request->private->route->resource == RESOURCE_KEY && request->rest.size > 0;
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     /* A store that is being rebuilt may still have a token that was deleted. */
-    if (!replica_has_state(request->conn->http->options.replica) && !leader_is_optional(request)) {
+    if (!consensus_has_state(request->conn->http->options.consensus) &&
+        !leader_is_optional(request)) {
         return true;
     }
     if (request->caller.permissions != NULL &&
@@ -517,7 +518,7 @@ static bool leader_is_needed(const struct http_request *request)
     if (request->caller.permissions != NULL && renewal_is_granted(request)) {
         return false;
     }
-    replica_freshness(request->conn->http->options.replica, &freshness);
+    consensus_freshness(request->conn->http->options.consensus, &freshness);
     return freshness.known_leader || !leader_is_optional(request);
 }
 
@@ -562,8 +563,8 @@ static void leader_resume(struct http_conn *conn)
     http_conn_leave(conn);
 }
 
-static void leader_on_response(void *context, enum replica_error error,
-                               const struct replica_freshness *freshness)
+static void leader_on_response(void *context, enum consensus_error error,
+                               const struct consensus_freshness *freshness)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
@@ -571,10 +572,10 @@ static void leader_on_response(void *context, enum replica_error error,
     (void)freshness;
     http_conn_enter(conn);
     request->private->phase = HTTP_PHASE_HANDLER;
-    if (error == REPLICA_OK || leader_is_optional(request)) {
+    if (error == CONSENSUS_OK || leader_is_optional(request)) {
         http_request_run(request, leader_resume);
     } else {
-        http_reply_failure(request, 0, replica_strerror(error));
+        http_reply_failure(request, 0, consensus_strerror(error));
     }
     http_conn_leave(conn);
 }
@@ -698,10 +699,10 @@ void http_acl_dispatch(struct http_request *request)
         route->handler(request);
     } else if (asks_server && server_is_needed(request)) {
         server_request(request);
-    } else if (!asks_server && options->replica != NULL && leader_is_needed(request)) {
+    } else if (!asks_server && options->consensus != NULL && leader_is_needed(request)) {
         request->private->phase = HTTP_PHASE_READ;
-        replica_read(options->replica, &request->private->wait.read, REPLICA_DEFAULT,
-                     leader_on_response, request);
+        consensus_read(options->consensus, &request->private->wait.read, CONSENSUS_DEFAULT,
+                       leader_on_response, request);
     } else {
         dispatch_now(request);
     }

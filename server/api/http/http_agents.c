@@ -11,8 +11,8 @@
  *
  * A server of another datacenter connects in the same way, and adds its datacenter to the hello.
  *
- * The server reports on the connection whether it is fit to serve (replica_fitness), and the agent
- * chooses its server accordingly. */
+ * The server reports on the connection whether it is fit to serve (consensus_fitness), and the
+ * agent chooses its server accordingly. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -258,14 +258,15 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
     }
 }
 
-static void agent_report_fitness(struct http_agent *agent, enum replica_fitness fitness)
+static void agent_report_fitness(struct http_agent *agent, enum consensus_fitness fitness)
 {
-    const uint32_t cluster = hello_cluster_bits(replica_cluster_id(agent->http->options.replica));
+    const uint32_t cluster =
+        hello_cluster_bits(consensus_cluster_id(agent->http->options.consensus));
 
     /* A report without the cluster must be repeated, like that of an unfit server. */
-    agent->http->unfit_reported |= fitness != REPLICA_FIT || cluster == 0;
+    agent->http->unfit_reported |= fitness != CONSENSUS_FIT || cluster == 0;
     mux_conn_set_status(agent->mux_conn,
-                        cluster | (fitness == REPLICA_FIT ? 0 : HELLO_SERVER_UNFIT));
+                        cluster | (fitness == CONSENSUS_FIT ? 0 : HELLO_SERVER_UNFIT));
 }
 
 static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
@@ -305,7 +306,7 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
      * 256. */
     (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
-    agent_report_fitness(agent, replica_fitness(agent->http->options.replica));
+    agent_report_fitness(agent, consensus_fitness(agent->http->options.consensus));
     return size;
 }
 
@@ -436,13 +437,13 @@ static void agents_dismiss_consul(struct http_server *http)
 static void agents_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
-    const enum replica_fitness fitness = replica_fitness(http->options.replica);
+    const enum consensus_fitness fitness = consensus_fitness(http->options.consensus);
     const bool changed = fitness != http->fitness;
     struct http_agent *agent;
 
     http->fitness = fitness;
 
-    if (fitness == REPLICA_FIT && !http->unfit_reported) {
+    if (fitness == CONSENSUS_FIT && !http->unfit_reported) {
         return;
     }
     http->unfit_reported = false;
@@ -455,7 +456,8 @@ static void agents_on_timer(uv_timer_t *timer)
     }
     /* Without a leader, agents are dismissed only once. An agent that comes back has found no
      * better server, and still needs stale reads. */
-    if (fitness == REPLICA_UNFIT_OTHERS_FIT || (fitness == REPLICA_UNFIT_LEADERLESS && changed)) {
+    if (fitness == CONSENSUS_UNFIT_OTHERS_FIT ||
+        (fitness == CONSENSUS_UNFIT_LEADERLESS && changed)) {
         agents_dismiss_consul(http);
     }
 }

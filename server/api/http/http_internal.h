@@ -116,7 +116,7 @@ enum http_phase {
     HTTP_PHASE_BODY,    /* The body is incomplete, so the handler has not been called yet. */
     HTTP_PHASE_HANDLER, /* The handler has to respond. */
     /* The request waits until the Raft layer confirms that the local store is current enough
-     * (replica_read). */
+     * (consensus_read). */
     HTTP_PHASE_READ,
     HTTP_PHASE_PARKED, /* A blocking query waits for a change or for its timeout. */
     /* The request is queued to run its read again, because a change has woken its blocking query.
@@ -182,11 +182,11 @@ struct http_request_private {
     union { /* What the request is waiting for. `phase` determines which member is in use. */
         /* Watches on the store, in HTTP_PHASE_PARKED and HTTP_PHASE_STREAM. */
         struct http_watch watches[HTTP_WATCHES_MAX];
-        struct replica_read read; /* The pending replica_read call, in HTTP_PHASE_READ. */
+        struct consensus_read read; /* The pending consensus_read call, in HTTP_PHASE_READ. */
         TAILQ_ENTRY(http_conn) woken;
         TAILQ_ENTRY(http_conn) queued; /* In HTTP_SHARE_QUEUED, before the first request. */
     } wait;
-    enum replica_consistency consistency;
+    enum consensus_consistency consistency;
     bool parsed;    /* http_parse_common has succeeded. */
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
     bool changed;   /* A watched key changed while the listing was being read. */
@@ -341,7 +341,7 @@ enum http_stream_state {
 struct http_stream {
     TAILQ_ENTRY(http_stream) entry;
     struct http_request *request;
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
     enum http_stream_state state;
     bool waits; /* Waiting for the client to read the previous chunk. */
     /* The client reads too slowly, so the rest of the listing is being copied into `body`, which
@@ -477,7 +477,7 @@ struct http_server {
     /* State for serving the client agents that connect to the server port (http_agents.c). */
     bool serves_agents;
     uv_timer_t agents_timer;
-    enum replica_fitness fitness; /* The server's fitness at the last tick of agents_timer. */
+    enum consensus_fitness fitness; /* The server's fitness at the last tick of agents_timer. */
 
     /* Some agent was last told that this server is unfit, or has no cluster ID. */
     bool unfit_reported;
@@ -721,7 +721,7 @@ void http_read_woken(struct http_request *request);
 void http_read_park(struct http_request *request);
 /* Responds with a complete result. */
 void http_read_reply(struct http_request *request, struct http_read_result *result,
-                     const struct replica_freshness *freshness);
+                     const struct consensus_freshness *freshness);
 
 /* --- http_scheduler.c --- */
 void http_scheduler_init(struct http_server *http);
@@ -750,7 +750,7 @@ void http_shared_keep_long(struct http_request *request);
 /* --- http_stream.c --- */
 /* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in
  * chunks. */
-void http_stream_start(struct http_request *request, const struct replica_freshness *freshness);
+void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness);
 void http_stream_cancel(struct http_request *request);
 /* Sends a response whose body is already complete, compressing it in steps so that the event loop
  * is not blocked. Returns true if this function has taken over the request. Returns false if it did

@@ -73,8 +73,8 @@ static bool limit_check_kind(struct http_request *request, struct http_buckets *
     }
     if (limit_may_serve_locks(request->path)) {
         limit_refuse_for_retry(request);
-    } else if (!reads && http->options.replica != NULL &&
-               replica_is_leader(http->options.replica)) {
+    } else if (!reads && http->options.consensus != NULL &&
+               consensus_is_leader(http->options.consensus)) {
         http_reply_error(request, 503,
                          "rate limit exceeded for operation that can only be performed by the "
                          "leader, try again later");

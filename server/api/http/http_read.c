@@ -64,9 +64,9 @@ static bool parse_consistency(struct http_request *request)
                          "Cannot specify ?cached with ?consistent, conflicting semantics.");
         return false;
     }
-    private->consistency = stale        ? REPLICA_STALE
-                           : consistent ? REPLICA_CONSISTENT
-                                        : REPLICA_DEFAULT;
+    private->consistency = stale        ? CONSENSUS_STALE
+                           : consistent ? CONSENSUS_CONSISTENT
+                                        : CONSENSUS_DEFAULT;
     return true;
 }
 
@@ -226,11 +226,11 @@ void http_read_set_watch(struct http_request *request, size_t index, struct slic
 const char *http_read_consistency(const struct http_request *request)
 {
     switch (request->private->consistency) {
-    case REPLICA_DEFAULT:
+    case CONSENSUS_DEFAULT:
         return "leader";
-    case REPLICA_CONSISTENT:
+    case CONSENSUS_CONSISTENT:
         return "consistent";
-    case REPLICA_STALE:
+    case CONSENSUS_STALE:
         return "stale";
     }
     return NULL;
@@ -238,7 +238,7 @@ const char *http_read_consistency(const struct http_request *request)
 
 struct http_meta http_read_meta(const struct http_request *request,
                                 const struct http_read_result *result,
-                                const struct replica_freshness *freshness)
+                                const struct consensus_freshness *freshness)
 {
     const struct http_request_private *private = request->private;
 
@@ -286,7 +286,7 @@ static void read_finish(const struct http_request *request, struct http_read_res
 }
 
 void http_read_reply(struct http_request *request, struct http_read_result *result,
-                     const struct replica_freshness *freshness)
+                     const struct consensus_freshness *freshness)
 {
     read_finish(request, result);
     const struct http_meta meta = http_read_meta(request, result, freshness);
@@ -298,9 +298,9 @@ void http_read_finish(struct http_request *request, struct buffer *json)
 {
     struct http_read_result result = {
         .status = 200, .content_type = "application/json", .body = *json};
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
-    replica_freshness(request->conn->http->options.replica, &freshness);
+    consensus_freshness(request->conn->http->options.consensus, &freshness);
     http_read_reply(request, &result, &freshness);
     *json = result.body;
 }
@@ -367,7 +367,7 @@ static bool read_index_may_be_void(const struct http_request *request, uint64_t 
 {
     return (index > 0 ? index : 1) < request->private->min_index && http_is_from_consul(request) &&
            http_has_param(request, "stale") &&
-           replica_lag_ms(request->conn->http->options.replica) < READ_VOID_WAIT_MS / 2;
+           consensus_lag_ms(request->conn->http->options.consensus) < READ_VOID_WAIT_MS / 2;
 }
 
 bool http_read_blocks(const struct http_request *request, uint64_t index)
@@ -431,7 +431,7 @@ static int read_call(struct http_request *request, struct http_read_result *resu
 
 /* Responds, and caches the response for other requests that the same change has woken. */
 static void read_reply_shared(struct http_request *request, struct http_read_result *result,
-                              const struct replica_freshness *freshness)
+                              const struct consensus_freshness *freshness)
 {
     struct http_body *body = NULL;
 
@@ -468,7 +468,7 @@ static bool read_hold(struct http_request *request)
     return true;
 }
 
-static void read_run(struct http_request *request, const struct replica_freshness *freshness,
+static void read_run(struct http_request *request, const struct consensus_freshness *freshness,
                      bool woken)
 {
     struct http_request_private *private = request->private;
@@ -530,16 +530,16 @@ static void read_run(struct http_request *request, const struct replica_freshnes
  * can only become more current. */
 static void read_resume(struct http_conn *conn)
 {
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     http_conn_enter(conn);
-    replica_freshness(conn->http->options.replica, &freshness);
+    consensus_freshness(conn->http->options.consensus, &freshness);
     read_run(&conn->request, &freshness, false);
     http_conn_leave(conn);
 }
 
-static void read_on_fresh(void *context, enum replica_error error,
-                          const struct replica_freshness *freshness)
+static void read_on_fresh(void *context, enum consensus_error error,
+                          const struct consensus_freshness *freshness)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
@@ -547,10 +547,10 @@ static void read_on_fresh(void *context, enum replica_error error,
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_READ);
     request->private->phase = HTTP_PHASE_HANDLER;
-    if (error != REPLICA_OK) {
+    if (error != CONSENSUS_OK) {
         metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
         metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
-        http_reply_failure(request, request->private->spec.flags, replica_strerror(error));
+        http_reply_failure(request, request->private->spec.flags, consensus_strerror(error));
     } else if (http_defer(conn, read_resume)) {
         request->private->phase = HTTP_PHASE_DEFERRED;
     } else {
@@ -565,8 +565,8 @@ static void read_confirm(struct http_request *request)
     struct http_request_private *private = request->private;
 
     private->phase = HTTP_PHASE_READ;
-    replica_read(request->conn->http->options.replica, &private->wait.read, private->consistency,
-                 read_on_fresh, request);
+    consensus_read(request->conn->http->options.consensus, &private->wait.read,
+                   private->consistency, read_on_fresh, request);
 }
 
 static void read_on_wake(struct watch *watch)
@@ -596,7 +596,7 @@ void http_read_wake(struct http_request *request)
 void http_read_woken(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_WOKEN);
@@ -605,12 +605,12 @@ void http_read_woken(struct http_request *request)
         http_conn_leave(conn);
         return;
     }
-    if (!replica_has_state(conn->http->options.replica)) {
+    if (!consensus_has_state(conn->http->options.consensus)) {
         read_confirm(request);
         http_conn_leave(conn);
         return;
     }
-    replica_freshness(request->conn->http->options.replica, &freshness);
+    consensus_freshness(request->conn->http->options.consensus, &freshness);
     const struct http_shared *shared = &conn->http->shared;
 
     const bool found = http_shared_find(request);
@@ -640,8 +640,8 @@ static void read_end_wait(struct http_request *request, bool local)
     http_read_unwatch(request);
     private->timed_out = true;
     /* The store may have turned out to be wrong while the query waited. */
-    if ((local || private->consistency == REPLICA_STALE) &&
-        replica_has_state(conn->http->options.replica)) {
+    if ((local || private->consistency == CONSENSUS_STALE) &&
+        consensus_has_state(conn->http->options.consensus)) {
         private->phase = HTTP_PHASE_HANDLER;
         http_request_run(request, read_resume);
     } else {
@@ -662,8 +662,8 @@ void http_read_abandon(struct http_request *request)
     if (private->phase == HTTP_PHASE_PARKED) {
         read_end_wait(request, true);
     } else if (private->phase == HTTP_PHASE_READ) {
-        replica_read_cancel(request->conn->http->options.replica, &private->wait.read);
-        read_on_fresh(request, REPLICA_ENOLEADER, &(struct replica_freshness){0});
+        consensus_read_cancel(request->conn->http->options.consensus, &private->wait.read);
+        read_on_fresh(request, CONSENSUS_ENOLEADER, &(struct consensus_freshness){0});
     }
 }
 
@@ -673,7 +673,7 @@ void http_read_cancel(struct http_request *request)
 
     switch (private->phase) {
     case HTTP_PHASE_READ:
-        replica_read_cancel(request->conn->http->options.replica, &private->wait.read);
+        consensus_read_cancel(request->conn->http->options.consensus, &private->wait.read);
         break;
     case HTTP_PHASE_PARKED:
         http_read_unwatch(request);
@@ -729,11 +729,11 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
     metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
     private->phase = HTTP_PHASE_READ;
-    if ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == REPLICA_STALE) {
-        struct replica_freshness freshness;
+    if ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == CONSENSUS_STALE) {
+        struct consensus_freshness freshness;
 
-        replica_freshness(request->conn->http->options.replica, &freshness);
-        read_on_fresh(request, REPLICA_OK, &freshness);
+        consensus_freshness(request->conn->http->options.consensus, &freshness);
+        read_on_fresh(request, CONSENSUS_OK, &freshness);
         return;
     }
     read_confirm(request);

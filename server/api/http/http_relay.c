@@ -419,7 +419,7 @@ static void relay_recall(struct http_request *request)
         http_read_cancel(request);
         request->private->phase = HTTP_PHASE_HANDLER;
     } else if (phase == HTTP_PHASE_HELD &&
-               replica_session_cancel(conn->http->options.replica, request)) {
+               consensus_session_cancel(conn->http->options.consensus, request)) {
         (void)http_request_release(request); /* The connection is open, so the request remains. */
     } else {
         return;

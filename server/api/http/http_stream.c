@@ -104,7 +104,7 @@ static void listing_attach(struct http_stream *stream)
     private->stream = stream;
 }
 
-void http_stream_start(struct http_request *request, const struct replica_freshness *freshness)
+void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness)
 {
     struct http_server *http = request->conn->http;
     struct http_stream *stream = calloc(1, sizeof(*stream));
@@ -186,7 +186,7 @@ static bool listing_parks(struct http_stream *stream, uint64_t index)
 {
     struct http_request *request = stream->request;
     struct http_conn *conn = request->conn;
-    const struct replica_freshness freshness = stream->freshness;
+    const struct consensus_freshness freshness = stream->freshness;
 
     if (!http_read_blocks(request, index)) {
         http_read_unwatch(request);
@@ -207,7 +207,7 @@ static void listing_respond_whole(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
     struct http_conn *conn = request->conn;
-    const struct replica_freshness freshness = stream->freshness;
+    const struct consensus_freshness freshness = stream->freshness;
     struct http_read_result result = {
         .status = http_chunk_status(&stream->chunk),
         .content_type = "application/json",

@@ -22,10 +22,10 @@ static void write_busy(struct http_request *request)
 {
     http_add_header(request, "Retry-After", "1");
     http_reply_text(request, http_overload_status(request, 503),
-                    slice_from_text(replica_strerror(REPLICA_EBUSY)));
+                    slice_from_text(consensus_strerror(CONSENSUS_EBUSY)));
 }
 
-static void write_on_done(void *context, enum replica_error error,
+static void write_on_done(void *context, enum consensus_error error,
                           const struct command_result *result)
 {
     struct http_request *request = context;
@@ -33,12 +33,12 @@ static void write_on_done(void *context, enum replica_error error,
 
     http_conn_enter(conn);
     if (http_request_release(request)) {
-        if (error == REPLICA_EBUSY) {
+        if (error == CONSENSUS_EBUSY) {
             write_busy(request);
-        } else if (error != REPLICA_OK) {
+        } else if (error != CONSENSUS_OK) {
             metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
             metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
-            http_reply_failure(request, 0, replica_strerror(error));
+            http_reply_failure(request, 0, consensus_strerror(error));
         } else if (result->status == COMMAND_REFUSED) {
             /* The state machine refused the command. Send its error text unchanged, because clients
              * match on the text's prefix. */
@@ -110,17 +110,17 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
 }
 
 static void write_submit(struct http_request *request, struct slice command,
-                         replica_propose_done done, void *context)
+                         consensus_propose_done done, void *context)
 {
-    struct replica *replica = request->conn->http->options.replica;
+    struct consensus *consensus = request->conn->http->options.consensus;
 
     http_request_hold(request);
     if (command_importance(command) == COMMAND_IGNORED) {
-        replica_propose(replica, command, done, context);
+        consensus_propose(consensus, command, done, context);
     } else {
         const struct journal_entry origin = http_journal_origin(request);
 
-        replica_propose_journaled(replica, command, &origin, done, context);
+        consensus_propose_journaled(consensus, command, &origin, done, context);
     }
 }
 
@@ -128,13 +128,13 @@ static void write_submit(struct http_request *request, struct slice command,
  * state changes before the write is applied. */
 struct guarded_write {
     struct http_request *request;
-    replica_propose_done done;
+    consensus_propose_done done;
     unsigned attempts;
     size_t size;
     char command[]; /* The command as the endpoint encoded it. */
 };
 
-static void guarded_on_done(void *context, enum replica_error error,
+static void guarded_on_done(void *context, enum consensus_error error,
                             const struct command_result *result)
 {
     struct guarded_write *write = context;
@@ -143,7 +143,7 @@ static void guarded_on_done(void *context, enum replica_error error,
     const struct slice command = slice_from(write->command, write->size);
     struct buffer guarded = {0};
 
-    if (error != REPLICA_OK || result->status != COMMAND_OUTDATED) {
+    if (error != CONSENSUS_OK || result->status != COMMAND_OUTDATED) {
         write->done(request, error, result);
         free(write);
         return;
@@ -176,7 +176,7 @@ static bool write_is_valid(struct http_request *request, struct slice command)
 }
 
 bool http_write_propose(struct http_request *request, struct slice command,
-                        replica_propose_done done)
+                        consensus_propose_done done)
 {
     struct buffer guarded = {0};
     struct guarded_write *write;

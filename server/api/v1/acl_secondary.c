@@ -29,7 +29,7 @@ static void lookup_on_done(void *context, bool stopped)
     lookup_on_cancel(request);
     if (stopped) {
         http_conn_enter(conn);
-        http_reply_failure(request, 0, replica_strerror(REPLICA_ENOLEADER));
+        http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ENOLEADER));
         http_conn_leave(conn);
     } else {
         http_acl_resume(request);

@@ -215,11 +215,11 @@ static void agent_put_self_counts(struct buffer *out, const struct agent *agent)
 /* Appends the Raft statistics, which only a server has. */
 static void agent_put_self_raft(struct buffer *out, const struct v1 *v1)
 {
-    struct replica_stats stats;
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t peer_count = replica_peers(v1->replica, peers, REPLICA_HEALTH_MAX);
+    struct consensus_stats stats;
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t peer_count = consensus_peers(v1->consensus, peers, CONSENSUS_HEALTH_MAX);
 
-    replica_stats(v1->replica, &stats);
+    consensus_stats(v1->consensus, &stats);
     json_member_open(out, "raft", '{');
     json_member_quoted(out, "applied_index", stats.applied_index);
     json_member_quoted(out, "commit_index", stats.commit_index);
@@ -250,12 +250,12 @@ static void agent_put_self_role(struct buffer *out, const struct v1 *v1)
 
     json_member_open(out, "consul", '{');
     json_member_text(out, "acl", v1->config->acl.enabled ? "enabled" : "disabled");
-    if (v1->replica != NULL) {
-        replica_leader_address(v1->replica, leader, sizeof(leader));
+    if (v1->consensus != NULL) {
+        consensus_leader_address(v1->consensus, leader, sizeof(leader));
         json_member_text(out, "bootstrap", v1->config->bootstrap ? "true" : "false");
         json_member_quoted(out, "known_datacenters",
                            v1->router == NULL ? 1 : router_datacenters(v1->router, datacenters));
-        json_member_text(out, "leader", replica_is_leader(v1->replica) ? "true" : "false");
+        json_member_text(out, "leader", consensus_is_leader(v1->consensus) ? "true" : "false");
         json_member_text(out, "leader_addr", leader);
         json_member_text(out, "server", "true");
     } else {
@@ -294,7 +294,7 @@ static void agent_put_self_stats(struct buffer *out, const struct v1 *v1)
     json_member_text(out, "version", PROCONSUL_CONSUL_VERSION);
     buffer_append_char(out, '}');
     agent_put_self_role(out, v1);
-    if (v1->replica != NULL) {
+    if (v1->consensus != NULL) {
         agent_put_self_raft(out, v1);
     }
     v1_agent_put_runtime(out);
@@ -501,13 +501,13 @@ static bool agent_force_leave_lan(const struct v1 *v1, struct slice name, bool p
     const bool known = membership_force_leave(v1->membership, name, prune);
     const struct member *member = membership_find_name(v1->membership, name);
 
-    if (v1->replica == NULL || (member != NULL && member->status == MEMBER_ALIVE)) {
+    if (v1->consensus == NULL || (member != NULL && member->status == MEMBER_ALIVE)) {
         return known;
     }
     /* Autopilot's removals look the same in gossip, so the replica cannot tell by itself. */
-    const bool was_removed = replica_forget_removed_server(v1->replica, name);
+    const bool was_removed = consensus_forget_removed_server(v1->consensus, name);
 
-    replica_forget_server(v1->replica, name);
+    consensus_forget_server(v1->consensus, name);
     return known || was_removed;
 }
 

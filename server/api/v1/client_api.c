@@ -381,7 +381,7 @@ static void internal_nothing(struct http_request *request)
 /* Responds to a catalog write from a client agent once Raft has processed it. Unlike other write
  * endpoints, this one responds with 409 if the state machine rejected the command, to show the
  * agent that a retry would not help. Other failures get a 500. */
-static void internal_on_proposed(void *context, enum replica_error error,
+static void internal_on_proposed(void *context, enum consensus_error error,
                                  const struct command_result *result)
 {
     struct http_request *request = context;
@@ -389,8 +389,8 @@ static void internal_on_proposed(void *context, enum replica_error error,
 
     http_conn_enter(conn);
     if (http_request_release(request)) {
-        if (error != REPLICA_OK) {
-            http_reply_error(request, 500, "%s", replica_strerror(error));
+        if (error != CONSENSUS_OK) {
+            http_reply_error(request, 500, "%s", consensus_strerror(error));
         } else if (result->status == COMMAND_REFUSED) {
             http_reply_error(request, 409, "%s", result->error.text);
         } else {
@@ -402,7 +402,7 @@ static void internal_on_proposed(void *context, enum replica_error error,
 
 static void internal_catalog(struct http_request *request)
 {
-    struct replica *replica = v1_of(request)->replica;
+    struct consensus *consensus = v1_of(request)->consensus;
     const bool valid = command_valid(request->body);
     struct errmsg err;
 
@@ -411,7 +411,7 @@ static void internal_catalog(struct http_request *request)
         http_reply_error(request, 400, "the body is not a catalog command");
         return;
     }
-    if (validate_feature_level(request->body, replica_feature_level(replica), &err) != 0) {
+    if (validate_feature_level(request->body, consensus_feature_level(consensus), &err) != 0) {
         http_reply_error(request, 409, "%s", err.text);
         return;
     }
@@ -437,7 +437,7 @@ static void internal_note(struct http_request *request)
         note.since_ms = note.time_ms - (uint32_t)paused_ms;
     }
     if (http_may(request, RESOURCE_NODE, note.text[JOURNAL_NODE], ACCESS_WRITE)) {
-        replica_note(v1_of(request)->replica, &note);
+        consensus_note(v1_of(request)->consensus, &note);
         http_reply_empty(request, 200);
     }
 }
@@ -452,7 +452,7 @@ static void internal_restarted(struct http_request *request)
             [JOURNAL_NODE] = v1_node_of(request), [JOURNAL_DETAIL] = SLICE_LITERAL("restarted")}};
 
     if (http_may(request, RESOURCE_NODE, note.text[JOURNAL_NODE], ACCESS_WRITE)) {
-        replica_note(v1_of(request)->replica, &note);
+        consensus_note(v1_of(request)->consensus, &note);
         http_reply_empty(request, 200);
     }
 }
@@ -461,16 +461,17 @@ static void internal_restarted(struct http_request *request)
  * agent without a token gets an empty response, because a 403 would be logged every two seconds. */
 static void internal_heartbeat(struct http_request *request)
 {
-    struct replica *replica = v1_of(request)->replica;
+    struct consensus *consensus = v1_of(request)->consensus;
     struct buffer servers = {0};
     struct uuid id;
     uint64_t state;
 
     if (caller_may(&request->caller, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE) &&
         uuid_parse(http_param_value(request, "id"), &id) &&
-        decimal_parse(http_param_value(request, "state"), REPLICA_AGENT_SYNCED, &state)) {
-        replica_hear_agent(replica, v1_node_of(request), &id, (enum replica_agent_state)state);
-        replica_put_servers(replica, &servers);
+        decimal_parse(http_param_value(request, "state"), CONSENSUS_AGENT_SYNCED, &state)) {
+        consensus_hear_agent(consensus, v1_node_of(request), &id,
+                             (enum consensus_agent_state)state);
+        consensus_put_servers(consensus, &servers);
     }
     http_reply_buffer(request, 200, "text/plain", NULL, &servers);
     buffer_deinit(&servers);
@@ -482,8 +483,8 @@ static void internal_probes(struct http_request *request)
     struct buffer targets = {0};
 
     if (http_may(request, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE)) {
-        replica_exchange_probes(v1_of(request)->replica, v1_node_of(request), request->body,
-                                &targets);
+        consensus_exchange_probes(v1_of(request)->consensus, v1_node_of(request), request->body,
+                                  &targets);
         http_reply_buffer(request, 200, "application/octet-stream", NULL, &targets);
     }
     buffer_deinit(&targets);

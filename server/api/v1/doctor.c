@@ -32,7 +32,7 @@ static void doctor_on_done(struct doctor_waiter *waiter, bool finished)
     free(pending);
     http_conn_enter(conn);
     if (!finished) {
-        http_reply_failure(request, 0, replica_strerror(REPLICA_ESTOPPED));
+        http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ESTOPPED));
     } else if (http_reauthorize(request)) {
         doctor_reply(request, false);
     }
@@ -103,7 +103,7 @@ static void doctor_get(struct http_request *request)
     }
     settle_ms = settle_ms < DOCTOR_SETTLE_MS ? settle_ms : DOCTOR_SETTLE_MS;
     if (doctor == NULL) {
-        http_reply_failure(request, 0, replica_strerror(REPLICA_ESTOPPED));
+        http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ESTOPPED));
     } else if (quick || doctor_age_ms(doctor, settle_ms) < max_age_ms) {
         doctor_reply(request, quick);
     } else {

@@ -209,10 +209,10 @@ static int explain_chunk(struct http_request *request, struct store_txn *txn,
                          struct http_chunk *chunk)
 {
     const char target = request->path.data[strlen("/v1/operator/explain/")];
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
     struct journal_range range;
 
-    replica_freshness(v1_of(request)->replica, &freshness);
+    consensus_freshness(v1_of(request)->consensus, &freshness);
     (void)range_parse(request, &range); /* journal_read has validated the range. */
     struct explain_question question = {.target = target == 'k'   ? JOURNAL_KEY
                                                   : target == 'n' ? JOURNAL_NODE
@@ -250,12 +250,12 @@ static void journal_explain(struct http_request *request)
 static void journal_vitals(struct http_request *request)
 {
     const struct v1 *v1 = v1_of(request);
-    struct replica_vitals all[REPLICA_HEALTH_MAX];
-    const size_t count = replica_vitals(v1->replica, all, REPLICA_HEALTH_MAX);
+    struct consensus_vitals all[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_vitals(v1->consensus, all, CONSENSUS_HEALTH_MAX);
     struct buffer out = {0};
 
     json_open(&out, '[');
-    for (const struct replica_vitals *one = all; one < all + count; one++) {
+    for (const struct consensus_vitals *one = all; one < all + count; one++) {
         json_open(&out, '{');
         json_member_text(&out, "Name", one->peer.name);
         json_member_text(&out, "Address", one->peer.address);

@@ -595,11 +595,11 @@ static bool keyring_read_body(struct http_request *request, struct buffer *out)
 static bool keyring_check_caller(struct http_request *request)
 {
     const bool reads = request->method == HTTP_METHOD_GET;
-    const struct replica *replica = v1_of(request)->replica;
+    const struct consensus *consensus = v1_of(request)->consensus;
 
     /* The keys are the one secret that a server has before it knows the cluster's ACL settings. */
-    if (replica != NULL && !replica_acl_is_known(replica)) {
-        http_reply_failure(request, 0, replica_strerror(REPLICA_ENOLEADER));
+    if (consensus != NULL && !consensus_acl_is_known(consensus)) {
+        http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ENOLEADER));
         return false;
     }
     if (caller_may(&request->caller, RESOURCE_KEYRING, SLICE_EMPTY,

@@ -202,8 +202,8 @@ static uint64_t kv_hold_ms(struct http_request *request)
     if (http_is_call(request) || http_is_remote(request) || !kv_may_read(request, request->rest)) {
         return 0;
     }
-    return replica_read_hold_ms(v1_of(request)->replica, v1_node_of(request), request->rest,
-                                http_has_param(request, "recurse"));
+    return consensus_read_hold_ms(v1_of(request)->consensus, v1_node_of(request), request->rest,
+                                  http_has_param(request, "recurse"));
 }
 
 static void kv_read(struct http_request *request)
@@ -220,7 +220,7 @@ static void kv_read(struct http_request *request)
         spec.watches[0].prefix = true;
         spec.chunk = kv_chunk;
     }
-    if (replica_may_hold_reads(v1_of(request)->replica)) {
+    if (consensus_may_hold_reads(v1_of(request)->consensus)) {
         spec.hold_ms = kv_hold_ms;
     }
     http_read_start(request, &spec);

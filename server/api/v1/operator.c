@@ -44,7 +44,7 @@ static void operator_on_response(void *context, const char *failure, struct slic
     http_conn_leave(conn);
 }
 
-static void operator_submit(struct http_request *request, enum replica_operation operation,
+static void operator_submit(struct http_request *request, enum consensus_operation operation,
                             struct slice argument, struct operator_call *call)
 {
     if (!http_check_datacenter(request, 0)) {
@@ -52,7 +52,8 @@ static void operator_submit(struct http_request *request, enum replica_operation
     }
     request->state = call;
     http_request_hold(request);
-    replica_operate(v1_of(request)->replica, operation, argument, operator_on_response, request);
+    consensus_operate(v1_of(request)->consensus, operation, argument, operator_on_response,
+                      request);
 }
 
 /* --- The Raft configuration --- */
@@ -60,8 +61,8 @@ static void operator_submit(struct http_request *request, enum replica_operation
 /* Returns the index up to which `server` has applied the log, as far as it has reported that. The
  * reports are up to a second old, so the result is limited to the leader's index. Consul's
  * `list-peers` subtracts the two without a sign. */
-static uint64_t raft_peer_index(const struct replica_vitals *server,
-                                const struct replica_vitals *all, size_t count)
+static uint64_t raft_peer_index(const struct consensus_vitals *server,
+                                const struct consensus_vitals *all, size_t count)
 {
     const uint64_t index = server->condition.applied_index;
 
@@ -76,16 +77,16 @@ static uint64_t raft_peer_index(const struct replica_vitals *server,
 static int raft_run_configuration(struct http_request *request, struct store_txn *txn,
                                   struct http_read_result *result)
 {
-    struct replica *replica = v1_of(request)->replica;
-    struct replica_vitals servers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_vitals(replica, servers, REPLICA_HEALTH_MAX);
+    struct consensus *consensus = v1_of(request)->consensus;
+    struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_vitals(consensus, servers, CONSENSUS_HEALTH_MAX);
     struct buffer *out = &result->body;
 
     (void)txn;
     buffer_append_char(out, '{');
     json_member_open(out, "Servers", '[');
     for (size_t i = 0; i < count; i++) {
-        const struct replica_peer *peer = &servers[i].peer;
+        const struct consensus_peer *peer = &servers[i].peer;
 
         json_open(out, '{');
         json_member_text(out, "ID", peer->id);
@@ -98,7 +99,7 @@ static int raft_run_configuration(struct http_request *request, struct store_txn
         buffer_append_char(out, '}');
     }
     buffer_append_char(out, ']');
-    json_member_u64(out, "Index", replica_peers_index(replica));
+    json_member_u64(out, "Index", consensus_peers_index(consensus));
     buffer_append_char(out, '}');
     return 0;
 }
@@ -130,7 +131,7 @@ static void raft_remove_peer(struct http_request *request)
     } else if (id && address) {
         http_reply_error(request, 400, "Bad request: Must specify only one of ?id or ?address");
     } else {
-        operator_submit(request, id ? REPLICA_REMOVE_ID : REPLICA_REMOVE_ADDRESS,
+        operator_submit(request, id ? CONSENSUS_REMOVE_ID : CONSENSUS_REMOVE_ADDRESS,
                         http_param_value(request, id ? "id" : "address"), &removed);
     }
 }
@@ -145,7 +146,7 @@ static void raft_transfer_leader(struct http_request *request)
 {
     static struct operator_call transferred = {raft_on_transferred};
 
-    operator_submit(request, REPLICA_TRANSFER, http_param_value(request, "id"), &transferred);
+    operator_submit(request, CONSENSUS_TRANSFER, http_param_value(request, "id"), &transferred);
 }
 
 /* --- The autopilot configuration --- */
@@ -321,7 +322,7 @@ static void health_put_since(struct buffer *out, int64_t stable_s)
     json_member_text(out, "StableSince", text);
 }
 
-static void health_put_server(struct buffer *out, const struct replica_server_health *server)
+static void health_put_server(struct buffer *out, const struct consensus_server_health *server)
 {
     json_member_text(out, "ID", server->id);
     json_member_text(out, "Name", server->name);
@@ -339,10 +340,10 @@ static void health_put_server(struct buffer *out, const struct replica_server_he
 
 static void health_on_response(struct http_request *request, struct slice response)
 {
-    struct replica_health health;
+    struct consensus_health health;
     struct buffer out = {0};
 
-    if (!replica_health_decode(response, &health)) {
+    if (!consensus_health_decode(response, &health)) {
         http_reply_failure(request, 0, "cannot decode the leader's response");
         return;
     }
@@ -366,7 +367,7 @@ static void health_submit(struct http_request *request, struct operator_call *ca
 {
     const bool stale = http_has_param(request, "stale");
 
-    operator_submit(request, REPLICA_HEALTH, stale ? SLICE_LITERAL("stale") : SLICE_EMPTY, call);
+    operator_submit(request, CONSENSUS_HEALTH, stale ? SLICE_LITERAL("stale") : SLICE_EMPTY, call);
 }
 
 static void autopilot_health(struct http_request *request)
@@ -378,13 +379,14 @@ static void autopilot_health(struct http_request *request)
 
 /* --- Autopilot state, which is the health in the format of Consul 1.9 and later --- */
 
-static const char *state_status(const struct replica_server_health *server)
+static const char *state_status(const struct consensus_server_health *server)
 {
     return server->leader ? "leader" : server->voter ? "voter" : "non-voter";
 }
 
 /* Like state_put_server, but in the nested form of the reply to the RPC Operator.AutopilotState. */
-static void state_put_server_nested(struct buffer *out, const struct replica_server_health *server)
+static void state_put_server_nested(struct buffer *out,
+                                    const struct consensus_server_health *server)
 {
     json_member_open(out, "Server", '{');
     json_member_text(out, "ID", server->id);
@@ -407,7 +409,7 @@ static void state_put_server_nested(struct buffer *out, const struct replica_ser
     buffer_append_char(out, '}');
 }
 
-static void state_put_server(struct buffer *out, const struct replica_server_health *server)
+static void state_put_server(struct buffer *out, const struct consensus_server_health *server)
 {
     json_member_text(out, "ID", server->id);
     json_member_text(out, "Name", server->name);
@@ -427,7 +429,7 @@ static void state_put_server(struct buffer *out, const struct replica_server_hea
 
 /* Computes OptimisticFailureTolerance as the number of healthy servers beyond a quorum, counting
  * non-voters too. */
-static uint32_t state_optimistic(const struct replica_health *health)
+static uint32_t state_optimistic(const struct consensus_health *health)
 {
     size_t healthy = 0;
 
@@ -441,11 +443,11 @@ static uint32_t state_optimistic(const struct replica_health *health)
 
 static void state_on_response(struct http_request *request, struct slice response)
 {
-    struct replica_health health;
+    struct consensus_health health;
     struct buffer out = {0};
     const char *leader = "";
 
-    if (!replica_health_decode(response, &health)) {
+    if (!consensus_health_decode(response, &health)) {
         http_reply_failure(request, 0, "cannot decode the leader's response");
         return;
     }
@@ -527,10 +529,10 @@ static void usage_put(struct http_request *request, const struct usage_counts *c
     static const char *const kinds[] = {"connect-native", "connect-proxy", "ingress-gateway",
                                         "mesh-gateway", "terminating-gateway"};
     const struct http_read_result result = {.status = 200, .index = chunk->index};
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
     struct buffer *out = chunk->out;
 
-    replica_freshness(v1_of(request)->replica, &freshness);
+    consensus_freshness(v1_of(request)->consensus, &freshness);
     const struct http_meta meta = http_read_meta(request, &result, &freshness);
 
     buffer_append_char(out, '{');

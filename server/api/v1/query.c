@@ -36,9 +36,9 @@ int query_read_failed(const struct http_request *request, const struct query_run
 
 void query_put_meta(struct buffer *out, const struct http_request *request)
 {
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
-    replica_freshness(v1_of(request)->replica, &freshness);
+    consensus_freshness(v1_of(request)->consensus, &freshness);
     json_member_u64(out, "Index", 0);
     json_member_u64(out, "LastContact", freshness.last_contact_ms * NS_PER_MS);
     json_member_bool(out, "KnownLeader", freshness.known_leader);

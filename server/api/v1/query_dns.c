@@ -160,7 +160,7 @@ void query_mirror_failover(struct http_request *request)
     }
     const struct v1 *v1 = v1_of(request);
     const struct query_fetch_options options = {
-        .config = v1->config, .store = v1->store, .replica = v1->replica, .router = v1->router};
+        .config = v1->config, .store = v1->store, .consensus = v1->consensus, .router = v1->router};
     const uint64_t wait_ms = http_wait_ms(request);
     const struct query_fetch_request want = {.key = request->rest,
                                              .token = http_token_abroad(request),

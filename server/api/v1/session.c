@@ -161,7 +161,7 @@ static void session_not_found(struct http_request *request)
 }
 
 /* Errors are ignored, because the next renewal tries again. */
-static void session_on_token_recorded(void *context, enum replica_error error,
+static void session_on_token_recorded(void *context, enum consensus_error error,
                                       const struct command_result *result)
 {
     (void)context;
@@ -193,8 +193,8 @@ static void session_show(struct http_request *request)
         store_read_end(&txn);
     }
     if (command->size > 0) {
-        replica_propose(v1_of(request)->replica, buffer_slice(command), session_on_token_recorded,
-                        NULL);
+        consensus_propose(v1_of(request)->consensus, buffer_slice(command),
+                          session_on_token_recorded, NULL);
     }
     if (rc == STORE_ENOTFOUND) {
         session_not_found(request);
@@ -206,15 +206,15 @@ static void session_show(struct http_request *request)
     buffer_deinit(&json);
 }
 
-static void session_on_renewed(void *context, enum replica_error error, bool found)
+static void session_on_renewed(void *context, enum consensus_error error, bool found)
 {
     struct http_request *request = context;
     struct http_conn *conn = request->conn;
 
     http_conn_enter(conn);
     if (http_request_release(request)) {
-        if (error != REPLICA_OK) {
-            http_reply_failure(request, 0, replica_strerror(error));
+        if (error != CONSENSUS_OK) {
+            http_reply_failure(request, 0, consensus_strerror(error));
         } else if (!found) {
             session_not_found(request);
         } else {
@@ -241,8 +241,8 @@ static void session_renew(struct http_request *request)
     const struct journal_entry sender = http_journal_origin(request);
 
     http_request_hold(request);
-    replica_session_renew(v1_of(request)->replica, &request->id, &sender, session_on_renewed,
-                          request);
+    consensus_session_renew(v1_of(request)->consensus, &request->id, &sender, session_on_renewed,
+                            request);
 }
 
 /* --- Reading --- */

@@ -185,7 +185,8 @@ static void report_add_expiry(const struct report *report, struct store_txn *txn
         kv_get(txn, json_get_slice(cluster, "LeaderKey"), &lock) != STORE_OK ||
         !slice_equal(lock.value, json_get_slice(cluster, "Holder")) ||
         session_get(txn, &lock.session, &session) != STORE_OK ||
-        !replica_session_remaining(v1_of(report->request)->replica, &session.id, &remaining_ms)) {
+        !consensus_session_remaining(v1_of(report->request)->consensus, &session.id,
+                                     &remaining_ms)) {
         return;
     }
     /* A session lasts for twice its TTL, and should be renewed within the first half. */
@@ -197,10 +198,10 @@ static void report_add_expiry(const struct report *report, struct store_txn *txn
 
 /* --- the response --- */
 
-static json_t *servers_summary(const struct replica *replica)
+static json_t *servers_summary(const struct consensus *consensus)
 {
-    struct replica_vitals servers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_vitals(replica, servers, REPLICA_HEALTH_MAX);
+    struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_vitals(consensus, servers, CONSENSUS_HEALTH_MAX);
     const int spare = doctor_spare_servers(servers, count);
     const char *leader = NULL;
     size_t up = 0;
@@ -258,15 +259,15 @@ static void report_put_summary(const struct report *report, struct buffer *text)
     const struct v1 *v1 = v1_of(report->request);
     const struct patroni_counts *counts = &report->scan.counts;
     const size_t down = json_object_size(report->hosts);
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
-    if (report->scan.view.outdated || !replica_has_state(v1->replica)) {
+    if (report->scan.view.outdated || !consensus_has_state(v1->consensus)) {
         report_put_outlook(report, text);
     } else {
         report_put_verdict(report, text);
     }
-    replica_freshness(v1->replica, &freshness);
-    if (replica_fitness(v1->replica) != REPLICA_FIT) {
+    consensus_freshness(v1->consensus, &freshness);
+    if (consensus_fitness(v1->consensus) != CONSENSUS_FIT) {
         buffer_printf(text, " This is the last state known to %s (age: %s).", v1->config->node_name,
                       freshness.last_contact_ms != 0
                           ? duration_round(freshness.last_contact_ms).text
@@ -300,7 +301,7 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
 {
     const struct v1 *v1 = v1_of(report->request);
     const struct patroni_counts *counts = &report->scan.counts;
-    bool complete = counts->hidden == 0 && replica_fitness(v1->replica) == REPLICA_FIT;
+    bool complete = counts->hidden == 0 && consensus_fitness(v1->consensus) == CONSENSUS_FIT;
     json_t *clusters = json_loadb(report->listed.data, report->listed.size, JSON_ALLOW_NUL, NULL);
     const bool whole_site = http_param_value(report->request, "cluster").size == 0;
     const uint64_t now_ms = wall_now_ms();
@@ -322,8 +323,8 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
     json_t *root =
         json_pack("{s:s,s:s,s:o,s:b,s:o,s:i,s:i,s:O,s:o}", "Datacenter", v1->config->datacenter,
                   "Status", complete ? "ok" : "unknown", "Summary", report_summary(report),
-                  "Current", replica_fitness(v1->replica) == REPLICA_FIT, "Servers",
-                  servers_summary(v1->replica), "ClusterCount", counts->clusters, "HealthyCount",
+                  "Current", consensus_fitness(v1->consensus) == CONSENSUS_FIT, "Servers",
+                  servers_summary(v1->consensus), "ClusterCount", counts->clusters, "HealthyCount",
                   counts->healthy, "Problems", report->problems, "Clusters", clusters);
 
     for (size_t i = 0; i < json_array_size(report->problems); i++) {
@@ -421,7 +422,7 @@ void v1_site_status(struct http_request *request)
     struct buffer out = {0};
     struct http_chunk chunk = {.out = &out};
 
-    if (replica_has_state(v1_of(request)->replica)) {
+    if (consensus_has_state(v1_of(request)->consensus)) {
         http_read_start(request, &(struct http_read_spec){.chunk = status_chunk});
         return;
     }

@@ -68,8 +68,8 @@ struct snapshot_request {
     int rc;
     struct errmsg err;
     /* Fields for saving. */
-    struct replica_read read;
-    struct replica_freshness freshness;
+    struct consensus_read read;
+    struct consensus_freshness freshness;
     struct raft_configuration configuration;
     struct snapshot_meta meta;
     struct buffer servers; /* the Raft servers as a JSON array */
@@ -191,7 +191,7 @@ static void snapshot_save(struct snapshot_request *snapshot)
 static uint64_t restore_bytes_max(const struct snapshot_request *snapshot)
 {
     const uint64_t limit =
-        SNAPSHOT_STATE_BYTES_MAX_FACTOR * replica_state_limit(snapshot->v1->replica);
+        SNAPSHOT_STATE_BYTES_MAX_FACTOR * consensus_state_limit(snapshot->v1->consensus);
     const uint64_t disk_bytes =
         volume_measure(snapshot->v1->spool_dir).free_bytes / SNAPSHOT_DISK_DIVISOR;
 
@@ -223,7 +223,7 @@ static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step
 {
     snapshot->step = step;
     snapshot->work.data = snapshot;
-    replica_store_hold(snapshot->v1->replica);
+    consensus_store_hold(snapshot->v1->consensus);
     /* This fails only for a missing callback. */
     (void)uv_queue_work(snapshot->v1->loop, &snapshot->work, snapshot_on_work, snapshot_work_done);
 }
@@ -311,17 +311,17 @@ static struct restore_proposal *restore_find(struct snapshot_request *snapshot,
     return NULL;
 }
 
-static void restore_on_proposed(void *context, enum replica_error error,
+static void restore_on_proposed(void *context, enum consensus_error error,
                                 const struct command_result *result)
 {
     struct restore_proposal *proposal = context;
     struct snapshot_request *snapshot = proposal->snapshot;
 
     proposal->state = PROPOSAL_FREE;
-    if (error != REPLICA_OK && snapshot->retries++ < SNAPSHOT_RETRIES_MAX) {
+    if (error != CONSENSUS_OK && snapshot->retries++ < SNAPSHOT_RETRIES_MAX) {
         proposal->state = PROPOSAL_FAILED;
-    } else if (error != REPLICA_OK) {
-        restore_fail(snapshot, replica_strerror(error));
+    } else if (error != CONSENSUS_OK) {
+        restore_fail(snapshot, consensus_strerror(error));
     } else if (result->status == COMMAND_REFUSED) {
         restore_fail(snapshot, result->error.text);
     } else if (snapshot->proposed == COMMAND_RESTORE_FINISH) {
@@ -359,15 +359,15 @@ static void restore_send(struct restore_proposal *proposal)
     }
     proposal->state = PROPOSAL_PENDING;
     if (snapshot->proposed != COMMAND_RESTORE_FINISH) {
-        replica_propose(snapshot->v1->replica, command, restore_on_proposed, proposal);
+        consensus_propose(snapshot->v1->consensus, command, restore_on_proposed, proposal);
         return;
     }
     if (!snapshot->request->cancelled) {
         origin = http_journal_origin(snapshot->request);
     }
     origin.kind = JOURNAL_STATE_RESTORED;
-    replica_propose_journaled(snapshot->v1->replica, command, &origin, restore_on_proposed,
-                              proposal);
+    consensus_propose_journaled(snapshot->v1->consensus, command, &origin, restore_on_proposed,
+                                proposal);
 }
 
 /* Proposes the command for `step`, with snapshot->records as its data. */
@@ -531,7 +531,7 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
 static void snapshot_work_done(uv_work_t *work, int status)
 {
     struct snapshot_request *snapshot = work->data;
-    struct replica *replica = snapshot->v1->replica;
+    struct consensus *consensus = snapshot->v1->consensus;
 
     (void)status;
     if (snapshot->next_save != NULL) {
@@ -539,7 +539,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
     } else if (snapshot->step == STEP_SAVE) {
         snapshot->v1->last_save = NULL;
     }
-    replica_store_release(replica);
+    consensus_store_release(consensus);
     if (snapshot->step == STEP_READ) {
         restore_on_read(snapshot);
     } else if (snapshot->rc != SNAPSHOT_OK) {
@@ -584,21 +584,21 @@ static struct snapshot_request *snapshot_new(struct http_request *request)
     return snapshot;
 }
 
-static void snapshot_on_fresh(void *context, enum replica_error error,
-                              const struct replica_freshness *freshness)
+static void snapshot_on_fresh(void *context, enum consensus_error error,
+                              const struct consensus_freshness *freshness)
 {
     struct snapshot_request *snapshot = context;
 
-    if (error != REPLICA_OK) {
-        snapshot_reply_error(snapshot, replica_strerror(error));
+    if (error != CONSENSUS_OK) {
+        snapshot_reply_error(snapshot, consensus_strerror(error));
         return;
     }
-    if (!replica_configuration(snapshot->v1->replica, &snapshot->configuration)) {
+    if (!consensus_configuration(snapshot->v1->consensus, &snapshot->configuration)) {
         snapshot_reply_error(snapshot, "a Raft configuration change is in progress, try again");
         return;
     }
     snapshot->freshness = *freshness;
-    backup_put_servers(&snapshot->servers, snapshot->v1->replica);
+    backup_put_servers(&snapshot->servers, snapshot->v1->consensus);
     /* A save briefly needs a copy of the state in memory, so only one runs at a time. */
     if (snapshot->v1->last_save == NULL) {
         snapshot_start(snapshot, STEP_SAVE);
@@ -641,9 +641,9 @@ static void snapshot_handle(struct http_request *request)
         snapshot->saves = true;
         snapshot->acl_restrictions = acl_restrictions(&snapshot->v1->config->acl);
         snapshot->exporter = format.size > 0 ? consul_export : NULL;
-        replica_read(v1_of(request)->replica, &snapshot->read,
-                     http_has_param(request, "stale") ? REPLICA_STALE : REPLICA_DEFAULT,
-                     snapshot_on_fresh, snapshot);
+        consensus_read(v1_of(request)->consensus, &snapshot->read,
+                       http_has_param(request, "stale") ? CONSENSUS_STALE : CONSENSUS_DEFAULT,
+                       snapshot_on_fresh, snapshot);
         return;
     }
     snapshot->spool = http_spool_take(request);

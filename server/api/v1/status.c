@@ -14,20 +14,20 @@ static void status_leader(struct http_request *request)
     if (!http_check_common(request, 0)) {
         return;
     }
-    replica_leader_address(v1_of(request)->replica, address, sizeof(address));
+    consensus_leader_address(v1_of(request)->consensus, address, sizeof(address));
     json_put_string(&json, slice_from_text(address));
     http_reply_json_take(request, &json);
 }
 
 static void status_peers(struct http_request *request)
 {
-    struct replica_peer peers[STATUS_PEERS_MAX];
+    struct consensus_peer peers[STATUS_PEERS_MAX];
     struct buffer json = {0};
 
     if (!http_check_common(request, 0)) {
         return;
     }
-    size_t count = replica_peers(v1_of(request)->replica, peers, STATUS_PEERS_MAX);
+    size_t count = consensus_peers(v1_of(request)->consensus, peers, STATUS_PEERS_MAX);
 
     count = count < STATUS_PEERS_MAX ? count : STATUS_PEERS_MAX;
     buffer_append_char(&json, '[');

@@ -452,9 +452,9 @@ static void txn_on_applied(struct http_request *request, const struct command_re
 /* Completes the response to a read-only transaction. */
 static void txn_chunk_end(const struct http_request *request, struct http_chunk *chunk)
 {
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
-    replica_freshness(v1_of(request)->replica, &freshness);
+    consensus_freshness(v1_of(request)->consensus, &freshness);
     json_member_u64(chunk->out, "Index", 0);
     json_member_u64(chunk->out, "LastContact", freshness.last_contact_ms * NS_PER_MS);
     json_member_bool(chunk->out, "KnownLeader", freshness.known_leader);

@@ -50,7 +50,7 @@ struct v1 {
     const struct certificate_report *certificates;
     const struct backup_status *backup; /* NULL on a client agent */
     struct store *store;
-    struct replica *replica;
+    struct consensus *consensus;
     struct router *router; /* the connections to other datacenters; NULL on a client agent */
     struct membership *membership;
     struct wan *wan; /* the WAN pool; NULL on a client agent */

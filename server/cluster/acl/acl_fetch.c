@@ -10,7 +10,7 @@
 #include "server/base/wall.h"
 #include "server/cluster/acl/acl_difference.h"
 #include "server/cluster/forward/router.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "server/state/commands/restore.h"
 
 enum {
@@ -449,7 +449,7 @@ static void fetch_send(struct acl_fetch *fetch)
 
 /* --- storing --- */
 
-static void fetch_on_stored(void *context, enum replica_error error,
+static void fetch_on_stored(void *context, enum consensus_error error,
                             const struct command_result *result)
 {
     struct acl_fetch *fetch = context;
@@ -461,10 +461,10 @@ static void fetch_on_stored(void *context, enum replica_error error,
         acl_fetch_cancel(fetch);
         return;
     }
-    if (error != REPLICA_OK || result->status != COMMAND_DONE) {
-        fetch_fail(
-            fetch, ACL_REPLICATION_FAILING, "cannot store the records: ",
-            slice_from_text(error != REPLICA_OK ? replica_strerror(error) : result->error.text));
+    if (error != CONSENSUS_OK || result->status != COMMAND_DONE) {
+        fetch_fail(fetch, ACL_REPLICATION_FAILING, "cannot store the records: ",
+                   slice_from_text(error != CONSENSUS_OK ? consensus_strerror(error)
+                                                         : result->error.text));
     } else if (result->ok && store_read_begin(fetch->options.store, &txn) == STORE_OK) {
         if (restore_index_offset(&txn, &offset) == STORE_OK) {
             fetch->result.local_index = result->index + offset;
@@ -498,8 +498,9 @@ static void fetch_store_next(struct acl_fetch *fetch)
     }
     fetch->proposing = true;
     /* The replica rejects an empty command, which reports the lack of memory. */
-    replica_propose(fetch->options.replica, command.failed ? SLICE_EMPTY : buffer_slice(&command),
-                    fetch_on_stored, fetch);
+    consensus_propose(fetch->options.consensus,
+                      command.failed ? SLICE_EMPTY : buffer_slice(&command), fetch_on_stored,
+                      fetch);
     buffer_deinit(&command);
 }
 

@@ -31,7 +31,7 @@ struct acl_fetch;
 struct acl_fetch_options {
     const struct config *config;
     struct store *store;
-    struct replica *replica;
+    struct consensus *consensus;
     struct router *router;
 };
 

@@ -7,7 +7,7 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/cluster/forward/router.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 
 #define REPLICATION_LOG "agent.server.replication.acl"
 
@@ -82,13 +82,13 @@ static void watches_start(struct acl_replicator *replication, const struct acl_f
 
 /* --- status --- */
 
-static void status_on_stored(void *context, enum replica_error error,
+static void status_on_stored(void *context, enum consensus_error error,
                              const struct command_result *result)
 {
     struct acl_replicator *replication = context;
 
     (void)result;
-    if (error != REPLICA_OK) { /* The next round stores it again. */
+    if (error != CONSENSUS_OK) { /* The next round stores it again. */
         replication->report_due_ms = 0;
         replication->due = true;
     }
@@ -144,8 +144,8 @@ static void status_update(struct acl_replicator *replication, const struct acl_f
         return;
     }
     command_encode_acl_status(&command, status);
-    replica_propose(replication->options.fetch.replica, buffer_slice(&command), status_on_stored,
-                    replication);
+    consensus_propose(replication->options.fetch.consensus, buffer_slice(&command),
+                      status_on_stored, replication);
     buffer_deinit(&command);
 }
 
@@ -236,7 +236,7 @@ void acl_replicator_tick(struct acl_replicator *replication)
     uint64_t index;
 
     if (!acl_is_secondary(options->fetch.config) ||
-        !replica_leads_with_state(options->fetch.replica)) {
+        !consensus_leads_with_state(options->fetch.consensus)) {
         acl_replicator_stop(replication);
         return;
     }

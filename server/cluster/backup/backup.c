@@ -162,7 +162,7 @@ static json_t *helper_owner(const struct backup *backup)
     for (char *at = node; *at != '\0'; at++) {
         *at = isalnum((unsigned char)*at) || *at == '-' || *at == '.' ? *at : '_';
     }
-    uuid_format(replica_cluster_id(backup->options.replica), cluster);
+    uuid_format(consensus_cluster_id(backup->options.consensus), cluster);
     return json_sprintf("%s-%.8s", node, cluster);
 }
 
@@ -204,10 +204,10 @@ static void helper_start(struct backup *backup)
 
 /* --- the archive --- */
 
-void backup_put_servers(struct buffer *out, const struct replica *replica)
+void backup_put_servers(struct buffer *out, const struct consensus *consensus)
 {
-    struct replica_peer peers[RAFT_SERVERS_MAX];
-    const size_t count = replica_peers(replica, peers, RAFT_SERVERS_MAX);
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_peers(consensus, peers, RAFT_SERVERS_MAX);
 
     buffer_append_char(out, '[');
     for (size_t i = 0; i < count; i++) {
@@ -262,7 +262,7 @@ static void archive_on_worked(uv_work_t *work, int status)
     (void)status; /* The work is never cancelled. */
     backup->working = false;
     buffer_deinit(&backup->archive.servers);
-    replica_store_release(backup->options.replica);
+    consensus_store_release(backup->options.consensus);
     if (backup->freed) {
         backup_free(backup);
     } else if (backup->archive.fd >= 0) {
@@ -275,23 +275,23 @@ static void archive_on_worked(uv_work_t *work, int status)
 
 static void archive_start(struct backup *backup, uint64_t wall_ms)
 {
-    struct replica *replica = backup->options.replica;
+    struct consensus *consensus = backup->options.consensus;
     struct backup_archive *archive = &backup->archive;
 
-    if (replica_lag_ms(replica) > BACKUP_LAG_MS_MAX ||
-        !replica_configuration(replica, &archive->configuration)) {
+    if (consensus_lag_ms(consensus) > BACKUP_LAG_MS_MAX ||
+        !consensus_configuration(consensus, &archive->configuration)) {
         if (backup->status.overdue && backup->status.error[0] == '\0') {
             backup_fail(backup, SLICE_LITERAL("this server has no leader or is behind"));
         }
         return;
     }
-    archive->store = replica_store(replica);
+    archive->store = consensus_store(consensus);
     archive->acl_restrictions = acl_restrictions(&backup->options.config->acl);
     archive->time_ms = wall_ms;
-    backup_put_servers(&archive->servers, replica);
+    backup_put_servers(&archive->servers, consensus);
     random_bytes(&backup->spread, sizeof(backup->spread));
     backup->working = true;
-    replica_store_hold(replica);
+    consensus_store_hold(consensus);
     /* This fails only for a missing callback. */
     (void)uv_queue_work(backup->options.loop, &backup->work, archive_on_work, archive_on_worked);
 }
@@ -362,7 +362,7 @@ void backup_tick(struct backup *backup)
     if (backup->listed &&
         (status->last_ms == 0 || status->age_ms + early_ms >= status->interval_ms)) {
         archive_start(backup, wall_ms);
-    } else if (!backup->listed && !uuid_is_zero(replica_cluster_id(backup->options.replica))) {
+    } else if (!backup->listed && !uuid_is_zero(consensus_cluster_id(backup->options.consensus))) {
         /* The schedule continues from the newest file, so that restarts do not use up `retain`. */
         helper_start(backup);
     }

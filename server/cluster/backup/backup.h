@@ -14,13 +14,13 @@
 #include "server/base/metrics.h"
 #include "server/cluster/backup/backup_status.h"
 #include "server/config/config.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 
 /* All pointers are borrowed until backup_free. */
 struct backup_options {
     uv_loop_t *loop;
     const struct config *config; /* A reload may change its backup settings at any time. */
-    struct replica *replica;
+    struct consensus *consensus;
     struct metrics *metrics;
     const char *spool_dir; /* the directory for temporary files */
 };
@@ -34,11 +34,11 @@ const struct backup_status *backup_status(const struct backup *backup);
 /* Starts the work that is due, and updates the status and the metrics. Call it about once a
  * second. */
 void backup_tick(struct backup *backup);
-/* Abandons a backup in progress and frees the schedule. Call it before replica_stop, which waits
+/* Abandons a backup in progress and frees the schedule. Call it before consensus_stop, which waits
  * for the worker thread. Accepts NULL. */
 void backup_free(struct backup *backup);
 
 /* Appends the Raft servers in hashicorp/raft's JSON format, for archive_cluster.servers. */
-void backup_put_servers(struct buffer *out, const struct replica *replica);
+void backup_put_servers(struct buffer *out, const struct consensus *consensus);
 
 #endif

@@ -40,7 +40,7 @@ struct tie_facts {
     struct slice leader_key, member;
 };
 
-/* Implements replica_agent_is_silent. If the callback is NULL, no agent is silent. */
+/* Implements consensus_agent_is_silent. If the callback is NULL, no agent is silent. */
 struct tie_silence {
     bool (*is_silent)(void *context, struct slice node);
     void *context;

@@ -8,7 +8,7 @@
  * The agent switches to another server when the current one fails, leaves or stops responding. The
  * caller supplies the list of servers, which comes from gossip.
  *
- * Each server reports whether it is fit to serve (replica_fitness). While the current server is
+ * Each server reports whether it is fit to serve (consensus_fitness). While the current server is
  * unfit, the agent connects to the others. It moves to the first that is fit, and takes along all
  * waiting requests that are safe to repeat. If no server is fit, the agent uses an unfit one.
  *

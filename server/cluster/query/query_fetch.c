@@ -7,8 +7,8 @@
 #include "kv/catalog/primary.h"
 #include "server/cluster/forward/router.h"
 #include "server/cluster/query/query.h"
+#include "server/consensus/consensus.h"
 #include "server/net/http/http_writer.h"
-#include "server/replica/replica.h"
 #include "server/state/commands/command.h"
 
 /* Maximum size of a service's records that another datacenter returns for a prepared query. */
@@ -114,9 +114,9 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
  * instances in any mirror yet, so nothing is lost by reporting it as gone. */
 static bool has_leader(const struct query_fetch_options *options)
 {
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
-    replica_freshness(options->replica, &freshness);
+    consensus_freshness(options->consensus, &freshness);
     return freshness.known_leader;
 }
 

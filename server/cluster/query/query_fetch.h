@@ -9,7 +9,7 @@
 struct query_fetch_options {
     const struct config *config;
     struct store *store;
-    struct replica *replica;
+    struct consensus *consensus;
     struct router *router;
 };
 

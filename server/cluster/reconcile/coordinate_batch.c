@@ -8,8 +8,8 @@
 
 #include "server/base/handle.h"
 #include "server/base/log.h"
+#include "server/consensus/consensus.h"
 #include "server/gossip/pool.h"
-#include "server/replica/replica.h"
 
 #define COORDINATE_LOG "agent.server.coordinate"
 
@@ -22,7 +22,7 @@ enum {
 
 /* The coordinate updates that have been collected since the last write to the Raft log. */
 struct coordinate_batch {
-    struct replica *replica;
+    struct consensus *consensus;
     uv_timer_t timer;
     size_t count;
     struct {
@@ -34,14 +34,14 @@ struct coordinate_batch {
 
 /* --- Batching --- */
 
-static void coordinates_on_proposed(void *context, enum replica_error error,
+static void coordinates_on_proposed(void *context, enum consensus_error error,
                                     const struct command_result *result)
 {
     (void)context;
     (void)result;
-    if (error != REPLICA_OK) {
+    if (error != CONSENSUS_OK) {
         log_write(LOG_WARN, COORDINATE_LOG, "failed to store coordinate updates: %s",
-                  replica_strerror(error));
+                  consensus_strerror(error));
     }
 }
 
@@ -64,8 +64,8 @@ static void coordinates_on_timer(uv_timer_t *timer)
         buffer_clear(&command);
         command_encode_coordinates(&command, buffer_slice(&batch));
         if (!command.failed && !batch.failed && !record.failed) {
-            replica_propose(coordinates->replica, buffer_slice(&command), coordinates_on_proposed,
-                            NULL);
+            consensus_propose(coordinates->consensus, buffer_slice(&command),
+                              coordinates_on_proposed, NULL);
         }
     }
     coordinates->count = 0;
@@ -85,12 +85,12 @@ void coordinate_batch_free(struct coordinate_batch *coordinates)
     uv_close((uv_handle_t *)&coordinates->timer, handle_free_data);
 }
 
-struct coordinate_batch *coordinate_batch_new(uv_loop_t *loop, struct replica *replica)
+struct coordinate_batch *coordinate_batch_new(uv_loop_t *loop, struct consensus *consensus)
 {
     struct coordinate_batch *coordinates = calloc(1, sizeof(*coordinates));
 
     if (coordinates != NULL) {
-        coordinates->replica = replica;
+        coordinates->consensus = consensus;
         (void)uv_timer_init(loop, &coordinates->timer); /* This cannot fail. */
         coordinates->timer.data = coordinates;
     }

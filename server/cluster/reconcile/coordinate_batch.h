@@ -9,11 +9,11 @@
 #include "server/gossip/membership.h"
 #include "server/state/tables/coordinate.h"
 
-struct replica;
+struct consensus;
 
 /* Creates the queue that collects coordinate updates and writes them to the Raft log every few
  * seconds. The caller frees it with coordinate_batch_free. Returns NULL when out of memory. */
-struct coordinate_batch *coordinate_batch_new(uv_loop_t *loop, struct replica *replica);
+struct coordinate_batch *coordinate_batch_new(uv_loop_t *loop, struct consensus *consensus);
 /* Discards pending updates and frees the queue once libuv has closed its timer. Accepts NULL. */
 void coordinate_batch_free(struct coordinate_batch *coordinates);
 /* Queues a copy of an update, replacing any earlier one for the same node. Returns false when out

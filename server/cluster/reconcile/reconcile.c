@@ -11,8 +11,8 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/metrics.h"
+#include "server/consensus/consensus.h"
 #include "server/gossip/membership.h"
-#include "server/replica/replica.h"
 #include "server/state/commands/catalog_register.h"
 #include "server/state/commands/command.h"
 #include "server/state/tables/acl.h"
@@ -24,7 +24,7 @@ struct reconcile_proposal {
     LIST_ENTRY(reconcile_proposal) entry;
 };
 
-static void reconcile_on_done(void *context, enum replica_error error,
+static void reconcile_on_done(void *context, enum consensus_error error,
                               const struct command_result *result)
 {
     struct reconcile_proposal *proposal = context;
@@ -34,10 +34,10 @@ static void reconcile_on_done(void *context, enum replica_error error,
         free(proposal);
         return;
     }
-    if (error != REPLICA_OK || result->status == COMMAND_REFUSED) {
+    if (error != CONSENSUS_OK || result->status == COMMAND_REFUSED) {
         log_write(LOG_WARN, "agent.leader",
                   "failed to reconcile a member, will retry: error=\"%s\"",
-                  error != REPLICA_OK ? replica_strerror(error) : result->error.text);
+                  error != CONSENSUS_OK ? consensus_strerror(error) : result->error.text);
     }
     LIST_REMOVE(proposal, entry);
     free(proposal);
@@ -61,8 +61,8 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
     proposal->reconcile = reconcile;
     LIST_INSERT_HEAD(&reconcile->proposals, proposal, entry);
     reconcile->in_flight++;
-    replica_propose_journaled(reconcile->options.replica, buffer_slice(command), origin,
-                              reconcile_on_done, proposal);
+    consensus_propose_journaled(reconcile->options.consensus, buffer_slice(command), origin,
+                                reconcile_on_done, proposal);
 }
 
 /* Builds the journal entry that records a member's new status. For a failed member, the entry also
@@ -84,8 +84,8 @@ static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
         const struct member *member = membership_at(membership, i);
 
         if (slice_equal_nocase(slice_from_text(member->name), name)) {
-            (void)replica_failure_reporters(reconcile->options.replica, &member->id, &voters,
-                                            reporters);
+            (void)consensus_failure_reporters(reconcile->options.consensus, &member->id, &voters,
+                                              reporters);
             entry.text[JOURNAL_REPORTERS] = buffer_slice(reporters);
             entry.text[JOURNAL_DETAIL] =
                 slice_from_text(member->server_port != 0 ? "server" : "agent");
@@ -158,7 +158,7 @@ static int reconcile_compare_ids(const void *left, const void *right)
     return memcmp(left, right, UUID_BYTES);
 }
 
-/* Sorts the 16-byte member ids in `ids` and removes duplicates, as replica_report_failures
+/* Sorts the 16-byte member ids in `ids` and removes duplicates, as consensus_report_failures
  * requires. */
 static void reconcile_sort_ids(struct buffer *ids)
 {
@@ -190,8 +190,8 @@ static bool reconcile_knows(void *context, const struct uuid *id)
  * for example. */
 static bool reconcile_hears_leader(const struct reconcile *reconcile)
 {
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_peers(reconcile->options.consensus, peers, CONSENSUS_HEALTH_MAX);
 
     for (size_t i = 0; i < count; i++) {
         struct uuid id;
@@ -209,8 +209,8 @@ static bool reconcile_hears_leader(const struct reconcile *reconcile)
  * servers is dead, the majority needs this server's report, even if it has just restarted. */
 static void reconcile_add_absent_servers(struct reconcile *reconcile, struct buffer *ids)
 {
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_peers(reconcile->options.consensus, peers, CONSENSUS_HEALTH_MAX);
     struct uuid id;
 
     for (size_t i = 0; i < count; i++) {
@@ -227,7 +227,7 @@ static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, 
 {
     /* Only followers try to join the unknown nodes here. The leader already does that when it
      * compares the members with the catalog. */
-    const bool seeks = !replica_is_leader(reconcile->options.replica);
+    const bool seeks = !consensus_is_leader(reconcile->options.consensus);
     const struct reconcile_scan input = {.now_ms = now_ms,
                                          .orphans = &reconcile->scanned,
                                          .context = reconcile,
@@ -268,7 +268,7 @@ static void reconcile_report_failures(struct reconcile *reconcile, uint64_t now_
     reconcile_add_orphans(reconcile, now_ms, &ids);
     if (!ids.failed) {
         reconcile_sort_ids(&ids);
-        replica_report_failures(reconcile->options.replica, buffer_slice(&ids));
+        consensus_report_failures(reconcile->options.consensus, buffer_slice(&ids));
     }
     buffer_deinit(&ids);
 }
@@ -288,7 +288,7 @@ static bool reconcile_is_live(void *context, const struct catalog_node *node)
 {
     struct reconcile *reconcile = context;
     const uint64_t now_ms = uv_now(reconcile->options.loop);
-    uint64_t live_ms = REPLICA_AGENT_LIVE_MS;
+    uint64_t live_ms = CONSENSUS_AGENT_LIVE_MS;
     struct uuid id;
 
     if (!uuid_parse(node->id, &id)) {
@@ -296,7 +296,7 @@ static bool reconcile_is_live(void *context, const struct catalog_node *node)
     }
     const struct member *member = membership_find(reconcile->options.membership, &id);
     const uint64_t heard_ms =
-        replica_agent_contact(reconcile->options.replica, node->name, &id).heard_ms;
+        consensus_agent_contact(reconcile->options.consensus, node->name, &id).heard_ms;
 
     /* Gossip that a later heartbeat has refuted is no evidence, and a short loss of the connection
      * alone must not fail a node. */
@@ -306,7 +306,7 @@ static bool reconcile_is_live(void *context, const struct catalog_node *node)
     }
     /* A server that has just started may not have heard from every agent yet. */
     const bool live = (heard_ms != 0 && duration_since_ms(heard_ms, now_ms) < live_ms) ||
-                      duration_since_ms(reconcile->started_ms, now_ms) < REPLICA_AGENT_LIVE_MS;
+                      duration_since_ms(reconcile->started_ms, now_ms) < CONSENSUS_AGENT_LIVE_MS;
 
     if (live) {
         reconcile_doubt(reconcile);
@@ -317,22 +317,22 @@ static bool reconcile_is_live(void *context, const struct catalog_node *node)
 static bool reconcile_is_synced(void *context, const struct catalog_node *node)
 {
     const struct reconcile *reconcile = context;
-    struct replica_contact contact = {0};
+    struct consensus_contact contact = {0};
     struct uuid id;
 
     if (uuid_parse(node->id, &id)) {
-        contact = replica_agent_contact(reconcile->options.replica, node->name, &id);
+        contact = consensus_agent_contact(reconcile->options.consensus, node->name, &id);
     }
     return contact.steady && duration_since_ms(contact.heard_ms, uv_now(reconcile->options.loop)) <
-                                 REPLICA_AGENT_LIVE_MS;
+                                 CONSENSUS_AGENT_LIVE_MS;
 }
 
 static bool reconcile_is_peer(const struct reconcile *reconcile, const struct member *member,
                               const char *id)
 {
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
-    char address[REPLICA_ADDRESS_BYTES];
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_peers(reconcile->options.consensus, peers, CONSENSUS_HEALTH_MAX);
+    char address[CONSENSUS_ADDRESS_BYTES];
 
     link_endpoint(address, sizeof(address), member->address, member->server_port);
     for (size_t i = 0; i < count; i++) {
@@ -355,7 +355,8 @@ static bool reconcile_is_reported(void *context, const struct catalog_node *node
     if (!uuid_parse(node->id, &id)) {
         return false;
     }
-    const size_t count = replica_failure_reporters(reconcile->options.replica, &id, &voters, NULL);
+    const size_t count =
+        consensus_failure_reporters(reconcile->options.consensus, &id, &voters, NULL);
 
     return count > voters / 2;
 }
@@ -395,8 +396,8 @@ static void reconcile_evaluate_member(struct reconcile *reconcile, const struct 
         .leave_ends_sessions = limits->leave_ends_sessions,
     };
 
-    evidence.reporters =
-        replica_failure_reporters(reconcile->options.replica, &member->id, &evidence.voters, NULL);
+    evidence.reporters = consensus_failure_reporters(reconcile->options.consensus, &member->id,
+                                                     &evidence.voters, NULL);
     const struct reconcile_decision decision = reconcile_evaluate(&evidence);
 
     out->status = decision.status;
@@ -411,12 +412,12 @@ static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn
 {
     const struct reconcile_findings findings = {
         .context = reconcile, .say = reconcile_on_difference, .seek = reconcile_seek};
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    struct slice server_ids[REPLICA_HEALTH_MAX];
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    struct slice server_ids[CONSENSUS_HEALTH_MAX];
 
     view->server_ids = server_ids;
-    view->server_count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
-    assert(view->server_count <= REPLICA_HEALTH_MAX);
+    view->server_count = consensus_peers(reconcile->options.consensus, peers, CONSENSUS_HEALTH_MAX);
+    assert(view->server_count <= CONSENSUS_HEALTH_MAX);
     for (size_t i = 0; i < view->server_count; i++) {
         server_ids[i] = slice_from_text(peers[i].id);
     }
@@ -488,7 +489,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
 /* Returns whether this server is the leader and has no commands in flight. */
 static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
 {
-    if (!replica_leads_with_state(reconcile->options.replica)) {
+    if (!consensus_leads_with_state(reconcile->options.consensus)) {
         if (reconcile->leader_since_ms != 0) {
             reconcile_orphans_deinit(&reconcile->orphans);
         }
@@ -514,7 +515,7 @@ static void reconcile_dismiss_removed(const struct reconcile *reconcile)
         const struct member *member = membership_at(membership, i);
 
         if (member->status == MEMBER_FAILED &&
-            replica_member_is_removed(reconcile->options.replica, member)) {
+            consensus_member_is_removed(reconcile->options.consensus, member)) {
             (void)membership_force_leave(membership, slice_from_text(member->name), false);
         }
     }

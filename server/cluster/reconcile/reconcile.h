@@ -18,7 +18,7 @@ struct acl_settings;
 struct member;
 struct membership;
 struct metrics;
-struct replica;
+struct consensus;
 
 enum {
     /* Interval at which the gossip members are compared with the catalog if no event triggers a
@@ -46,7 +46,7 @@ struct reconcile_limits {
 /* Options for reconcile_start(). Everything is borrowed until reconcile_stop(). */
 struct reconcile_options {
     uv_loop_t *loop;
-    struct replica *replica;
+    struct consensus *consensus;
     struct membership *membership;
     struct store *store;
     struct metrics *metrics;

@@ -66,15 +66,15 @@ bool contact_sends_heartbeats(const struct daemon *daemon)
     return daemon->config->acl.enabled || agent_has_ties(daemon->agent);
 }
 
-enum replica_agent_state contact_state(const struct daemon *daemon)
+enum consensus_agent_state contact_state(const struct daemon *daemon)
 {
     /* A host that has lost its address must not keep that address in DNS. */
     if (daemon->leaving ||
         (!daemon->behind_nat && address_is_foreign(daemon->config->advertise_addr))) {
-        return REPLICA_AGENT_LEAVING;
+        return CONSENSUS_AGENT_LEAVING;
     }
     if (member_tag(membership_at(daemon->membership, 0), MEMBER_TAG_UNSYNCED).size > 0) {
-        return REPLICA_AGENT_UNSYNCED;
+        return CONSENSUS_AGENT_UNSYNCED;
     }
-    return REPLICA_AGENT_SYNCED;
+    return CONSENSUS_AGENT_SYNCED;
 }

@@ -4,8 +4,8 @@
 /* What both roles need to stay in contact with the servers, whatever gossip says. */
 
 #include "server/cluster/forward/upstream.h"
+#include "server/consensus/consensus.h"
 #include "server/daemon/daemon.h"
-#include "server/replica/replica.h"
 
 /* The sources of servers. Each includes those before it. */
 enum contact_sources { CONTACT_CONFIRMED, CONTACT_GOSSIP, CONTACT_SAVED };
@@ -14,7 +14,7 @@ enum contact_sources { CONTACT_CONFIRMED, CONTACT_GOSSIP, CONTACT_SAVED };
 void contact_set_servers(struct upstream *upstream, const struct membership *membership,
                          enum contact_sources sources);
 /* Returns what this agent says about itself in a heartbeat. */
-enum replica_agent_state contact_state(const struct daemon *daemon);
+enum consensus_agent_state contact_state(const struct daemon *daemon);
 /* Returns true if the agent sends heartbeats. With ACLs, they protect its node from forged gossip.
  * On a database host, their end tells the other agents to ask Patroni. */
 bool contact_sends_heartbeats(const struct daemon *daemon);

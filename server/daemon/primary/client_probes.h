@@ -11,7 +11,7 @@
 #include "server/agent/agent.h"
 #include "server/cluster/forward/upstream.h"
 #include "server/config/config.h"
-#include "server/replica/primary/early_probe.h"
+#include "server/consensus/primary/early_probe.h"
 
 struct client_probe {
     uint64_t target_id;
@@ -27,7 +27,7 @@ struct client_probes {
     uv_timer_t timer;
     bool wanted;
     struct upstream_call *call; /* the report in progress, or NULL */
-    uint64_t stamp;             /* from the server's last response; see replica_exchange_probes */
+    uint64_t stamp;             /* from the server's last response; see consensus_exchange_probes */
     struct client_probe probes[EARLY_CLUSTERS_MAX];
     size_t count;
 };

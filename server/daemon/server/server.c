@@ -19,8 +19,8 @@ static void server_on_member(void *context, const struct member *member)
     struct server *server = context;
 
     reconcile_member_changed(&server->reconcile, member);
-    replica_member_changed(server->replica, member);
-    replica_members_changed(server->replica);
+    consensus_member_changed(server->consensus, member);
+    consensus_members_changed(server->consensus);
     server_delegate_members_changed(&server->delegate);
     /* The rest scans all members. A client agent matters to it only if it may have taken the name
      * of a Consul server. */
@@ -68,7 +68,7 @@ static void server_on_sweep(void *context)
 static void server_on_leader_changed(void *context)
 {
     struct server *server = context;
-    const bool leads = replica_is_leader(server->replica);
+    const bool leads = consensus_is_leader(server->consensus);
 
     reconcile_soon(&server->reconcile);
     /* Make the local agent compare its services and checks with the catalog. If this server has
@@ -104,7 +104,7 @@ static void server_on_nodes_changed(struct watch *watch)
     server_watch_nodes(server);
 }
 
-static struct replica_limits server_replica_limits(const struct config *config)
+static struct consensus_limits server_consensus_limits(const struct config *config)
 {
     enum { CHECK_MS_MIN = 5 * 1000, CHECK_MS_MAX = 60 * 1000 };
     uint64_t check_ms = 2 * (uint64_t)config->reloadable.raft_snapshot_interval_ms;
@@ -114,11 +114,11 @@ static struct replica_limits server_replica_limits(const struct config *config)
     } else if (check_ms > CHECK_MS_MAX) {
         check_ms = CHECK_MS_MAX;
     }
-    return (struct replica_limits){.check_interval_ms = check_ms,
-                                   .snapshot_threshold = config->reloadable.raft_snapshot_threshold,
-                                   .snapshot_interval_ms =
-                                       config->reloadable.raft_snapshot_interval_ms,
-                                   .trailing_logs = config->reloadable.raft_trailing_logs};
+    return (struct consensus_limits){
+        .check_interval_ms = check_ms,
+        .snapshot_threshold = config->reloadable.raft_snapshot_threshold,
+        .snapshot_interval_ms = config->reloadable.raft_snapshot_interval_ms,
+        .trailing_logs = config->reloadable.raft_trailing_logs};
 }
 
 static struct reconcile_limits server_reconcile_limits(const struct config *config)
@@ -132,7 +132,7 @@ static void server_on_acl_changed(void *context)
 {
     struct server *server = context;
 
-    acl_restrict(&server->daemon.config->acl, replica_acl_restrictions(server->replica));
+    acl_restrict(&server->daemon.config->acl, consensus_acl_restrictions(server->consensus));
     if (server->daemon.http != NULL) {
         http_server_acl_changed(server->daemon.http);
     }
@@ -150,10 +150,10 @@ static struct tls_context *server_check_tls(void *context)
     return server->daemon.agent == NULL ? NULL : agent_check_tls(server->daemon.agent);
 }
 
-static int server_open_replica(struct server *server, struct errmsg *err)
+static int server_open_consensus(struct server *server, struct errmsg *err)
 {
     const struct config *config = server->daemon.config;
-    const struct replica_options options = {
+    const struct consensus_options options = {
         .loop = server->daemon.loop,
         .self = daemon_identity(&server->daemon),
         .bind_addr = config->bind_addr,
@@ -168,7 +168,7 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .disk_stall_timeout_ms = config->disk_stall_timeout_ms,
         .state_bytes_max = config->state_bytes_max,
         .autopilot = config->autopilot,
-        .limits = server_replica_limits(config),
+        .limits = server_consensus_limits(config),
         .acl_restrictions = acl_restrictions(&config->acl),
         .trust = &server->daemon.trust,
         .watches = server->watches,
@@ -180,19 +180,19 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .on_acl_changed = server_on_acl_changed,
         .context = server,
     };
-    const int rc = replica_open(&options, &server->replica, err);
+    const int rc = consensus_open(&options, &server->consensus, err);
 
     if (rc == 0) {
         struct config *running = server->daemon.config;
 
-        server->store = replica_store(server->replica);
+        server->store = consensus_store(server->consensus);
         server->acl_lookups.options = (struct acl_fetch_options){.config = config,
                                                                  .store = server->store,
-                                                                 .replica = server->replica,
+                                                                 .consensus = server->consensus,
                                                                  .router = server->router};
         server->daemon.v1.acl_lookups = &server->acl_lookups;
         server->acl.adopts = !running->acl.enabled;
-        acl_restrict(&running->acl, replica_acl_restrictions(server->replica));
+        acl_restrict(&running->acl, consensus_acl_restrictions(server->consensus));
         running->dns.restricted = running->acl.enabled;
     }
     return rc;
@@ -211,7 +211,7 @@ static bool server_gate(void *context, struct http_request *request)
 static int server_start_http(struct server *server, struct errmsg *err)
 {
     struct http_options options = {.store = server->store,
-                                   .replica = server->replica,
+                                   .consensus = server->consensus,
                                    .router = server->router,
                                    .watches = server->watches,
                                    .gate = server_gate,
@@ -219,23 +219,23 @@ static int server_start_http(struct server *server, struct errmsg *err)
                                    .find_token = acl_secondary_find_token};
 
     server->daemon.v1.router = server->router;
-    server->daemon.v1.coordinates = coordinate_batch_new(server->daemon.loop, server->replica);
+    server->daemon.v1.coordinates = coordinate_batch_new(server->daemon.loop, server->consensus);
     server->feed = feed_new(server->watches, server->daemon.config->datacenter);
     server->daemon.v1.subscriptions = subscriptions_new(server->feed);
     if (server->daemon.v1.coordinates == NULL || server->feed == NULL ||
         server->daemon.v1.subscriptions == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    feed_set_silence(server->feed, server_dns_silence(server->replica));
+    feed_set_silence(server->feed, server_dns_silence(server->consensus));
     const int rc = daemon_start_http(&server->daemon, &options, err);
 
     if (rc == 0) {
-        port_limit(replica_port(server->replica),
+        port_limit(consensus_port(server->consensus),
                    server->daemon.config->reloadable.rpc_conns_per_client_max);
-        http_server_serve_agents(server->daemon.http, replica_port(server->replica));
+        http_server_serve_agents(server->daemon.http, consensus_port(server->consensus));
         rpc_port_start(&server->rpc,
                        &(struct rpc_port_options){.config = server->daemon.config,
-                                                  .replica = server->replica,
+                                                  .consensus = server->consensus,
                                                   .http = server->daemon.http,
                                                   .migration = &server->migration,
                                                   .stopping = &server->daemon.stopping});
@@ -266,7 +266,7 @@ static void server_start_migration(struct server *server)
                                                      .trust = &daemon->trust,
                                                      .store = server->store,
                                                      .watches = server->watches,
-                                                     .replica = server->replica,
+                                                     .consensus = server->consensus,
                                                      .membership = daemon->membership,
                                                      .admission = &daemon->admission,
                                                      .wan = server->wan,
@@ -282,7 +282,7 @@ static void server_start_acl(struct server *server)
 {
     const struct server_acl_options options = {.loop = server->daemon.loop,
                                                .config = server->daemon.config,
-                                               .replica = server->replica,
+                                               .consensus = server->consensus,
                                                .watches = server->watches,
                                                .metrics = server->daemon.metrics,
                                                .lookups = &server->acl_lookups,
@@ -325,11 +325,11 @@ static int server_start_lookups(struct server *server, struct errmsg *err)
                                              .for_server = true};
 
     if (upstream_new(&options, &server->upstream, err) != 0 ||
-        server_dns_start(daemon, server->replica, server->watches, server->upstream, &server->dns,
+        server_dns_start(daemon, server->consensus, server->watches, server->upstream, &server->dns,
                          err) != 0) {
         return -1;
     }
-    server_delegate_start(&server->delegate, daemon, server->replica, server->upstream,
+    server_delegate_start(&server->delegate, daemon, server->consensus, server->upstream,
                           server->dns.remotes, server_on_relay);
     return 0;
 }
@@ -340,7 +340,7 @@ static int server_start_backup(struct server *server, struct errmsg *err)
 
     server->backup = backup_new(&(struct backup_options){.loop = daemon->loop,
                                                          .config = daemon->config,
-                                                         .replica = server->replica,
+                                                         .consensus = server->consensus,
                                                          .metrics = daemon->metrics,
                                                          .spool_dir = daemon->v1.spool_dir});
     if (server->backup == NULL) {
@@ -362,9 +362,9 @@ static int server_start(void *context, struct errmsg *err)
     if (server->router == NULL || watch_table_new(&server->watches) != 0) {
         return errmsg_set(err, -1, "out of memory");
     }
-    if (daemon_start_events(daemon, err) != 0 || server_open_replica(server, err) != 0 ||
-        daemon_start_membership(daemon, replica_cluster_id(server->replica), err) != 0 ||
-        replica_start(server->replica, daemon->membership, err) != 0) {
+    if (daemon_start_events(daemon, err) != 0 || server_open_consensus(server, err) != 0 ||
+        daemon_start_membership(daemon, consensus_cluster_id(server->consensus), err) != 0 ||
+        consensus_start(server->consensus, daemon->membership, err) != 0) {
         return -1;
     }
     daemon->v1.patroni = patroni_index_new(server->store, server->watches, &daemon->config->dns,
@@ -376,12 +376,12 @@ static int server_start(void *context, struct errmsg *err)
     server->report = (struct server_report){.config = daemon->config,
                                             .patroni = daemon->v1.patroni,
                                             .store = server->store,
-                                            .replica = server->replica,
+                                            .consensus = server->consensus,
                                             .membership = daemon->membership,
                                             .metrics = daemon->metrics};
     reconcile_start(&server->reconcile,
                     &(struct reconcile_options){.loop = daemon->loop,
-                                                .replica = server->replica,
+                                                .consensus = server->consensus,
                                                 .membership = daemon->membership,
                                                 .store = server->store,
                                                 .metrics = daemon->metrics,
@@ -390,7 +390,7 @@ static int server_start(void *context, struct errmsg *err)
                                                 .limits = server_reconcile_limits(daemon->config)});
     server->catalog = (struct server_catalog){.loop = daemon->loop,
                                               .config = daemon->config,
-                                              .replica = server->replica,
+                                              .consensus = server->consensus,
                                               .lookups = &server->acl_lookups};
     const struct agent_catalog catalog = server_catalog_of(&server->catalog);
 
@@ -402,7 +402,7 @@ static int server_start(void *context, struct errmsg *err)
                       daemon->config->node_name);
     server_ca_start(&server->ca, &(struct server_ca_options){.loop = daemon->loop,
                                                              .config = daemon->config,
-                                                             .replica = server->replica,
+                                                             .consensus = server->consensus,
                                                              .watches = server->watches,
                                                              .context = daemon,
                                                              .trust = daemon_trust_agents});
@@ -445,8 +445,8 @@ static void server_stop(void *context)
     server_report_deinit(&server->report);
     reconcile_stop(&server->reconcile);
     server_dns_stop(&server->dns);
-    if (server->replica != NULL) {
-        replica_stop(server->replica);
+    if (server->consensus != NULL) {
+        consensus_stop(server->consensus);
     }
     server_wan_stop(server);
     daemon_stop_membership(daemon);
@@ -463,9 +463,9 @@ static void server_stop(void *context)
     coordinate_batch_free(daemon->v1.coordinates);
     patroni_index_free(daemon->v1.patroni);
     daemon->v1.patroni = NULL;
-    if (server->replica != NULL) {
-        replica_free(server->replica);
-        server->replica = NULL;
+    if (server->consensus != NULL) {
+        consensus_free(server->consensus);
+        server->consensus = NULL;
         server->store = NULL;
     }
     watch_table_free(server->watches);
@@ -479,7 +479,7 @@ static void server_on_left(void *context)
     struct server *server = context;
 
     if (--server->leaves_pending == 0) {
-        replica_hand_over(server->replica, daemon_drain, &server->daemon);
+        consensus_hand_over(server->consensus, daemon_drain, &server->daemon);
     }
 }
 
@@ -490,13 +490,13 @@ static void server_heartbeat(struct server *server)
     struct buffer servers = {0};
 
     if (contact_sends_heartbeats(daemon)) {
-        replica_hear_agent(server->replica, slice_from_text(daemon->config->node_name),
-                           &daemon->node_id, contact_state(daemon));
+        consensus_hear_agent(server->consensus, slice_from_text(daemon->config->node_name),
+                             &daemon->node_id, contact_state(daemon));
     }
     if (!daemon->config->acl.enabled) {
         return;
     }
-    replica_put_servers(server->replica, &servers);
+    consensus_put_servers(server->consensus, &servers);
     if (servers.size > 0 && !servers.failed) {
         membership_confirm_servers(daemon->membership, buffer_slice(&servers));
     }
@@ -512,21 +512,21 @@ static void server_end(void *context)
         agent_retire(server->daemon.agent); /* It would register again through another server. */
         server->leaves_pending = 2;
         wan_leave(server->wan, server_on_left, server);
-        replica_leave(server->replica, server_on_left, server);
+        consensus_leave(server->consensus, server_on_left, server);
         http_server_check_fitness(server->daemon.http);
     } else {
-        replica_hand_over(server->replica, daemon_drain, &server->daemon);
+        consensus_hand_over(server->consensus, daemon_drain, &server->daemon);
     }
 }
 
 static void server_reload(void *context, const struct config *config)
 {
     struct server *server = context;
-    const struct replica_limits limits = server_replica_limits(config);
+    const struct consensus_limits limits = server_consensus_limits(config);
 
     daemon_dns_reload(server->dns.dns, config);
-    replica_set_limits(server->replica, &limits);
-    port_limit(replica_port(server->replica), config->reloadable.rpc_conns_per_client_max);
+    consensus_set_limits(server->consensus, &limits);
+    port_limit(consensus_port(server->consensus), config->reloadable.rpc_conns_per_client_max);
     const struct reconcile_limits reconcile_limits = server_reconcile_limits(config);
     reconcile_set_limits(&server->reconcile, &reconcile_limits);
 }
@@ -546,7 +546,7 @@ static void server_on_credentials(void *context, bool redial)
 static void server_tick(void *context, uint64_t elapsed_ms)
 {
     struct server *server = context;
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     server_acl_tick(&server->acl);
     server_heartbeat(server);
@@ -561,7 +561,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     wan_routes_tick(&server->wan_routes, elapsed_ms);
     server_migration_tick(&server->migration);
     server_report_tick(&server->report, elapsed_ms);
-    replica_freshness(server->replica, &freshness);
+    consensus_freshness(server->consensus, &freshness);
     server->rpc.was_led |= freshness.known_leader;
 }
 

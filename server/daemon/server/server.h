@@ -14,6 +14,7 @@
 #include "server/cluster/backup/backup.h"
 #include "server/cluster/forward/router.h"
 #include "server/cluster/reconcile/reconcile.h"
+#include "server/consensus/consensus.h"
 #include "server/daemon/daemon.h"
 #include "server/daemon/primary/client_ties.h"
 #include "server/daemon/primary/server_ties.h"
@@ -25,13 +26,12 @@
 #include "server/daemon/server/server_report.h"
 #include "server/daemon/server/wan_routes.h"
 #include "server/gossip/wan.h"
-#include "server/replica/replica.h"
 
 struct server {
     struct daemon daemon;
     struct store *store; /* owned by the replica */
     struct watch_table *watches;
-    struct replica *replica;
+    struct consensus *consensus;
     struct router *router;     /* the connections to other datacenters */
     struct upstream *upstream; /* the connections to the other servers while this one is behind */
     struct server_delegate delegate;

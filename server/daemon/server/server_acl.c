@@ -7,7 +7,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/base/wall.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "server/state/tables/site_token.h"
 
 enum {
@@ -29,7 +29,8 @@ void server_acl_refresh(struct server_acl *acl)
     /* Schedule an immediate retry by server_acl_tick (1 is a time in the past). If the refresh
      * succeeds, the code below replaces this value. */
     acl->dns_due_ms = 1;
-    if (!acl->running || store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+    if (!acl->running ||
+        store_read_begin(consensus_store(acl->options.consensus), &txn) != STORE_OK) {
         return;
     }
     const struct config *config = acl->options.config;
@@ -87,23 +88,23 @@ static void acl_on_change(struct watch *watch)
 /* Proposes an ACL command to Raft. If memory runs out, the encoded command is truncated, and the
  * replica rejects it. */
 static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
-                        replica_propose_done done)
+                        consensus_propose_done done)
 {
     struct buffer command = {0};
 
     command_encode_acl(&command, verb, record);
-    replica_propose(acl->options.replica, buffer_slice(&command), done, acl);
+    consensus_propose(acl->options.consensus, buffer_slice(&command), done, acl);
     buffer_deinit(&command);
 }
 
-static void acl_on_initialized(void *context, enum replica_error error,
+static void acl_on_initialized(void *context, enum consensus_error error,
                                const struct command_result *result)
 {
     struct server_acl *acl = context;
 
     (void)result;
     acl->initializing = false;
-    acl->initialized = error == REPLICA_OK;
+    acl->initialized = error == CONSENSUS_OK;
     /* Log only on success, because a failed attempt is retried repeatedly. */
     if (acl->initialized) {
         log_write(LOG_INFO, "agent.server", "initializing acls");
@@ -116,7 +117,7 @@ static void acl_on_initialized(void *context, enum replica_error error,
 
 /* Called when a write that needs no response has completed. Errors are ignored, because
  * server_acl_refresh finds a missing policy. */
-static void acl_on_written(void *context, enum replica_error error,
+static void acl_on_written(void *context, enum consensus_error error,
                            const struct command_result *result)
 {
     (void)context;
@@ -130,7 +131,7 @@ static void acl_add_read_only(struct server_acl *acl)
     struct buffer rules = {0}, compiled = {0};
     struct acl_record policy;
     struct store_txn txn;
-    int rc = store_read_begin(replica_store(acl->options.replica), &txn);
+    int rc = store_read_begin(consensus_store(acl->options.consensus), &txn);
 
     if (rc == STORE_OK) {
         rc = acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &policy);
@@ -162,7 +163,7 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
-static void site_on_written(void *context, enum replica_error error,
+static void site_on_written(void *context, enum consensus_error error,
                             const struct command_result *result)
 {
     struct server_acl *acl = context;
@@ -170,7 +171,7 @@ static void site_on_written(void *context, enum replica_error error,
     /* A rejection is final until the ACLs change, and server_acl_refresh notices that. */
     (void)result;
     acl->site_writes--;
-    acl->site_unchecked |= error != REPLICA_OK;
+    acl->site_unchecked |= error != CONSENSUS_OK;
 }
 
 /* Stores the configured site key, unless it is stored or revoked. */
@@ -214,7 +215,7 @@ static void site_store(struct server_acl *acl)
     const struct config *config = acl->options.config;
     struct store_txn txn;
 
-    if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+    if (store_read_begin(consensus_store(acl->options.consensus), &txn) != STORE_OK) {
         return;
     }
     acl->site_unchecked = false;
@@ -235,17 +236,17 @@ static void reap_step(struct server_acl *acl);
 
 /* The next step follows as soon as the previous one has been applied, so tokens are removed as fast
  * as they can be created. A failure ends the search, and the next one finds the token again. */
-static void reap_on_deleted(void *context, enum replica_error error,
+static void reap_on_deleted(void *context, enum consensus_error error,
                             const struct command_result *result)
 {
     struct server_acl *acl = context;
 
     (void)result;
-    if (error != REPLICA_OK) {
+    if (error != CONSENSUS_OK) {
         buffer_deinit(&acl->reap_position);
     }
     if (--acl->reaping == 0 && acl->reap_position.size > 0 &&
-        replica_is_leader(acl->options.replica)) {
+        consensus_is_leader(acl->options.consensus)) {
         reap_step(acl);
     }
 }
@@ -266,7 +267,7 @@ static void reap_step(struct server_acl *acl)
     struct store_txn txn;
     unsigned groups = 0;
 
-    if (store_read_begin(replica_store(acl->options.replica), &txn) != STORE_OK) {
+    if (store_read_begin(consensus_store(acl->options.consensus), &txn) != STORE_OK) {
         return;
     }
     do {
@@ -305,7 +306,7 @@ void server_acl_tick(struct server_acl *acl)
         server_acl_refresh(acl);
     }
     acl_replicator_tick(&acl->replication);
-    if (!replica_is_leader(acl->options.replica) || !acl->options.config->acl.enabled) {
+    if (!consensus_is_leader(acl->options.consensus) || !acl->options.config->acl.enabled) {
         acl->initialized = false;
         return;
     }
@@ -314,7 +315,7 @@ void server_acl_tick(struct server_acl *acl)
     }
     if (!acl->initialized && !acl->initializing && !acl_is_secondary(acl->options.config)) {
         acl_initialize(acl);
-    } else if (replica_leads_with_state(acl->options.replica)) {
+    } else if (consensus_leads_with_state(acl->options.consensus)) {
         reap_tick(acl);
     }
 }

@@ -14,7 +14,7 @@
 struct server_acl_options {
     uv_loop_t *loop;
     const struct config *config;
-    struct replica *replica;
+    struct consensus *consensus;
     struct watch_table *watches;
     struct metrics *metrics;
     struct acl_lookups *lookups;

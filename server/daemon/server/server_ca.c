@@ -31,7 +31,7 @@ static void ca_refresh(struct server_ca *ca)
     ca->due_ms = 0;
     ca->watched = ca->watched || watch_add_prefix(ca->options.watches, &ca->watch,
                                                   STORE_TOPIC_AGENT_CA, SLICE_EMPTY) == 0;
-    if (store_read_begin(replica_store(ca->options.replica), &txn) != STORE_OK) {
+    if (store_read_begin(consensus_store(ca->options.consensus), &txn) != STORE_OK) {
         return;
     }
     const int rc = agent_cas_get(&txn, &cas);
@@ -62,7 +62,7 @@ static void ca_on_change(struct watch *watch)
     ca_refresh(ca);
 }
 
-static void ca_on_proposed(void *context, enum replica_error error,
+static void ca_on_proposed(void *context, enum consensus_error error,
                            const struct command_result *result)
 {
     struct server_ca *ca = context;
@@ -70,7 +70,7 @@ static void ca_on_proposed(void *context, enum replica_error error,
     (void)result;
     ca->proposing = false;
     ca->due_ms = 0;
-    if (error == REPLICA_OK) {
+    if (error == CONSENSUS_OK) {
         log_write(LOG_INFO, "agent.server", "created a CA for the certificates of client agents");
     }
 }
@@ -84,7 +84,7 @@ static void ca_encode(const struct server_ca *ca, const char *domain, struct age
     struct consul_ca present;
     struct store_txn txn;
 
-    if (store_read_begin(replica_store(ca->options.replica), &txn) != STORE_OK) {
+    if (store_read_begin(consensus_store(ca->options.consensus), &txn) != STORE_OK) {
         return;
     }
     if (agent_cas_get(&txn, &stored) == STORE_OK) {
@@ -114,7 +114,7 @@ static void ca_create(struct server_ca *ca)
     }
     if (command.size > 0 && !command.failed) {
         ca->proposing = true;
-        replica_propose(ca->options.replica, buffer_slice(&command), ca_on_proposed, ca);
+        consensus_propose(ca->options.consensus, buffer_slice(&command), ca_on_proposed, ca);
     }
     buffer_deinit(&certificate);
     buffer_deinit(&key);
@@ -130,7 +130,7 @@ void server_ca_tick(struct server_ca *ca)
         ca_refresh(ca);
     }
     if (ca->due_ms != 0 && !ca->usable && !ca->proposing &&
-        replica_leads_with_state(ca->options.replica)) {
+        consensus_leads_with_state(ca->options.consensus)) {
         ca_create(ca);
     }
 }

@@ -8,13 +8,13 @@
 
 #include "kv/watch.h"
 #include "server/config/config.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 
 /* All pointers are borrowed until server_ca_stop. */
 struct server_ca_options {
     uv_loop_t *loop;
     const struct config *config;
-    struct replica *replica;
+    struct consensus *consensus;
     struct watch_table *watches;
     void *context;
     /* Makes the TLS listeners trust the CAs in the PEM text `cas`. `change_ms` is the Unix time at

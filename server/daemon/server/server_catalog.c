@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "server/cluster/acl/acl_lookup.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/commands/validate.h"
 
@@ -15,7 +15,7 @@ struct server_catalog_fetch {
     struct server_catalog *catalog;
     char token[ACL_SECRET_BYTES_MAX + 1];
     struct caller caller;
-    struct replica_read read;
+    struct consensus_read read;
     struct agent_catalog_reader reader;
     struct buffer node;
 };
@@ -66,7 +66,7 @@ static int server_catalog_report(struct server_catalog_fetch *fetch)
     const struct agent_catalog_reader *reader = &fetch->reader;
     struct catalog_node node;
     struct store_txn txn;
-    int rc = store_read_begin(replica_store(fetch->catalog->replica), &txn);
+    int rc = store_read_begin(consensus_store(fetch->catalog->consensus), &txn);
 
     if (rc != STORE_OK) {
         return rc;
@@ -98,11 +98,11 @@ static void server_catalog_end(struct server_catalog_fetch *fetch, const char *f
     free(fetch);
 }
 
-static void server_catalog_on_read(void *context, enum replica_error error,
-                                   const struct replica_freshness *freshness)
+static void server_catalog_on_read(void *context, enum consensus_error error,
+                                   const struct consensus_freshness *freshness)
 {
     struct server_catalog_fetch *fetch = context;
-    const char *failure = error == REPLICA_OK ? NULL : replica_strerror(error);
+    const char *failure = error == CONSENSUS_OK ? NULL : consensus_strerror(error);
 
     (void)freshness;
     if (failure == NULL && server_catalog_report(fetch) != STORE_OK) {
@@ -136,8 +136,8 @@ static void server_catalog_fetch(void *context, struct slice node, bool stale,
         server_catalog_end(fetch, "out of memory");
         return;
     }
-    replica_read(catalog->replica, &fetch->read, stale ? REPLICA_STALE : REPLICA_DEFAULT,
-                 server_catalog_on_read, fetch);
+    consensus_read(catalog->consensus, &fetch->read, stale ? CONSENSUS_STALE : CONSENSUS_DEFAULT,
+                   server_catalog_on_read, fetch);
 }
 
 /* A catalog write whose result has not been reported yet. */
@@ -152,7 +152,7 @@ struct server_catalog_write {
 };
 
 static void server_catalog_report_write(struct server_catalog_write *write,
-                                        enum replica_error error,
+                                        enum consensus_error error,
                                         const struct command_result *result)
 {
     const agent_catalog_done done = write->done;
@@ -164,7 +164,7 @@ static void server_catalog_report_write(struct server_catalog_write *write,
     }
 }
 
-static void server_catalog_on_written(void *context, enum replica_error error,
+static void server_catalog_on_written(void *context, enum consensus_error error,
                                       const struct command_result *result)
 {
     server_catalog_report_write(context, error, result);
@@ -175,7 +175,7 @@ static void server_catalog_on_refused(uv_handle_t *handle)
 {
     struct server_catalog_write *write = handle->data;
 
-    server_catalog_on_written(write, REPLICA_OK, &write->refusal);
+    server_catalog_on_written(write, CONSENSUS_OK, &write->refusal);
 }
 
 /* Takes a command to the replica, or to the other server. If memory ran out, the command is
@@ -193,7 +193,7 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
 
     if (write == NULL) {
         /* The replica rejects an empty command, and the agent retries the write later. */
-        replica_propose(catalog->replica, SLICE_EMPTY, done, context);
+        consensus_propose(catalog->consensus, SLICE_EMPTY, done, context);
         return;
     }
     struct slice command = buffer_slice(encoded);
@@ -201,7 +201,7 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
     struct buffer guarded = {0};
     struct store_txn txn;
     struct caller caller;
-    int rc = store_read_begin(replica_store(catalog->replica), &txn);
+    int rc = store_read_begin(consensus_store(catalog->consensus), &txn);
 
     if (rc == STORE_OK) {
         struct permissions *permissions =
@@ -215,8 +215,8 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
         rc = validate_command(command, &result.error);
     }
     if (rc == 0) {
-        rc =
-            validate_feature_level(command, replica_feature_level(catalog->replica), &result.error);
+        rc = validate_feature_level(command, consensus_feature_level(catalog->consensus),
+                                    &result.error);
     }
     if (rc == VALIDATE_EINVAL) {
         result.status = COMMAND_REFUSED;
@@ -231,8 +231,8 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
                                                  slice_from_text(catalog->config->node_name)};
 
         command = guarded.size > 0 ? buffer_slice(&guarded) : command;
-        replica_propose_journaled(catalog->replica, rc == 0 ? command : SLICE_EMPTY, &origin,
-                                  server_catalog_on_written, write);
+        consensus_propose_journaled(catalog->consensus, rc == 0 ? command : SLICE_EMPTY, &origin,
+                                    server_catalog_on_written, write);
     } else {
         (void)uv_idle_init(catalog->loop, &write->handle); /* Cannot fail. */
         write->handle.data = write;
@@ -248,7 +248,7 @@ static const char *server_catalog_strerror(void *context, int error)
     if (error == CLIENT_EFAILED) {
         return catalog->relay.failure;
     }
-    return replica_strerror((enum replica_error)error);
+    return consensus_strerror((enum consensus_error)error);
 }
 
 void server_catalog_relay(struct server_catalog *catalog, struct upstream *upstream,
@@ -259,13 +259,13 @@ void server_catalog_relay(struct server_catalog *catalog, struct upstream *upstr
     for (struct server_catalog_fetch *fetch = LIST_FIRST(&catalog->fetches), *next; fetch != NULL;
          fetch = next) {
         next = LIST_NEXT(fetch, entry);
-        replica_read_cancel(catalog->replica, &fetch->read);
-        server_catalog_end(fetch, replica_strerror(REPLICA_ENOLEADER));
+        consensus_read_cancel(catalog->consensus, &fetch->read);
+        server_catalog_end(fetch, consensus_strerror(CONSENSUS_ENOLEADER));
     }
     /* A queued write must not overwrite a newer one when this server has a leader again. */
-    replica_write_withdraw(catalog->replica, server_catalog_on_written);
+    consensus_write_withdraw(catalog->consensus, server_catalog_on_written);
     while (!LIST_EMPTY(&catalog->writes)) {
-        server_catalog_report_write(LIST_FIRST(&catalog->writes), REPLICA_ELOST, NULL);
+        server_catalog_report_write(LIST_FIRST(&catalog->writes), CONSENSUS_ELOST, NULL);
     }
 }
 

@@ -9,14 +9,14 @@
 #include "server/state/commands/restore_history.h"
 
 struct acl_lookups;
-struct replica;
+struct consensus;
 
 /* What the agent inside a server needs to read and write the catalog through the server's replica.
  * All pointers are borrowed. The other members must be zeroed before the first use. */
 struct server_catalog {
     uv_loop_t *loop;
     const struct config *config;
-    struct replica *replica;
+    struct consensus *consensus;
     struct acl_lookups *lookups;
     struct restore_history restores;
     LIST_HEAD(, server_catalog_fetch) fetches;

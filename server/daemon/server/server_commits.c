@@ -28,7 +28,7 @@ static void commits_note_blocked(struct server_report *report, struct slice lead
                  [JOURNAL_DETAIL] = json_get_slice(commits, "Summary")}};
 
     if (cluster != NULL) {
-        replica_note(report->replica, &note);
+        consensus_note(report->consensus, &note);
     }
     json_decref(cluster);
     buffer_deinit(&json);
@@ -44,7 +44,7 @@ bool server_commits_follow(struct server_report *report, struct slice leader_key
 
     if (blocked == (open != NULL) || report->scan.view.outdated ||
         report->config->disable_journal || leader_key.size >= JOURNAL_TEXT_BYTES_MAX ||
-        replica_feature_level(report->replica) < FEATURE_LEVEL_0_8) {
+        consensus_feature_level(report->consensus) < FEATURE_LEVEL_0_8) {
         return false;
     }
     if (!blocked) {
@@ -54,7 +54,7 @@ bool server_commits_follow(struct server_report *report, struct slice leader_key
                                                     [JOURNAL_NODE] = json_get_slice(open, "Node"),
                                                     [JOURNAL_STATUS] = slice_from_text(outcome)}};
 
-        replica_note(report->replica, &note);
+        consensus_note(report->consensus, &note);
         return true;
     }
     const uint64_t now_ms = wall_now_ms();

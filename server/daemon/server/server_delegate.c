@@ -83,7 +83,7 @@ static void delegate_release_waiters(struct server_delegate *delegate)
 
 static void delegate_list_servers(struct server_delegate *delegate)
 {
-    upstream_set_cluster(delegate->upstream, replica_cluster_id(delegate->replica));
+    upstream_set_cluster(delegate->upstream, consensus_cluster_id(delegate->consensus));
     if (delegate->listed) {
         contact_set_servers(delegate->upstream, delegate->daemon->membership, CONTACT_GOSSIP);
     } else {
@@ -138,7 +138,7 @@ static void delegate_publish(struct server_delegate *delegate)
      * local clients return when the relaying ends. */
     if (delegate->state == DELEGATE_ON &&
         ((delegate->fit && !fit) || (delegate->relays && !delegate_has_source(delegate)))) {
-        replica_outdate_state(delegate->replica);
+        consensus_outdate_state(delegate->consensus);
     }
     delegate->fit = fit;
     if (delegate_has_source(delegate) || delegate->state == DELEGATE_STARTING) {
@@ -150,7 +150,7 @@ static void delegate_publish(struct server_delegate *delegate)
     if (delegate_has_source(delegate)) {
         remote_dns_prefetch_own(delegate->dns);
     }
-    replica_set_outpaced(delegate->replica, fit && delegate->state == DELEGATE_ON);
+    consensus_set_outpaced(delegate->consensus, fit && delegate->state == DELEGATE_ON);
     delegate_set_relays(delegate, delegate_has_source(delegate));
 }
 
@@ -181,7 +181,7 @@ static void delegate_on_tested(void *context, const struct upstream_response *re
     struct server_delegate *delegate = context;
 
     delegate->test = NULL;
-    if (response->status == 200 && replica_lag_ms(delegate->replica) >= DELEGATE_BEHIND_MS) {
+    if (response->status == 200 && consensus_lag_ms(delegate->consensus) >= DELEGATE_BEHIND_MS) {
         delegate_set_state(delegate, DELEGATE_ON);
     }
 }
@@ -196,14 +196,14 @@ static void delegate_test(struct server_delegate *delegate, uint64_t lag_ms)
     delegate->test = upstream_call(delegate->upstream, &test, delegate_on_tested, delegate);
 }
 
-static void delegate_on_confirmed(void *context, enum replica_error error,
-                                  const struct replica_freshness *freshness)
+static void delegate_on_confirmed(void *context, enum consensus_error error,
+                                  const struct consensus_freshness *freshness)
 {
     struct server_delegate *delegate = context;
 
     (void)freshness;
     delegate->confirming = false;
-    if (error == REPLICA_OK && replica_lag_ms(delegate->replica) < DELEGATE_CURRENT_MS) {
+    if (error == CONSENSUS_OK && consensus_lag_ms(delegate->consensus) < DELEGATE_CURRENT_MS) {
         delegate_set_state(delegate, DELEGATE_OFF);
     }
 }
@@ -214,8 +214,8 @@ static void delegate_confirm(struct server_delegate *delegate)
 {
     if (!delegate->confirming) {
         delegate->confirming = true;
-        replica_read(delegate->replica, &delegate->confirmation, REPLICA_DEFAULT,
-                     delegate_on_confirmed, delegate);
+        consensus_read(delegate->consensus, &delegate->confirmation, CONSENSUS_DEFAULT,
+                       delegate_on_confirmed, delegate);
     }
 }
 
@@ -245,7 +245,7 @@ void server_delegate_tick(struct server_delegate *delegate)
     if (delegate->daemon == NULL) {
         return;
     }
-    const uint64_t lag_ms = replica_lag_ms(delegate->replica);
+    const uint64_t lag_ms = consensus_lag_ms(delegate->consensus);
 
     if (delegate->state == DELEGATE_ON && lag_ms < DELEGATE_CURRENT_MS) {
         delegate_confirm(delegate);
@@ -284,7 +284,7 @@ static void delegate_on_connected(void *context)
 }
 
 void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
-                           struct replica *replica, struct upstream *upstream,
+                           struct consensus *consensus, struct upstream *upstream,
                            struct remote_dns *dns, void (*on_relay)(void *context, bool relays))
 {
     (void)uv_timer_init(daemon->loop, &out->timer); /* Cannot fail. */
@@ -292,7 +292,7 @@ void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
     out->timer.data = out;
     out->upstream = upstream;
     out->daemon = daemon;
-    out->replica = replica;
+    out->consensus = consensus;
     out->dns = dns;
     out->on_relay = on_relay;
     out->state = DELEGATE_STARTING;
@@ -308,14 +308,14 @@ void server_delegate_stop(struct server_delegate *delegate)
     }
     upstream_watch(delegate->upstream, NULL, NULL);
     if (delegate->state == DELEGATE_ON) {
-        replica_outdate_state(delegate->replica);
+        consensus_outdate_state(delegate->consensus);
     }
     delegate->state = DELEGATE_OFF;
     delegate->daemon = NULL;
     upstream_cancel(delegate->test);
     delegate->test = NULL;
     if (delegate->confirming) {
-        replica_read_cancel(delegate->replica, &delegate->confirmation);
+        consensus_read_cancel(delegate->consensus, &delegate->confirmation);
     }
     delegate_release_waiters(delegate);
     uv_close((uv_handle_t *)&delegate->timer, NULL);

@@ -9,8 +9,8 @@
 #include <sys/queue.h>
 
 #include "server/cluster/forward/upstream.h"
+#include "server/consensus/consensus.h"
 #include "server/daemon/daemon.h"
-#include "server/replica/replica.h"
 
 struct remote_dns;
 
@@ -23,7 +23,7 @@ enum delegate_state {
 
 struct server_delegate {
     struct daemon *daemon; /* NULL unless the module is running. */
-    struct replica *replica;
+    struct consensus *consensus;
     struct upstream *upstream; /* The other servers of this datacenter. */
     struct remote_dns *dns;    /* NULL if DNS is off. */
     enum delegate_state state;
@@ -32,12 +32,13 @@ struct server_delegate {
     bool closing;       /* libuv is still closing the handles of the last period of relaying. */
     uv_timer_t barrier; /* This handle is closed together with those, and then clears `closing`. */
     uint64_t starting_until_ms;
-    bool fit;                         /* The upstream has a fit server. */
-    uint64_t fit_ms;                  /* When the upstream last had a fit server. */
-    bool listed;                      /* The upstream has the list of servers. */
-    struct upstream_call *test;       /* The read that tests whether another server is current. */
-    bool confirming;                  /* `confirmation` is pending. */
-    struct replica_read confirmation; /* The read that proves that this server is current again. */
+    bool fit;                   /* The upstream has a fit server. */
+    uint64_t fit_ms;            /* When the upstream last had a fit server. */
+    bool listed;                /* The upstream has the list of servers. */
+    struct upstream_call *test; /* The read that tests whether another server is current. */
+    bool confirming;            /* `confirmation` is pending. */
+    struct consensus_read
+        confirmation; /* The read that proves that this server is current again. */
     LIST_HEAD(, delegate_waiter) waiters; /* The HTTP requests that wait during the start. */
     uv_timer_t timer;
 };
@@ -47,7 +48,7 @@ struct server_delegate {
  * server starts or stops relaying. `out` must be zeroed, and must stay valid until the event loop
  * ends. Cannot fail. */
 void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
-                           struct replica *replica, struct upstream *upstream,
+                           struct consensus *consensus, struct upstream *upstream,
                            struct remote_dns *dns, void (*on_relay)(void *context, bool relays));
 /* Evaluates the age of the store. Call it at each sweep of the replica. */
 void server_delegate_tick(struct server_delegate *delegate);

@@ -15,11 +15,11 @@ static void dns_tick(void *context, struct dns_server *responder)
 {
     struct server_dns *dns = context;
     const uint64_t now_ms = uv_hrtime() / NS_PER_MS; /* the DNS responder uses the same clock */
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     query_dns_refresh(&dns->queries);
     remote_dns_metrics(dns->remotes);
-    replica_freshness(dns->replica, &freshness);
+    consensus_freshness(dns->consensus, &freshness);
     /* Tell the DNS responder when the store was last known to be current, which is the time of the
      * last contact with a leader. If this server has never had a leader, last_contact_ms is 0, and
      * nothing is reported. */
@@ -28,15 +28,15 @@ static void dns_tick(void *context, struct dns_server *responder)
     }
 }
 
-static void dns_on_read(void *context, enum replica_error error,
-                        const struct replica_freshness *freshness)
+static void dns_on_read(void *context, enum consensus_error error,
+                        const struct consensus_freshness *freshness)
 {
     struct server_dns *dns = context;
 
     /* A successful read in the default consistency mode means that the store is up to date. */
     (void)freshness;
     dns->reading = false;
-    daemon_dns_confirmed(dns->dns, error == REPLICA_OK);
+    daemon_dns_confirmed(dns->dns, error == CONSENSUS_OK);
 }
 
 static void dns_confirm(void *context)
@@ -44,17 +44,17 @@ static void dns_confirm(void *context)
     struct server_dns *dns = context;
 
     dns->reading = true;
-    replica_read(dns->replica, &dns->read, REPLICA_DEFAULT, dns_on_read, dns);
+    consensus_read(dns->consensus, &dns->read, CONSENSUS_DEFAULT, dns_on_read, dns);
 }
 
-static bool dns_is_silent(void *replica, struct slice node)
+static bool dns_is_silent(void *consensus, struct slice node)
 {
-    return replica_agent_is_silent(replica, node);
+    return consensus_agent_is_silent(consensus, node);
 }
 
-struct tie_silence server_dns_silence(struct replica *replica)
+struct tie_silence server_dns_silence(struct consensus *consensus)
 {
-    return (struct tie_silence){.is_silent = dns_is_silent, .context = replica};
+    return (struct tie_silence){.is_silent = dns_is_silent, .context = consensus};
 }
 
 static struct doubt_source dns_describe(void *context)
@@ -65,9 +65,9 @@ static struct doubt_source dns_describe(void *context)
     if (remote_dns_uses_own(dns->remotes, &mirror)) {
         return doubt_source_of_mirror(mirror);
     }
-    return (struct doubt_source){.store = replica_store(dns->replica),
-                                 .in_contact = replica_fitness(dns->replica) == REPLICA_FIT,
-                                 .silence = server_dns_silence(dns->replica)};
+    return (struct doubt_source){.store = consensus_store(dns->consensus),
+                                 .in_contact = consensus_fitness(dns->consensus) == CONSENSUS_FIT,
+                                 .silence = server_dns_silence(dns->consensus)};
 }
 
 static void dns_on_replaced(struct watch_observer *observer)
@@ -83,8 +83,9 @@ static void dns_on_change(struct watch_observer *observer, enum store_topic topi
     }
 }
 
-int server_dns_start(struct daemon *daemon, struct replica *replica, struct watch_table *watches,
-                     struct upstream *upstream, struct server_dns *out, struct errmsg *err)
+int server_dns_start(struct daemon *daemon, struct consensus *consensus,
+                     struct watch_table *watches, struct upstream *upstream, struct server_dns *out,
+                     struct errmsg *err)
 {
     if (daemon->config->dns_port < 0) {
         return 0;
@@ -94,8 +95,8 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct watc
         .config = daemon->config, .router = daemon->v1.router, .lookups = daemon->v1.acl_lookups};
 
     agent.router = daemon->v1.router;
-    agent.replica = replica;
-    agent.store = replica_store(replica);
+    agent.consensus = consensus;
+    agent.store = consensus_store(consensus);
     out->remotes = remote_dns_new(&agent);
     if (out->remotes == NULL) {
         return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
@@ -103,8 +104,9 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct watc
     if (!remote_dns_add_own(out->remotes, upstream)) {
         return errmsg_set(err, -1, "out of memory");
     }
-    const struct daemon_dns_source source = {.store = replica_store(replica),
-                                             .absent = out->standby || !replica_has_state(replica),
+    const struct daemon_dns_source source = {.store = consensus_store(consensus),
+                                             .absent =
+                                                 out->standby || !consensus_has_state(consensus),
                                              .queries = query_dns_start(&out->queries, &queries),
                                              .remotes = remote_dns_source(out->remotes),
                                              .tick_ms = FRESH_MS,
@@ -114,7 +116,7 @@ int server_dns_start(struct daemon *daemon, struct replica *replica, struct watc
                                              .describe = dns_describe};
 
     out->daemon = daemon;
-    out->replica = replica;
+    out->consensus = consensus;
     out->watches = watches;
     out->observer =
         (struct watch_observer){.on_change = dns_on_change, .on_replaced = dns_on_replaced};
@@ -127,7 +129,7 @@ void server_dns_sweep(struct server_dns *dns)
     struct dns_server *responder = daemon_dns_server(dns->dns);
 
     if (responder != NULL) {
-        dns_server_set_absent(responder, dns->standby || !replica_has_state(dns->replica));
+        dns_server_set_absent(responder, dns->standby || !consensus_has_state(dns->consensus));
     }
     daemon_dns_tick(dns->dns);
 }
@@ -135,7 +137,7 @@ void server_dns_sweep(struct server_dns *dns)
 void server_dns_stop(struct server_dns *dns)
 {
     if (dns->reading) {
-        replica_read_cancel(dns->replica, &dns->read);
+        consensus_read_cancel(dns->consensus, &dns->read);
         dns->reading = false;
     }
     if (dns->watches != NULL) {

@@ -8,19 +8,19 @@
 #include "kv/watch.h"
 #include "server/agent/mirror/remote_dns.h"
 #include "server/cluster/query/query_dns.h"
+#include "server/consensus/consensus.h"
 #include "server/daemon/daemon_dns.h"
-#include "server/replica/replica.h"
 
 struct server_dns {
     struct daemon_dns *dns;     /* NULL if DNS is off */
     struct remote_dns *remotes; /* NULL if DNS is off */
     struct daemon *daemon;
-    struct replica *replica;
+    struct consensus *consensus;
     struct watch_table *watches; /* NULL unless `observer` is in use */
     struct watch_observer observer;
     /* A read that completes once the leader has confirmed that this server's store is up to date.
      * It is pending while `reading` is true. */
-    struct replica_read read;
+    struct consensus_read read;
     bool standby; /* The store is only a copy of Consul's, so DNS must not use it. */
     bool reading;
     struct query_dns queries;
@@ -29,10 +29,11 @@ struct server_dns {
 /* Starts DNS unless ports.dns is off. `upstream` leads to the other servers. The arguments are
  * borrowed. Returns 0, or -1 with `err` set. `out` must be zeroed and must not move until
  * server_dns_stop, which must be called even after a failure. */
-int server_dns_start(struct daemon *daemon, struct replica *replica, struct watch_table *watches,
-                     struct upstream *upstream, struct server_dns *out, struct errmsg *err);
-/* Returns the source of the fact TIE_UNHEARD. It borrows `replica`. */
-struct tie_silence server_dns_silence(struct replica *replica);
+int server_dns_start(struct daemon *daemon, struct consensus *consensus,
+                     struct watch_table *watches, struct upstream *upstream, struct server_dns *out,
+                     struct errmsg *err);
+/* Returns the source of the fact TIE_UNHEARD. It borrows `consensus`. */
+struct tie_silence server_dns_silence(struct consensus *consensus);
 /* Cancels any pending read and stops DNS. Does nothing if DNS was not started. */
 void server_dns_stop(struct server_dns *dns);
 /* Reports to the DNS threads whether they may use the store. Call it at each sweep of the replica,

@@ -22,16 +22,16 @@ enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 10
 
 static void server_log_leaderless(const struct server_report *report)
 {
-    struct replica_peer peers[RAFT_SERVERS_MAX];
-    const size_t count = replica_peers(report->replica, peers, RAFT_SERVERS_MAX);
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_peers(report->consensus, peers, RAFT_SERVERS_MAX);
     struct buffer missing = {0};
     char since[WALL_TEXT_BYTES];
     size_t voters = 0, here = 0;
 
-    if (replica_has_unusable_files(report->replica)) {
+    if (consensus_has_unusable_files(report->consensus)) {
         return; /* The other servers may have a leader, and the replica logs the real problem. */
     }
-    for (const struct replica_peer *peer = peers; peer < peers + count; peer++) {
+    for (const struct consensus_peer *peer = peers; peer < peers + count; peer++) {
         voters += peer->voter;
         here += peer->voter && peer->connected;
         if (peer->voter && !peer->connected) {
@@ -143,7 +143,7 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     struct patroni_scan *scan = &report->scan;
     uint64_t version = 0;
     bool done = false;
-    int rc = replica_leads_with_state(report->replica) ? STORE_OK : STORE_ENOTFOUND;
+    int rc = consensus_leads_with_state(report->consensus) ? STORE_OK : STORE_ENOTFOUND;
 
     report->scan_age_ms += elapsed_ms;
     if (rc == STORE_OK && scan->index == NULL) {
@@ -177,12 +177,12 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
 
 void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 {
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     history_update(&report->history, report->store); /* The scan relies on it. */
     server_scan_patroni(report, elapsed_ms);
-    replica_freshness(report->replica, &freshness);
-    const uint64_t lag_ms = replica_lag_ms(report->replica);
+    consensus_freshness(report->consensus, &freshness);
+    const uint64_t lag_ms = consensus_lag_ms(report->consensus);
 
     /* The lag is unknown until the store has been current once, and while it cannot be written. */
     patroni_index_set_age(report->patroni,
@@ -230,8 +230,8 @@ bool server_report_loss(struct server_report *report, const char *ip, double rat
         const struct slice name = slice_from_text(member->name);
 
         if (strcmp(member->address, ip) == 0 && server_node_has_session(report, name)) {
-            replica_note(
-                report->replica,
+            consensus_note(
+                report->consensus,
                 &(struct journal_entry){
                     .kind = JOURNAL_SERVER_UNREACHABLE,
                     .since_ms = wall_now_ms() - period_ms,

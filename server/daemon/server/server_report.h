@@ -4,10 +4,10 @@
 /* What a server reports to the log, the metrics and the journal without being asked. */
 
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/explain/history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
-#include "server/replica/replica.h"
 
 enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_COUNT };
 
@@ -16,7 +16,7 @@ struct server_report {
     const struct config *config;
     struct patroni_index *patroni;
     struct store *store;
-    struct replica *replica;
+    struct consensus *consensus;
     const struct membership *membership;
     struct metrics *metrics;
     struct history history;

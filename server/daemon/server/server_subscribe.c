@@ -26,7 +26,7 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
 {
     const struct subscribe_options options = {.loop = server->daemon.loop,
                                               .store = server->store,
-                                              .replica = server->replica,
+                                              .consensus = server->consensus,
                                               .router = server->router,
                                               .watches = server->watches,
                                               .feed = server->feed,
@@ -41,6 +41,6 @@ int server_subscribe_start(struct server *server, struct errmsg *err)
     if (server->subscribe == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    port_serve(replica_port(server->replica), PORT_BYTE_GRPC, subscribe_on_connection, server);
+    port_serve(consensus_port(server->consensus), PORT_BYTE_GRPC, subscribe_on_connection, server);
     return 0;
 }

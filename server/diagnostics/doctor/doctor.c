@@ -7,8 +7,8 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
-#include "server/replica/replica.h"
 
 enum {
     STEP_MS = 1, /* The event loop serves other work between two steps. */
@@ -88,10 +88,10 @@ static void round_deinit(struct doctor_round *round)
 static void round_begin(struct doctor *doctor)
 {
     struct doctor_round *round = &doctor->round;
-    struct replica *replica = doctor->options.replica;
+    struct consensus *consensus = doctor->options.consensus;
 
     *round = (struct doctor_round){.options = &doctor->options,
-                                   .current = replica_fitness(replica) == REPLICA_FIT,
+                                   .current = consensus_fitness(consensus) == CONSENSUS_FIT,
                                    .roles = json_object(),
                                    .tokens = json_object(),
                                    .names = json_object()};

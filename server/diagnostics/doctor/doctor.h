@@ -37,15 +37,15 @@ struct doctor;
 struct config;
 struct membership;
 struct patroni_index;
-struct replica;
-struct replica_vitals;
+struct consensus;
+struct consensus_vitals;
 struct router;
 
 /* All pointers are borrowed until doctor_free. */
 struct doctor_options {
     uv_loop_t *loop;
     const struct config *config;
-    struct replica *replica;
+    struct consensus *consensus;
     struct membership *membership;
     struct router *router;
     struct patroni_index *patroni;
@@ -83,7 +83,7 @@ void doctor_put_result(const struct doctor *doctor, const struct caller *caller,
  * the servers and members. It asks no host, and does not read the store. */
 void doctor_put_quick(const struct doctor *doctor, const struct caller *caller, struct buffer *out);
 /* Returns how many more of these servers can fail without a loss of quorum. It can be negative. */
-int doctor_spare_servers(const struct replica_vitals *servers, size_t count);
+int doctor_spare_servers(const struct consensus_vitals *servers, size_t count);
 
 /* --- the requests of hosts; `ticket` is untrusted --- */
 

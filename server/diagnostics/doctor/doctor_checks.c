@@ -4,8 +4,8 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
-#include "server/replica/replica.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
 
@@ -125,7 +125,7 @@ bool doctor_checks_step(struct doctor_round *round)
 {
     struct store_txn txn;
     struct catalog_scan scan;
-    int rc = store_read_begin(replica_store(round->options->replica), &txn);
+    int rc = store_read_begin(consensus_store(round->options->consensus), &txn);
 
     if (rc != STORE_OK) {
         return doctor_store_failed(round, rc);

@@ -8,10 +8,10 @@
 #include "server/base/version.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
-#include "server/replica/replica.h"
 
 enum {
     HOSTS_MAX = 4096, /* Further members are not asked. */
@@ -30,7 +30,7 @@ enum {
 /* --- asking --- */
 
 /* Returns true if the member is in the Raft configuration, and is not responding. */
-static bool server_is_silent(const struct replica_vitals *servers, size_t count,
+static bool server_is_silent(const struct consensus_vitals *servers, size_t count,
                              const struct member *member)
 {
     for (size_t i = 0; i < count; i++) {
@@ -62,9 +62,9 @@ void doctor_hosts_begin(struct doctor_round *round, const json_t *only)
 {
     const struct membership *membership = round->options->membership;
     const size_t count = membership_count(membership);
-    struct replica_vitals servers[REPLICA_HEALTH_MAX];
+    struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
     const size_t server_count =
-        replica_vitals(round->options->replica, servers, REPLICA_HEALTH_MAX);
+        consensus_vitals(round->options->consensus, servers, CONSENSUS_HEALTH_MAX);
 
     round->hosts = calloc(count < HOSTS_MAX ? count : HOSTS_MAX, sizeof(*round->hosts));
     for (size_t i = 0; i < count; i++) {
@@ -75,7 +75,7 @@ void doctor_hosts_begin(struct doctor_round *round, const json_t *only)
             (only != NULL && json_object_get(only, member->name) == NULL)) {
             continue;
         }
-        if (replica_member_is_removed(round->options->replica, member)) {
+        if (consensus_member_is_removed(round->options->consensus, member)) {
             doctor_add(&round->findings, DOCTOR_HOST_REMOVED,
                        (struct doctor_subject){.node = member->name}, "%s", "");
         } else if (!member_can_report(member)) {
@@ -319,11 +319,11 @@ static const json_t *servers_usual_value(const struct doctor_round *round, const
     const json_t *usual = NULL;
     size_t usual_count = 0;
 
-    for (size_t i = 0; i < round->host_count && i < REPLICA_HEALTH_MAX; i++) {
+    for (size_t i = 0; i < round->host_count && i < CONSENSUS_HEALTH_MAX; i++) {
         const json_t *value = json_object_get(round->hosts[i].settings, name);
         size_t count = 0;
 
-        for (size_t k = 0; k < round->host_count && k < REPLICA_HEALTH_MAX; k++) {
+        for (size_t k = 0; k < round->host_count && k < CONSENSUS_HEALTH_MAX; k++) {
             count += json_equal(value, json_object_get(round->hosts[k].settings, name)) != 0;
         }
         if (count > usual_count) {

@@ -9,8 +9,8 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
-#include "server/replica/replica.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "session/session.h"
@@ -343,7 +343,7 @@ static int clusters_check(struct doctor_round *round)
     struct reader reader =
         reader_from(slice_from(queue.data + round->clusters_at, queue.size - round->clusters_at));
     struct store_txn txn;
-    const int rc = store_read_begin(replica_store(round->options->replica), &txn);
+    const int rc = store_read_begin(consensus_store(round->options->consensus), &txn);
 
     if (rc != STORE_OK) {
         return rc;
@@ -388,7 +388,7 @@ bool doctor_names_step(struct doctor_round *round)
     }
     config.restricted = false;
     config.a_record_limit = 0;
-    struct dns_peek *peek = dns_peek_new(&config, replica_store(round->options->replica), NULL);
+    struct dns_peek *peek = dns_peek_new(&config, consensus_store(round->options->consensus), NULL);
 
     if (peek == NULL) {
         return doctor_store_failed(round, STORE_ENOMEM);

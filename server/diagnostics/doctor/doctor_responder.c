@@ -16,10 +16,10 @@
 #include "server/base/wall.h"
 #include "server/cluster/forward/upstream.h"
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
-#include "server/replica/replica.h"
 
 enum {
     SESSIONS_MAX = 16,
@@ -193,7 +193,7 @@ static void session_check_token(struct doctor_session *session)
 /* Such a server answers from another one, so its own store says nothing about its answers. */
 static bool is_unfit_server(const struct doctor_responder *responder)
 {
-    return responder->replica != NULL && replica_fitness(responder->replica) != REPLICA_FIT;
+    return responder->consensus != NULL && consensus_fitness(responder->consensus) != CONSENSUS_FIT;
 }
 
 /* Returns true if each word of `found` is a word of `expected`. A host may limit the number of

@@ -14,7 +14,7 @@
 struct config;
 struct dns_server;
 struct membership;
-struct replica;
+struct consensus;
 struct trust;
 
 /* The caller sets the members up to `settings`, and zeroes the rest. The pointers are borrowed
@@ -24,8 +24,8 @@ struct doctor_responder {
     const struct config *config;
     const struct trust *trust;
     struct membership *membership;
-    struct replica *replica; /* NULL on a client agent */
-    struct dns_server *dns;  /* NULL if DNS is off */
+    struct consensus *consensus; /* NULL on a client agent */
+    struct dns_server *dns;      /* NULL if DNS is off */
     void *context;
     /* The first begins the measurements that `inspect` needs. The report waits while the second
      * returns true, which it must do for at most a few seconds. */

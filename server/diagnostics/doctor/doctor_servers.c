@@ -6,9 +6,9 @@
 #include "kv/util/units.h"
 #include "server/cluster/forward/router.h"
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/gossip/membership.h"
-#include "server/replica/replica.h"
 #include "server/state/tables/autopilot.h"
 
 enum {
@@ -20,10 +20,10 @@ enum {
 
 static const struct doctor_subject site = {0};
 
-static void check_server(struct doctor_findings *findings, const struct replica_vitals *server,
+static void check_server(struct doctor_findings *findings, const struct consensus_vitals *server,
                          uint64_t newest_index)
 {
-    const struct replica_condition *condition = &server->condition;
+    const struct consensus_condition *condition = &server->condition;
     const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
     const struct doctor_subject subject = {.node = name};
 
@@ -59,14 +59,14 @@ static void check_server(struct doctor_findings *findings, const struct replica_
     }
 }
 
-static void check_versions(struct doctor_findings *findings, const struct replica_vitals *servers,
+static void check_versions(struct doctor_findings *findings, const struct consensus_vitals *servers,
                            size_t count)
 {
     struct buffer list = {0};
     const char *first = NULL;
     bool mixed = false;
 
-    for (const struct replica_vitals *server = servers; server < servers + count; server++) {
+    for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
         const char *version = server->condition.version;
 
         if (server->heard && version[0] != '\0') {
@@ -83,11 +83,11 @@ static void check_versions(struct doctor_findings *findings, const struct replic
     buffer_deinit(&list);
 }
 
-int doctor_spare_servers(const struct replica_vitals *servers, size_t count)
+int doctor_spare_servers(const struct consensus_vitals *servers, size_t count)
 {
     int voters = 0, working = 0;
 
-    for (const struct replica_vitals *server = servers; server < servers + count; server++) {
+    for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
         voters += server->peer.voter;
         working += server->peer.voter && server->heard && !server->cut_off &&
                    !server->catching_up && !server->condition.disk_stalled;
@@ -106,16 +106,16 @@ static void add_no_cluster(const struct membership *membership, struct doctor_fi
 }
 
 static void check_quorum(const struct doctor_options *options, struct doctor_findings *findings,
-                         const struct replica_vitals *servers, size_t count)
+                         const struct consensus_vitals *servers, size_t count)
 {
     size_t voters = 0;
     bool led = false;
 
-    for (const struct replica_vitals *server = servers; server < servers + count; server++) {
+    for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
         voters += server->peer.voter;
         led = led || server->peer.leader;
     }
-    if (replica_has_unusable_files(options->replica)) {
+    if (consensus_has_unusable_files(options->consensus)) {
         /* This server takes no part in Raft, so it cannot know whether there is a leader. */
         doctor_add(findings, DOCTOR_FILES_UNUSABLE,
                    (struct doctor_subject){.node = options->config->node_name}, "%s", "");
@@ -182,7 +182,7 @@ static void check_autopilot(const struct doctor_options *options, struct doctor_
     struct autopilot_config config;
     struct store_txn txn;
 
-    if (store_read_begin(replica_store(options->replica), &txn) != STORE_OK) {
+    if (store_read_begin(consensus_store(options->consensus), &txn) != STORE_OK) {
         return; /* The later checks report the store's error. */
     }
     const int rc = autopilot_get(&txn, &config);
@@ -203,8 +203,8 @@ static void check_autopilot(const struct doctor_options *options, struct doctor_
 
 void doctor_check_servers(const struct doctor_options *options, struct doctor_findings *findings)
 {
-    struct replica_vitals servers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_vitals(options->replica, servers, REPLICA_HEALTH_MAX);
+    struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_vitals(options->consensus, servers, CONSENSUS_HEALTH_MAX);
     uint64_t newest_index = 0;
 
     for (size_t i = 0; i < count; i++) {

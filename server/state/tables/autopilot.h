@@ -4,7 +4,7 @@
 /* The autopilot configuration, stored in the replicated state. It controls when a new server
  * becomes a voter and when a dead server is removed. The first leader sets the initial values from
  * its own agent configuration, and operators can change them afterwards. The code that acts on
- * these settings is in server/replica. */
+ * these settings is in server/consensus. */
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -14,7 +14,7 @@ from harness.acl import settings
 from harness.server_port import as_agent, as_server, knock
 from harness.tls import GOSSIP_KEY, HTTPS, STRICT, CertificateAuthority, https
 
-FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/replica/message.h
+FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/consensus/message.h
 
 
 @pytest.fixture(scope="module")

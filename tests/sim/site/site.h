@@ -78,9 +78,9 @@ struct node {
     /* Selects the agent's data directory. Incrementing it gives the agent an empty one at its next
      * start. */
     unsigned generation;
-    unsigned multiplier;     /* the raft_multiplier of a server */
-    struct replica *replica; /* non-NULL while a server's replica runs */
-    struct patroni *patroni; /* NULL unless this is a database host */
+    unsigned multiplier;         /* the raft_multiplier of a server */
+    struct consensus *consensus; /* non-NULL while a server's replica runs */
+    struct patroni *patroni;     /* NULL unless this is a database host */
 };
 
 struct site {

@@ -10,7 +10,7 @@
 #include "dns/dns_wire.h"
 #include "kv/catalog/primary.h"
 #include "kv/kv.h"
-#include "server/replica/replica_internal.h"
+#include "server/consensus/consensus_internal.h"
 #include "tests/sim/site/site.h"
 
 #define TICK (50 * MS)
@@ -171,15 +171,15 @@ void check_print_summary(void)
 
 static bool server_works(const struct node *node)
 {
-    return node_responds(node) && node->wanted && node->replica != NULL && !node->host->disk_full &&
-           disk_delay(node->host) == 0 && !node->host->commits_fail;
+    return node_responds(node) && node->wanted && node->consensus != NULL &&
+           !node->host->disk_full && disk_delay(node->host) == 0 && !node->host->commits_fail;
 }
 
 static uint64_t term_of(const struct node *node)
 {
-    struct replica_stats stats;
+    struct consensus_stats stats;
 
-    replica_stats(node->replica, &stats);
+    consensus_stats(node->consensus, &stats);
     return stats.term;
 }
 
@@ -188,14 +188,15 @@ static unsigned followers_of(const struct node *candidate)
     unsigned set = 0;
 
     for (const struct node *node = site.nodes; node < site.clients; node++) {
-        struct replica_freshness freshness = {0};
+        struct consensus_freshness freshness = {0};
 
         if (server_works(node) && net_passes(node->host, candidate->host, TRAFFIC_SERVER)) {
-            replica_freshness(node->replica, &freshness);
+            consensus_freshness(node->consensus, &freshness);
         }
         /* Each direction has its own link. A follower that cannot respond receives no entries. */
         if (freshness.known_leader &&
-            (node == candidate || peers_reaches(node->replica->peers, candidate->replica->id)) &&
+            (node == candidate ||
+             peers_reaches(node->consensus->peers, candidate->consensus->id)) &&
             freshness.last_contact_ms <= FOLLOWER_CONTACT_MS * candidate->multiplier &&
             term_of(node) == term_of(candidate)) {
             set |= node_bit(node);
@@ -220,7 +221,7 @@ static void find_leader(void)
     healthy = 0;
     for (struct node *node = site.nodes; node < site.clients; node++) {
         const unsigned set =
-            server_works(node) && replica_is_leader(node->replica) ? followers_of(node) : 0;
+            server_works(node) && consensus_is_leader(node->consensus) ? followers_of(node) : 0;
 
         if ((size_t)__builtin_popcount(set) > site.server_count / 2 && is_quorum(node, set)) {
             leader = node;
@@ -303,8 +304,8 @@ static void find_freedom(const struct node *node)
 
     for (const struct node *server = site.nodes; server < site.clients; server++) {
         /* Agents begin to move to a rebuilt cluster only when it has an ID. */
-        const bool has_cluster = node_responds(server) && server->replica != NULL &&
-                                 !uuid_is_zero(replica_cluster_id(server->replica));
+        const bool has_cluster = node_responds(server) && server->consensus != NULL &&
+                                 !uuid_is_zero(consensus_cluster_id(server->consensus));
         const bool in_reach = has_cluster && net_passes(node->host, server->host, TRAFFIC_ALL);
 
         if (check_lasting(in_reach, &view->server_since[server->host->index]) > CONTACT_TIME_MAX) {
@@ -313,7 +314,7 @@ static void find_freedom(const struct node *node)
     }
     /* A server whose disk hangs cannot finish its start, and answers no queries. */
     const bool serves =
-        node_responds(node) && node->wanted && (!node->server || node->replica != NULL);
+        node_responds(node) && node->wanted && (!node->server || node->consensus != NULL);
 
     (void)check_lasting(serves && (known & healthy) != 0, &view->free_since);
 }
@@ -491,8 +492,8 @@ static void read_catalog(void)
     struct kv_entry key;
 
     /* A leader that is still replaying its log passes through old states, which nobody can read. */
-    if (leader == NULL || !replica_has_state(leader->replica) ||
-        store_read_begin(replica_store(leader->replica), &txn) != STORE_OK) {
+    if (leader == NULL || !consensus_has_state(leader->consensus) ||
+        store_read_begin(consensus_store(leader->consensus), &txn) != STORE_OK) {
         return;
     }
     const bool held =
@@ -531,8 +532,8 @@ static bool counts_as_left(const struct node *node)
     if (site.acl || !node->server || leader == NULL || view_of(node)->serf == HEALTH_PASSING) {
         return false;
     }
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_peers(leader->replica, peers, REPLICA_HEALTH_MAX);
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_peers(leader->consensus, peers, CONSENSUS_HEALTH_MAX);
 
     for (size_t i = 0; i < count; i++) {
         if (strcmp(peers[i].name, node->host->name) == 0) {
@@ -655,15 +656,15 @@ static uint64_t response_lasting(bool condition, uint64_t *since)
  * comes. That entry may have released the lock. */
 static bool leader_is_overtaken(void)
 {
-    struct replica_stats own, other;
+    struct consensus_stats own, other;
 
     if (leader == NULL || !server_works(leader)) {
         return false;
     }
-    replica_stats(leader->replica, &own);
+    consensus_stats(leader->consensus, &own);
     for (const struct node *node = site.nodes; node < site.clients; node++) {
         if (server_works(node)) {
-            replica_stats(node->replica, &other);
+            consensus_stats(node->consensus, &other);
             if (other.applied_index > own.applied_index) {
                 return true;
             }
@@ -825,10 +826,10 @@ void check_session_ended(const struct node *node, uint64_t ttl)
 
 void check_leader_kept(const struct node *server, uint64_t term)
 {
-    struct replica_stats stats;
+    struct consensus_stats stats;
 
-    replica_stats(server->replica, &stats);
-    if ((!replica_is_leader(server->replica) || stats.term != term) &&
+    consensus_stats(server->consensus, &stats);
+    if ((!consensus_is_leader(server->consensus) || stats.term != term) &&
         check_exceeds(CHECK_LEADER, 1)) {
         fail("leader: %s has lost its leadership in an outage that needs no election",
              server->host->name);
@@ -852,8 +853,8 @@ static bool read_state(const struct node *server, uint64_t *index, uint64_t *che
     struct store_txn txn;
     uint64_t term;
 
-    if (!node_runs(server) || server->replica == NULL ||
-        store_read_begin(replica_store(server->replica), &txn) != STORE_OK) {
+    if (!node_runs(server) || server->consensus == NULL ||
+        store_read_begin(consensus_store(server->consensus), &txn) != STORE_OK) {
         return false;
     }
     if (store_applied_get(&txn, &term, index) != STORE_OK ||
@@ -875,8 +876,9 @@ static void check_progress(const struct node *server)
     struct store_txn txn;
     uint64_t term, index = 0;
 
-    if (!node_runs(server) || server->replica == NULL || !replica_has_state(server->replica) ||
-        store_read_begin(replica_store(server->replica), &txn) != STORE_OK) {
+    if (!node_runs(server) || server->consensus == NULL ||
+        !consensus_has_state(server->consensus) ||
+        store_read_begin(consensus_store(server->consensus), &txn) != STORE_OK) {
         return;
     }
     (void)store_applied_get(&txn, &term, &index); /* A failure leaves the index at 0. */

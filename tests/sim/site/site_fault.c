@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "tests/sim/site/site_fault.h"
 
 enum {
@@ -511,14 +511,14 @@ static void fault_overflow(void)
 static void fault_blip(void)
 {
     for (unsigned i = 0; i < BLIPS; i++) {
-        struct replica_stats stats;
+        struct consensus_stats stats;
 
         /* A write before the outage makes the leader's last contact recent, and one during the
          * outage loses a packet at once. */
         operate("PUT", "/v1/kv/blip", SLICE_EMPTY, NULL);
         const struct node *leader = check_leader();
 
-        replica_stats(leader->replica, &stats);
+        consensus_stats(leader->consensus, &stats);
         trace("%s is cut off briefly", leader->host->name);
         block(1U << leader->host->index, TRAFFIC_ALL);
         (void)http_call(leader->host, "PUT", "/v1/kv/blip", SLICE_EMPTY, BLIP_TIME, NULL);
@@ -530,8 +530,8 @@ static void fault_blip(void)
 
 void transfer_to(const struct node *server)
 {
-    struct replica_peer peers[HOSTS_MAX];
-    const size_t count = replica_peers(server->replica, peers, HOSTS_MAX);
+    struct consensus_peer peers[HOSTS_MAX];
+    const size_t count = consensus_peers(server->consensus, peers, HOSTS_MAX);
     char target[TEXT_BYTES];
 
     for (size_t i = 0; i < count; i++) {

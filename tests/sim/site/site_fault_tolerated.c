@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "tests/sim/site/site_fault.h"
 
 enum { SMALL_VALUE_BYTES = 256 * 1024 };
@@ -185,12 +185,12 @@ static void pause_servers(void *context)
 void fault_snapshot(void)
 {
     struct node *leader = check_leader();
-    struct replica_stats stats;
+    struct consensus_stats stats;
 
     if (leader == NULL) {
         return;
     }
-    replica_stats(leader->replica, &stats);
+    consensus_stats(leader->consensus, &stats);
     kernel_at(now + pick(MS, 3 * SECOND), pause_servers, leader);
     stall((1U << site.server_count) - 1, true, pick(15 * SECOND, 30 * SECOND));
     check_leader_kept(leader, stats.term);
@@ -328,7 +328,7 @@ bool await_voter(const struct node *server, bool votes, uint64_t limit)
     for (const uint64_t end = now + limit; now < end; thread_sleep(SECOND)) {
         const struct node *leader = check_leader();
 
-        if (leader != NULL && node_runs(leader) && leader->replica != NULL &&
+        if (leader != NULL && node_runs(leader) && leader->consensus != NULL &&
             ((node_voters(leader) & node_bit(server)) != 0) == votes) {
             return true;
         }

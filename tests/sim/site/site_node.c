@@ -10,8 +10,8 @@
 
 #include "kv/watch.h"
 #include "server/base/log.h"
+#include "server/consensus/consensus.h"
 #include "server/daemon/role.h"
-#include "server/replica/replica.h"
 #include "tests/sim/site/site.h"
 
 #define RESTART_DELAY SECOND
@@ -81,8 +81,8 @@ unsigned node_bit(const struct node *node)
 
 unsigned node_voters(const struct node *server)
 {
-    struct replica_peer peers[HOSTS_MAX];
-    const size_t count = replica_peers(server->replica, peers, HOSTS_MAX);
+    struct consensus_peer peers[HOSTS_MAX];
+    const size_t count = consensus_peers(server->consensus, peers, HOSTS_MAX);
     unsigned voters = 0;
 
     for (size_t i = 0; i < count; i++) {
@@ -216,7 +216,7 @@ void node_start(struct node *node)
     node->wanted = true;
     if (!node_runs(node)) {
         trace("%s starts", node->host->name);
-        node->replica = NULL;
+        node->consensus = NULL;
         node->started_at = now;
         (void)snprintf(node->host->directory, sizeof(node->host->directory), "%s/%s-%u",
                        site.directory, node->host->name, node->generation);
@@ -259,21 +259,21 @@ void node_terminate(struct node *node)
 
 /* --- access for the checks --- */
 
-WRAP(int, replica_start,
-     (struct replica * replica, struct membership *membership, struct errmsg *err))
+WRAP(int, consensus_start,
+     (struct consensus * consensus, struct membership *membership, struct errmsg *err))
 {
-    const int rc = REAL(replica_start)(replica, membership, err);
+    const int rc = REAL(consensus_start)(consensus, membership, err);
 
     /* A server of the second cluster may run on the host of a node. */
-    node_current()->replica =
-        rc == 0 && node_current()->agent == process_current() ? replica : NULL;
+    node_current()->consensus =
+        rc == 0 && node_current()->agent == process_current() ? consensus : NULL;
     return rc;
 }
 
-WRAP(void, replica_stop, (struct replica * replica))
+WRAP(void, consensus_stop, (struct consensus * consensus))
 {
-    node_current()->replica = NULL;
-    REAL(replica_stop)(replica);
+    node_current()->consensus = NULL;
+    REAL(consensus_stop)(consensus);
 }
 
 /* --- failing commits. A transaction fails at its last write or at the commit itself. --- */
@@ -282,7 +282,7 @@ static void node_fail_transaction(struct store_txn *txn)
 {
     const struct node *node = node_current();
 
-    if (node->host->commits_fail && node->replica != NULL && kernel_random(0, 1) == 0) {
+    if (node->host->commits_fail && node->consensus != NULL && kernel_random(0, 1) == 0) {
         txn->failure = STORE_EFULL;
     }
 }

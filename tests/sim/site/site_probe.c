@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "server/state/commands/command.h"
 #include "session/session.h"
 #include "tests/sim/site/site.h"
@@ -66,8 +66,8 @@ void sessions_read(const struct node *server)
     struct store_txn txn;
     struct session record;
 
-    if (!node_runs(server) || server->replica == NULL ||
-        store_read_begin(replica_store(server->replica), &txn) != STORE_OK) {
+    if (!node_runs(server) || server->consensus == NULL ||
+        store_read_begin(consensus_store(server->consensus), &txn) != STORE_OK) {
         return;
     }
     for (struct watched *session = sessions; session < sessions + SESSIONS; session++) {

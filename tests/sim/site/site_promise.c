@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "raft/raft.h"
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "tests/sim/site/site.h"
 
 /* A leader cannot know about a stall of another disk that began this shortly before its handover.
@@ -65,7 +65,7 @@ static struct prospect *prospect_of(const struct node *node)
  * anything for lack of space counts as failed. */
 static bool node_takes_part(const struct node *node)
 {
-    const bool started = node_responds(node) && (!node->server || node->replica != NULL);
+    const bool started = node_responds(node) && (!node->server || node->consensus != NULL);
 
     return started && node->wanted && !node->terminated && !node->host->disk_full &&
            !node->host->commits_fail;
@@ -254,7 +254,7 @@ void promise_update(void)
     updated_at = now;
     find_incumbent();
     if (incumbent.node != NULL) {
-        if (!incumbent.changing && node_runs(incumbent.node) && incumbent.node->replica != NULL) {
+        if (!incumbent.changing && node_runs(incumbent.node) && incumbent.node->consensus != NULL) {
             incumbent.voters = node_voters(incumbent.node);
         }
         update_incumbent();

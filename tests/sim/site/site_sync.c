@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/replica/replica.h"
+#include "server/consensus/consensus.h"
 #include "tests/sim/site/site.h"
 
 #define SYNC_KEY "/v1/kv/service/" SCOPE "/sync"
@@ -65,10 +65,10 @@ static bool is_primary(const struct node *node)
     return serves(node, node->host) && node->patroni->role == ROLE_PRIMARY;
 }
 
-static bool streams(const struct node *replica, const struct node *primary)
+static bool streams(const struct node *consensus, const struct node *primary)
 {
-    return database_of(replica)->upstream == primary && is_primary(primary) &&
-           !is_primary(replica) && serves(replica, primary->host);
+    return database_of(consensus)->upstream == primary && is_primary(primary) &&
+           !is_primary(consensus) && serves(consensus, primary->host);
 }
 
 /* --- PostgreSQL --- */
@@ -302,7 +302,7 @@ static enum early_reason leader_reason(void)
     struct early_status status = {.reason = EARLY_PENDING};
     struct store_txn txn;
 
-    if (leader != NULL && store_read_begin(replica_store(leader->replica), &txn) == STORE_OK) {
+    if (leader != NULL && store_read_begin(consensus_store(leader->consensus), &txn) == STORE_OK) {
         (void)early_status(&txn, SLICE_LITERAL(LEADER_KEY), &status);
         store_read_end(&txn);
     }

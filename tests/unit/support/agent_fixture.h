@@ -36,7 +36,7 @@ static inline int agent_try_open(struct fixture *fixture, struct errmsg *err)
     fixture->catalog = (struct server_catalog){.loop = &fixture->http.loop,
                                                .config = &fixture->http.config,
                                                .lookups = &fixture->lookups,
-                                               .replica = &fixture->http.replica};
+                                               .consensus = &fixture->http.consensus};
     const struct agent_options options = {.loop = &fixture->http.loop,
                                           .config = &fixture->http.config,
                                           .node_id = "99999999-2222-3333-4444-555555555555",

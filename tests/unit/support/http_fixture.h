@@ -3,8 +3,8 @@
 
 /* Fixture that runs the real HTTP server on top of a fake replica, which has a store but no Raft.
  * By default, the fake applies a command one event loop iteration after it was proposed, and
- * completes reads immediately. This file defines the replica_* functions, so include it in only one
- * source file per test program. */
+ * completes reads immediately. This file defines the consensus_* functions, so include it in only
+ * one source file per test program. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -31,9 +31,9 @@
 struct fake_proposal {
     struct fake_proposal *next;
     struct buffer command;
-    replica_propose_done done;
-    replica_renew_done renew_done;
-    replica_operate_done operate_done;
+    consensus_propose_done done;
+    consensus_renew_done renew_done;
+    consensus_operate_done operate_done;
     struct uuid renew;
     void *context;
 };
@@ -43,30 +43,30 @@ struct fake_server {
     struct config *config;
     struct store *store;
     struct watch_table *watches;
-    struct replica *replica;
+    struct consensus *consensus;
     struct http_server *http;
     struct v1 v1;
 };
 
-struct replica {
+struct consensus {
     struct fake_server *server;
     uint64_t index;
     struct fake_proposal *first, **last;
     uv_timer_t step_timer;
     uv_timer_t expiry;
     struct session_timers *timers;
-    enum replica_error failure; /* if not REPLICA_OK, requests fail with this error */
-    enum replica_fitness fitness;
-    /* The error text with which replica_operate fails, or NULL for success. That function ignores
+    enum consensus_error failure; /* if not CONSENSUS_OK, requests fail with this error */
+    enum consensus_fitness fitness;
+    /* The error text with which consensus_operate fails, or NULL for success. That function ignores
      * `failure`. */
     const char *operate_failure;
-    struct uuid leader_id; /* if set, replica_peers reports a leader with this node ID */
-    struct replica_health health;
+    struct uuid leader_id; /* if set, consensus_peers reports a leader with this node ID */
+    struct consensus_health health;
     bool health_is_garbled;
     /* If set, proposals stay pending until the test calls fake_step, and reads are queued in
      * `reads`. */
     bool hold;
-    TAILQ_HEAD(, replica_read) reads;
+    TAILQ_HEAD(, consensus_read) reads;
     unsigned withdrawn;
     struct store_txn txn;
     bool open; /* true between fake_begin and fake_commit */
@@ -76,7 +76,7 @@ struct http_fixture {
     uv_loop_t loop;
     struct config config;
     struct fake_server server;
-    struct replica replica;
+    struct consensus consensus;
     char dir[64];
     uint16_t port;
 };
@@ -108,87 +108,88 @@ static const struct http_route *const fake_routes[] = {
     v1_routes_coordinate, v1_routes_acl,      v1_routes_acl_unsupported, NULL,
 };
 
-static void fake_arm_expiry(struct replica *replica);
+static void fake_arm_expiry(struct consensus *consensus);
 
 static void fake_session_created(void *context, const struct session *session)
 {
-    struct replica *replica = context;
+    struct consensus *consensus = context;
 
-    (void)session_timers_reset(replica->timers, &session->id, session->ttl_ms,
-                               uv_now(replica->server->loop));
-    fake_arm_expiry(replica);
+    (void)session_timers_reset(consensus->timers, &session->id, session->ttl_ms,
+                               uv_now(consensus->server->loop));
+    fake_arm_expiry(consensus);
 }
 
 static void fake_session_ended(void *context, const struct uuid *id, struct slice cause)
 {
-    struct replica *replica = context;
+    struct consensus *consensus = context;
 
     (void)cause;
-    session_timers_remove(replica->timers, id);
+    session_timers_remove(consensus->timers, id);
 }
 
 /* Begins a batch. All commands until fake_commit are applied in one transaction, as in the real
  * replica. Without batching, commits would dominate the run time of tests that apply many
  * commands. */
-static void fake_begin(struct replica *replica)
+static void fake_begin(struct consensus *consensus)
 {
-    const int rc = store_write_begin(replica->server->store, &replica->txn);
+    const int rc = store_write_begin(consensus->server->store, &consensus->txn);
 
     assert(rc == 0);
     (void)rc;
-    replica->open = true;
+    consensus->open = true;
 }
 
-static void fake_commit(struct replica *replica)
+static void fake_commit(struct consensus *consensus)
 {
-    int rc = store_applied_set(&replica->txn, 1, replica->index);
+    int rc = store_applied_set(&consensus->txn, 1, consensus->index);
 
     assert(rc == 0);
-    rc = store_write_commit(&replica->txn);
+    rc = store_write_commit(&consensus->txn);
     assert(rc == 0);
     (void)rc;
-    replica->open = false;
-    watch_table_wake(replica->server->watches, &replica->txn);
-    store_changes_free(&replica->txn);
+    consensus->open = false;
+    watch_table_wake(consensus->server->watches, &consensus->txn);
+    store_changes_free(&consensus->txn);
 }
 
 /* Applies one command, as the real replica does once the command is committed. */
-static void fake_apply(struct replica *replica, struct buffer *command,
+static void fake_apply(struct consensus *consensus, struct buffer *command,
                        struct command_result *result)
 {
     const struct command_observer observer = {
-        .context = replica,
+        .context = consensus,
         .session_created = fake_session_created,
         .session_ended = fake_session_ended,
     };
-    const bool batch = replica->open;
+    const bool batch = consensus->open;
 
     if (!batch) {
-        fake_begin(replica);
+        fake_begin(consensus);
     }
-    const bool stamped = command_stamp(command->data, command->size, uv_now(replica->server->loop));
+    const bool stamped =
+        command_stamp(command->data, command->size, uv_now(consensus->server->loop));
 
     assert(stamped);
     (void)stamped;
     memset(result, 0, sizeof(*result));
-    replica->index++;
-    const int rc =
-        command_apply(&replica->txn, 1, replica->index, buffer_slice(command), &observer, result);
+    consensus->index++;
+    const int rc = command_apply(&consensus->txn, 1, consensus->index, buffer_slice(command),
+                                 &observer, result);
 
     assert(rc == 0);
     (void)rc;
     if (!batch) {
-        fake_commit(replica);
+        fake_commit(consensus);
     }
 }
 
 static void fake_step(uv_timer_t *timer)
 {
-    struct replica *replica = timer->data;
-    struct fake_proposal *proposal = replica->first;
+    struct consensus *consensus = timer->data;
+    struct fake_proposal *proposal = consensus->first;
 
-    replica->first = NULL;
-    replica->last = &replica->first;
+    consensus->first = NULL;
+    consensus->last = &consensus->first;
     while (proposal != NULL) {
         struct fake_proposal *next = proposal->next;
         struct command_result result;
@@ -197,22 +198,22 @@ static void fake_step(uv_timer_t *timer)
             struct store_txn txn;
             struct session session;
 
-            int rc = store_read_begin(replica->server->store, &txn);
+            int rc = store_read_begin(consensus->server->store, &txn);
             assert(rc == 0);
             rc = session_get(&txn, &proposal->renew, &session);
             if (rc == 0) {
-                (void)session_timers_reset(replica->timers, &proposal->renew, session.ttl_ms,
-                                           uv_now(replica->server->loop));
+                (void)session_timers_reset(consensus->timers, &proposal->renew, session.ttl_ms,
+                                           uv_now(consensus->server->loop));
             }
             store_read_end(&txn);
-            proposal->renew_done(proposal->context, replica->failure, rc == 0);
+            proposal->renew_done(proposal->context, consensus->failure, rc == 0);
         } else if (proposal->operate_done != NULL) {
-            proposal->operate_done(proposal->context, replica->operate_failure, SLICE_EMPTY);
-        } else if (replica->failure != REPLICA_OK) {
-            proposal->done(proposal->context, replica->failure, NULL);
+            proposal->operate_done(proposal->context, consensus->operate_failure, SLICE_EMPTY);
+        } else if (consensus->failure != CONSENSUS_OK) {
+            proposal->done(proposal->context, consensus->failure, NULL);
         } else {
-            fake_apply(replica, &proposal->command, &result);
-            proposal->done(proposal->context, REPLICA_OK, &result);
+            fake_apply(consensus, &proposal->command, &result);
+            proposal->done(proposal->context, CONSENSUS_OK, &result);
         }
         buffer_deinit(&proposal->command);
         free(proposal);
@@ -220,43 +221,43 @@ static void fake_step(uv_timer_t *timer)
     }
 }
 
-static void fake_queue(struct replica *replica, struct fake_proposal *proposal)
+static void fake_queue(struct consensus *consensus, struct fake_proposal *proposal)
 {
-    *replica->last = proposal;
-    replica->last = &proposal->next;
-    if (!replica->hold) {
-        (void)uv_timer_start(&replica->step_timer, fake_step, 0, 0);
+    *consensus->last = proposal;
+    consensus->last = &proposal->next;
+    if (!consensus->hold) {
+        (void)uv_timer_start(&consensus->step_timer, fake_step, 0, 0);
     }
 }
 
 static void fake_expire(uv_timer_t *timer)
 {
-    struct replica *replica = timer->data;
+    struct consensus *consensus = timer->data;
     struct uuid id;
 
-    while (session_timers_expire(replica->timers, uv_now(timer->loop), &id)) {
+    while (session_timers_expire(consensus->timers, uv_now(timer->loop), &id)) {
         struct buffer command = {0};
         struct command_result result;
 
         command_encode_session_destroy(&command, &id, SLICE_LITERAL("ttl expired"));
-        fake_apply(replica, &command, &result);
+        fake_apply(consensus, &command, &result);
         buffer_deinit(&command);
     }
-    fake_arm_expiry(replica);
+    fake_arm_expiry(consensus);
 }
 
-static void fake_arm_expiry(struct replica *replica)
+static void fake_arm_expiry(struct consensus *consensus)
 {
-    const uint64_t due = session_timers_next_ms(replica->timers);
-    const uint64_t now = uv_now(replica->server->loop);
+    const uint64_t due = session_timers_next_ms(consensus->timers);
+    const uint64_t now = uv_now(consensus->server->loop);
 
     if (due != UINT64_MAX) {
-        (void)uv_timer_start(&replica->expiry, fake_expire, due > now ? due - now : 0, 0);
+        (void)uv_timer_start(&consensus->expiry, fake_expire, due > now ? due - now : 0, 0);
     }
 }
 
-void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
-                     void *context)
+void consensus_propose(struct consensus *consensus, struct slice command,
+                       consensus_propose_done done, void *context)
 {
     struct fake_proposal *proposal = calloc(1, sizeof(*proposal));
 
@@ -265,72 +266,73 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     buffer_append_slice(&proposal->command, command);
     proposal->done = done;
     proposal->context = context;
-    fake_queue(replica, proposal);
+    fake_queue(consensus, proposal);
 }
 
-void replica_propose_journaled(struct replica *replica, struct slice command,
-                               const struct journal_entry *origin, replica_propose_done done,
-                               void *context)
+void consensus_propose_journaled(struct consensus *consensus, struct slice command,
+                                 const struct journal_entry *origin, consensus_propose_done done,
+                                 void *context)
 {
     (void)origin;
-    replica_propose(replica, command, done, context);
+    consensus_propose(consensus, command, done, context);
 }
 
-void replica_note(struct replica *replica, const struct journal_entry *note)
+void consensus_note(struct consensus *consensus, const struct journal_entry *note)
 {
-    (void)replica;
+    (void)consensus;
     (void)note;
 }
 
-void replica_exchange_probes(struct replica *replica, struct slice node, struct slice report,
-                             struct buffer *out)
+void consensus_exchange_probes(struct consensus *consensus, struct slice node, struct slice report,
+                               struct buffer *out)
 {
-    (void)replica;
+    (void)consensus;
     (void)node;
     (void)report;
     buffer_put_u64(out, 0);
 }
 
-void replica_hear_agent(struct replica *replica, struct slice node, const struct uuid *id,
-                        enum replica_agent_state state)
+void consensus_hear_agent(struct consensus *consensus, struct slice node, const struct uuid *id,
+                          enum consensus_agent_state state)
 {
-    (void)replica;
+    (void)consensus;
     (void)node;
     (void)id;
     (void)state;
 }
 
-void replica_put_servers(const struct replica *replica, struct buffer *out)
+void consensus_put_servers(const struct consensus *consensus, struct buffer *out)
 {
-    (void)replica;
+    (void)consensus;
     (void)out;
 }
 
-bool replica_may_hold_reads(const struct replica *replica)
+bool consensus_may_hold_reads(const struct consensus *consensus)
 {
-    (void)replica;
+    (void)consensus;
     return false;
 }
 
-uint64_t replica_read_hold_ms(struct replica *replica, struct slice node, struct slice key,
-                              bool listing)
+uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,
+                                bool listing)
 {
-    (void)replica;
+    (void)consensus;
     (void)node;
     (void)key;
     (void)listing;
     return 0;
 }
 
-size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max)
+size_t consensus_vitals(const struct consensus *consensus, struct consensus_vitals *out,
+                        size_t out_max)
 {
-    *out = (struct replica_vitals){0};
-    return replica_peers(replica, &out->peer, out_max > 0);
+    *out = (struct consensus_vitals){0};
+    return consensus_peers(consensus, &out->peer, out_max > 0);
 }
 
-void replica_session_renew(struct replica *replica, const struct uuid *id,
-                           const struct journal_entry *sender, replica_renew_done done,
-                           void *context)
+void consensus_session_renew(struct consensus *consensus, const struct uuid *id,
+                             const struct journal_entry *sender, consensus_renew_done done,
+                             void *context)
 {
     struct fake_proposal *proposal = calloc(1, sizeof(*proposal));
 
@@ -339,186 +341,189 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
     proposal->renew = *id;
     proposal->renew_done = done;
     proposal->context = context;
-    fake_queue(replica, proposal);
+    fake_queue(consensus, proposal);
 }
 
-void replica_write_withdraw(struct replica *replica, replica_propose_done done)
+void consensus_write_withdraw(struct consensus *consensus, consensus_propose_done done)
 {
-    (void)replica;
+    (void)consensus;
     (void)done;
 }
 
-bool replica_session_cancel(struct replica *replica, const void *context)
+bool consensus_session_cancel(struct consensus *consensus, const void *context)
 {
-    (void)replica;
+    (void)consensus;
     (void)context;
     return false;
 }
 
-void replica_freshness(const struct replica *replica, struct replica_freshness *out)
+void consensus_freshness(const struct consensus *consensus, struct consensus_freshness *out)
 {
-    *out = (struct replica_freshness){.known_leader = replica->failure == REPLICA_OK};
+    *out = (struct consensus_freshness){.known_leader = consensus->failure == CONSENSUS_OK};
 }
 
-bool replica_leads_with_state(const struct replica *replica)
+bool consensus_leads_with_state(const struct consensus *consensus)
 {
-    return replica_is_leader(replica);
+    return consensus_is_leader(consensus);
 }
 
-bool replica_has_state(const struct replica *replica)
+bool consensus_has_state(const struct consensus *consensus)
 {
-    (void)replica;
+    (void)consensus;
     return true;
 }
 
-uint64_t replica_state_limit(const struct replica *replica)
+uint64_t consensus_state_limit(const struct consensus *consensus)
 {
-    (void)replica;
+    (void)consensus;
     return UINT32_MAX;
 }
 
-uint64_t replica_lag_ms(struct replica *replica)
+uint64_t consensus_lag_ms(struct consensus *consensus)
 {
-    return replica->failure == REPLICA_OK ? 0 : UINT64_MAX;
+    return consensus->failure == CONSENSUS_OK ? 0 : UINT64_MAX;
 }
 
-void replica_read(struct replica *replica, struct replica_read *read,
-                  enum replica_consistency consistency, replica_read_done done, void *context)
+void consensus_read(struct consensus *consensus, struct consensus_read *read,
+                    enum consensus_consistency consistency, consensus_read_done done, void *context)
 {
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     read->done = done;
     read->context = context;
     read->consistency = consistency;
-    replica_freshness(replica, &freshness);
-    if (replica->hold) {
-        TAILQ_INSERT_TAIL(&replica->reads, read, entry);
+    consensus_freshness(consensus, &freshness);
+    if (consensus->hold) {
+        TAILQ_INSERT_TAIL(&consensus->reads, read, entry);
         return;
     }
-    done(context, consistency == REPLICA_STALE ? REPLICA_OK : replica->failure, &freshness);
+    done(context, consistency == CONSENSUS_STALE ? CONSENSUS_OK : consensus->failure, &freshness);
 }
 
-void replica_read_cancel(struct replica *replica, struct replica_read *read)
+void consensus_read_cancel(struct consensus *consensus, struct consensus_read *read)
 {
-    struct replica_read *at;
+    struct consensus_read *at;
 
-    TAILQ_FOREACH(at, &replica->reads, entry)
+    TAILQ_FOREACH(at, &consensus->reads, entry)
     {
         if (at == read) {
-            TAILQ_REMOVE(&replica->reads, read, entry);
-            replica->withdrawn++;
+            TAILQ_REMOVE(&consensus->reads, read, entry);
+            consensus->withdrawn++;
             return;
         }
     }
 }
 
-struct store *replica_store(const struct replica *replica)
+struct store *consensus_store(const struct consensus *consensus)
 {
-    return replica->server->store;
+    return consensus->server->store;
 }
 
-bool replica_acl_is_known(const struct replica *replica)
+bool consensus_acl_is_known(const struct consensus *consensus)
 {
-    (void)replica;
+    (void)consensus;
     return true;
 }
 
-enum feature_level replica_feature_level(struct replica *replica)
+enum feature_level consensus_feature_level(struct consensus *consensus)
 {
-    (void)replica;
+    (void)consensus;
     return FEATURE_LEVEL_MIN;
 }
 
-bool replica_forget_removed_server(struct replica *replica, struct slice server)
+bool consensus_forget_removed_server(struct consensus *consensus, struct slice server)
 {
-    (void)replica;
+    (void)consensus;
     (void)server;
     return false;
 }
 
-void replica_forget_server(struct replica *replica, struct slice server)
+void consensus_forget_server(struct consensus *consensus, struct slice server)
 {
-    (void)replica;
+    (void)consensus;
     (void)server;
 }
 
-bool replica_is_leader(const struct replica *replica)
+bool consensus_is_leader(const struct consensus *consensus)
 {
-    return replica->failure == REPLICA_OK;
+    return consensus->failure == CONSENSUS_OK;
 }
 
-const struct uuid *replica_cluster_id(const struct replica *replica)
+const struct uuid *consensus_cluster_id(const struct consensus *consensus)
 {
     static const struct uuid id = {.bytes = {1, 2, 3, 4}};
 
-    (void)replica;
+    (void)consensus;
     return &id;
 }
 
-enum replica_fitness replica_fitness(struct replica *replica)
+enum consensus_fitness consensus_fitness(struct consensus *consensus)
 {
-    return replica->fitness;
+    return consensus->fitness;
 }
 
-void replica_leader_address(const struct replica *replica, char *out, size_t out_bytes)
+void consensus_leader_address(const struct consensus *consensus, char *out, size_t out_bytes)
 {
-    (void)snprintf(out, out_bytes, "%s", replica->failure == REPLICA_OK ? "127.0.0.1:8300" : "");
+    (void)snprintf(out, out_bytes, "%s",
+                   consensus->failure == CONSENSUS_OK ? "127.0.0.1:8300" : "");
 }
 
-size_t replica_peers(const struct replica *replica, struct replica_peer *out, size_t out_max)
+size_t consensus_peers(const struct consensus *consensus, struct consensus_peer *out,
+                       size_t out_max)
 {
     if (out_max > 0) {
         memset(out, 0, sizeof(*out));
         strcpy(out->address, "127.0.0.1:8300");
-        out->leader = !uuid_is_zero(&replica->leader_id);
+        out->leader = !uuid_is_zero(&consensus->leader_id);
         if (out->leader) {
-            uuid_format(&replica->leader_id, out->id);
+            uuid_format(&consensus->leader_id, out->id);
         }
     }
     return 1;
 }
 
-void replica_stats(const struct replica *replica, struct replica_stats *out)
+void consensus_stats(const struct consensus *consensus, struct consensus_stats *out)
 {
-    *out = (struct replica_stats){.term = 1, .applied_index = replica->index, .state = "Leader"};
+    *out =
+        (struct consensus_stats){.term = 1, .applied_index = consensus->index, .state = "Leader"};
 }
 
-/* The replica that last received a replica_operate call. replica_health_decode returns the health
- * report that the test has stored in this replica. */
-static struct replica *fake_replica;
+/* The replica that last received a consensus_operate call. consensus_health_decode returns the
+ * health report that the test has stored in this replica. */
+static struct consensus *fake_consensus;
 
-void replica_operate(struct replica *replica, enum replica_operation operation,
-                     struct slice argument, replica_operate_done done, void *context)
+void consensus_operate(struct consensus *consensus, enum consensus_operation operation,
+                       struct slice argument, consensus_operate_done done, void *context)
 {
     struct fake_proposal *proposal = calloc(1, sizeof(*proposal));
 
     assert(proposal != NULL);
     (void)operation;
     (void)argument;
-    fake_replica = replica;
+    fake_consensus = consensus;
     proposal->operate_done = done;
     proposal->context = context;
-    fake_queue(replica, proposal);
+    fake_queue(consensus, proposal);
 }
 
-bool replica_health_decode(struct slice bytes, struct replica_health *out)
+bool consensus_health_decode(struct slice bytes, struct consensus_health *out)
 {
     (void)bytes;
-    *out = fake_replica->health;
-    return !fake_replica->health_is_garbled;
+    *out = fake_consensus->health;
+    return !fake_consensus->health_is_garbled;
 }
 
-uint64_t replica_peers_index(const struct replica *replica)
+uint64_t consensus_peers_index(const struct consensus *consensus)
 {
-    return replica->index;
+    return consensus->index;
 }
 
 /* Called when the command with which http_fixture_deny initializes ACLs has been applied. Sets the
  * flag that `context` points to. */
-static inline void fake_on_initialized(void *context, enum replica_error error,
+static inline void fake_on_initialized(void *context, enum consensus_error error,
                                        const struct command_result *result)
 {
-    assert(error == REPLICA_OK && result->ok);
+    assert(error == CONSENSUS_OK && result->ok);
     *(bool *)context = true;
 }
 
@@ -531,15 +536,15 @@ static inline void http_fixture_deny(struct http_fixture *fixture, const char *s
     struct buffer command = {0};
 
     command_encode_acl(&command, ACL_INITIALIZE, &token);
-    replica_propose(&fixture->replica, buffer_slice(&command), fake_on_initialized,
-                    &fixture->config.acl.enabled);
+    consensus_propose(&fixture->consensus, buffer_slice(&command), fake_on_initialized,
+                      &fixture->config.acl.enabled);
     while (!fixture->config.acl.enabled) {
         (void)uv_run(&fixture->loop, UV_RUN_NOWAIT);
     }
     buffer_deinit(&command);
 }
 
-static void fake_register_node(struct replica *replica)
+static void fake_register_node(struct consensus *consensus)
 {
     struct catalog_registration registration = {0};
     struct buffer checks = {0};
@@ -571,7 +576,7 @@ static void fake_register_node(struct replica *replica)
     registration.check_count = 1;
     registration.checks = buffer_slice(&checks);
     command_encode_register(&command, &registration);
-    fake_apply(replica, &command, &result);
+    fake_apply(consensus, &command, &result);
     assert(result.status == COMMAND_DONE);
     buffer_deinit(&checks);
     buffer_deinit(&record);
@@ -595,7 +600,7 @@ static void fake_listen(struct http_fixture *fixture, int port)
         .spool_dir = "/tmp",
         .limits = {.client_conns_max = 200},
         .store = server->store,
-        .replica = &fixture->replica,
+        .consensus = &fixture->consensus,
         .watches = server->watches,
     };
 
@@ -603,8 +608,8 @@ static void fake_listen(struct http_fixture *fixture, int port)
         .loop = &fixture->loop,
         .config = &fixture->config,
         .store = server->store,
-        .replica = &fixture->replica,
-        .coordinates = coordinate_batch_new(&fixture->loop, &fixture->replica),
+        .consensus = &fixture->consensus,
+        .coordinates = coordinate_batch_new(&fixture->loop, &fixture->consensus),
     };
     server->v1.events = events_new(&(struct events_handlers){0});
     assert(server->v1.coordinates != NULL);
@@ -651,19 +656,19 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     };
     fixture->server.loop = &fixture->loop;
     fixture->server.config = &fixture->config;
-    fixture->server.replica = &fixture->replica;
-    fixture->replica.server = &fixture->server;
-    fixture->replica.last = &fixture->replica.first;
-    TAILQ_INIT(&fixture->replica.reads);
-    rc = session_timers_new(&fixture->replica.timers);
+    fixture->server.consensus = &fixture->consensus;
+    fixture->consensus.server = &fixture->server;
+    fixture->consensus.last = &fixture->consensus.first;
+    TAILQ_INIT(&fixture->consensus.reads);
+    rc = session_timers_new(&fixture->consensus.timers);
     assert(rc == 0);
-    (void)uv_timer_init(&fixture->loop, &fixture->replica.step_timer);
-    (void)uv_timer_init(&fixture->loop, &fixture->replica.expiry);
-    fixture->replica.step_timer.data = &fixture->replica;
-    fixture->replica.expiry.data = &fixture->replica;
+    (void)uv_timer_init(&fixture->loop, &fixture->consensus.step_timer);
+    (void)uv_timer_init(&fixture->loop, &fixture->consensus.expiry);
+    fixture->consensus.step_timer.data = &fixture->consensus;
+    fixture->consensus.expiry.data = &fixture->consensus;
     /* Registers "node1", the node on which tests create sessions, with a passing serfHealth
      * check. */
-    fake_register_node(&fixture->replica);
+    fake_register_node(&fixture->consensus);
     fake_listen(fixture, port);
 }
 
@@ -676,21 +681,21 @@ static void http_fixture_close(struct http_fixture *fixture)
     coordinate_batch_free(fixture->server.v1.coordinates);
     events_free(fixture->server.v1.events);
     /* Complete the pending proposals, renewals and leader operations. */
-    fake_step(&fixture->replica.step_timer);
-    while (!TAILQ_EMPTY(&fixture->replica.reads)) { /* Fail the reads that are still pending. */
-        struct replica_read *read = TAILQ_FIRST(&fixture->replica.reads);
+    fake_step(&fixture->consensus.step_timer);
+    while (!TAILQ_EMPTY(&fixture->consensus.reads)) { /* Fail the reads that are still pending. */
+        struct consensus_read *read = TAILQ_FIRST(&fixture->consensus.reads);
 
-        TAILQ_REMOVE(&fixture->replica.reads, read, entry);
-        read->done(read->context, REPLICA_ESTOPPED, NULL);
+        TAILQ_REMOVE(&fixture->consensus.reads, read, entry);
+        read->done(read->context, CONSENSUS_ESTOPPED, NULL);
     }
-    uv_close((uv_handle_t *)&fixture->replica.step_timer, NULL);
-    uv_close((uv_handle_t *)&fixture->replica.expiry, NULL);
+    uv_close((uv_handle_t *)&fixture->consensus.step_timer, NULL);
+    uv_close((uv_handle_t *)&fixture->consensus.expiry, NULL);
     (void)uv_run(&fixture->loop, UV_RUN_DEFAULT);
     const int rc = uv_loop_close(&fixture->loop);
 
     assert(rc == 0); /* No handle may be left open. */
     (void)rc;
-    session_timers_free(fixture->replica.timers);
+    session_timers_free(fixture->consensus.timers);
     assert(watch_table_count(fixture->server.watches) == 0);
     watch_table_free(fixture->server.watches);
     store_close(fixture->server.store);
@@ -707,7 +712,7 @@ static void http_fixture_close(struct http_fixture *fixture)
 
 /* Returns a service in the catalog as "id name tag,tag port", or "" if it is not registered. The
  * text is valid until the next call. */
-static inline const char *fake_service_has(struct replica *replica, const char *node,
+static inline const char *fake_service_has(struct consensus *consensus, const char *node,
                                            const char *id)
 {
     static char text[512];
@@ -717,7 +722,7 @@ static inline const char *fake_service_has(struct replica *replica, const char *
     struct slice tag;
     bool first = true;
 
-    const int rc = store_read_begin(replica->server->store, &txn);
+    const int rc = store_read_begin(consensus->server->store, &txn);
 
     assert(rc == 0);
     (void)rc;
@@ -739,14 +744,15 @@ static inline const char *fake_service_has(struct replica *replica, const char *
 
 /* Returns a check in the catalog as "status: output", or "" if it is not registered. The text is
  * valid until the next call. */
-static inline const char *fake_check_has(struct replica *replica, const char *node, const char *id)
+static inline const char *fake_check_has(struct consensus *consensus, const char *node,
+                                         const char *id)
 {
     static char text[512];
     struct store_txn txn;
     struct catalog_check check;
 
     text[0] = '\0';
-    const int rc = store_read_begin(replica->server->store, &txn);
+    const int rc = store_read_begin(consensus->server->store, &txn);
 
     assert(rc == 0);
     (void)rc;
@@ -767,7 +773,7 @@ static inline void http_fixture_put(struct http_fixture *fixture, const char *ke
 
     command_encode_kv(&command, COMMAND_KV_SET, slice_from_text(key), slice_from(value, size), 0, 0,
                       NULL);
-    fake_apply(&fixture->replica, &command, &result);
+    fake_apply(&fixture->consensus, &command, &result);
     assert(result.ok);
     buffer_deinit(&command);
 }

@@ -141,7 +141,7 @@ static unsigned records_write(struct http_fixture *fixture, enum records_way way
         status = records_query(fixture, "PUT /v1/internal/catalog", buffer_slice(&body), &out);
     } else if (way == RECORDS_OLD_LEADER) {
         records_encode(input, &body);
-        fake_apply(&fixture->replica, &body, &result);
+        fake_apply(&fixture->consensus, &body, &result);
         status = result.status == COMMAND_DONE ? 200 : 500;
     } else if (way != RECORDS_CONSUL_AGENT) {
         status = records_query(
@@ -192,7 +192,7 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
         }
         command_encode_restore(&command, step, &id, buffer_slice(&records),
                                archive_record_count(archive));
-        fake_apply(&fixture->replica, &command, &result);
+        fake_apply(&fixture->consensus, &command, &result);
     }
     consul_import_report(&import, report);
     archive_report(archive, report);

@@ -82,7 +82,7 @@ HELPER int relay_setup(void **state)
         .spool_dir = "/tmp",
         .acl = &fixture->config.acl,
         .store = fixture->server.store,
-        .replica = &fixture->replica,
+        .consensus = &fixture->consensus,
         .watches = fixture->server.watches,
     };
     assert_int_equal(http_server_new(&options, &relay->servers[1].http, &err), 0);

@@ -14,7 +14,7 @@ struct admission {
      */
     enum migration_phase phase;
     bool delays_joins; /* membership_join() uses `joins`. */
-    bool rebuilding;   /* The phase is unknown, because of replica_is_rebuilding(). */
+    bool rebuilding;   /* The phase is unknown, because of consensus_is_rebuilding(). */
     struct delayed_joins joins;
 };
 

@@ -12,9 +12,9 @@
 #include "server/base/duration.h"
 #include "server/cluster/acl/acl_lookup.h"
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/gossip/pool.h"
 #include "server/gossip/wan.h"
-#include "server/replica/replica.h"
 #include "server/state/commands/restore.h"
 #include "session/session.h"
 
@@ -95,7 +95,7 @@ static void migration_refuse(const struct server_migration *migration, struct ht
     /* Consul's agents and clients look for the first words, and then try again. */
     http_reply_error(request, 500,
                      "%s: this server is in standby%s%s, see docs/how-to/migration.md",
-                     replica_strerror(REPLICA_ENOLEADER),
+                     consensus_strerror(CONSENSUS_ENOLEADER),
                      migration->stranded ? ": " : " until the migration from Consul is complete",
                      migration->stranded ? migration_remedy : "");
 }
@@ -183,14 +183,14 @@ static void migration_release(struct server_migration *migration)
 
 /* --- the phase --- */
 
-static void migration_on_proposed(void *context, enum replica_error error,
+static void migration_on_proposed(void *context, enum consensus_error error,
                                   const struct command_result *result)
 {
     struct server_migration *migration = context;
 
     (void)result;
     migration->propose_ms =
-        uv_now(migration->options.loop) + (error == REPLICA_OK ? 0 : MIGRATION_AGENTS_MS);
+        uv_now(migration->options.loop) + (error == CONSENSUS_OK ? 0 : MIGRATION_AGENTS_MS);
 }
 
 /* Records the phase, unless another server has changed the record meanwhile. */
@@ -200,7 +200,7 @@ static void migration_record(struct server_migration *migration, enum migration_
     struct buffer command = {0};
 
     if (uv_now(migration->options.loop) < migration->propose_ms || *migration->options.stopping ||
-        !replica_has_state(migration->options.replica)) {
+        !consensus_has_state(migration->options.consensus)) {
         return;
     }
     command_encode_migration(
@@ -208,8 +208,8 @@ static void migration_record(struct server_migration *migration, enum migration_
                       .phase = phase, .hidden = hidden, .serial = migration->record.serial});
     if (!command.failed) {
         migration->propose_ms = UINT64_MAX;
-        replica_propose(migration->options.replica, buffer_slice(&command), migration_on_proposed,
-                        migration);
+        consensus_propose(migration->options.consensus, buffer_slice(&command),
+                          migration_on_proposed, migration);
     }
     buffer_deinit(&command);
 }
@@ -218,8 +218,8 @@ static void migration_record(struct server_migration *migration, enum migration_
 static bool migration_is_informed(const struct server_migration *migration)
 {
     const struct membership *membership = migration->options.membership;
-    struct replica_peer peers[REPLICA_HEALTH_MAX];
-    const size_t count = replica_peers(migration->options.replica, peers, REPLICA_HEALTH_MAX);
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_peers(migration->options.consensus, peers, CONSENSUS_HEALTH_MAX);
     bool led = false;
 
     for (size_t i = 0; i < count; i++) {
@@ -255,7 +255,7 @@ static void migration_give_way(struct server_migration *migration, bool hidden)
     }
     /* A store that is still being rebuilt from the log may lack the sessions that show the use. */
     if (!used && migration_is_informed(migration) &&
-        replica_is_caught_up(migration->options.replica)) {
+        consensus_is_caught_up(migration->options.consensus)) {
         migration_record(migration, MIGRATION_STANDBY, hidden);
     }
 }
@@ -264,14 +264,15 @@ static void migration_give_way(struct server_migration *migration, bool hidden)
  * that site's servers if the cluster is in use, which this server may not know yet. */
 static bool migration_screens(const struct server_migration *migration)
 {
-    struct replica_peer peer;
+    struct consensus_peer peer;
 
     /* New servers may depend on Consul's pool to find each other. */
-    if (replica_peers(migration->options.replica, &peer, 1) == 0) {
+    if (consensus_peers(migration->options.consensus, &peer, 1) == 0) {
         return duration_since_ms(migration->started_ms, uv_now(migration->options.loop)) <
                MIGRATION_AGENTS_MS;
     }
-    return replica_is_rebuilding(migration->options.replica) || !migration_is_informed(migration);
+    return consensus_is_rebuilding(migration->options.consensus) ||
+           !migration_is_informed(migration);
 }
 
 static bool migration_has_ttl_session(const struct server_migration *migration)
@@ -333,7 +334,7 @@ static void migration_begin(struct server_migration *migration)
 
     if (migration->established) {
         if (duration_since_ms(migration->used_ms, now_ms) >= MIGRATION_RECORD_MS &&
-            replica_is_leader(migration->options.replica)) {
+            consensus_is_leader(migration->options.consensus)) {
             migration_record(migration, MIGRATION_ESTABLISHED, false);
         }
         return;
@@ -505,7 +506,7 @@ static void migration_advertise(struct server_migration *migration)
 
     /* After a restart, the store passes through old phases. One of them could expel the Consul
      * servers to which the site has returned since. */
-    if (!replica_has_state(options->replica)) {
+    if (!consensus_has_state(options->consensus)) {
         phase = MIGRATION_NONE;
     }
     /* The phase is unknown or only this server's setting, so the other servers' tags decide. */
@@ -520,7 +521,7 @@ static void migration_advertise(struct server_migration *migration)
     admission->delays_joins =
         phase == MIGRATION_NONE && !migration->consul.any && !migration_owns_data(migration);
     admission->phase = defers ? MIGRATION_NONE : phase;
-    admission->rebuilding = replica_is_rebuilding(options->replica);
+    admission->rebuilding = consensus_is_rebuilding(options->consensus);
     membership_migration(options->membership, &tags);
     pool_screen_joins(membership_pool(options->membership), defers && migration_screens(migration));
     delayed_joins_resume(&admission->joins, NULL);
@@ -556,7 +557,7 @@ static void migration_watch_switch(struct server_migration *migration)
     if (source == NULL) {
         final_copy_free(migration->final_copy);
         migration->final_copy = NULL;
-    } else if (migration->final_copy == NULL && replica_is_leader(options->replica)) {
+    } else if (migration->final_copy == NULL && consensus_is_leader(options->consensus)) {
         /* If memory runs out, the next tick tries again. */
         migration->final_copy =
             final_copy_new(&(struct final_copy_options){.loop = options->loop,

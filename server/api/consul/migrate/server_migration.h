@@ -20,7 +20,7 @@ struct server_migration_options {
     const struct trust *trust;
     struct store *store;
     struct watch_table *watches;
-    struct replica *replica;
+    struct consensus *consensus;
     struct membership *membership;
     struct admission *admission;
     const struct wan *wan;

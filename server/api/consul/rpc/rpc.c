@@ -132,7 +132,7 @@ static bool call_admit(const struct rpc *rpc, struct call *call, const struct rp
     const enum rpc_service service = rpc->service(rpc->context);
 
     if (service < needed) {
-        buffer_append_text(&call->error, replica_strerror(REPLICA_ENOLEADER));
+        buffer_append_text(&call->error, consensus_strerror(CONSENSUS_ENOLEADER));
         /* If this server is shutting down, add the words "session shutdown". They make a Consul
          * agent drop its connection, which it would otherwise try to reuse after this server
          * restarts. */
@@ -274,7 +274,7 @@ static void call_fail(struct call *call)
 static void put_query_meta(const struct rpc *rpc, uint64_t index, size_t more, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     rpc->freshness(rpc->context, &freshness);
     msgpack_pack_map(&packer, 3 + more);

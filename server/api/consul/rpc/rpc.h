@@ -35,7 +35,7 @@ struct rpc {
     const char *datacenter;
     void *context;
     enum rpc_service (*service)(void *context);
-    void (*freshness)(void *context, struct replica_freshness *out);
+    void (*freshness)(void *context, struct consensus_freshness *out);
     /* Points to the largest body of a KV write or transaction (limits.txn_max_req_len), which a
      * reload can change. */
     const uint64_t *value_bytes_max;

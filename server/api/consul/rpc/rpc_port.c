@@ -3,8 +3,8 @@
 #include "server/api/consul/rpc/rpc_port.h"
 
 #include "server/config/config.h"
+#include "server/consensus/consensus.h"
 #include "server/net/port.h"
-#include "server/replica/replica.h"
 
 enum rpc_service rpc_port_service(const struct rpc_port *rpc_port)
 {
@@ -20,15 +20,15 @@ enum rpc_service rpc_port_service(const struct rpc_port *rpc_port)
     }
     /* A Consul agent cannot be told to prefer another server, but it tries one after an error. The
      * server therefore refuses the calls that another server may handle better. */
-    switch (replica_fitness(rpc_port->options.replica)) {
-    case REPLICA_FIT:
-    case REPLICA_UNFIT:
+    switch (consensus_fitness(rpc_port->options.consensus)) {
+    case CONSENSUS_FIT:
+    case CONSENSUS_UNFIT:
         break;
-    case REPLICA_UNFIT_LEADERLESS:
+    case CONSENSUS_UNFIT_LEADERLESS:
         /* As in Consul, a server that has never known a leader serves only status requests, because
          * its state may be empty. */
         return rpc_port->was_led ? RPC_SERVES_STALE : RPC_SERVES_STATUS;
-    case REPLICA_UNFIT_OTHERS_FIT:
+    case CONSENSUS_UNFIT_OTHERS_FIT:
         return RPC_SERVES_STATUS;
     }
     return RPC_SERVES_ALL;
@@ -50,11 +50,11 @@ static enum rpc_service rpc_service_untrusted(void *context)
                : RPC_SERVES_NO_MORE;
 }
 
-static void rpc_freshness(void *context, struct replica_freshness *out)
+static void rpc_freshness(void *context, struct consensus_freshness *out)
 {
     const struct rpc_port *rpc_port = context;
 
-    replica_freshness(rpc_port->options.replica, out);
+    consensus_freshness(rpc_port->options.consensus, out);
 }
 
 static void rpc_take(struct rpc_port *rpc_port, struct stream *stream,
@@ -93,7 +93,7 @@ static void rpc_take_signing(void *context, struct stream *stream)
 
 void rpc_port_start(struct rpc_port *rpc_port, const struct rpc_port_options *options)
 {
-    struct port *port = replica_port(options->replica);
+    struct port *port = consensus_port(options->consensus);
 
     rpc_port->options = *options;
     rpc_port->rpc =

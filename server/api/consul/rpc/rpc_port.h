@@ -9,7 +9,7 @@
 /* All pointers are borrowed. */
 struct rpc_port_options {
     const struct config *config;
-    struct replica *replica;
+    struct consensus *consensus;
     struct http_server *http;
     struct server_migration *migration;
     const bool *stopping; /* Becomes true when the shutdown begins. */

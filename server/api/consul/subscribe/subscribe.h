@@ -14,8 +14,8 @@
 #include "server/base/metrics.h"
 #include "server/cluster/feed/feed.h"
 #include "server/cluster/forward/router.h"
+#include "server/consensus/consensus.h"
 #include "server/net/stream.h"
-#include "server/replica/replica.h"
 #include "server/state/tables/acl.h"
 
 /* Says whether this server may serve subscriptions at the moment. */
@@ -31,7 +31,7 @@ enum subscribe_service {
 struct subscribe_options {
     uv_loop_t *loop;
     struct store *store;
-    struct replica *replica;
+    struct consensus *consensus;
     struct router *router; /* NULL if there are no other datacenters. */
     struct watch_table *watches;
     struct feed *feed;

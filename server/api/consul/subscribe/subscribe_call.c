@@ -74,7 +74,7 @@ struct call {
     struct budget_charge charge;
     struct buffer body;
     struct message_request request; /* Borrows from `body`, until CALL_SNAPSHOT. */
-    struct replica_read read;
+    struct consensus_read read;
     bool confirmed;                /* The leader has confirmed that the store was current. */
     struct feed_follower follower; /* In use for this datacenter. */
     struct remote_watch *remote;   /* NULL for this datacenter. */
@@ -224,7 +224,7 @@ static void grant_unref(struct grant *grant)
 static void call_free(struct call *call)
 {
     if (call->state == CALL_WAITING) {
-        replica_read_cancel(call->subscribe->options.replica, &call->read);
+        consensus_read_cancel(call->subscribe->options.consensus, &call->read);
     }
     if (call->state == CALL_TRANSFERRING) {
         call->subscribe->transfer = NULL;
@@ -328,7 +328,7 @@ static void call_send_away(struct call *call, const char *message)
 static void call_refuse(struct call *call)
 {
     conn_refuse(call_conn(call));
-    call_send_away(call, replica_strerror(REPLICA_ENOLEADER));
+    call_send_away(call, consensus_strerror(CONSENSUS_ENOLEADER));
 }
 
 static void call_hold(struct call *call)
@@ -592,8 +592,8 @@ static void transfer_on_done(void *context, const char *failure, struct slice re
 }
 
 /* Continues once the store is current, and so knows the latest tokens. */
-static void transfer_on_fresh(void *context, enum replica_error error,
-                              const struct replica_freshness *freshness)
+static void transfer_on_fresh(void *context, enum consensus_error error,
+                              const struct consensus_freshness *freshness)
 {
     struct call *call = context;
     struct subscribe *subscribe = call->subscribe;
@@ -601,8 +601,8 @@ static void transfer_on_fresh(void *context, enum replica_error error,
 
     (void)freshness;
     call->state = CALL_STARTING;
-    if (error != REPLICA_OK) {
-        call_end(call, GRPC_UNAVAILABLE, replica_strerror(error));
+    if (error != CONSENSUS_OK) {
+        call_end(call, GRPC_UNAVAILABLE, consensus_strerror(error));
         return;
     }
     if (!call_authenticate(call, buffer_slice(&call->token))) {
@@ -622,8 +622,8 @@ static void transfer_on_fresh(void *context, enum replica_error error,
         subscribe->transfer = call;
         subscribe->transfers = true;
         subscribe->handles++;
-        replica_operate(subscribe->options.replica, REPLICA_TRANSFER, id, transfer_on_done,
-                        subscribe);
+        consensus_operate(subscribe->options.consensus, CONSENSUS_TRANSFER, id, transfer_on_done,
+                          subscribe);
     }
 }
 
@@ -631,14 +631,14 @@ static void transfer_start(struct call *call)
 {
     if (conn_service(call_conn(call)) != SUBSCRIBE_SERVES_ALL) {
         /* Only after this status does an agent repeat this method, at its next server. */
-        grpc_refuse(call->stream, GRPC_RESOURCE_EXHAUSTED, replica_strerror(REPLICA_ENOLEADER),
+        grpc_refuse(call->stream, GRPC_RESOURCE_EXHAUSTED, consensus_strerror(CONSENSUS_ENOLEADER),
                     SUBSCRIBE_RETRY_MS);
         call_free(call);
         return;
     }
     call->state = CALL_WAITING;
-    replica_read(call->subscribe->options.replica, &call->read, REPLICA_DEFAULT, transfer_on_fresh,
-                 call);
+    consensus_read(call->subscribe->options.consensus, &call->read, CONSENSUS_DEFAULT,
+                   transfer_on_fresh, call);
 }
 
 /* --- receiving --- */
@@ -693,17 +693,17 @@ void call_on_data(struct h2_stream *stream, struct slice bytes)
     (void)call_charge(call, 0); /* On failure, it has ended the call. */
 }
 
-static void call_on_fresh(void *context, enum replica_error error,
-                          const struct replica_freshness *freshness)
+static void call_on_fresh(void *context, enum consensus_error error,
+                          const struct consensus_freshness *freshness)
 {
     struct call *call = context;
 
     (void)freshness;
     call->state = CALL_STARTING;
-    if (error == REPLICA_OK) {
+    if (error == CONSENSUS_OK) {
         call_schedule(call);
     } else if (call->confirmed) {
-        call_end(call, GRPC_UNAVAILABLE, replica_strerror(error));
+        call_end(call, GRPC_UNAVAILABLE, consensus_strerror(error));
     } else {
         call_hold(call);
     }
@@ -769,7 +769,7 @@ static void call_admit(struct call *call)
     const struct subscribe_options *options = &call->subscribe->options;
     const struct slice datacenter = call->request.datacenter;
     const enum subscribe_service service = conn_service(call_conn(call));
-    struct replica_freshness freshness;
+    struct consensus_freshness freshness;
 
     if (service != SUBSCRIBE_SERVES_ALL && !conn_tolerate(call_conn(call))) {
         call_refuse(call);
@@ -781,11 +781,11 @@ static void call_admit(struct call *call)
     } else {
         /* Catch up with the leader first, if there is one. The agent may have seen a later state on
          * another server, and its token may be new. */
-        replica_freshness(options->replica, &freshness);
+        consensus_freshness(options->consensus, &freshness);
         call->confirmed = freshness.known_leader;
         call->state = CALL_WAITING;
-        replica_read(options->replica, &call->read,
-                     call->confirmed ? REPLICA_DEFAULT : REPLICA_STALE, call_on_fresh, call);
+        consensus_read(options->consensus, &call->read,
+                       call->confirmed ? CONSENSUS_DEFAULT : CONSENSUS_STALE, call_on_fresh, call);
     }
 }
 

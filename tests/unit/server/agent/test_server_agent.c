@@ -77,12 +77,12 @@ static void must_register_service(struct fixture *fixture, const char *text)
 
 static const char *catalog_has(struct fixture *fixture, const char *node, const char *id)
 {
-    return fake_service_has(&fixture->http.replica, node, id);
+    return fake_service_has(&fixture->http.consensus, node, id);
 }
 
 static const char *catalog_check_has(struct fixture *fixture, const char *node, const char *id)
 {
-    return fake_check_has(&fixture->http.replica, node, id);
+    return fake_check_has(&fixture->http.consensus, node, id);
 }
 
 static void apply(struct fixture *fixture, struct buffer *command)
@@ -90,7 +90,7 @@ static void apply(struct fixture *fixture, struct buffer *command)
     struct command_result result;
 
     assert_false(command->failed);
-    fake_apply(&fixture->http.replica, command, &result);
+    fake_apply(&fixture->http.consensus, command, &result);
     assert_int_equal(result.status, COMMAND_DONE);
     buffer_deinit(command);
 }
@@ -353,12 +353,12 @@ static void a_change_of_output_alone_is_deferred(void **state)
         register_check(fixture, "{\"Name\":\"c\",\"TTL\":\"1h\",\"Status\":\"passing\"}", &err),
         AGENT_OK);
     wait_idle(fixture);
-    const uint64_t index = fixture->http.replica.index;
+    const uint64_t index = fixture->http.consensus.index;
     assert_int_equal(agent_check_update_ttl(fixture->agent, NULL, SLICE_LITERAL("c"), "passing",
                                             SLICE_LITERAL("12 ms"), &err),
                      AGENT_OK);
     compare_now(fixture);
-    assert_int_equal(fixture->http.replica.index, index);
+    assert_int_equal(fixture->http.consensus.index, index);
     assert_string_equal(catalog_check_has(fixture, "node1", "c"), "passing: ");
 
     agent_check_find(fixture->agent, SLICE_LITERAL("c"))->output_due_ms = 0;
@@ -372,14 +372,14 @@ static void a_write_that_failed_without_a_leader_is_retried(void **state)
     struct fixture *fixture = *state;
 
     wait_idle(fixture);
-    fixture->http.replica.failure = REPLICA_ENOLEADER;
+    fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
     must_register_service(fixture, PATRONI);
     while (fixture->agent->backoff_ms == 0) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
     assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"), "");
 
-    fixture->http.replica.failure = REPLICA_OK;
+    fixture->http.consensus.failure = CONSENSUS_OK;
     fixture->agent->retry_at_ms = 0;
     compare_now(fixture);
     assert_string_equal(catalog_has(fixture, "node1", "batman/postgres-0"),
@@ -426,7 +426,7 @@ static void refused_writes_do_not_block_other_changes(void **state)
 static void an_outdated_write_is_sent_again_without_a_delay(void **state)
 {
     struct fixture *fixture = *state;
-    struct replica *replica = &fixture->http.replica;
+    struct consensus *consensus = &fixture->http.consensus;
     struct buffer command = {0};
 
     wait_idle(fixture);
@@ -434,14 +434,14 @@ static void an_outdated_write_is_sent_again_without_a_delay(void **state)
     apply(fixture, &command);
     http_fixture_deny(&fixture->http, "root");
     strcpy(fixture->http.config.acl.tokens[ACL_USE_DEFAULT], "root");
-    replica->hold = true;
+    consensus->hold = true;
     must_register_service(fixture, "{\"Name\":\"web\"}");
-    while (replica->first == NULL) {
+    while (consensus->first == NULL) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
     catalog_write_service(fixture, "web", "db", "t", false);
-    replica->hold = false;
-    fake_step(&replica->step_timer);
+    consensus->hold = false;
+    fake_step(&consensus->step_timer);
     assert_string_equal(catalog_has(fixture, "node1", "web"), "web db t 0");
     assert_int_equal(fixture->agent->backoff_ms, 0);
     wait_idle(fixture);
@@ -594,7 +594,7 @@ static struct backup backup_save(struct fixture *fixture)
 
 static void backup_restore(struct fixture *fixture, const struct backup *backup, bool journal)
 {
-    const struct uuid id = {{(uint8_t)fixture->http.replica.index, 1}};
+    const struct uuid id = {{(uint8_t)fixture->http.consensus.index, 1}};
     const struct journal_entry origin = {.kind = JOURNAL_STATE_RESTORED, .time_ms = 1};
     struct buffer command = {0};
     struct buffer journaled = {0};
@@ -687,11 +687,11 @@ static void a_delayed_write_does_not_bring_old_tags_back(void **state)
     struct fixture *fixture = *state;
 
     wait_idle(fixture);
-    fixture->http.replica.failure = REPLICA_ENOLEADER;
+    fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
     register_role(fixture, "primary");
     wait_idle(fixture);
     register_role(fixture, "replica");
-    fixture->http.replica.failure = REPLICA_OK;
+    fixture->http.consensus.failure = CONSENSUS_OK;
     fixture->agent->retry_at_ms = 0;
     compare_now(fixture);
     /* Simulate that the failed write of "primary" reaches the catalog after all, later than the
@@ -721,7 +721,7 @@ static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
     assert_true(agent_is_synced(agent));
     agent->on_unsynced = count_call;
     agent->context = &calls;
-    fixture->http.replica.failure = REPLICA_ENOLEADER;
+    fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
     register_role(fixture, "replica");
     for (int i = 0; i < 30000 && calls == 0; i++) {
         (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
@@ -739,7 +739,7 @@ static void an_overdue_write_marks_the_agent_out_of_sync(void **state)
     assert_true(agent->retry_at_ms <= uv_now(&fixture->http.loop) + 1500);
     assert_false(agent_is_synced(agent));
 
-    fixture->http.replica.failure = REPLICA_OK;
+    fixture->http.consensus.failure = CONSENSUS_OK;
     while (!agent_is_synced(agent)) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
     }
@@ -1158,7 +1158,7 @@ static void an_alias_can_be_removed_during_its_catalog_read(void **state)
     struct errmsg err = {""};
 
     wait_idle(fixture);
-    fixture->http.replica.hold = true;
+    fixture->http.consensus.hold = true;
     assert_int_equal(register_check(fixture, "{\"Name\":\"a\",\"AliasNode\":\"node2\"}", &err),
                      AGENT_OK);
     const struct agent_check *check = agent_check_find(fixture->agent, SLICE_LITERAL("a"));
@@ -1182,7 +1182,7 @@ static bool is_stored(const struct fixture *fixture)
  * the service's catalog write until the test calls fake_step(). */
 static void hold_service(struct fixture *fixture, const char *text)
 {
-    fixture->http.replica.hold = true;
+    fixture->http.consensus.hold = true;
     must_register_service(fixture, text);
     while (fixture->agent->proposals_in_flight == 0 || !is_stored(fixture)) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
@@ -1209,11 +1209,11 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     must_register_service(fixture, "{\"Name\":\"t\"}");
     assert_true(agent_wait_synced(fixture->agent, &second.waiter));
     assert_int_equal(first.wakes, 0);
-    fake_step(&fixture->http.replica.step_timer);
+    fake_step(&fixture->http.consensus.step_timer);
     assert_string_equal(catalog_has(fixture, "node1", "s"), "s s  1");
     assert_int_equal(first.wakes, 1);
     assert_int_equal(second.wakes, 0);
-    fixture->http.replica.hold = false;
+    fixture->http.consensus.hold = false;
     wait_idle(fixture);
     while (!is_stored(fixture)) {
         (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
@@ -1259,15 +1259,15 @@ static void a_wait_for_an_unreachable_catalog_ends(void **state)
     agent_on_wait_timer(&fixture->agent->wait_timer);
     assert_int_equal(late.wakes, 1);
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
-    fixture->http.replica.hold = false;
-    fake_step(&fixture->http.replica.step_timer);
+    fixture->http.consensus.hold = false;
+    fake_step(&fixture->http.consensus.step_timer);
 
     hold_service(fixture, "{\"Name\":\"t\"}");
     /* The previous write has completed, so registrations wait for the catalog again. */
     assert_true(agent_wait_synced(fixture->agent, &failed.waiter));
-    fixture->http.replica.failure = REPLICA_ENOLEADER;
-    fixture->http.replica.hold = false;
-    fake_step(&fixture->http.replica.step_timer);
+    fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
+    fixture->http.consensus.hold = false;
+    fake_step(&fixture->http.consensus.step_timer);
     assert_int_equal(failed.wakes, 1);
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
 }
@@ -1279,7 +1279,7 @@ static void the_agent_can_be_freed_with_commands_in_flight(void **state)
     struct fixture *fixture = *state;
 
     wait_idle(fixture);
-    fixture->http.replica.hold = true;
+    fixture->http.consensus.hold = true;
     must_register_service(fixture, PATRONI);
     must_register_service(fixture, "{\"Name\":\"s\"}");
     fixture->agent->full_due_ms = 0; /* Leave a catalog read pending as well. */
@@ -1292,7 +1292,7 @@ static void the_agent_can_be_freed_with_commands_in_flight(void **state)
     assert_int_equal(fixture->agent->proposals_in_flight, 2);
     assert_non_null(fixture->agent->fetch);
     agent_shut(fixture);
-    fixture->http.replica.hold = false;
+    fixture->http.consensus.hold = false;
 }
 
 /* A full sync with the catalog that becomes due while the previous one is still reading the catalog
@@ -1305,7 +1305,7 @@ static void a_full_sync_waits_for_the_previous_one(void **state)
     struct agent *agent = fixture->agent;
 
     wait_idle(fixture);
-    fixture->http.replica.hold = true;
+    fixture->http.consensus.hold = true;
     for (int i = 0; i < 2; i++) {
         agent->full_due_ms = 0;
         (void)uv_timer_stop(&agent->sync_timer);
@@ -1316,7 +1316,7 @@ static void a_full_sync_waits_for_the_previous_one(void **state)
 
     /* If the timer does spin, stop it, so that the test fails instead of hanging. */
     agent->full_due_ms = UINT64_MAX;
-    fixture->http.replica.hold = false;
+    fixture->http.consensus.hold = false;
     assert_false(spins);
     assert_true(agent->fetch_again);
 }

@@ -128,7 +128,7 @@ static void test_ambiguous_framing_is_refused(void **state)
         client_close(&client);
     }
     /* No rejected request wrote anything: index 1 is the fixture's own registration of its node. */
-    assert_int_equal(fixture->replica.index, 1);
+    assert_int_equal(fixture->consensus.index, 1);
 }
 
 static void test_nul_in_a_header_is_refused(void **state)
@@ -233,7 +233,7 @@ static void test_chunked_bodies_are_limited_by_what_arrives(void **state)
     client_expect_close(fixture, &client);
     assert_int_equal(count_text(&client, "HTTP/1.1 413 "), 1);
     assert_int_equal(count_text(&client, "too large, max size: 524288 bytes. See"), 1);
-    assert_int_equal(fixture->replica.index, 1);
+    assert_int_equal(fixture->consensus.index, 1);
     free(chunk);
     client_close(&client);
 }
@@ -514,7 +514,7 @@ static void test_a_client_may_disconnect_during_its_body(void **state)
                             fixture->server.http->conns->state == HTTP_CONN_BODY);
     client_close(&client);
     step_until(fixture, fixture->server.http->conn_count == 0);
-    assert_int_equal(fixture->replica.index, 1);
+    assert_int_equal(fixture->consensus.index, 1);
 }
 
 /* A client resets its connection while its write is pending. The write must still be applied, and
@@ -525,17 +525,17 @@ static void test_a_client_may_disconnect_during_its_write(void **state)
     const struct linger reset = {.l_onoff = 1};
     struct client client;
 
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     client_open(fixture, &client);
     client_send(fixture, &client, "PUT /v1/kv/w HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1");
-    step_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->consensus.first != NULL);
     assert_int_equal(setsockopt(client.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     client_close(&client);
     loop_steps(fixture, 20);
     assert_int_equal(fixture->server.http->conn_count, 1);
-    fake_step(&fixture->replica.step_timer);
+    fake_step(&fixture->consensus.step_timer);
     step_until(fixture, fixture->server.http->conn_count == 0);
-    assert_int_equal(fixture->replica.index, 2);
+    assert_int_equal(fixture->consensus.index, 2);
 }
 
 static void test_an_abandoned_read_is_cancelled(void **state)
@@ -544,15 +544,15 @@ static void test_an_abandoned_read_is_cancelled(void **state)
     const struct linger reset = {.l_onoff = 1};
     struct client client;
 
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/w HTTP/1.1\r\nHost: x\r\n\r\n");
-    step_until(fixture, !TAILQ_EMPTY(&fixture->replica.reads));
+    step_until(fixture, !TAILQ_EMPTY(&fixture->consensus.reads));
     assert_int_equal(setsockopt(client.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     client_close(&client);
     step_until(fixture, fixture->server.http->conn_count == 0);
-    assert_true(TAILQ_EMPTY(&fixture->replica.reads));
-    assert_int_equal(fixture->replica.withdrawn, 1);
+    assert_true(TAILQ_EMPTY(&fixture->consensus.reads));
+    assert_int_equal(fixture->consensus.withdrawn, 1);
 }
 
 /* --- replica errors --- */
@@ -562,7 +562,7 @@ static void test_without_a_leader_only_stale_reads_succeed(void **state)
     struct http_fixture *fixture = *state;
     struct client client;
 
-    fixture->replica.failure = REPLICA_ENOLEADER;
+    fixture->consensus.failure = CONSENSUS_ENOLEADER;
     client_open(fixture, &client);
     client_send(fixture, &client,
                 "GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -587,7 +587,7 @@ static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
     /* The test cannot miss the short 50 ms wait, because the wait never expires in the same event
      * loop iteration in which it starts. */
     step_until(fixture, watch_table_count(fixture->server.watches) == 1);
-    fixture->replica.failure = REPLICA_ENOLEADER;
+    fixture->consensus.failure = CONSENSUS_ENOLEADER;
     client_expect(fixture, &client, "No cluster leader", 1);
     client_close(&client);
 }
@@ -643,9 +643,9 @@ static void test_draining_finishes_pending_requests_and_closes(void **state)
     client_open(fixture, &writer);
     client_send(fixture, &waiter, "GET /v1/kv/w?index=1000&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n");
     step_until(fixture, watch_table_count(fixture->server.watches) == 1);
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     client_send(fixture, &writer, "PUT /v1/kv/w HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1");
-    step_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->consensus.first != NULL);
     http_server_drain(fixture->server.http, 60000, on_drained, &drained);
     client_expect_close(fixture, &idle);
     client_expect_close(fixture, &waiter);
@@ -653,7 +653,7 @@ static void test_draining_finishes_pending_requests_and_closes(void **state)
     loop_steps(fixture, 30);
     /* The shutdown cannot finish yet, because the write is still in progress. */
     assert_false(drained);
-    fake_step(&fixture->replica.step_timer);
+    fake_step(&fixture->consensus.step_timer);
     client_expect(fixture, &writer, "true", 1);
     step_until(fixture, drained);
     client_close(&idle);

@@ -386,14 +386,14 @@ static void put_many(struct http_fixture *fixture, int count)
     char value[LONG_VALUE_BYTES];
     char key[32];
 
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < count; i++) {
         (void)snprintf(key, sizeof(key), "long/%05d/x", i);
         /* Incompressible values fill the socket buffers of a client that does not read. */
         fill_random(value, sizeof(value), (uint64_t)i);
         http_fixture_put(fixture, key, value, sizeof(value));
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
 }
 
 static void responses_use_gzip_where_consul_does(void **state)
@@ -624,7 +624,7 @@ static void identical_blocking_queries_get_their_own_encoding(void **state)
 
         http_fixture_put(fixture, "key", "before", 6);
         (void)snprintf(request, sizeof(request), "GET /v1/kv/key?index=%llu&wait=600s",
-                       (unsigned long long)fixture->replica.index);
+                       (unsigned long long)fixture->consensus.index);
         for (size_t i = 0; i < WAITERS; i++) {
             client_open(fixture, &clients[i]);
             send_request(fixture, &clients[i], request, i % 2 == 0 ? takes_gzip : "");

@@ -115,18 +115,18 @@ static const struct half_case cases[] = {
  * them. */
 static void let_go(struct http_fixture *fixture)
 {
-    struct replica *replica = &fixture->replica;
-    struct replica_freshness freshness;
+    struct consensus *consensus = &fixture->consensus;
+    struct consensus_freshness freshness;
 
-    replica->hold = false;
-    replica_freshness(replica, &freshness);
-    while (!TAILQ_EMPTY(&replica->reads)) {
-        struct replica_read *read = TAILQ_FIRST(&replica->reads);
+    consensus->hold = false;
+    consensus_freshness(consensus, &freshness);
+    while (!TAILQ_EMPTY(&consensus->reads)) {
+        struct consensus_read *read = TAILQ_FIRST(&consensus->reads);
 
-        TAILQ_REMOVE(&replica->reads, read, entry);
-        read->done(read->context, REPLICA_OK, &freshness);
+        TAILQ_REMOVE(&consensus->reads, read, entry);
+        read->done(read->context, CONSENSUS_OK, &freshness);
     }
-    fake_step(&replica->step_timer);
+    fake_step(&consensus->step_timer);
 }
 
 static void assert_outcome(const struct half_case *half, const struct client *client)
@@ -184,7 +184,7 @@ static void run(struct http_fixture *fixture, const struct half_case *half, bool
 {
     struct client client;
 
-    fixture->replica.hold = held;
+    fixture->consensus.hold = held;
     client_open(fixture, &client);
     client_send(fixture, &client, half->request);
     if (late) {

@@ -73,11 +73,11 @@ static void reads_and_writes_are_limited_each_by_its_own_rate(void **state)
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_NODES, 429, ELSEWHERE);
     expect(fixture, "DELETE /v1/kv/a", 500, RETRY);
-    fixture->replica.failure = REPLICA_ENOLEADER;
+    fixture->consensus.failure = CONSENSUS_ENOLEADER;
     /* This server is no longer the leader, so another server might accept the write, and the status
      * is 429. */
     expect(fixture, PUT_NODE, 429, ELSEWHERE);
-    fixture->replica.failure = REPLICA_OK;
+    fixture->consensus.failure = CONSENSUS_OK;
     /* Endpoints that the agent serves from its own state are not rate limited. */
     expect(fixture, GET_EVENTS, 200, "[]");
     expect(fixture, "GET /", 200, "Consul Agent");

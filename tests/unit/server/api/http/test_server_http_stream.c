@@ -36,7 +36,7 @@ static void delete_key(struct http_fixture *fixture, const char *key)
     struct command_result result;
 
     command_encode_kv(&command, COMMAND_KV_DELETE, slice_from_text(key), SLICE_EMPTY, 0, 0, &none);
-    fake_apply(&fixture->replica, &command, &result);
+    fake_apply(&fixture->consensus, &command, &result);
     buffer_deinit(&command);
 }
 
@@ -47,12 +47,12 @@ static void put_many(struct http_fixture *fixture, int count, size_t value_bytes
 
     assert_non_null(value);
     memset(value, 'v', value_bytes);
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < count; i++) {
         (void)snprintf(key, sizeof(key), "long/%05d/x", i);
         http_fixture_put(fixture, key, value, value_bytes);
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
     free(value);
 }
 
@@ -169,7 +169,7 @@ static void a_long_listing_is_sent_in_chunks_and_whole(void **state)
     assert_int_equal(count_text(&client, "Transfer-Encoding: chunked\r\n"), 1);
     assert_int_equal(count_text(&client, "Content-Length"), 0);
     assert_int_equal(count_text(&client, "Content-Type: application/json\r\n"), 1);
-    assert_int_equal(index_of(&client), fixture->replica.index);
+    assert_int_equal(index_of(&client), fixture->consensus.index);
     assert_int_equal(fixture->server.http->stream_snapshots, 0);
     client_forget(&client);
     /* The connection is still usable. */
@@ -188,7 +188,7 @@ static void a_long_listing_includes_deletions_in_its_index(void **state)
     put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
     put(fixture, "long/gone", "1");
     delete_key(fixture, "long/gone");
-    const uint64_t deleted = fixture->replica.index;
+    const uint64_t deleted = fixture->consensus.index;
     put(fixture, "elsewhere", "1");
     client_open(fixture, &client);
     client_send(fixture, &client, list_request);
@@ -220,16 +220,16 @@ static void folded_names_are_listed_once_across_chunks(void **state)
     struct client client;
     char key[32];
 
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < LONG_COUNT * 2; i++) {
         (void)snprintf(key, sizeof(key), "fold/%d/%05d", i / LONG_COUNT, i);
         put(fixture, key, "");
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/fold/?keys&separator=/ HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &client, "[\"fold/0/\",\"fold/1/\"]", 1);
-    assert_int_equal(index_of(&client), fixture->replica.index);
+    assert_int_equal(index_of(&client), fixture->consensus.index);
     client_close(&client);
 }
 
@@ -242,7 +242,7 @@ static void chunks_that_fold_into_the_previous_name_do_not_end_the_listing(void 
     char key[NAME_BYTES + 1];
 
     memset(key, 'k', sizeof(key));
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < NAMES; i++) { /* enough names for a chunked response */
         (void)snprintf(key + NAME_BYTES - 8, 9, "%08d", i);
         put(fixture, key, "");
@@ -252,7 +252,7 @@ static void chunks_that_fold_into_the_previous_name_do_not_end_the_listing(void 
         put(fixture, key, "");
     }
     put(fixture, "m", "");
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/?keys&separator=/ HTTP/1.1\r\nHost: x\r\n\r\n");
     expect_chunks(fixture, &client, &body);
@@ -282,12 +282,12 @@ static void overlong_keys_survive_a_chunk_boundary(void **state)
     char key[KEY_BYTES + 16];
 
     memset(key, 'k', KEY_BYTES);
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < 2048 + 2; i++) {
         (void)snprintf(key + KEY_BYTES, 16, "%05d", i);
         put(fixture, key, "");
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/kkk?keys&pretty HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &client, "kkk02049\"\n]", 1);
@@ -305,7 +305,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
     (void)snprintf(request, sizeof(request),
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
-                   (unsigned long long)fixture->replica.index);
+                   (unsigned long long)fixture->consensus.index);
     client_open(fixture, &client);
     client_send(fixture, &client, request);
     step_until(fixture, fixture->server.http->conns != NULL &&
@@ -317,21 +317,21 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     assert_int_equal(conn->private.phase, HTTP_PHASE_PARKED);
     put(fixture, "long/00000/x", "changed");
     expect_chunks(fixture, &client, &body);
-    assert_int_equal(index_of(&client), fixture->replica.index);
+    assert_int_equal(index_of(&client), fixture->consensus.index);
 
     /* Repeat the blocking query, but this time change a key while the server is already reading the
      * listing from a store snapshot. The query must notice the change instead of going to sleep. */
     client_forget(&client);
     (void)snprintf(request, sizeof(request),
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
-                   (unsigned long long)fixture->replica.index);
+                   (unsigned long long)fixture->consensus.index);
     client_send(fixture, &client, request);
     step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams_queued));
     http_stream_step(TAILQ_FIRST(&fixture->server.http->streams_queued));
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     put(fixture, "long/00001/x", "changed");
     expect_chunks(fixture, &client, &body);
-    assert_int_equal(index_of(&client), fixture->replica.index);
+    assert_int_equal(index_of(&client), fixture->consensus.index);
     assert_long_listing(body.data, LONG_COUNT);
     client_close(&client);
     buffer_deinit(&body);
@@ -361,9 +361,9 @@ static void many_tombstones_are_scanned_in_chunks(void **state)
     put_many(fixture, DELETED_COUNT, 1);
     command_encode_kv(&command, COMMAND_KV_DELETE_PREFIX, SLICE_LITERAL("long/"), SLICE_EMPTY, 0, 0,
                       NULL);
-    fake_apply(&fixture->replica, &command, &result);
+    fake_apply(&fixture->consensus, &command, &result);
     buffer_deinit(&command);
-    const uint64_t deleted = fixture->replica.index;
+    const uint64_t deleted = fixture->consensus.index;
 
     put(fixture, "elsewhere", "1");
     client_open(fixture, &client);
@@ -388,7 +388,7 @@ static void many_tombstones_are_scanned_in_chunks(void **state)
     put(fixture, "long/new", "1");
     client_expect(fixture, &client, "HTTP/1.1 200 ", 1);
     client_expect(fixture, &client, "}]", 1);
-    assert_int_equal(index_of(&client), fixture->replica.index);
+    assert_int_equal(index_of(&client), fixture->consensus.index);
     client_close(&client);
 }
 
@@ -455,7 +455,7 @@ static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void 
     put(fixture, "long/00000/x", "is not seen");
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
-    assert_int_equal(index_of(&client), fixture->replica.index - 1);
+    assert_int_equal(index_of(&client), fixture->consensus.index - 1);
     step_until(fixture, fixture->server.http->stream_copied_bytes == 0);
     client_close(&client);
     buffer_deinit(&body);
@@ -737,7 +737,7 @@ static void a_change_wakes_the_matching_queries_and_each_gets_its_own_response(v
         /* Vary the `index` parameter, which must not affect the response that a query gets when it
          * wakes. */
         (void)snprintf(request, sizeof(request), kinds[kind].request,
-                       (unsigned long long)fixture->replica.index + (i > HERD / 2 ? 1 : 0));
+                       (unsigned long long)fixture->consensus.index + (i > HERD / 2 ? 1 : 0));
         client_send(fixture, &clients[i], request);
     }
     step_until(fixture, watch_table_count(fixture->server.watches) == HERD);
@@ -749,7 +749,7 @@ static void a_change_wakes_the_matching_queries_and_each_gets_its_own_response(v
 
         if (kinds[kind].response != NULL) {
             client_expect(fixture, &clients[i], kinds[kind].response, 1);
-            assert_int_equal(index_of(&clients[i]), fixture->replica.index);
+            assert_int_equal(index_of(&clients[i]), fixture->consensus.index);
         }
     }
     loop_steps(fixture, 20);

@@ -89,7 +89,7 @@ static unsigned apply_all(struct http_fixture *fixture, const struct buffer *res
         assert_true(command_valid(command));
         assert_int_equal(command_type_of(command), COMMAND_REGISTER);
         buffer_append_slice(&copy, command);
-        fake_apply(&fixture->replica, &copy, &result);
+        fake_apply(&fixture->consensus, &copy, &result);
         assert_string_equal(result.error.text, "");
         buffer_deinit(&copy);
         count++;
@@ -194,7 +194,7 @@ static void a_large_node_is_returned_whole(void **state)
     struct buffer response = {0};
     char json[256];
 
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < LISTING_CHUNK_COUNT_MAX + 10; i++) {
         struct catalog_registration registration = {.has_service = true};
         struct buffer command = {0};
@@ -206,11 +206,11 @@ static void a_large_node_is_returned_whole(void **state)
         registration.service.id = slice_from_text(json);
         registration.service.name = SLICE_LITERAL("many");
         command_encode_register(&command, &registration);
-        fake_apply(&fixture->replica, &command, &result);
+        fake_apply(&fixture->consensus, &command, &result);
         assert_int_equal(result.status, COMMAND_DONE);
         buffer_deinit(&command);
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
     assert_int_equal(send_request(fixture, "GET", "/v1/internal/node/big", SLICE_EMPTY, &response),
                      200);
     assert_int_equal(apply_all(fixture, &response), 1 + LISTING_CHUNK_COUNT_MAX + 10);
@@ -231,7 +231,7 @@ static void changes_of_a_node_end_the_wait(void **state)
     client_open(fixture, &client);
     (void)snprintf(request, sizeof(request),
                    "GET /v1/internal/node/db1?index=%llu&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n",
-                   (unsigned long long)fixture->replica.index);
+                   (unsigned long long)fixture->consensus.index);
     client_send(fixture, &client, request);
     step_until(fixture, watch_table_count(fixture->server.watches) > 0);
     put_json(fixture, "{\"Node\":\"db2\",\"Address\":\"10.0.0.2\","
@@ -258,10 +258,10 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
     assert_int_equal(send_request(fixture, "GET", "/v1/internal/node/db9", SLICE_EMPTY, &out), 200);
     assert_int_equal(apply_all(fixture, &out), 1);
 
-    fixture->replica.failure = REPLICA_ENOLEADER;
+    fixture->consensus.failure = CONSENSUS_ENOLEADER;
     assert_int_equal(
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 500);
-    fixture->replica.failure = REPLICA_OK;
+    fixture->consensus.failure = CONSENSUS_OK;
 
     command.data[0] = FEATURE_LEVEL_MAX; /* The fixture's cluster has not reached this level. */
     assert_int_equal(

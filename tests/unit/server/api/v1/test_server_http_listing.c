@@ -50,7 +50,7 @@ static void add(struct http_fixture *fixture, const char *node, const char *serv
     buffer_put_string(&checks, buffer_slice(&record));
     registration.checks = buffer_slice(&checks);
     command_encode_register(&command, &registration);
-    fake_apply(&fixture->replica, &command, &result);
+    fake_apply(&fixture->consensus, &command, &result);
     assert_int_equal(result.status, COMMAND_DONE);
     buffer_deinit(&record);
     buffer_deinit(&checks);
@@ -61,12 +61,12 @@ static void add_nodes(struct http_fixture *fixture, const char *service)
 {
     char node[32];
 
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < NODES; i++) {
         (void)snprintf(node, sizeof(node), "n%05d", i);
         add(fixture, node, service, service, i % 1000 == 7 ? "critical" : "passing");
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
 }
 
 /* Stores the body of the client's only response in `out`, NUL-terminated and without chunk
@@ -228,7 +228,7 @@ static void store_coordinates(struct http_fixture *fixture, const struct buffer 
     struct command_result result;
 
     command_encode_coordinates(&command, buffer_slice(batch));
-    fake_apply(&fixture->replica, &command, &result);
+    fake_apply(&fixture->consensus, &command, &result);
     assert_int_equal(result.status, COMMAND_DONE);
     buffer_deinit(&command);
 }
@@ -245,7 +245,7 @@ static void coordinates_come_in_chunks_and_in_order(void **state)
     char node[32];
 
     add_nodes(fixture, "web");
-    fake_begin(&fixture->replica);
+    fake_begin(&fixture->consensus);
     for (int i = 0; i < 2 * NODES; i++) {
         (void)snprintf(node, sizeof(node), "%c%05d", i < NODES ? 'n' : 'o', i % NODES);
         if (i >= NODES) {
@@ -257,7 +257,7 @@ static void coordinates_come_in_chunks_and_in_order(void **state)
             buffer_clear(&batch);
         }
     }
-    fake_commit(&fixture->replica);
+    fake_commit(&fixture->consensus);
     client_open(fixture, &client);
     client_send(fixture, &client,
                 "GET /v1/coordinate/nodes HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
@@ -441,7 +441,7 @@ static void a_blocking_long_listing_is_returned_whole_after_a_change(void **stat
     (void)snprintf(request, sizeof(request),
                    "GET /v1/health/state/any?index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n"
                    "Connection: close\r\n\r\n",
-                   (unsigned long long)fixture->replica.index);
+                   (unsigned long long)fixture->consensus.index);
     client_open(fixture, &client);
     client_send(fixture, &client, request);
     assert_int_equal(run_until(fixture, true)->private.phase, HTTP_PHASE_PARKED);
@@ -475,7 +475,7 @@ static void all_waiters_get_the_whole_new_listing(void **state)
         (void)snprintf(request, sizeof(request),
                        "GET %s?index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n"
                        "Connection: close\r\n\r\n",
-                       targets[i % 2], (unsigned long long)fixture->replica.index);
+                       targets[i % 2], (unsigned long long)fixture->consensus.index);
         client_open(fixture, &clients[i]);
         client_send(fixture, &clients[i], request);
         assert_int_equal(run_until(fixture, true)->private.phase, HTTP_PHASE_PARKED);
@@ -529,7 +529,7 @@ static void identical_blocking_queries_get_their_own_headers(void **state)
         (void)snprintf(request, sizeof(request),
                        "GET /v1/health/service/web?cached&index=%llu&wait=600s HTTP/1.1\r\n"
                        "Host: x\r\nConnection: close\r\n\r\n",
-                       (unsigned long long)fixture->replica.index);
+                       (unsigned long long)fixture->consensus.index);
         client_open(fixture, &clients[i]);
         client_send(fixture, &clients[i], request);
         client_open(fixture, &raw[i]);
@@ -635,7 +635,7 @@ static void a_waiter_is_woken_only_by_relevant_changes(void **state)
         print_message("  %s\n", cases[i].target);
         (void)snprintf(text, sizeof(text),
                        "GET %s?index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n", cases[i].target,
-                       (unsigned long long)fixture->replica.index);
+                       (unsigned long long)fixture->consensus.index);
         client_open(fixture, &client);
         client_send(fixture, &client, text);
         step_until(fixture, watch_table_count(watches) > 0);

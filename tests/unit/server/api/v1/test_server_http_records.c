@@ -42,7 +42,7 @@ static int records_setup(void **state)
 static void an_agent_cannot_store_an_invalid_record(void **state)
 {
     struct http_fixture *fixture = *state;
-    const uint64_t index = fixture->replica.index;
+    const uint64_t index = fixture->consensus.index;
 
     for (size_t i = 0; i < ARRAY_COUNT(invalid); i++) {
         if (records_write(fixture, RECORDS_AGENT, slice_from_text(invalid[i].fields)) != 400) {
@@ -52,7 +52,7 @@ static void an_agent_cannot_store_an_invalid_record(void **state)
     assert_int_equal(
         records_write(fixture, RECORDS_AGENT, SLICE_LITERAL("n\xff|10.0.0.1|k|v|web|t||80|80||c")),
         400);
-    assert_int_equal(fixture->replica.index, index); /* Nothing was proposed. */
+    assert_int_equal(fixture->consensus.index, index); /* Nothing was proposed. */
     assert_int_equal(records_write(fixture, RECORDS_AGENT, slice_from_text(VALID)), 200);
 }
 
@@ -102,13 +102,13 @@ static void readers_survive_a_stored_record_and_a_restore_repairs_it(void **stat
         buffer_append_char(&report, '\0');
         if (consul_format && strcmp(invalid[i / 2].name, "port") == 0) {
             assert_non_null(strstr(report.data, "Left out: the invalid service \"web\" on node"));
-            assert_string_equal(fake_check_has(&fixture->replica, "n", "c"), "");
+            assert_string_equal(fake_check_has(&fixture->consensus, "n", "c"), "");
             continue;
         }
         if (!consul_format && strstr(report.data, "Restored without its invalid fields") == NULL) {
             fail_msg("not reported: %s", invalid[i / 2].name);
         }
-        assert_string_equal(fake_check_has(&fixture->replica, "n", "c"), "passing: ");
+        assert_string_equal(fake_check_has(&fixture->consensus, "n", "c"), "passing: ");
         buffer_clear(&report);
         assert_true(records_restore(fixture, false, &report));
         assert_int_equal(report.size, 0);

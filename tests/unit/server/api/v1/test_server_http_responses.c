@@ -157,12 +157,12 @@ static void the_leaders_error_reaches_the_operator(void **state)
     };
     struct http_fixture *fixture = *state;
 
-    fixture->replica.operate_failure = "no such peer";
+    fixture->consensus.operate_failure = "no such peer";
     CHECK(fixture, cases);
-    fixture->replica.operate_failure = NULL;
-    fixture->replica.health_is_garbled = true;
+    fixture->consensus.operate_failure = NULL;
+    fixture->consensus.health_is_garbled = true;
     CHECK(fixture, garbled);
-    fixture->replica.health_is_garbled = false;
+    fixture->consensus.health_is_garbled = false;
 }
 
 static void the_servers_health_is_shown_as_the_leader_sees_it(void **state)
@@ -184,11 +184,11 @@ static void the_servers_health_is_shown_as_the_leader_sees_it(void **state)
     };
     static const uint8_t statuses[] = {MEMBER_ALIVE, MEMBER_FAILED, MEMBER_LEFT, MEMBER_LEAVING, 0};
     struct http_fixture *fixture = *state;
-    struct replica_health *health = &fixture->replica.health;
+    struct consensus_health *health = &fixture->consensus.health;
 
     memset(health, 0, sizeof(*health));
     for (size_t i = 0; i < sizeof(statuses); i++) {
-        struct replica_server_health *server = &health->servers[health->count++];
+        struct consensus_server_health *server = &health->servers[health->count++];
 
         (void)snprintf(server->id, sizeof(server->id), "id%zu", i);
         (void)snprintf(server->name, sizeof(server->name), "name%zu", i);

@@ -129,7 +129,7 @@ static int subscriber_teardown(void **state)
 static void test_each_change_is_delivered_once(void **state)
 {
     struct subscriber *subscriber = start(state, WAIT_MS, 20);
-    const uint64_t index = subscriber->relay->fixture.replica.index;
+    const uint64_t index = subscriber->relay->fixture.consensus.index;
 
     put(subscriber, "second");
     await_response(subscriber);
@@ -170,13 +170,13 @@ static void test_only_a_request_that_blocks_gets_the_long_timeout(void **state)
 static void test_a_failure_is_retried_without_an_index_after_a_pause(void **state)
 {
     struct subscriber *subscriber = start(state, WAIT_MS, 0);
-    struct replica *replica = &subscriber->relay->fixture.replica;
+    struct consensus *consensus = &subscriber->relay->fixture.consensus;
 
     put(subscriber, "second");
-    replica->failure = REPLICA_ENOLEADER;
+    consensus->failure = CONSENSUS_ENOLEADER;
     step_until(&subscriber->relay->fixture, subscriber->status == 500);
     assert_int_equal(subscriber->pause_ms, BLOCKING_QUERY_RETRY_MS);
-    replica->failure = REPLICA_OK;
+    consensus->failure = CONSENSUS_OK;
     await_response(subscriber);
     assert_string_equal(subscriber->body, "second");
     assert_int_equal(subscriber->sent_index, 0);
@@ -195,7 +195,7 @@ static void test_an_index_that_goes_backwards_is_adopted(void **state)
     await_response(subscriber);
     assert_int_equal(subscriber->sent_index, 1000000);
     await_response(subscriber);
-    assert_int_equal(subscriber->sent_index, fixture->replica.index);
+    assert_int_equal(subscriber->sent_index, fixture->consensus.index);
 }
 
 static void test_a_lost_server_fails_the_request_instead_of_moving_its_index(void **state)

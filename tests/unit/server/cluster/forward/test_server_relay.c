@@ -170,7 +170,7 @@ static void test_waiting_query_moves_on_when_its_server_dies(void **state)
     step_until(fixture, watch_table_count(fixture->server.watches) == 0);
     step_until(fixture, watch_table_count(fixture->server.watches) == 1);
     assert_ptr_not_equal(relay_used(relay), used);
-    fixture->replica.index = 2000;
+    fixture->consensus.index = 2000;
     http_fixture_put(fixture, "a", "2", 1);
     client_expect(fixture, &client, "\"Value\":\"Mg==\"", 1);
     assert_int_equal(count_text(&client, "HTTP/1.1"), 1);
@@ -187,10 +187,10 @@ static void test_a_server_that_replies_to_pings_keeps_a_slow_request(void **stat
     const struct line *line = relay->upstream->line;
     const uint64_t dialled_ms = relay->upstream->dialled_ms;
 
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     client_open(fixture, &client);
     client_send(fixture, &client, PUT("/v1/kv/a", "1", "1"));
-    step_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->consensus.first != NULL);
     for (int i = 0; i < 4; i++) {
         const uint64_t heard_ms = mux_conn_heard_ms(line->mux_conn);
 
@@ -198,8 +198,8 @@ static void test_a_server_that_replies_to_pings_keeps_a_slow_request(void **stat
     }
     assert_int_not_equal(line->pinged_ms, 0);
     assert_int_equal(relay->upstream->dialled_ms, dialled_ms);
-    fixture->replica.hold = false;
-    fake_step(&fixture->replica.step_timer);
+    fixture->consensus.hold = false;
+    fake_step(&fixture->consensus.step_timer);
     client_expect(fixture, &client, "\r\n\r\ntrue", 1);
     client_close(&client);
 }
@@ -261,13 +261,13 @@ static void test_a_graceful_server_stop_fails_no_request(void **state)
 
     client_send(fixture, &waiting, GET("/v1/kv/a?index=1000&wait=60s"));
     step_until(fixture, watch_table_count(fixture->server.watches) == 1);
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     client_send(fixture, &writing, PUT("/v1/kv/b", "1", "1"));
-    step_until(fixture, fixture->replica.first != NULL);
+    step_until(fixture, fixture->consensus.first != NULL);
     http_server_drain(used->http, 60000, on_drained, &drained);
     step_until(fixture, relay_used(relay) != used);
-    fixture->replica.hold = false;
-    fake_step(&fixture->replica.step_timer);
+    fixture->consensus.hold = false;
+    fake_step(&fixture->consensus.step_timer);
     client_expect(fixture, &writing, "\r\n\r\ntrue", 1);
     step_until(fixture, drained);
     relay_kill(used);
@@ -293,16 +293,16 @@ static void test_write_of_unknown_outcome_is_an_error(void **state)
     client_open(fixture, &renewing);
     struct relay_server *used = relay_used(relay);
 
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     client_send(fixture, &writing, PUT("/v1/kv/b", "1", "1"));
     client_send(fixture, &renewing,
                 PUT("/v1/session/renew/11111111-2222-3333-4444-555555555555", "0", ""));
-    step_until(fixture, fixture->replica.first != NULL && fixture->replica.first->next != NULL);
+    step_until(fixture, fixture->consensus.first != NULL && fixture->consensus.first->next != NULL);
     relay_kill(used);
     client_expect(fixture, &writing, "500 Internal Server Error", 1);
     client_expect(fixture, &writing, "\r\n\r\nrpc error making call: EOF", 1);
-    fixture->replica.hold = false;
-    fake_step(&fixture->replica.step_timer);
+    fixture->consensus.hold = false;
+    fake_step(&fixture->consensus.step_timer);
     /* The agent has retried the renewal on the surviving server, which responds with 404 because
      * the session does not exist. */
     client_expect(fixture, &renewing, "404 Not Found", 1);
@@ -385,7 +385,7 @@ static void test_stopping_agent_does_not_wait_for_a_server_that_has_no_result(vo
     client_open(fixture, &client);
     client_send(fixture, &client, GET("/v1/kv/a?index=1000"));
     step_until(fixture, watch_table_count(fixture->server.watches) == 1);
-    fixture->replica.hold = true;
+    fixture->consensus.hold = true;
     http_server_drain(relay->agent, 60000, on_drained, &drained);
     client_expect(fixture, &client, "\r\n\r\nthe agent is shutting down", 1);
     step_until(fixture, drained);
@@ -431,7 +431,7 @@ static void test_agents_rebalance_periodically(void **state)
         rebalance(relay);
     }
     assert_int_equal(line_count(relay->upstream), 2);
-    fixture->replica.index = 2000;
+    fixture->consensus.index = 2000;
     http_fixture_put(fixture, "a", "2", 1);
     client_expect(fixture, &client, "\"Value\":\"Mg==\"", 1);
     upstream_look(relay->upstream, 0);
@@ -442,16 +442,16 @@ static void test_agents_rebalance_periodically(void **state)
 
 /* Gives each server a fake replica of its own, so that the test can set their fitness separately.
  */
-static struct replica *own_replica(struct relay *relay, const struct relay_server *server)
+static struct consensus *own_consensus(struct relay *relay, const struct relay_server *server)
 {
-    static struct replica replicas[RELAY_SERVERS];
-    struct replica *replica = &replicas[server - relay->servers];
+    static struct consensus replicas[RELAY_SERVERS];
+    struct consensus *consensus = &replicas[server - relay->servers];
 
-    if (server->http->options.replica != replica) {
-        *replica = (struct replica){.server = relay->fixture.replica.server};
-        server->http->options.replica = replica;
+    if (server->http->options.consensus != consensus) {
+        *consensus = (struct consensus){.server = relay->fixture.consensus.server};
+        server->http->options.consensus = consensus;
     }
-    return replica;
+    return consensus;
 }
 
 static struct relay_server *other_server(struct relay *relay, const struct relay_server *server)
@@ -483,15 +483,15 @@ static void test_the_agent_follows_the_fit_server(void **state)
     client_open(fixture, &reading);
     client_send(fixture, &waiting, GET("/v1/kv/a?index=1000"));
     step_until(fixture, requests_on(first) == 1);
-    own_replica(relay, first)->fitness = REPLICA_UNFIT_LEADERLESS;
-    own_replica(relay, second)->fitness = REPLICA_UNFIT_LEADERLESS;
+    own_consensus(relay, first)->fitness = CONSENSUS_UNFIT_LEADERLESS;
+    own_consensus(relay, second)->fitness = CONSENSUS_UNFIT_LEADERLESS;
     step_until(fixture,
                line_count(relay->upstream) == 2 && LIST_FIRST(&relay->upstream->lines)->up);
     client_send(fixture, &reading, GET("/v1/kv/a?stale"));
     client_expect(fixture, &reading, "\"Value\":\"MQ==\"", 1);
     assert_ptr_equal(relay_used(relay), first);
 
-    own_replica(relay, second)->fitness = REPLICA_FIT;
+    own_consensus(relay, second)->fitness = CONSENSUS_FIT;
     step_until(fixture, requests_on(first) == 0 && requests_on(second) == 1);
     assert_ptr_equal(relay_used(relay), second);
     step_until(fixture, line_count(relay->upstream) == 1);
@@ -504,7 +504,7 @@ static void test_an_unfit_server_is_not_chosen_at_the_start_or_for_balance(void 
 {
     struct relay *relay = *state;
 
-    own_replica(relay, &relay->servers[0])->fitness = REPLICA_UNFIT_OTHERS_FIT;
+    own_consensus(relay, &relay->servers[0])->fitness = CONSENSUS_UNFIT_OTHERS_FIT;
     for (int i = 0; i < 20; i++) {
         relay_know(relay, 0, 0);
         relay_know(relay, 0, RELAY_SERVERS);
@@ -535,7 +535,7 @@ static void test_a_query_left_behind_moves_when_its_server_becomes_unfit(void **
         rebalance(relay);
     }
     assert_int_equal(requests_on(first), 1);
-    own_replica(relay, first)->fitness = REPLICA_UNFIT;
+    own_consensus(relay, first)->fitness = CONSENSUS_UNFIT;
     step_until(fixture, requests_on(first) == 0 && requests_on(other_server(relay, first)) == 1);
     assert_int_equal(client.size, 0);
     client_close(&client);
@@ -649,7 +649,7 @@ static void test_the_agent_can_make_its_own_calls(void **state)
     step_until(fixture, read.done && late.done && large.done);
     assert_int_equal(read.status, 200);
     assert_string_equal(read.body, "hello");
-    assert_int_equal(read.index, fixture->replica.index);
+    assert_int_equal(read.index, fixture->consensus.index);
     assert_int_equal(late.status, 0);
     assert_int_equal(large.status, 0);
     assert_string_equal(large.body, "the server's response is too large");
@@ -659,7 +659,7 @@ static void test_the_agent_can_make_its_own_calls(void **state)
     relay_kill(relay_used(relay));
     loop_steps(fixture, 20);
     assert_false(watch.done);
-    fixture->replica.index = 6000;
+    fixture->consensus.index = 6000;
     http_fixture_put(fixture, "a", "changed", 7);
     step_until(fixture, watch.done);
     assert_string_equal(watch.body, "changed");

@@ -60,9 +60,9 @@ void membership_join(struct membership *membership, const char *address,
 }
 
 /* No member here has been removed from a site. test_site_removal.py covers such members. */
-bool replica_member_is_removed(const struct replica *replica, const struct member *member)
+bool consensus_member_is_removed(const struct consensus *consensus, const struct member *member)
 {
-    (void)replica;
+    (void)consensus;
     (void)member;
     return false;
 }
@@ -126,19 +126,19 @@ void wan_lan_keys_changed(struct wan *wan)
 static struct buffer failed_ids;
 static struct uuid reported_by_others;
 
-void replica_report_failures(struct replica *replica, struct slice ids)
+void consensus_report_failures(struct consensus *consensus, struct slice ids)
 {
-    (void)replica;
+    (void)consensus;
     buffer_clear(&failed_ids);
     buffer_append_slice(&failed_ids, ids);
 }
 
-size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
-                                 size_t *voters, struct buffer *names)
+size_t consensus_failure_reporters(const struct consensus *consensus, const struct uuid *member,
+                                   size_t *voters, struct buffer *names)
 {
     size_t count = uuid_equal(&reported_by_others, member) ? 2 : 0;
 
-    (void)replica;
+    (void)consensus;
     (void)names;
     *voters = 3;
     for (size_t at = 0; at < failed_ids.size; at += UUID_BYTES) {
@@ -149,15 +149,15 @@ size_t replica_failure_reporters(const struct replica *replica, const struct uui
 
 /* --- fake heartbeats, which only node2 sends --- */
 
-static struct replica_contact contact;
+static struct consensus_contact contact;
 
-struct replica_contact replica_agent_contact(const struct replica *replica, struct slice node,
-                                             const struct uuid *id)
+struct consensus_contact consensus_agent_contact(const struct consensus *consensus,
+                                                 struct slice node, const struct uuid *id)
 {
-    (void)replica;
+    (void)consensus;
     return slice_equal(node, SLICE_LITERAL("node2")) && id->bytes[0] == 2
                ? contact
-               : (struct replica_contact){0};
+               : (struct consensus_contact){0};
 }
 
 /* --- fixture: node1 is this server and node2 is another server --- */
@@ -190,7 +190,7 @@ static int setup(void **state)
                                  .server_port = 8300,
                                  .status = MEMBER_ALIVE};
     const struct reconcile_options options = {.loop = &fixture->http.loop,
-                                              .replica = &fixture->http.replica,
+                                              .consensus = &fixture->http.consensus,
                                               .membership = &fixture->membership,
                                               .store = fixture->http.server.store,
                                               .acl = &fixture->acl,
@@ -229,19 +229,19 @@ static void apply(struct fixture *fixture, struct buffer *command)
     struct command_result result;
 
     assert_false(command->failed);
-    fake_apply(&fixture->http.replica, command, &result);
+    fake_apply(&fixture->http.consensus, command, &result);
     assert_int_equal(result.status, COMMAND_DONE);
     buffer_deinit(command);
 }
 
 static const char *service_has(struct fixture *fixture, const char *node)
 {
-    return fake_service_has(&fixture->http.replica, node, "consul");
+    return fake_service_has(&fixture->http.consensus, node, "consul");
 }
 
 static const char *health_has(struct fixture *fixture, const char *node)
 {
-    return fake_check_has(&fixture->http.replica, node, "serfHealth");
+    return fake_check_has(&fixture->http.consensus, node, "serfHealth");
 }
 
 static void the_leader_keeps_the_servers_health(void **state)
@@ -263,10 +263,10 @@ static void the_leader_keeps_the_servers_health(void **state)
     reported_by_others = fixture->membership.members[1].id;
     look_at_servers(fixture);
     assert_string_equal(health_has(fixture, "node2"), "critical: Agent not live or unreachable");
-    const uint64_t index = fixture->http.replica.index;
+    const uint64_t index = fixture->http.consensus.index;
     look_at_servers(fixture);
     /* Nothing has changed, so the second pass has written nothing to the catalog. */
-    assert_int_equal(fixture->http.replica.index, index);
+    assert_int_equal(fixture->http.consensus.index, index);
 
     fixture->membership.members[1].status = MEMBER_ALIVE;
     fixture->membership.members[1].silent = false;
@@ -456,8 +456,8 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
 
     look_at_servers(fixture);
     /* With this error set, the fake replica acts as a follower. */
-    fixture->http.replica.failure = REPLICA_ENOLEADER;
-    fixture->http.replica.leader_id = fixture->membership.members[0].id;
+    fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
+    fixture->http.consensus.leader_id = fixture->membership.members[0].id;
     fixture->membership.count = 1;
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, 0);
@@ -483,7 +483,7 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
 
     /* If the follower's gossip does not even know the leader, its member list cannot be trusted, so
      * it reports no failures. */
-    fixture->http.replica.leader_id = fixture->membership.members[1].id;
+    fixture->http.consensus.leader_id = fixture->membership.members[1].id;
     age_orphans(&fixture->reconcile.scanned, RECONCILE_UNSEEN_MS);
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, 0);
@@ -560,12 +560,12 @@ static void results_may_arrive_after_the_stop(void **state)
 {
     struct fixture *fixture = *state;
 
-    fixture->http.replica.hold = true;
+    fixture->http.consensus.hold = true;
     while (fixture->reconcile.in_flight < 2) {
         (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
     }
     reconcile_stop(&fixture->reconcile);
-    fake_step(&fixture->http.replica.step_timer);
+    fake_step(&fixture->http.consensus.step_timer);
     assert_string_equal(service_has(fixture, "node2"), "consul consul  8300");
 }
 
@@ -579,8 +579,8 @@ static struct member *enable_acls(struct fixture *fixture)
 {
     look_at_servers(fixture);
     fixture->acl.enabled = true;
-    fixture->reconcile.started_ms -= REPLICA_AGENT_LIVE_MS;
-    contact = (struct replica_contact){.heard_ms = uv_now(&fixture->http.loop)};
+    fixture->reconcile.started_ms -= CONSENSUS_AGENT_LIVE_MS;
+    contact = (struct consensus_contact){.heard_ms = uv_now(&fixture->http.loop)};
     return &fixture->membership.members[1];
 }
 
@@ -597,14 +597,14 @@ static void gossip_changes_nothing_about_a_live_node(void **state)
     };
     struct fixture *fixture = *state;
     struct member *member = enable_acls(fixture);
-    const uint64_t index = fixture->http.replica.index;
+    const uint64_t index = fixture->http.consensus.index;
 
     for (size_t i = 0; i < sizeof(lies) / sizeof(lies[0]); i++) {
         *member = lies[i];
         reported_by_others.bytes[0] = member->status == MEMBER_FAILED ? 2 : 0;
         contact.heard_ms = uv_now(&fixture->http.loop);
         look_at_servers(fixture);
-        if (fixture->http.replica.index != index) {
+        if (fixture->http.consensus.index != index) {
             fail_msg("lie %zu has changed the catalog", i);
         }
     }
@@ -615,7 +615,7 @@ static void a_node_fails_only_if_gossip_and_heartbeats_agree(void **state)
     struct fixture *fixture = *state;
     struct member *member = enable_acls(fixture);
 
-    contact.heard_ms -= REPLICA_AGENT_LIVE_MS;
+    contact.heard_ms -= CONSENSUS_AGENT_LIVE_MS;
     look_at_servers(fixture);
     assert_string_equal(health_has(fixture, "node2"), PASSING);
 

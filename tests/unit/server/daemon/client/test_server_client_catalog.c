@@ -211,9 +211,9 @@ static void a_refusal_is_distinct_from_a_failure(void **state)
 
     assert_string_equal(write_service(fixture, ""), "refused: Must provide address if "
                                                     "SkipNodeUpdate is not set\n");
-    fixture->http.replica.failure = REPLICA_ENOLEADER;
+    fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
     assert_string_equal(write_service(fixture, "10.0.0.1"), "failed: No cluster leader\n");
-    fixture->http.replica.failure = REPLICA_OK;
+    fixture->http.consensus.failure = CONSENSUS_OK;
     set_servers(fixture, 0);
     assert_string_equal(write_service(fixture, "10.0.0.1"), "failed: No known Consul servers\n");
     assert_string_equal(fetch(fixture, "agent1"), "done No known Consul servers\n");
@@ -227,7 +227,7 @@ static void all_pending_calls_complete_at_shutdown(void **state)
     const struct agent_catalog catalog = client_catalog_of(&fixture->catalog);
     const struct agent_catalog_reader reader = {.context = fixture, .on_done = on_read};
 
-    fixture->http.replica.hold = true;
+    fixture->http.consensus.hold = true;
     for (int i = 0; i < AGENT_PROPOSALS_MAX; i++) {
         send_service(fixture, "10.0.0.1", "web");
     }
@@ -256,14 +256,14 @@ static void catalog_write(struct fixture *fixture, const char *node, uint32_t po
     struct command_result result;
 
     command_encode_register(&command, &registration);
-    fake_apply(&fixture->http.replica, &command, &result);
+    fake_apply(&fixture->http.consensus, &command, &result);
     assert_int_equal(result.status, COMMAND_DONE);
     buffer_deinit(&command);
 }
 
 static bool is_repaired(struct fixture *fixture)
 {
-    return fake_service_has(&fixture->http.replica, "node1", "foreign")[0] == '\0';
+    return fake_service_has(&fixture->http.consensus, "node1", "foreign")[0] == '\0';
 }
 
 /* The agent watches its node in the catalog with a blocking query, and pauses between queries. Runs

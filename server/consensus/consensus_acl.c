@@ -1,0 +1,216 @@
+/* Keeps one ACL policy for the whole cluster, although each server has its own configuration.
+ *
+ * The leader decides the cluster's restrictions (enum acl_restriction). It adds those of its own
+ * configuration, and it drops one only when every server has reported a configuration without it.
+ * A misconfigured server therefore cannot open the cluster, not even by winning an election. A
+ * follower with stricter settings enforces them only itself, so that it cannot lock every client
+ * out.
+ *
+ * Each server enforces the cluster's restrictions in addition to its own. It also saves them in a
+ * file, because after a restart it serves stale reads before it hears from a leader. The Raft log
+ * is not used for this, because a server that replays the log would serve the data that precedes
+ * the command. */
+
+#include "server/consensus/consensus_acl.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+
+#include "server/base/file.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_read.h"
+#include "server/consensus/consensus_write.h"
+#include "server/consensus/membership/consensus_operator.h"
+#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/state/tables/acl.h"
+
+#define ACL_FILE "acl-policy"
+#define ACL_LOG "agent.server.acl"
+
+enum { ACL_WARN_MS = 60 * 1000 }; /* how often a warning about weaker settings is repeated */
+
+/* --- the file --- */
+
+int consensus_acl_open(struct consensus *consensus, struct errmsg *err)
+{
+    struct buffer content = {0};
+    char path[PATH_MAX];
+
+    if (consensus->options.data_dir == NULL) {
+        return 0;
+    }
+    (void)snprintf(path, sizeof(path), "%s/raft/" ACL_FILE, consensus->options.data_dir);
+    const int error = file_read(path, 1, &content);
+
+    if (error == 0 && content.size == 1) {
+        consensus->acl.cluster = (uint8_t)content.data[0];
+    }
+    buffer_deinit(&content);
+    errno = error;
+    return error == 0 || error == ENOENT
+               ? 0
+               : errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
+}
+
+static void acl_save(struct consensus *consensus)
+{
+    char directory[PATH_MAX];
+
+    if (consensus->options.data_dir == NULL) {
+        return;
+    }
+    (void)snprintf(directory, sizeof(directory), "%s/raft", consensus->options.data_dir);
+    file_queue_replace(consensus->files, directory, ACL_FILE,
+                       slice_from((const char *)&consensus->acl.cluster, 1));
+}
+
+/* --- agreeing on the restrictions --- */
+
+uint8_t consensus_acl_restrictions(const struct consensus *consensus)
+{
+    return consensus->options.acl_restrictions | consensus->acl.cluster;
+}
+
+bool consensus_acl_is_known(const struct consensus *consensus)
+{
+    return consensus->acl.confirmed || consensus->apply.index > 0 ||
+           consensus->rebuild.last_index > 0;
+}
+
+static void acl_set(struct consensus *consensus, uint8_t cluster)
+{
+    const uint8_t before = consensus_acl_restrictions(consensus);
+
+    if (cluster == consensus->acl.cluster) {
+        return;
+    }
+    consensus->acl.cluster = cluster;
+    consensus->acl.warn_ms = 0;
+    acl_save(consensus);
+    consensus_acl_announce(consensus, 0);
+    if (consensus_acl_restrictions(consensus) != before &&
+        consensus->options.on_acl_changed != NULL) {
+        consensus->options.on_acl_changed(consensus->options.context);
+    }
+    /* The requests that wait for this server's first leader were admitted under settings that were
+     * weaker than the cluster's, and the leader does not authorize them again. */
+    if (!consensus->acl.confirmed && (consensus_acl_restrictions(consensus) & ~before) != 0) {
+        consensus_write_drop_queued(consensus);
+        consensus_read_drop_waiting(consensus);
+        consensus_operator_drop_queued(consensus);
+    }
+}
+
+void consensus_acl_announce(struct consensus *consensus, raft_id to)
+{
+    const uint8_t message[] = {consensus->options.acl_restrictions, consensus->acl.cluster};
+
+    const struct slice payload = slice_from((const char *)message, sizeof(message));
+
+    /* A lost frame is sent again with the next peer status. */
+    if (to == 0) {
+        peers_send_all(consensus->peers, MESSAGE_ACL, payload);
+    } else {
+        (void)peers_send(consensus->peers, to, MESSAGE_ACL, payload);
+    }
+}
+
+void consensus_acl_hear(struct consensus *consensus, struct consensus_peer_status *peer,
+                        struct slice payload)
+{
+    if (payload.size < 2) {
+        return;
+    }
+    const uint8_t configured = (uint8_t)payload.data[0], cluster = (uint8_t)payload.data[1];
+
+    if (!peer->knows_acl || peer->acl_restrictions != configured) {
+        consensus->acl.warn_ms = 0;
+    }
+    peer->knows_acl = true;
+    peer->acl_restrictions = configured;
+    if (peer->id == consensus->leader) {
+        acl_set(consensus, cluster);
+        consensus->acl.confirmed = true;
+    } else if (consensus->leader == 0 || consensus->role == RAFT_LEADER) {
+        /* This server may have missed the last leader's decision. A leader accepts only what the
+         * peer is also configured with, so that it does not take back what it has just dropped. */
+        acl_set(consensus,
+                consensus->acl.cluster | (consensus->leader == 0 ? cluster : cluster & configured));
+    }
+}
+
+/* Returns the restrictions that any server in the Raft configuration may be configured with. */
+static uint8_t acl_configured_anywhere(const struct consensus *consensus)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+    uint8_t any = consensus->options.acl_restrictions;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct consensus_peer_status *peer = consensus_peer_status_of(consensus, id);
+
+        if (id != consensus->id) {
+            any |= peer != NULL && peer->knows_acl ? peer->acl_restrictions : UINT8_MAX;
+        }
+    }
+    return any;
+}
+
+/* --- warnings --- */
+
+static void acl_warn(const struct consensus *consensus, const char *server, uint8_t configured)
+{
+    struct buffer keys = {0};
+
+    acl_put_restrictions(&keys, consensus->acl.cluster & (uint8_t)~configured);
+    if (keys.size > 0) {
+        log_write(LOG_WARN, ACL_LOG,
+                  "a server's ACL settings are weaker than the cluster's, so it enforces the "
+                  "cluster's; configure all servers alike: server=%s keys=%.*s",
+                  server, (int)keys.size, keys.data);
+    }
+    buffer_deinit(&keys);
+}
+
+static void acl_warn_of_followers(const struct consensus *consensus)
+{
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_peers(consensus, peers, RAFT_SERVERS_MAX);
+    struct uuid id;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct consensus_peer_status *peer =
+            uuid_parse(slice_from_text(peers[i].id), &id)
+                ? consensus_peer_status_of(consensus, peers_id(&id))
+                : NULL;
+
+        if (peer != NULL && peer->knows_acl) {
+            acl_warn(consensus, peers[i].name, peer->acl_restrictions);
+        }
+    }
+}
+
+void consensus_acl_sweep(struct consensus *consensus, uint64_t now_ms)
+{
+    const bool leads = consensus->role == RAFT_LEADER;
+    const uint64_t configuration = raft_configuration(consensus->raft)->index;
+
+    if (leads) {
+        acl_set(consensus, consensus->options.acl_restrictions |
+                               (consensus->acl.cluster & acl_configured_anywhere(consensus)));
+        consensus->acl.confirmed = true;
+    }
+    if (consensus->leader == 0 ||
+        (now_ms < consensus->acl.warn_ms && configuration == consensus->acl.warned_configuration)) {
+        return;
+    }
+    consensus->acl.warn_ms = now_ms + ACL_WARN_MS;
+    consensus->acl.warned_configuration = configuration;
+    acl_warn(consensus, consensus->options.self.name, consensus->options.acl_restrictions);
+    if (leads) {
+        acl_warn_of_followers(consensus);
+    }
+}

@@ -1,0 +1,237 @@
+/* Remembers the last heartbeat of each agent. Every server passes those that it receives to all the
+ * others, so that a new leader knows at once which agents are live. */
+
+#include "server/consensus/consensus_agents.h"
+
+#include <stdlib.h>
+
+#include "kv/catalog/catalog_key.h"
+#include "kv/catalog/primary.h"
+#include "kv/util/hash.h"
+#include "kv/util/macros.h"
+#include "server/base/duration.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/net/address.h"
+
+enum {
+    AGENTS_MAX = 65536,               /* The heartbeats of further agents are ignored. */
+    AGENTS_FORGET_MS = 5 * 60 * 1000, /* longer than the lock of a silent agent's Patroni lasts */
+    AGENTS_STEADY_MS = 3000,          /* more than the interval between two heartbeats */
+};
+
+struct consensus_agent {
+    struct hash_link link;
+    TAILQ_ENTRY(consensus_agent) entry;
+    struct message_heartbeat last;
+    uint64_t heard_ms;
+    uint64_t since_ms; /* since when equal heartbeats have arrived without a gap */
+    bool silent;
+};
+
+static void agent_set_silent(struct consensus_agents *agents, struct consensus_agent *agent,
+                             bool silent)
+{
+    if (agent->silent != silent) {
+        agent->silent = silent;
+        buffer_put_u64(&agents->changed, agent->last.node);
+    }
+}
+
+static struct consensus_agent *agents_find(const struct consensus_agents *agents, uint64_t node)
+{
+    struct hash_link *link = hash_table_find(&agents->by_name, (uint32_t)node);
+
+    for (; link != NULL; link = hash_table_find_next(link)) {
+        struct consensus_agent *agent = CONTAINER_OF(link, struct consensus_agent, link);
+
+        if (agent->last.node == node) {
+            return agent;
+        }
+    }
+    return NULL;
+}
+
+static void agents_record(struct consensus *consensus, const struct message_heartbeat *heartbeat)
+{
+    struct consensus_agents *agents = &consensus->agents;
+    struct consensus_agent *agent = agents_find(agents, heartbeat->node);
+    const uint64_t now_ms = uv_now(consensus->options.loop);
+
+    if (agent != NULL) {
+        TAILQ_REMOVE(&agents->by_age, agent, entry);
+    } else if (agents->by_name.count < AGENTS_MAX && hash_table_reserve(&agents->by_name) &&
+               (agent = calloc(1, sizeof(*agent))) != NULL) {
+        hash_table_insert(&agents->by_name, &agent->link, (uint32_t)heartbeat->node);
+    } else {
+        return;
+    }
+    TAILQ_INSERT_TAIL(&agents->by_age, agent, entry);
+    if (agent->last.state != heartbeat->state ||
+        duration_since_ms(agent->heard_ms, now_ms) >= CONSENSUS_AGENT_LIVE_MS) {
+        agent->since_ms = now_ms;
+    }
+    agent->last = *heartbeat;
+    agent->heard_ms = now_ms;
+    agent_set_silent(agents, agent, false);
+}
+
+void consensus_hear_agent(struct consensus *consensus, struct slice node, const struct uuid *id,
+                          enum consensus_agent_state state)
+{
+    const struct message_heartbeat heartbeat = {
+        .node = hash_slice(HASH_INITIAL, node), .id = *id, .state = (uint8_t)state};
+
+    agents_record(consensus, &heartbeat);
+    if (consensus->agents.unsent.size < LINK_FRAME_BYTES_MAX / 2) {
+        message_put_heartbeat(&consensus->agents.unsent, &heartbeat);
+    }
+}
+
+void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice payload)
+{
+    struct message_heartbeat heartbeat;
+
+    for (struct reader it = reader_from(payload); message_next_heartbeat(&it, &heartbeat);) {
+        agents_record(consensus, &heartbeat);
+    }
+}
+
+struct consensus_contact consensus_agent_contact(const struct consensus *consensus,
+                                                 struct slice node, const struct uuid *id)
+{
+    const struct consensus_agent *agent =
+        agents_find(&consensus->agents, hash_slice(HASH_INITIAL, node));
+
+    if (agent == NULL || !uuid_equal(&agent->last.id, id) ||
+        agent->last.state == CONSENSUS_AGENT_LEAVING) {
+        return (struct consensus_contact){0};
+    }
+    return (struct consensus_contact){.heard_ms = agent->heard_ms,
+                                      .steady =
+                                          agent->last.state == CONSENSUS_AGENT_SYNCED &&
+                                          agent->heard_ms - agent->since_ms >= AGENTS_STEADY_MS};
+}
+
+bool consensus_agent_is_silent(const struct consensus *consensus, struct slice node)
+{
+    const struct consensus_agent *agent =
+        agents_find(&consensus->agents, hash_slice(HASH_INITIAL, node));
+
+    return agent != NULL && agent->silent;
+}
+
+void consensus_put_servers(const struct consensus *consensus, struct buffer *out)
+{
+    const struct link_identity *self = &consensus->options.self;
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    char own_id[UUID_TEXT_BYTES + 1], ip[sizeof(self->address)];
+    uint16_t port;
+
+    if (consensus->leader == 0) {
+        return;
+    }
+    const size_t count = consensus_peers(consensus, peers, RAFT_SERVERS_MAX);
+
+    uuid_format(&self->id, own_id);
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(peers[i].id, own_id) == 0) {
+            /* The configuration may not have this server's new address yet. */
+            membership_put_peer(out, own_id, self->name, self->address, self->server_port);
+        } else if (address_parse(peers[i].address, self->server_port, ip, sizeof(ip), &port)) {
+            membership_put_peer(out, peers[i].id, peers[i].name, ip, port);
+        }
+    }
+}
+
+/* Forgets the agents that will have been silent for AGENTS_FORGET_MS at `at_ms`. */
+static void agents_forget(struct consensus_agents *agents, uint64_t at_ms)
+{
+    struct consensus_agent *agent = TAILQ_FIRST(&agents->by_age);
+
+    while (agent != NULL && agent->heard_ms + AGENTS_FORGET_MS <= at_ms) {
+        struct consensus_agent *next = TAILQ_NEXT(agent, entry);
+
+        agent_set_silent(agents, agent, false);
+        TAILQ_REMOVE(&agents->by_age, agent, entry);
+        hash_table_remove(&agents->by_name, &agent->link);
+        free(agent);
+        agent = next;
+    }
+}
+
+void consensus_agents_announce(struct consensus *consensus)
+{
+    struct buffer *unsent = &consensus->agents.unsent;
+
+    if (unsent->size > 0 && !unsent->failed) {
+        peers_send_all(consensus->peers, MESSAGE_AGENT_HEARTBEATS, buffer_slice(unsent));
+    }
+    buffer_clear(unsent);
+    agents_forget(&consensus->agents, uv_now(consensus->options.loop));
+}
+
+static bool agents_have_changed(const struct consensus_agents *agents, struct slice node)
+{
+    const uint64_t hash = hash_slice(HASH_INITIAL, node);
+
+    for (struct reader it = reader_from(buffer_slice(&agents->changed)); it.at < it.end;) {
+        if (reader_u64(&it) == hash) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Appends the lower-case services of the lock holders on the changed nodes, as strings. */
+static void agents_list_services(struct consensus *consensus, struct buffer *services)
+{
+    struct catalog_key lower;
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct store_txn txn;
+
+    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return;
+    }
+    if (primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
+        while (primary_scan_next(&scan, &tie) == STORE_OK) {
+            if ((tie.flags & PRIMARY_HOLDER) != 0 &&
+                agents_have_changed(&consensus->agents, tie.node) &&
+                catalog_key_begin(&lower, tie.service)) {
+                buffer_put_string(services, catalog_key_slice(&lower));
+            }
+        }
+        primary_scan_end(&scan);
+    }
+    store_read_end(&txn);
+}
+
+void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_agents *agents = &consensus->agents;
+    struct buffer services = {0};
+
+    for (struct consensus_agent *agent = TAILQ_FIRST(&agents->by_age);
+         agent != NULL && duration_since_ms(agent->heard_ms, now_ms) >= CONSENSUS_AGENT_LIVE_MS;
+         agent = TAILQ_NEXT(agent, entry)) {
+        agent_set_silent(agents, agent, true);
+    }
+    if (agents->changed.size > 0) {
+        agents_list_services(consensus, &services);
+    }
+    buffer_clear(&agents->changed);
+    for (struct reader it = reader_from(buffer_slice(&services));
+         !services.failed && !reader_done(&it);) {
+        watch_table_wake_key(consensus->options.watches, STORE_TOPIC_SERVICE_TIE,
+                             reader_string(&it));
+    }
+    buffer_deinit(&services);
+}
+
+void consensus_agents_deinit(struct consensus *consensus)
+{
+    agents_forget(&consensus->agents, UINT64_MAX);
+    hash_table_deinit(&consensus->agents.by_name);
+    buffer_deinit(&consensus->agents.unsent);
+    buffer_deinit(&consensus->agents.changed);
+}

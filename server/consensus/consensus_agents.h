@@ -1,0 +1,24 @@
+#ifndef SERVER_CONSENSUS_CONSENSUS_AGENTS_H
+#define SERVER_CONSENSUS_CONSENSUS_AGENTS_H
+
+/* Shares the heartbeats of the agents among the servers. */
+
+#include "kv/util/hash_table.h"
+#include "server/consensus/consensus.h"
+
+struct consensus_agents {
+    struct hash_table by_name;
+    TAILQ_HEAD(, consensus_agent) by_age; /* The agent that has been silent for longest is first. */
+    struct buffer unsent;                 /* the next MESSAGE_AGENT_HEARTBEATS */
+    /* The hashes (u64) of the nodes whose silence has begun or ended since the last sweep. */
+    struct buffer changed;
+};
+
+void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice payload);
+void consensus_agents_announce(struct consensus *consensus);
+/* Finds the agents that have fallen silent, and announces the changes of consensus_agent_is_silent.
+ */
+void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms);
+void consensus_agents_deinit(struct consensus *consensus);
+
+#endif

@@ -1,0 +1,345 @@
+/* This server's contributions to the journal (state/tables/journal.h). The server attaches
+ * "evidence" to the commands that it proposes, such as who sent them. It also writes "notes", which
+ * are journal entries about events that it observes. Notes are queued here until there is a leader.
+ */
+
+#include "server/consensus/consensus_journal.h"
+
+#include <assert.h>
+#include <dirent.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <sys/stat.h>
+
+#include "server/base/duration.h"
+#include "server/base/wall.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
+
+/* --- deciding what to record --- */
+
+/* Counts a command from the client that `origin` describes. Returns true if the journal should
+ * ignore that client. A client that takes locks constantly would push all other history out of the
+ * journal. It is therefore ignored until it stays within the limit for a whole
+ * CONSENSUS_SENDER_WINDOW_MS. */
+static bool journal_mutes(struct consensus *consensus, const struct journal_entry *origin)
+{
+    const uint64_t window = consensus_now_ms(consensus) / CONSENSUS_SENDER_WINDOW_MS;
+    uint64_t hash = 0;
+
+    for (int field = JOURNAL_ADDRESS; field <= JOURNAL_AGENT; field++) {
+        for (size_t i = 0; i < origin->text[field].size; i++) {
+            hash = hash * 131 + (uint8_t)origin->text[field].data[i];
+        }
+    }
+    struct consensus_sender *sender = &consensus->journal.senders[hash % CONSENSUS_SENDERS];
+
+    if (sender->hash != hash || sender->window != window) {
+        const bool muted = sender->hash == hash && sender->window + 1 == window &&
+                           sender->count > CONSENSUS_SENDER_LOCKS_MAX;
+
+        *sender = (struct consensus_sender){.hash = hash, .window = window, .muted = muted};
+    }
+    if (++sender->count > CONSENSUS_SENDER_LOCKS_MAX && !sender->muted) {
+        struct journal_entry note = *origin;
+
+        sender->muted = true;
+        note.kind = JOURNAL_SENDER_MUTED;
+        consensus_note(consensus, &note);
+    }
+    return sender->muted;
+}
+
+/* Returns whether the command destroys a session that holds a lock, according to the local
+ * store. */
+static bool journal_takes_locks(struct consensus *consensus, struct slice command)
+{
+    struct store_txn txn;
+
+    if (command_type_of(command) != COMMAND_SESSION_DESTROY ||
+        store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool locks = command_ends_locks(&txn, command);
+
+    store_read_end(&txn);
+    return locks;
+}
+
+/* --- evidence: the circumstances that are attached to a command --- */
+
+/* Returns a copy of `origin`. If `origin` names no server, the copy gets this server's name. */
+static struct journal_entry journal_signed(const struct consensus *consensus,
+                                           const struct journal_entry *origin)
+{
+    struct journal_entry entry = *origin;
+
+    if (entry.text[JOURNAL_SERVER].size == 0) {
+        entry.text[JOURNAL_SERVER] = slice_from_text(consensus->options.self.name);
+    }
+    return entry;
+}
+
+/* Returns true if the command deletes a leader key while a scheduled switchover is not yet due. */
+static bool journal_precedes_switchover(struct consensus *consensus, struct slice command)
+{
+    enum { CLOCK_SKEW_MS = 2000 }; /* Patroni waits by its own clock. */
+    struct store_txn txn;
+    struct kv_entry request;
+    struct slice prefix;
+    uint64_t due_ms;
+
+    if (command_type_of(command) != COMMAND_KV ||
+        !patroni_leader_key(command_deleted_key(command), &prefix) ||
+        store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool scheduled =
+        patroni_get(&txn, prefix, PATRONI_FAILOVER, SLICE_EMPTY, &request) == STORE_OK &&
+        wall_parse(patroni_json_text(patroni_json_get(request.value, "scheduled_at")), &due_ms);
+
+    store_read_end(&txn);
+    return scheduled &&
+           due_ms > consensus_wall_ms(consensus, consensus_now_ms(consensus)) + CLOCK_SKEW_MS;
+}
+
+void consensus_propose_journaled(struct consensus *consensus, struct slice command,
+                                 const struct journal_entry *origin, consensus_propose_done done,
+                                 void *context)
+{
+    struct buffer journaled = {0};
+
+    if (command.size > 0 && consensus->options.journal &&
+        (command_importance(command) != COMMAND_ROUTINE || origin->cause != JOURNAL_NO_CAUSE ||
+         !journal_mutes(consensus, origin) || journal_takes_locks(consensus, command))) {
+        struct journal_entry entry = journal_signed(consensus, origin);
+
+        if (journal_precedes_switchover(consensus, command)) {
+            entry.cause = JOURNAL_NOT_DUE;
+        }
+        command_encode_journaled(&journaled, &entry, command);
+        command = journaled.failed ? command : buffer_slice(&journaled);
+    }
+    consensus_propose(consensus, command, done, context);
+    buffer_deinit(&journaled);
+}
+
+void consensus_journal_renewal(struct consensus *consensus, const struct journal_entry *sender,
+                               struct buffer *out)
+{
+    if (sender != NULL && consensus->options.journal) {
+        const struct journal_entry entry = journal_signed(consensus, sender);
+
+        journal_encode(out, &entry);
+    }
+}
+
+uint64_t consensus_wall_ms(const struct consensus *consensus, uint64_t at_ms)
+{
+    return wall_now_ms() - (consensus_now_ms(consensus) - at_ms);
+}
+
+/* --- notes: journal entries that belong to no other command --- */
+
+void consensus_note(struct consensus *consensus, const struct journal_entry *note)
+{
+    struct journal_entry entry = journal_signed(consensus, note);
+    struct buffer *notes = &consensus->journal.notes;
+    struct buffer command = {0};
+
+    entry.time_ms = entry.time_ms != 0 ? entry.time_ms : wall_now_ms();
+    command_encode_journaled(&command, &entry, SLICE_EMPTY);
+    if (consensus->options.journal && !command.failed && notes->size < CONSENSUS_NOTES_BYTES_MAX) {
+        buffer_put_string(notes, buffer_slice(&command));
+    }
+    if (notes->failed) {
+        consensus_fatal("out of memory");
+    }
+    buffer_deinit(&command);
+}
+
+static void journal_on_noted(void *context, enum consensus_error error,
+                             const struct command_result *result)
+{
+    struct consensus *consensus = context;
+    struct buffer *notes = &consensus->journal.notes;
+    struct reader it = reader_from(buffer_slice(notes));
+
+    (void)result;
+    assert(consensus->journal.noting);
+    assert(notes->size > 0);
+    consensus->journal.noting = false;
+    /* After an error, the entry stays queued and is retried later. A duplicate entry is better than
+     * a lost one. */
+    if (error == CONSENSUS_OK) {
+        (void)reader_string(&it);
+        assert(!it.failed);
+        notes->size = (size_t)(it.end - it.at);
+        memmove(notes->data, it.at, notes->size);
+        consensus_journal_submit(consensus);
+    }
+}
+
+void consensus_journal_submit(struct consensus *consensus)
+{
+    struct consensus_journal *journal = &consensus->journal;
+    struct reader it = reader_from(buffer_slice(&journal->notes));
+
+    if (journal->notes.size > 0 && !journal->noting && consensus->leader != 0 &&
+        !consensus->stopping) {
+        journal->noting = true;
+        consensus_propose(consensus, reader_string(&it), journal_on_noted, consensus);
+    }
+}
+
+/* --- events that this server observes --- */
+
+void consensus_journal_open(struct consensus *consensus, const char *directory)
+{
+    DIR *files = directory != NULL ? opendir(directory) : NULL;
+    struct stat status;
+
+    if (files == NULL) {
+        return;
+    }
+    for (const struct dirent *file; (file = readdir(files)) != NULL;) {
+        if (strstr(file->d_name, ".wal") != NULL &&
+            fstatat(dirfd(files), file->d_name, &status, 0) == 0 &&
+            (uint64_t)status.st_mtime * 1000 > consensus->journal.stopped_ms) {
+            consensus->journal.stopped_ms = (uint64_t)status.st_mtime * 1000;
+        }
+    }
+    (void)closedir(files);
+}
+
+void consensus_journal_peer_lost(struct consensus *consensus, raft_id id)
+{
+    char name[GOSSIP_NAME_BYTES_MAX + 1];
+
+    if (id == consensus->leader && consensus->journal.cause == JOURNAL_SILENCE) {
+        consensus->journal.cause = JOURNAL_CONNECTION_LOST;
+    }
+    /* Record the unreachable server only if we are the leader or there is no leader. Otherwise the
+     * leader records it, and our entry would be a duplicate. */
+    if (consensus->role == RAFT_LEADER || consensus->leader == 0) {
+        consensus_note(consensus, &(struct journal_entry){
+                                      .kind = JOURNAL_SERVER_UNREACHABLE,
+                                      .text[JOURNAL_NODE] = slice_from_text(consensus_server_name(
+                                          consensus, id, name, sizeof(name)))});
+    }
+}
+
+void consensus_journal_servers_changed(struct consensus *consensus)
+{
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_peers(consensus, peers, RAFT_SERVERS_MAX);
+    struct buffer names = {0};
+
+    assert(consensus->role == RAFT_LEADER);
+    for (size_t i = 0; i < count; i++) {
+        buffer_printf(&names, "%s%s%s", i > 0 ? ", " : "", peers[i].name,
+                      peers[i].voter ? "" : " (no vote)");
+    }
+    consensus_note(consensus,
+                   &(struct journal_entry){.kind = JOURNAL_SERVERS_CHANGED,
+                                           .text[JOURNAL_DETAIL] = buffer_slice(&names)});
+    buffer_deinit(&names);
+}
+
+/* Appends a text such as "2 of 5" if this server is in contact with fewer than a majority of the
+ * voters. The count includes this server. */
+static void journal_count_heard(const struct consensus *consensus, struct buffer *out)
+{
+    struct consensus_vitals all[RAFT_SERVERS_MAX];
+    const size_t count = consensus_vitals(consensus, all, RAFT_SERVERS_MAX);
+    size_t heard = 0, voters = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        voters += all[i].peer.voter;
+        heard += all[i].peer.voter && all[i].heard;
+    }
+    if (heard <= voters / 2) {
+        buffer_printf(out, "%zu of %zu", heard, voters);
+    }
+}
+
+void consensus_journal_sweep(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_journal *journal = &consensus->journal;
+
+    if (consensus->leader == 0 && journal->lost_ms != 0 && journal->heard.size == 0 &&
+        duration_since_ms(journal->lost_ms, now_ms) >=
+            consensus_extended_ms(consensus, CONSENSUS_OUTAGE_MS)) {
+        journal_count_heard(consensus, &journal->heard);
+    }
+    consensus_journal_submit(consensus);
+}
+
+void consensus_journal_leader(struct consensus *consensus, raft_id leader)
+{
+    struct consensus_journal *journal = &consensus->journal;
+    const uint64_t now_ms = consensus_now_ms(consensus);
+    char name[GOSSIP_NAME_BYTES_MAX + 1], refused[24], stopped[WALL_TEXT_BYTES];
+
+    assert(leader != consensus->leader);
+    if (consensus->leader != 0) {
+        const uint64_t silent_ms = raft_last_contact_ms(consensus->raft, now_ms);
+
+        journal->former = consensus->leader;
+        journal->lost_ms =
+            now_ms - (consensus->leader == consensus->id || silent_ms > now_ms ? 0 : silent_ms);
+        journal->refused = 0;
+    }
+    if (leader == 0) {
+        return;
+    }
+    struct journal_entry note = {
+        .since_ms = journal->lost_ms == 0 ? 0 : consensus_wall_ms(consensus, journal->lost_ms),
+        .text[JOURNAL_NODE] = slice_from_text(consensus->options.self.name)};
+
+    if (journal->heard.size > 0) {
+        struct journal_entry missed = note;
+
+        (void)snprintf(refused, sizeof(refused), "%" PRIu64, journal->refused);
+        missed.kind = JOURNAL_LEADER_MISSED;
+        missed.text[JOURNAL_STATUS] = buffer_slice(&journal->heard);
+        missed.text[JOURNAL_DETAIL] = slice_from_text(refused);
+        consensus_note(consensus, &missed);
+        buffer_deinit(&journal->heard);
+    }
+    if (leader == consensus->id) {
+        if (journal->cause != JOURNAL_HANDED_OVER) {
+            metrics_count(consensus->options.metrics, METRIC_RAFT_UNPLANNED_ELECTIONS, 1);
+        }
+        note.kind = JOURNAL_LEADER_ELECTED;
+        if (journal->former == 0 && journal->stopped_ms != 0) {
+            note.text[JOURNAL_STATUS] = slice_from_text(wall_format(journal->stopped_ms, stopped));
+        }
+        if (journal->former != 0 && journal->former != leader) {
+            note.cause = journal->cause;
+            note.text[JOURNAL_DETAIL] = slice_from_text(
+                consensus_server_name(consensus, journal->former, name, sizeof(name)));
+        }
+        consensus_note(consensus, &note);
+    }
+    /* Reset the cause that the journal will give for the next change of leader. It stays "the
+     * leader went silent" unless a broken connection or a leadership transfer is observed first. */
+    journal->cause = JOURNAL_SILENCE;
+}
+
+void consensus_journal_deinit(struct consensus *consensus)
+{
+    buffer_deinit(&consensus->journal.notes);
+    buffer_deinit(&consensus->journal.heard);
+}
+
+void consensus_journal_refused(struct consensus *consensus)
+{
+    consensus->journal.refused++;
+}
+
+void consensus_journal_handed_over(struct consensus *consensus)
+{
+    consensus->journal.cause = JOURNAL_HANDED_OVER;
+}

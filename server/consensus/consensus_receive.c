@@ -1,0 +1,223 @@
+/* Passes each message from another server, and each change of a link, to the code that handles it.
+ */
+
+#include "server/consensus/consensus_receive.h"
+
+#include "server/base/log.h"
+#include "server/consensus/consensus_agents.h"
+#include "server/consensus/consensus_deadlines.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_journal.h"
+#include "server/consensus/consensus_metrics.h"
+#include "server/consensus/consensus_pace.h"
+#include "server/consensus/consensus_read.h"
+#include "server/consensus/consensus_session.h"
+#include "server/consensus/consensus_succession.h"
+#include "server/consensus/consensus_write.h"
+#include "server/consensus/membership/consensus_catch_up.h"
+#include "server/consensus/membership/consensus_failure_report.h"
+#include "server/consensus/membership/consensus_fitness.h"
+#include "server/consensus/membership/consensus_membership.h"
+#include "server/consensus/membership/consensus_operator.h"
+#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/primary/consensus_early.h"
+#include "server/consensus/primary/consensus_probe.h"
+#include "server/consensus/storage/consensus_rejoin.h"
+#include "server/consensus/storage/consensus_snapshot.h"
+#include "server/consensus/storage/consensus_snapshot_send.h"
+#include "server/consensus/storage/consensus_space.h"
+
+static void consensus_on_raft(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    struct raft_message message;
+    struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ms = consensus_clock_ms(consensus)};
+
+    if (!message_get_raft(payload, &message, consensus->entries) || message.from != from ||
+        message.to != consensus->id) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed Raft message");
+        return;
+    }
+    if (consensus->rejoin.active || !consensus_catch_up_accepts(consensus, &message)) {
+        return;
+    }
+    if (message.type == RAFT_TIMEOUT_NOW) {
+        consensus_journal_handed_over(consensus);
+    } else if (message.type == RAFT_APPEND_RESPONSE) {
+        consensus_pace_on_response(consensus, &message);
+    }
+    event.message = &message;
+    event.entries = consensus->entries;
+    event.entry_count = message.entry_count;
+    const uint64_t start_ns = uv_hrtime();
+    const raft_term term_before = consensus->term;
+
+    const int rc = consensus_step(consensus, &event);
+    if (message.type == RAFT_TIMEOUT_NOW && message.term == term_before &&
+        consensus->term == term_before + 1) {
+        consensus_succession_accepted(consensus, from);
+    }
+    consensus_metrics_message(consensus, &message, start_ns);
+    if (rc == RAFT_EINVAL) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "rejected an invalid Raft message: type=%d term=%llu",
+                  (int)message.type, (unsigned long long)message.term);
+    } else if (rc == RAFT_OK) {
+        consensus_catch_up_heard(consensus, &message);
+        consensus_fitness_heard(consensus, &message);
+    }
+    if (raft_last_index(consensus->raft) > 0) {
+        membership_bootstrapped(consensus->membership);
+    }
+}
+
+static void consensus_on_frame(void *context, raft_id from, uint8_t type, struct slice payload)
+{
+    struct consensus *consensus = context;
+
+    if (consensus->stopping) {
+        return;
+    }
+    switch (type) {
+    case MESSAGE_RAFT:
+        consensus_on_raft(consensus, from, payload);
+        break;
+    case MESSAGE_PROPOSE:
+        consensus_on_propose(consensus, from, payload);
+        break;
+    case MESSAGE_PROPOSED:
+        consensus_on_proposed(consensus, payload);
+        break;
+    case MESSAGE_READ:
+        consensus_on_read(consensus, from, payload);
+        break;
+    case MESSAGE_READ_AT:
+        consensus_on_read_at(consensus, payload);
+        break;
+    case MESSAGE_RENEW:
+        consensus_on_renew(consensus, from, payload);
+        break;
+    case MESSAGE_RENEWED:
+        consensus_on_renewed(consensus, payload);
+        break;
+    case MESSAGE_TIMERS:
+        consensus_on_timers(consensus, from, payload);
+        break;
+    case MESSAGE_PROBE_POLL:
+        consensus_on_probe_poll(consensus, from, payload);
+        break;
+    case MESSAGE_PROBE_REPORT:
+        consensus_on_probe_report(consensus, from, payload);
+        consensus_early_sweep(consensus);
+        break;
+    case MESSAGE_OPERATE:
+        consensus_on_operate(consensus, from, payload);
+        break;
+    case MESSAGE_OPERATED:
+        consensus_on_operated(consensus, from, payload);
+        break;
+    case MESSAGE_FITNESS:
+        consensus_on_fitness(consensus, from, payload);
+        break;
+    case MESSAGE_SPACE:
+        consensus_on_space(consensus, from, payload);
+        break;
+    case MESSAGE_PEER_STATUS:
+        consensus_on_peer_status(consensus, from, payload);
+        break;
+    case MESSAGE_VITALS:
+        consensus_on_vitals(consensus, from, payload);
+        break;
+    case MESSAGE_STATE_REPORT:
+        consensus_on_state_report(consensus, from, payload);
+        break;
+    case MESSAGE_UNREACHED:
+        consensus_on_unreached(consensus, from, payload);
+        break;
+    case MESSAGE_PRIMARY:
+        consensus_on_primary(consensus, from, payload);
+        break;
+    case MESSAGE_ACL:
+        consensus_on_acl(consensus, from, payload);
+        break;
+    case MESSAGE_FEATURE_LEVEL:
+        consensus_on_feature_level(consensus, from, payload);
+        break;
+    case MESSAGE_AGENT_HEARTBEATS:
+        consensus_on_agent_heartbeats(consensus, payload);
+        break;
+    case MESSAGE_FAILURE_REPORT:
+        consensus_on_failure_report(consensus, from, payload);
+        break;
+    case MESSAGE_SNAPSHOT_GET:
+        consensus_on_snapshot_get(consensus, from, payload);
+        break;
+    case MESSAGE_SNAPSHOT_CHUNK:
+        consensus_on_snapshot_chunk(consensus, from, payload);
+        break;
+    case MESSAGE_DEADLINES:
+        consensus_on_deadlines(consensus, from, payload);
+        break;
+    case MESSAGE_REJOIN:
+        consensus_on_rejoin(consensus, from, payload);
+        break;
+    default:
+        break; /* Ignore frame types of newer versions. */
+    }
+    consensus_wake(consensus);
+}
+
+static void consensus_on_peer_up(void *context, raft_id id)
+{
+    struct consensus *consensus = context;
+
+    consensus_space_peer_up(consensus, id);
+    /* Send our failure report (the members that we cannot reach) before our status. The peer counts
+     * our report only while it has a recent status from us. If the status came first, the peer
+     * would briefly count an outdated report. */
+    consensus_failure_report_announce_to(consensus, id);
+    consensus_peer_status_announce_to(consensus, id);
+    if (id == consensus->leader) {
+        consensus_read_recheck(consensus);
+    }
+    consensus_wake(consensus);
+}
+
+static void consensus_on_peer_down(void *context, raft_id id)
+{
+    struct consensus *consensus = context;
+    const struct raft_event event = {
+        .type = RAFT_EVENT_PEER_LOST, .now_ms = consensus_clock_ms(consensus), .peer = id};
+
+    if (consensus->stopping) {
+        return;
+    }
+    consensus_write_peer_lost(consensus, id);
+    consensus_operator_peer_lost(consensus, id);
+    consensus_membership_unban(consensus, id);
+    if (id == consensus->leader) {
+        /* Requests to the leader or its responses may have been lost with the connection. Handle
+         * this like a change of leader, which resends waiting reads and renewals. */
+        consensus_note_leader_changed(consensus);
+    }
+    if (!peers_is_up(consensus->peers, id)) {
+        consensus_space_forget(consensus, id);
+        /* This callback runs twice for a lost server, for the incoming and for the outgoing link.
+         * consensus_vitals_forget returns true only the first time, so the journal gets one entry.
+         */
+        if (consensus_vitals_forget(consensus, id)) {
+            consensus_journal_peer_lost(consensus, id);
+        }
+    }
+    /* On a follower, the event can trigger an early election. A dead leader would close both links,
+     * so the loss of only the incoming link is no reason for that. */
+    if (consensus->role == RAFT_LEADER || !peers_is_up(consensus->peers, id)) {
+        (void)consensus_step(consensus, &event);
+    }
+}
+
+struct peers_handlers consensus_receive_handlers(struct consensus *consensus)
+{
+    return (struct peers_handlers){.context = consensus,
+                                   .on_frame = consensus_on_frame,
+                                   .on_up = consensus_on_peer_up,
+                                   .on_down = consensus_on_peer_down};
+}

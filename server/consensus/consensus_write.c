@@ -1,0 +1,914 @@
+/* Carries a write from consensus_propose into the leader's log, and reports its outcome once this
+ * server has applied it. */
+
+#include "server/consensus/consensus_write.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/util/macros.h"
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "server/consensus/consensus_error.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_journal.h"
+#include "server/consensus/consensus_metrics.h"
+#include "server/consensus/consensus_pace.h"
+#include "server/consensus/membership/consensus_autopilot.h"
+#include "server/consensus/membership/consensus_cluster.h"
+#include "server/consensus/membership/consensus_feature_level.h"
+#include "server/consensus/membership/consensus_handover.h"
+#include "server/consensus/storage/consensus_space.h"
+#include "server/consensus/storage/consensus_volume.h"
+
+static size_t write_bucket(raft_index index)
+{
+    return (size_t)(index % CONSENSUS_BUCKETS);
+}
+
+bool consensus_write_pending(const struct consensus *consensus)
+{
+    return !TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->writes.sent) ||
+           consensus->writes.logged_count > 0;
+}
+
+/* --- accepting proposals --- */
+
+/* Returns the memory that a queued proposal uses. The size of the struct is included, because the
+ * struct is larger than a small command. */
+static size_t write_bytes(const struct consensus_proposal *proposal)
+{
+    return sizeof(*proposal) + proposal->command_size;
+}
+
+static void write_enqueue(struct consensus *consensus, struct consensus_proposal *proposal)
+{
+    assert(proposal->state == PROPOSAL_UNLISTED);
+    proposal->state = PROPOSAL_QUEUED;
+    TAILQ_INSERT_TAIL(&consensus->writes.queued, proposal, entry);
+    consensus->writes.queued_bytes += write_bytes(proposal);
+    consensus->writes.queued_count++;
+}
+
+void consensus_propose(struct consensus *consensus, struct slice command,
+                       consensus_propose_done done, void *context)
+{
+    struct consensus_proposal *proposal = malloc(sizeof(*proposal) + command.size);
+
+    if (proposal == NULL) {
+        consensus_fatal("out of memory");
+    }
+    proposal->done = done;
+    proposal->context = context;
+    proposal->state = PROPOSAL_UNLISTED;
+    proposal->start_ms = consensus_now_ms(consensus);
+    proposal->start_ns = uv_hrtime();
+    proposal->malformed = !command_valid(command);
+    proposal->batched = false;
+    proposal->alone = false;
+    proposal->request = 0;
+    proposal->position = 0;
+    proposal->term = 0;
+    proposal->index = 0;
+    proposal->result.unfinished = false;
+    proposal->command_size = command.size;
+    memcpy(proposal->command, command.data, command.size);
+    write_enqueue(consensus, proposal);
+    consensus_wake(consensus);
+}
+
+/* Reports `error` and frees the proposal, which must not be in any list. */
+static void write_fail(struct consensus_proposal *proposal, enum consensus_error error)
+{
+    assert(proposal->state == PROPOSAL_UNLISTED);
+    assert(error != CONSENSUS_OK);
+    proposal->done(proposal->context, error, NULL);
+    free(proposal);
+}
+
+static void write_unqueue(struct consensus *consensus, struct consensus_proposal *proposal)
+{
+    assert(proposal->state == PROPOSAL_QUEUED);
+    assert(CONSENSUS_IS_LISTED(proposal));
+    TAILQ_REMOVE(&consensus->writes.queued, proposal, entry);
+    assert(TAILQ_FIRST(&consensus->writes.queued) != proposal);
+    assert(TAILQ_LAST(&consensus->writes.queued, consensus_proposals) != proposal);
+    assert(consensus->writes.queued_bytes >= write_bytes(proposal));
+    consensus->writes.queued_bytes -= write_bytes(proposal);
+    consensus->writes.queued_count--;
+    proposal->state = PROPOSAL_UNLISTED;
+    assert((consensus->writes.queued_count == 0) == TAILQ_EMPTY(&consensus->writes.queued));
+    assert((consensus->writes.queued_count == 0) == (consensus->writes.queued_bytes == 0));
+}
+
+static void write_logged(struct consensus *consensus, struct consensus_proposal *proposal,
+                         uint64_t term, uint64_t index)
+{
+    assert(proposal->state == PROPOSAL_UNLISTED);
+    assert(index > consensus->apply.index); /* Otherwise nothing would complete the write. */
+    proposal->state = PROPOSAL_LOGGED;
+    proposal->term = term;
+    proposal->index = index;
+    TAILQ_INSERT_TAIL(&consensus->writes.logged[write_bucket(index)], proposal, entry);
+    consensus->writes.logged_count++;
+}
+
+static void write_remove_sent(struct consensus *consensus, struct consensus_proposal *proposal)
+{
+    assert(proposal->state == PROPOSAL_SENT);
+    assert(CONSENSUS_IS_LISTED(proposal));
+    TAILQ_REMOVE(&consensus->writes.sent, proposal, entry);
+    assert(TAILQ_FIRST(&consensus->writes.sent) != proposal);
+    proposal->state = PROPOSAL_UNLISTED;
+}
+
+static void write_remove_logged(struct consensus *consensus, struct consensus_proposal *proposal)
+{
+    const size_t bucket = write_bucket(proposal->index);
+
+    assert(proposal->state == PROPOSAL_LOGGED);
+    assert(CONSENSUS_IS_LISTED(proposal));
+    assert(consensus->writes.logged_count > 0);
+    TAILQ_REMOVE(&consensus->writes.logged[bucket], proposal, entry);
+    proposal->state = PROPOSAL_UNLISTED;
+    consensus->writes.logged_count--;
+    assert(consensus->writes.logged_count > 0 || TAILQ_EMPTY(&consensus->writes.logged[bucket]));
+}
+
+/* --- refusals --- */
+
+/* Returns the reason why this server must refuse the command, or CONSENSUS_OK. */
+static enum consensus_error write_refusal(struct consensus *consensus, struct slice command)
+{
+    if (command.size > CONSENSUS_COMMAND_BYTES_MAX) {
+        return CONSENSUS_ETOOLARGE;
+    }
+    if (consensus->role == RAFT_LEADER && !consensus_feature_level_permits(consensus, command)) {
+        return CONSENSUS_EUPGRADING;
+    }
+    /* This server could not compute the result. A leader's own commands, such as the end of a
+     * session, may also rest on its wrong state. */
+    if (consensus->compare.differs) {
+        return CONSENSUS_ENOLEADER;
+    }
+    if (consensus->role != RAFT_LEADER && consensus->operators.leave_ms != 0 &&
+        consensus_now_ms(consensus) >= consensus->operators.leave_ms) {
+        return CONSENSUS_ENOLEADER; /* A removed server would not learn the result. */
+    }
+    consensus_space_check(consensus, command.size);
+    if (atomic_load(&consensus->log.full) && consensus->role == RAFT_LEADER) {
+        return CONSENSUS_ELOGFULL;
+    }
+    if (consensus->disk.commits_stalled && consensus->role == RAFT_LEADER) {
+        return consensus->disk.stalled ? CONSENSUS_EDISK : CONSENSUS_EQUORUMDISK;
+    }
+    /* When the store is almost full, only the leader refuses commands that add data, to keep a
+     * reserve free for deletes. A follower has to apply whatever the leader commits anyway, so it
+     * refuses such commands only once it has become unable to apply entries. */
+    if (((consensus->space.store_full && consensus->role == RAFT_LEADER) ||
+         consensus->apply.stalled) &&
+        command_grows(command) &&
+        (consensus->apply.stalled || !consensus_space_spares(consensus, command))) {
+        return CONSENSUS_EFULL;
+    }
+    return CONSENSUS_OK;
+}
+
+/* --- the leader --- */
+
+/* Sends one response for all commands in a forwarded batch. */
+static void write_respond_remote(struct consensus *consensus,
+                                 const struct consensus_remote_batch *batch,
+                                 enum message_status status, enum consensus_error error,
+                                 uint64_t term, uint64_t index)
+{
+    const struct message_response response = {
+        .request = batch->request,
+        .status = status,
+        .error = error == CONSENSUS_OK ? SLICE_EMPTY : slice_from_text(consensus_strerror(error)),
+        .term = term,
+        .index = index};
+
+    assert((status == MESSAGE_FAILED) == (error != CONSENSUS_OK));
+    assert((status == MESSAGE_OK) == (index != 0));
+    buffer_clear(&consensus->scratch);
+    message_put_response(&consensus->scratch, &response);
+    (void)peers_send(consensus->peers, batch->from, MESSAGE_PROPOSED,
+                     /* If the response is lost, the follower times out. */
+                     buffer_slice(&consensus->scratch));
+}
+
+void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    struct consensus_remote_batch batch = {.from = from};
+    struct reader reader;
+    enum consensus_error refusal = CONSENSUS_OK;
+
+    if (!message_get_propose(payload, &batch.request, &batch.count, &reader)) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed proposal");
+        return;
+    }
+    if (consensus->role != RAFT_LEADER || consensus->compare.differs) {
+        write_respond_remote(consensus, &batch, MESSAGE_NOT_LEADER, CONSENSUS_OK, 0, 0);
+        return;
+    }
+    const struct reader commands = reader;
+
+    for (uint32_t i = 0; i < batch.count && refusal == CONSENSUS_OK; i++) {
+        const struct slice command = reader_string(&reader);
+
+        refusal = command_valid(command) ? write_refusal(consensus, command) : CONSENSUS_EUNKNOWN;
+    }
+    batch.offset = consensus->writes.remote_bytes.size;
+    batch.size = (size_t)(commands.end - commands.at);
+    if (refusal == CONSENSUS_OK &&
+        consensus->writes.remote_bytes.size + batch.size > CONSENSUS_REMOTE_BYTES_MAX) {
+        refusal = CONSENSUS_EBUSY;
+    }
+    if (refusal != CONSENSUS_OK) {
+        write_respond_remote(consensus, &batch, MESSAGE_FAILED, refusal, 0, 0);
+        return;
+    }
+    if (consensus->writes.remote_count == consensus->writes.remote_capacity) {
+        const size_t capacity =
+            consensus->writes.remote_capacity == 0 ? 16 : 2 * consensus->writes.remote_capacity;
+        struct consensus_remote_batch *grown =
+            realloc(consensus->writes.remote, capacity * sizeof(*consensus->writes.remote));
+
+        if (grown == NULL) {
+            consensus_fatal("out of memory");
+        }
+        consensus->writes.remote = grown;
+        consensus->writes.remote_capacity = capacity;
+    }
+    buffer_append(&consensus->writes.remote_bytes, commands.at, batch.size);
+    if (consensus->writes.remote_bytes.failed) {
+        consensus_fatal("out of memory");
+    }
+    assert(consensus->writes.remote_count < consensus->writes.remote_capacity);
+    assert(batch.offset + batch.size == consensus->writes.remote_bytes.size);
+    consensus->writes.remote[consensus->writes.remote_count++] = batch;
+    /* The exact index is not known yet, but the follower must count as waiting when the entries are
+     * sent. */
+    consensus_pace_forwarded(consensus, from, raft_last_index(consensus->raft) + 1);
+}
+
+/* Stamps a command with the leader's clock and adds it to the batch. */
+static void write_batch_add(struct consensus *consensus, size_t *count, char *command, size_t size)
+{
+    const bool stamped = command_stamp(command, size, consensus_now_ms(consensus));
+
+    assert(stamped); /* The command was validated earlier. */
+    assert(*count < CONSENSUS_BATCH_MAX);
+    if (command_type_of(slice_from(command, size)) == COMMAND_JOURNALED) {
+        command_stamp_wall(command, wall_now_ms());
+    }
+    consensus->writes.batch[(*count)++] =
+        (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = command, .size = size};
+}
+
+/* The commands that the leader proposes in one event loop iteration. */
+struct write_round {
+    size_t count;
+    size_t bytes;
+    size_t remote_at; /* position of the first forwarded command in writes.batch */
+    size_t remote_taken;
+    /* position in writes.batch of the first command from this server's own clients */
+    size_t local_at;
+    size_t local_taken;
+};
+
+/* Adds the commands with which a new leader starts its term: LEADER_START and, in a new cluster,
+ * the commands that set the autopilot settings, the cluster ID and the feature level. The settings
+ * must precede all client requests. Otherwise a client could read them as missing and base a
+ * check-and-set on that result. */
+static void write_collect_start(struct consensus *consensus, struct write_round *round)
+{
+    size_t ends[4];
+    size_t at = 0;
+
+    assert(round->count == 0); /* The commands that start the term come first. */
+    buffer_clear(&consensus->command);
+    command_encode_leader_start(&consensus->command);
+    ends[0] = consensus->command.size;
+    consensus_autopilot_start(consensus, &consensus->command);
+    ends[1] = consensus->command.size;
+    consensus_cluster_start(consensus, &consensus->command);
+    ends[2] = consensus->command.size;
+    consensus_feature_level_start(consensus, &consensus->command);
+    ends[3] = consensus->command.size;
+    if (consensus->command.failed) {
+        consensus_fatal("out of memory");
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(ends); i++) {
+        if (ends[i] > at) {
+            write_batch_add(consensus, &round->count, consensus->command.data + at, ends[i] - at);
+        }
+        at = ends[i];
+    }
+}
+
+/* Adds batches that other servers forwarded, as long as they fit. A batch gets a single response,
+ * so it is never split. The first batch is added regardless of its size, unless local commands
+ * precede it. */
+static void write_collect_remote(struct consensus *consensus, struct write_round *round)
+{
+    round->remote_at = round->count;
+    while (round->remote_taken < consensus->writes.remote_count) {
+        const struct consensus_remote_batch *batch = &consensus->writes.remote[round->remote_taken];
+        struct reader reader;
+
+        if (round->bytes > 0 &&
+            (round->count + batch->count > CONSENSUS_ITERATION_COMMANDS_MAX ||
+             round->bytes + batch->size > CONSENSUS_ITERATION_COMMAND_BYTES_MAX)) {
+            return;
+        }
+        assert(batch->offset + batch->size <= consensus->writes.remote_bytes.size);
+        assert(round->count + batch->count <= CONSENSUS_BATCH_MAX);
+        reader = reader_from(
+            slice_from(consensus->writes.remote_bytes.data + batch->offset, batch->size));
+        for (uint32_t i = 0; i < batch->count; i++) {
+            const struct slice command = reader_string(&reader);
+            const size_t offset = (size_t)(command.data - consensus->writes.remote_bytes.data);
+
+            write_batch_add(consensus, &round->count, consensus->writes.remote_bytes.data + offset,
+                            command.size);
+        }
+        assert(reader_done(&reader));
+        round->bytes += batch->size;
+        round->remote_taken++;
+    }
+}
+
+static void write_collect_local(struct consensus *consensus, struct write_round *round)
+{
+    round->local_at = round->count;
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+         proposal != NULL && round->count < CONSENSUS_ITERATION_COMMANDS_MAX &&
+         round->bytes < CONSENSUS_ITERATION_COMMAND_BYTES_MAX;
+         proposal = TAILQ_NEXT(proposal, entry)) {
+        assert(!proposal->malformed);
+        assert(proposal->command_size <= CONSENSUS_COMMAND_BYTES_MAX);
+        write_batch_add(consensus, &round->count, proposal->command, proposal->command_size);
+        round->bytes += proposal->command_size;
+        round->local_taken++;
+    }
+}
+
+/* Collects the commands to propose. The commands that start the term come first. The order of
+ * forwarded and local commands alternates from one call to the next, so that neither kind
+ * starves. */
+static void write_collect(struct consensus *consensus, struct write_round *round)
+{
+    if (consensus->writes.start_pending) {
+        write_collect_start(consensus, round);
+    }
+    if (consensus->writes.local_first) {
+        write_collect_local(consensus, round);
+        write_collect_remote(consensus, round);
+    } else {
+        write_collect_remote(consensus, round);
+        write_collect_local(consensus, round);
+    }
+    consensus->writes.local_first = !consensus->writes.local_first;
+}
+
+static void write_remote_drop(struct consensus *consensus, size_t taken)
+{
+    if (taken == 0) {
+        return;
+    }
+    assert(taken <= consensus->writes.remote_count);
+    const size_t offset = taken < consensus->writes.remote_count
+                              ? consensus->writes.remote[taken].offset
+                              : consensus->writes.remote_bytes.size;
+
+    consensus->writes.remote_bytes.size -= offset;
+    if (consensus->writes.remote_bytes.size > 0) {
+        memmove(consensus->writes.remote_bytes.data, consensus->writes.remote_bytes.data + offset,
+                consensus->writes.remote_bytes.size);
+    }
+    consensus->writes.remote_count -= taken;
+    memmove(consensus->writes.remote, consensus->writes.remote + taken,
+            consensus->writes.remote_count * sizeof(*consensus->writes.remote));
+    for (size_t i = 0; i < consensus->writes.remote_count; i++) {
+        consensus->writes.remote[i].offset -= offset;
+    }
+    assert(consensus->writes.remote_count > 0 ? consensus->writes.remote[0].offset == 0
+                                              : consensus->writes.remote_bytes.size == 0);
+}
+
+/* Tells each proposer the term and index of its commands. The entries start at index `first`, in
+ * the order that write_collect used. The responses travel on the same links as the entries, so a
+ * follower receives its response before it learns that the entries are committed. */
+static void write_accepted(struct consensus *consensus, const struct write_round *round,
+                           uint64_t term, raft_index first)
+{
+    raft_index index = first + round->remote_at;
+
+    assert(round->remote_taken <= consensus->writes.remote_count);
+    assert(round->local_taken <= consensus->writes.queued_count);
+    consensus->writes.start_pending = false;
+    for (size_t i = 0; i < round->remote_taken; i++) {
+        write_respond_remote(consensus, &consensus->writes.remote[i], MESSAGE_OK, CONSENSUS_OK,
+                             term, index);
+        index += consensus->writes.remote[i].count;
+        consensus_pace_forwarded(consensus, consensus->writes.remote[i].from, index - 1);
+    }
+    assert(index <= first + round->count);
+    index = first + round->local_at;
+    for (size_t i = 0; i < round->local_taken; i++) {
+        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+
+        /* A wrong index would give this client the result of another command. */
+        assert(consensus->writes.batch[round->local_at + i].data == proposal->command);
+        write_unqueue(consensus, proposal);
+        write_logged(consensus, proposal, term, index++);
+    }
+}
+
+/* Proposes the waiting commands to the Raft core as one batch. While the local disk or the
+ * followers lag far behind, the commands stay in their queues, whose size is limited. */
+static void write_tick_leader(struct consensus *consensus)
+{
+    struct write_round round = {0};
+    struct raft_event event = {.type = RAFT_EVENT_PROPOSE, .now_ms = consensus_now_ms(consensus)};
+    const raft_index first = raft_last_index(consensus->raft) + 1;
+    const uint64_t term = raft_term_now(consensus->raft);
+    size_t waiting = consensus->writes.queued_count + consensus->writes.start_pending;
+
+    assert(consensus->role == RAFT_LEADER);
+    for (size_t i = 0; i < consensus->writes.remote_count; i++) {
+        waiting += consensus->writes.remote[i].count;
+    }
+    if (consensus_pace_gathers(consensus, waiting) ||
+        wal_pending_bytes(consensus->wal) > CONSENSUS_PENDING_BYTES_MAX ||
+        consensus_volume_limits_proposals(consensus)) {
+        return;
+    }
+    write_collect(consensus, &round);
+    assert(round.count > 0);
+    event.entries = consensus->writes.batch;
+    event.entry_count = round.count;
+    /* The core borrows the commands during this call. */
+    if (consensus_step(consensus, &event) != RAFT_OK) {
+        /* The Raft core refused the batch, because too many entries are uncommitted or a leadership
+         * transfer is in progress. The commands stay queued. */
+        return;
+    }
+    assert(raft_last_index(consensus->raft) == first + round.count - 1);
+    assert(raft_term_at(consensus->raft, first) == term);
+    metrics_count(consensus->options.metrics, METRIC_RAFT_APPLY, round.count);
+    metrics_gauge(consensus->options.metrics, METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
+                  (double)round.count);
+    write_accepted(consensus, &round, term, first);
+    write_remote_drop(consensus, round.remote_taken);
+    if (consensus->writes.remote_count > 0 || !TAILQ_EMPTY(&consensus->writes.queued)) {
+        consensus_wake(consensus); /* Propose the rest in the next iteration. */
+    }
+}
+
+/* --- followers --- */
+
+/* Forwards the first `count` queued commands to the leader in one message. Returns false if the
+ * message cannot be sent. The commands then stay queued until the link is up again or they time
+ * out. */
+static bool write_forward(struct consensus *consensus, uint32_t count)
+{
+    struct buffer *out = &consensus->scratch;
+    const uint64_t request = consensus_next_request(consensus);
+
+    assert(consensus->leader != consensus->id);
+    assert(count > 0);
+    assert(count <= consensus->writes.queued_count);
+    assert(count <= MESSAGE_COMMANDS_MAX);
+    buffer_clear(out);
+    message_put_propose(out, request, count);
+    struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+    for (uint32_t i = 0; i < count; i++, proposal = TAILQ_NEXT(proposal, entry)) {
+        assert(!proposal->malformed);
+        assert(!proposal->alone || count == 1);
+        buffer_put_string(out, slice_from(proposal->command, proposal->command_size));
+    }
+    if (out->failed ||
+        !peers_send(consensus->peers, consensus->leader, MESSAGE_PROPOSE, buffer_slice(out))) {
+        return false;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        proposal = TAILQ_FIRST(&consensus->writes.queued);
+        write_unqueue(consensus, proposal);
+        proposal->state = PROPOSAL_SENT;
+        proposal->sent_to = consensus->leader;
+        proposal->sent_ms = consensus_now_ms(consensus);
+        proposal->request = request;
+        proposal->position = i;
+        proposal->batched = count > 1;
+        TAILQ_INSERT_TAIL(&consensus->writes.sent, proposal, entry);
+    }
+    return true;
+}
+
+/* Forwards as many queued commands as one event loop iteration allows. The commands share one
+ * message, except that each command marked `alone` gets its own message. */
+static void write_tick_follower(struct consensus *consensus)
+{
+    uint32_t taken = 0;
+    size_t bytes = 0;
+    bool has_space = true;
+
+    while (has_space && !TAILQ_EMPTY(&consensus->writes.queued)) {
+        uint32_t count = 0;
+
+        for (const struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+             proposal != NULL && has_space && !(proposal->alone && count > 0);
+             proposal = TAILQ_NEXT(proposal, entry)) {
+            bytes += proposal->command_size;
+            taken++;
+            count++;
+            has_space = taken < CONSENSUS_ITERATION_COMMANDS_MAX &&
+                        bytes < CONSENSUS_ITERATION_COMMAND_BYTES_MAX;
+            if (proposal->alone) {
+                break;
+            }
+        }
+        if (!write_forward(consensus, count)) {
+            return;
+        }
+    }
+}
+
+/* Handles the leader's refusal of a proposal. The leader refuses a whole message even if only some
+ * of its commands are the cause, for example those that need disk space. Each command of a refused
+ * message is therefore resent separately, unless the leader was merely busy. */
+static void write_refused(struct consensus *consensus, struct consensus_proposal *proposal,
+                          enum consensus_error error)
+{
+    assert(!proposal->alone || !proposal->batched); /* A write is resent this way only once. */
+    if (proposal->batched && error != CONSENSUS_EBUSY) {
+        proposal->alone = true;
+        write_enqueue(consensus, proposal);
+    } else {
+        write_fail(proposal, error);
+    }
+}
+
+void consensus_on_proposed(struct consensus *consensus, struct slice payload)
+{
+    struct message_response response;
+    struct consensus_proposal *next;
+
+    if (!message_get_response(payload, &response)) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed response to a forwarded write");
+        return;
+    }
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
+         proposal != NULL; proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (proposal->request != response.request) {
+            continue;
+        }
+        write_remove_sent(consensus, proposal);
+        switch (response.status) {
+        case MESSAGE_OK:
+            if (response.index + proposal->position <= consensus->apply.index) {
+                /* The entry was applied before we learned that it holds our command, so its result
+                 * is lost. */
+                write_fail(proposal, CONSENSUS_ELOST);
+            } else {
+                write_logged(consensus, proposal, response.term,
+                             response.index + proposal->position);
+            }
+            break;
+        case MESSAGE_NOT_LEADER:
+            write_enqueue(consensus, proposal);
+            break;
+        case MESSAGE_FAILED:
+            write_refused(consensus, proposal, consensus_error_from(response.error));
+            break;
+        }
+    }
+}
+
+/* --- work in each event loop iteration --- */
+
+/* Moves the queued writes that this server must refuse to `refused`. A malformed command must never
+ * reach the log, because every server would exit when applying it. */
+static void write_take_refused(struct consensus *consensus, struct consensus_proposals *refused)
+{
+    struct consensus_proposal *next;
+
+    while (consensus->writes.queued_bytes > CONSENSUS_QUEUE_BYTES_MAX) {
+        struct consensus_proposal *proposal =
+            TAILQ_LAST(&consensus->writes.queued, consensus_proposals);
+
+        write_unqueue(consensus, proposal);
+        proposal->refusal = CONSENSUS_EBUSY;
+        TAILQ_INSERT_TAIL(refused, proposal, entry);
+    }
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+         proposal != NULL; proposal = next) {
+        enum consensus_error refusal = CONSENSUS_EMALFORMED;
+
+        next = TAILQ_NEXT(proposal, entry);
+        if (!proposal->malformed) {
+            refusal =
+                write_refusal(consensus, slice_from(proposal->command, proposal->command_size));
+        }
+        if (refusal != CONSENSUS_OK) {
+            write_unqueue(consensus, proposal);
+            proposal->refusal = refusal;
+            TAILQ_INSERT_TAIL(refused, proposal, entry);
+        }
+    }
+}
+
+void consensus_write_tick(struct consensus *consensus)
+{
+    struct consensus_proposals refused = TAILQ_HEAD_INITIALIZER(refused);
+    struct consensus_proposal *next;
+
+    assert(consensus->loop.in_iteration);
+    assert(TAILQ_EMPTY(&consensus->writes.completed));
+    write_take_refused(consensus, &refused);
+    if (consensus->role == RAFT_LEADER) {
+        write_tick_leader(consensus);
+    } else if (!TAILQ_EMPTY(&consensus->writes.queued) && consensus->leader != 0 &&
+               peers_is_up(consensus->peers, consensus->leader)) {
+        write_tick_follower(consensus);
+    }
+    /* Report the refusals last. A callback may queue another write, such as a client's next
+     * pipelined request, and that write must not be proposed before it has been checked. */
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&refused); proposal != NULL;
+         proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        write_fail(proposal, proposal->refusal);
+    }
+}
+
+/* --- completing writes --- */
+
+struct consensus_proposal *consensus_write_at(struct consensus *consensus, raft_index index)
+{
+    if (consensus->writes.logged_count == 0) {
+        return NULL;
+    }
+    /* Two proposals can wait for the same index if different leaders assigned it in different
+     * terms. Only the proposal whose term equals that of the log entry is actually in the log. */
+    const raft_term term = raft_term_at(consensus->raft, index);
+
+    for (struct consensus_proposal *proposal =
+             TAILQ_FIRST(&consensus->writes.logged[write_bucket(index)]);
+         proposal != NULL; proposal = TAILQ_NEXT(proposal, entry)) {
+        if (proposal->index == index && proposal->term == term) {
+            assert(proposal->state == PROPOSAL_LOGGED);
+            return proposal;
+        }
+    }
+    return NULL;
+}
+
+/* Moves the proposals that wait for `index` to the list for consensus_write_complete. The entry at
+ * `index` has been applied, and `term` is its term. */
+void consensus_write_applied(struct consensus *consensus, raft_index index, uint64_t term)
+{
+    struct consensus_proposal *next;
+
+    assert(index <= consensus->apply_index);
+    for (struct consensus_proposal *proposal =
+             TAILQ_FIRST(&consensus->writes.logged[write_bucket(index)]);
+         proposal != NULL; proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (proposal->index != index) {
+            continue;
+        }
+        write_remove_logged(consensus, proposal);
+        if (proposal->term != term) {
+            /* Another leader's entry replaced this proposal. Term 0 makes consensus_write_complete
+             * report it as lost. */
+            proposal->term = 0;
+        }
+        proposal->state = PROPOSAL_COMPLETED;
+        TAILQ_INSERT_TAIL(&consensus->writes.completed, proposal, entry);
+    }
+}
+
+/* Fails the proposals up to index `last`. A snapshot has replaced those entries, so their outcome
+ * is unknown here. */
+void consensus_write_skipped(struct consensus *consensus, raft_index last)
+{
+    struct consensus_proposal *next;
+
+    assert(last == consensus->apply.index);
+    for (size_t i = 0; i < CONSENSUS_BUCKETS && consensus->writes.logged_count > 0; i++) {
+        for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.logged[i]);
+             proposal != NULL; proposal = next) {
+            next = TAILQ_NEXT(proposal, entry);
+            if (proposal->index <= last) {
+                write_remove_logged(consensus, proposal);
+                write_fail(proposal, CONSENSUS_ELOST);
+            }
+        }
+    }
+}
+
+void consensus_write_complete(struct consensus *consensus)
+{
+    while (!TAILQ_EMPTY(&consensus->writes.completed)) {
+        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.completed);
+
+        assert(proposal->state == PROPOSAL_COMPLETED);
+        assert(proposal->index <= consensus->apply_index); /* Only a committed write succeeds. */
+        TAILQ_REMOVE(&consensus->writes.completed, proposal, entry);
+        assert(TAILQ_FIRST(&consensus->writes.completed) != proposal);
+        proposal->state = PROPOSAL_UNLISTED;
+        if (proposal->term == 0) {
+            write_fail(proposal, CONSENSUS_ELOST);
+            continue;
+        }
+        if (proposal->result.unfinished) {
+            /* Other writes get their turn before the next step, which has its own timeout. */
+            proposal->start_ms = consensus_now_ms(consensus);
+            proposal->batched = false;
+            write_enqueue(consensus, proposal);
+            consensus_wake(consensus);
+            continue;
+        }
+        consensus_metrics_write(consensus, proposal);
+        proposal->result.index = proposal->index;
+        proposal->done(proposal->context, CONSENSUS_OK, &proposal->result);
+        free(proposal);
+    }
+}
+
+/* --- timeouts and leader changes --- */
+
+void consensus_write_leader_changed(struct consensus *consensus)
+{
+    /* Forwarded commands that never reached the log had no effect, so their senders may retry
+     * them. */
+    if (consensus->role != RAFT_LEADER) {
+        for (size_t i = 0; i < consensus->writes.remote_count; i++) {
+            write_respond_remote(consensus, &consensus->writes.remote[i], MESSAGE_NOT_LEADER,
+                                 CONSENSUS_OK, 0, 0);
+        }
+        consensus->writes.remote_count = 0;
+        buffer_clear(&consensus->writes.remote_bytes);
+        consensus->writes.start_pending = false;
+    }
+    /* Commands that we forwarded to the old leader may or may not be in its log. Give the old
+     * leader some time to respond. After that, the periodic timeout check fails the commands. */
+    consensus->writes.leader_changed_ms = consensus_now_ms(consensus);
+}
+
+/* Fails the proposals that were forwarded to server `id`. A link to or from that server has closed,
+ * so the proposals or their responses may be lost. */
+void consensus_write_peer_lost(struct consensus *consensus, raft_id id)
+{
+    struct consensus_proposal *next;
+
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
+         proposal != NULL; proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (proposal->sent_to == id) {
+            write_remove_sent(consensus, proposal);
+            write_fail(proposal, CONSENSUS_ELOST);
+        }
+    }
+}
+
+/* Returns whether to stop waiting for a former leader's response to a forwarded command. If that
+ * leader has already been silent for long, as before an election, a short further wait will do. */
+static bool write_is_abandoned(const struct consensus *consensus,
+                               const struct consensus_proposal *proposal, uint64_t now_ms)
+{
+    return proposal->sent_to != consensus->leader &&
+           duration_since_ms(proposal->sent_ms, now_ms) >= CONSENSUS_RESEND_MS &&
+           duration_since_ms(consensus->writes.leader_changed_ms, now_ms) >= CONSENSUS_LINGER_MS;
+}
+
+void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
+{
+    const uint64_t hold_ms = consensus->options.rpc_hold_timeout_ms;
+    struct consensus_proposal *next;
+
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+         proposal != NULL; proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (duration_since_ms(proposal->start_ms, now_ms) >= hold_ms) {
+            write_unqueue(consensus, proposal);
+            consensus_journal_refused(consensus);
+            write_fail(proposal,
+                       consensus->role == RAFT_LEADER ? CONSENSUS_EBUSY : CONSENSUS_ENOLEADER);
+        }
+    }
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
+         proposal != NULL; proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (duration_since_ms(proposal->start_ms, now_ms) >= CONSENSUS_COMMIT_MS) {
+            write_remove_sent(consensus, proposal);
+            write_fail(proposal, CONSENSUS_EUNANSWERED);
+        } else if (write_is_abandoned(consensus, proposal, now_ms)) {
+            write_remove_sent(consensus, proposal);
+            write_fail(proposal, CONSENSUS_ELOST);
+        }
+    }
+    for (size_t i = 0; i < CONSENSUS_BUCKETS && consensus->writes.logged_count > 0; i++) {
+        for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.logged[i]);
+             proposal != NULL; proposal = next) {
+            const uint64_t waited_ms = duration_since_ms(proposal->start_ms, now_ms);
+            const bool overdue = waited_ms >= hold_ms &&
+                                 (consensus->leader == 0 || waited_ms >= CONSENSUS_COMMIT_MS);
+
+            next = TAILQ_NEXT(proposal, entry);
+            if (!overdue && !consensus->disk.commits_stalled) {
+                continue;
+            }
+            write_remove_logged(consensus, proposal);
+            write_fail(proposal,
+                       consensus->leader == 0 ? CONSENSUS_ENOLEADER : CONSENSUS_EUNCOMMITTED);
+        }
+    }
+}
+
+void consensus_write_drop_queued(struct consensus *consensus)
+{
+    /* A callback may queue another write, which must stay. */
+    for (size_t left = consensus->writes.queued_count; left > 0; left--) {
+        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+
+        write_unqueue(consensus, proposal);
+        write_fail(proposal, CONSENSUS_ENOLEADER);
+    }
+}
+
+void consensus_write_withdraw(struct consensus *consensus, consensus_propose_done done)
+{
+    struct consensus_proposal *next;
+
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+         proposal != NULL; proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (proposal->done == done) {
+            write_unqueue(consensus, proposal);
+            write_fail(proposal, CONSENSUS_ENOLEADER);
+        }
+    }
+}
+
+void consensus_write_stop(struct consensus *consensus)
+{
+    assert(consensus->stopping);
+    while (!TAILQ_EMPTY(&consensus->writes.queued)) {
+        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
+
+        write_unqueue(consensus, proposal);
+        write_fail(proposal, CONSENSUS_ESTOPPED);
+    }
+    while (!TAILQ_EMPTY(&consensus->writes.sent)) {
+        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
+
+        write_remove_sent(consensus, proposal);
+        write_fail(proposal, CONSENSUS_ESTOPPED);
+    }
+    for (size_t i = 0; i < CONSENSUS_BUCKETS; i++) {
+        struct consensus_proposal *next;
+
+        for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.logged[i]);
+             proposal != NULL; proposal = next) {
+            next = TAILQ_NEXT(proposal, entry);
+            write_remove_logged(consensus, proposal);
+            write_fail(proposal, CONSENSUS_ESTOPPED);
+        }
+    }
+    /* The callbacks can only have queued new writes. */
+    assert(TAILQ_EMPTY(&consensus->writes.sent));
+    assert(consensus->writes.logged_count == 0);
+}
+
+bool consensus_write_init(struct consensus *consensus)
+{
+    struct consensus_writes *writes = &consensus->writes;
+
+    TAILQ_INIT(&writes->queued);
+    TAILQ_INIT(&writes->sent);
+    for (size_t i = 0; i < CONSENSUS_BUCKETS; i++) {
+        TAILQ_INIT(&writes->logged[i]);
+    }
+    TAILQ_INIT(&writes->completed);
+    writes->batch = calloc(CONSENSUS_BATCH_MAX, sizeof(*writes->batch));
+    return writes->batch != NULL;
+}
+
+void consensus_write_deinit(struct consensus *consensus)
+{
+    buffer_deinit(&consensus->writes.remote_bytes);
+    free(consensus->writes.remote);
+    free(consensus->writes.batch);
+}
+
+void consensus_write_elected(struct consensus *consensus)
+{
+    consensus->writes.start_pending = true;
+}

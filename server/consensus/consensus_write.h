@@ -1,0 +1,134 @@
+#ifndef SERVER_CONSENSUS_CONSENSUS_WRITE_H
+#define SERVER_CONSENSUS_CONSENSUS_WRITE_H
+
+/* Carries writes into the leader's log and reports their outcome. */
+
+#include <assert.h>
+#include <sys/queue.h>
+
+#include "raft/raft.h"
+#include "raft/wal.h"
+#include "server/consensus/consensus.h"
+#include "server/consensus/message.h"
+
+enum {
+    /* Largest encoded write command. */
+    CONSENSUS_COMMAND_BYTES_MAX = 32 * 1024 * 1024,
+    CONSENSUS_ITERATION_COMMANDS_MAX =
+        2048, /* most commands proposed in one event loop iteration */
+    /* One event loop iteration stops proposing commands after this many bytes. */
+    CONSENSUS_ITERATION_COMMAND_BYTES_MAX = 4 * 1024 * 1024,
+    /* Total size of the writes that may wait to be proposed or forwarded to the leader. */
+    CONSENSUS_QUEUE_BYTES_MAX = 64 * 1024 * 1024,
+    /* Total size of the forwarded commands that may wait on the leader. */
+    CONSENSUS_REMOTE_BYTES_MAX = 48 * 1024 * 1024,
+    /* The leader appends no new commands while more than this many bytes of its Raft log wait to be
+     * written to disk. */
+    CONSENSUS_PENDING_BYTES_MAX = 128 * 1024 * 1024,
+    /* Most entries that the leader appends to its log at once: one message of commands forwarded by
+     * a follower, plus the four commands with which a new leader starts its term. */
+    CONSENSUS_BATCH_MAX = 4 + MESSAGE_COMMANDS_MAX,
+    CONSENSUS_COMMIT_MS = 30 * 1000, /* how long a write may wait to be committed */
+    CONSENSUS_BUCKETS = 1024,
+};
+
+static_assert((int)CONSENSUS_ITERATION_COMMANDS_MAX <= (int)MESSAGE_COMMANDS_MAX,
+              "a follower's turn is one message");
+static_assert(CONSENSUS_REMOTE_BYTES_MAX + 64 * CONSENSUS_BATCH_MAX < (int)WAL_WRITE_BYTES_MAX,
+              "whatever is forwarded fits one write of the log");
+static_assert(CONSENSUS_ITERATION_COMMAND_BYTES_MAX + CONSENSUS_COMMAND_BYTES_MAX +
+                      64 * CONSENSUS_BATCH_MAX <
+                  CONSENSUS_REMOTE_BYTES_MAX,
+              "a follower's turn is never too large for the leader");
+
+/* Says which list of struct consensus_writes holds a proposal. */
+enum consensus_proposal_state {
+    PROPOSAL_UNLISTED, /* none; the proposal is about to enter a list or to be freed */
+    PROPOSAL_QUEUED,
+    PROPOSAL_SENT,
+    PROPOSAL_LOGGED,
+    PROPOSAL_COMPLETED,
+};
+
+/* A write that a client sent to this server. The struct exists from consensus_propose until the
+ * `done` callback has been called. */
+struct consensus_proposal {
+    TAILQ_ENTRY(consensus_proposal) entry;
+    enum consensus_proposal_state state;
+    consensus_propose_done done;
+    void *context;
+    uint64_t start_ms;
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
+    bool malformed;    /* command_valid rejected the command */
+    bool batched; /* the command was forwarded to the leader in one message with other commands */
+    bool alone; /* the leader refused a message with several commands; resend this one on its own */
+    raft_id sent_to;   /* PROPOSAL_SENT: the server that received the command */
+    uint64_t sent_ms;  /* PROPOSAL_SENT: when the command was forwarded */
+    uint64_t request;  /* PROPOSAL_SENT: the request number of the message */
+    uint32_t position; /* PROPOSAL_SENT: the command's position in the message */
+    uint64_t term;     /* PROPOSAL_LOGGED: the term and index of the command's log entry */
+    uint64_t index;
+    enum consensus_error refusal; /* why this server refuses the command; see write_take_refused */
+    struct command_result result;
+    size_t command_size;
+    char command[];
+};
+
+/* A batch of commands that another server forwarded and that has not been proposed yet. */
+struct consensus_remote_batch {
+    raft_id from;
+    uint64_t request;
+    uint32_t count;
+    size_t offset; /* offset of the batch's commands in consensus_writes.remote_bytes */
+    size_t size;
+};
+
+/* Writes that are in progress. */
+struct consensus_writes {
+    /* Each write of a local client is in the list that matches its state. */
+    TAILQ_HEAD(consensus_proposals, consensus_proposal) queued;
+    TAILQ_HEAD(, consensus_proposal) sent;
+    TAILQ_HEAD(, consensus_proposal) logged[CONSENSUS_BUCKETS];
+    TAILQ_HEAD(, consensus_proposal) completed;
+    size_t queued_bytes;
+    size_t queued_count;
+    size_t logged_count;
+    uint64_t leader_changed_ms;
+
+    /* Commands that other servers have forwarded to this leader. */
+    struct consensus_remote_batch *remote;
+    size_t remote_count;
+    size_t remote_capacity;
+    struct buffer remote_bytes;
+    /* Whether the leader's next batch takes its own clients' commands before forwarded ones. The
+     * value alternates, so that neither kind starves. */
+    bool local_first;
+
+    /* this server won an election and has yet to propose its LEADER_START command */
+    bool start_pending;
+    /* space for the entries that the leader proposes together (CONSENSUS_BATCH_MAX) */
+    struct raft_entry *batch;
+};
+
+/* Records that this server has won an election, so that its next batch begins with a LEADER_START
+ * command. */
+void consensus_write_elected(struct consensus *consensus);
+void consensus_write_deinit(struct consensus *consensus);
+/* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
+bool consensus_write_init(struct consensus *consensus);
+void consensus_write_tick(struct consensus *consensus);
+void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms);
+/* Fails the writes that have not been sent to a leader with CONSENSUS_ENOLEADER. */
+void consensus_write_drop_queued(struct consensus *consensus);
+void consensus_write_leader_changed(struct consensus *consensus);
+void consensus_write_peer_lost(struct consensus *consensus, raft_id id);
+void consensus_write_stop(struct consensus *consensus);
+struct consensus_proposal *consensus_write_at(struct consensus *consensus, raft_index index);
+void consensus_write_applied(struct consensus *consensus, raft_index index, uint64_t term);
+void consensus_write_complete(struct consensus *consensus);
+void consensus_write_skipped(struct consensus *consensus, raft_index last);
+void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload);
+void consensus_on_proposed(struct consensus *consensus, struct slice payload);
+bool consensus_write_pending(const struct consensus *consensus);
+
+#endif

@@ -1,0 +1,494 @@
+/* Raises the cluster's feature level (docs/internals/feature-level.md). The design follows etcd's
+ * cluster version.
+ *
+ * Each server announces the highest level that it accepts. The leader appends the lowest of those
+ * levels to the log. A server that is not connected may have been downgraded, so it counts as
+ * accepting no higher level. The same applies to a server that was removed recently
+ * (removed_servers.h), because a higher level would prevent it from returning.
+ *
+ * Once the cluster has reached FEATURE_LEVEL_MAX, this file only keeps the size limit of the state
+ * current, which travels in the same command. */
+
+#include "server/consensus/membership/consensus_feature_level.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/base/data_format.h"
+#include "server/base/file.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_bootstrap.h"
+#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/storage/consensus_space.h"
+#include "server/state/tables/feature_level.h"
+
+#define LEVEL_LOG "agent.server.upgrade"
+#define REMOVED_FILE "removed-servers"
+
+static bool level_is_final(const struct consensus *consensus)
+{
+    return consensus->feature_level.cluster >= FEATURE_LEVEL_MAX;
+}
+
+/* Returns the highest level that this server accepts. */
+static enum feature_level level_own(const struct consensus *consensus)
+{
+    const uint32_t limit = consensus->options.feature_level_max;
+
+    return limit != 0 && limit < FEATURE_LEVEL_MAX ? (enum feature_level)limit : FEATURE_LEVEL_MAX;
+}
+
+/* Returns true while consensus_feature_level_guard may still stop this server at an entry of its
+ * own log. The level must not rise until then, because only the previous release could repair that.
+ */
+static bool level_awaits_replay(const struct consensus *consensus)
+{
+    return !consensus->feature_level.stored && consensus->rebuild.last_index > 0;
+}
+
+/* --- removed servers --- */
+
+static void removed_load(struct consensus *consensus)
+{
+    struct buffer content = {0};
+    char path[PATH_MAX];
+    bool changed;
+
+    if (consensus->options.data_dir == NULL) {
+        return;
+    }
+    consensus_path(consensus, REMOVED_FILE, path);
+    int error = file_read(path, REMOVED_SERVERS_BYTES_MAX, &content);
+
+    if (error == 0 && !removed_servers_merge(&consensus->feature_level.removed,
+                                             buffer_slice(&content), wall_now_ms(), &changed)) {
+        error = EBADMSG;
+    }
+    if (error != 0 && error != ENOENT) {
+        log_write(LOG_WARN, LEVEL_LOG, "cannot read %s, so the other servers' lists are used: %s",
+                  path, strerror(error));
+    }
+    buffer_deinit(&content);
+}
+
+static void removed_save(const struct consensus *consensus)
+{
+    const char *data_dir = consensus->options.data_dir;
+    struct buffer content = {0};
+
+    if (data_dir == NULL) {
+        return;
+    }
+    removed_servers_encode(&content, &consensus->feature_level.removed);
+    /* If the file is not written, the other servers send the list again after a restart. */
+    if (!content.failed) {
+        file_queue_replace(consensus->files, data_dir, REMOVED_FILE, buffer_slice(&content));
+    }
+    buffer_deinit(&content);
+}
+
+/* Fills in the ID, name and address of `*out`. Returns false if `server` does not have them. */
+static bool removed_describe(const struct raft_server *server, struct removed_server *out)
+{
+    struct consensus_server_info info;
+
+    if (!consensus_server_info(server, &info)) {
+        return false;
+    }
+    out->node_id = info.node_id;
+    memcpy(out->name, info.name, sizeof(out->name));
+    memcpy(out->address, info.address, sizeof(out->address));
+    return true;
+}
+
+/* Returns whether the configuration has the server, or a replacement with its name or address. */
+static bool removed_is_back(const struct raft_configuration *configuration,
+                            const struct removed_server *removed)
+{
+    for (size_t i = 0; i < configuration->count; i++) {
+        struct removed_server present;
+
+        if (removed_describe(&configuration->servers[i], &present) &&
+            (uuid_equal(&present.node_id, &removed->node_id) ||
+             strcmp(present.name, removed->name) == 0 ||
+             strcmp(present.address, removed->address) == 0)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Records the servers of `earlier` that the current configuration lacks. */
+static void removed_record(struct consensus *consensus, const struct raft_configuration *earlier)
+{
+    struct consensus_feature_levels *levels = &consensus->feature_level;
+    struct removed_server server = {.index = earlier->index,
+                                    .until_ms = wall_now_ms() + REMOVED_SERVER_COUNTS_MS};
+    bool changed = false;
+
+    assert(earlier != &levels->configuration);
+    for (size_t i = 0; i < earlier->count; i++) {
+        if (removed_describe(&earlier->servers[i], &server) &&
+            !removed_is_back(&levels->configuration, &server)) {
+            changed |= removed_servers_add(&levels->removed, &server);
+        }
+    }
+    if (changed) {
+        removed_save(consensus);
+    }
+}
+
+void consensus_feature_level_servers_changed(struct consensus *consensus)
+{
+    if (level_is_final(consensus)) {
+        return;
+    }
+    const struct raft_configuration earlier = consensus->feature_level.configuration;
+
+    consensus->feature_level.configuration = *raft_configuration(consensus->raft);
+    removed_record(consensus, &earlier);
+}
+
+/* Records that an operator has removed `server`, if `text` is its node ID, name or address. */
+static bool removed_forget_if(struct consensus *consensus, struct removed_server server,
+                              struct slice text)
+{
+    struct consensus_feature_levels *levels = &consensus->feature_level;
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&server.node_id, id);
+    if (!slice_equal(text, slice_from_text(id)) &&
+        !slice_equal(text, slice_from_text(server.name)) &&
+        !slice_equal(text, slice_from_text(server.address))) {
+        return false;
+    }
+    if (server.index < levels->configuration.index) {
+        server.index = levels->configuration.index;
+    }
+    server.until_ms = 0;
+    if (removed_servers_add(&levels->removed, &server)) {
+        removed_save(consensus);
+        consensus_feature_level_announce(consensus, 0);
+    }
+    return true;
+}
+
+bool consensus_forget_removed_server(struct consensus *consensus, struct slice server)
+{
+    const struct consensus_feature_levels *levels = &consensus->feature_level;
+    bool found = false;
+
+    if (level_is_final(consensus) || consensus->stopping) {
+        return false;
+    }
+    for (size_t i = 0; i < levels->removed.count; i++) {
+        const struct removed_server *removed = &levels->removed.servers[i];
+
+        if (removed->until_ms > wall_now_ms() &&
+            !removed_is_back(&levels->configuration, removed)) {
+            found |= removed_forget_if(consensus, *removed, server);
+        }
+    }
+    return found;
+}
+
+void consensus_forget_server(struct consensus *consensus, struct slice server)
+{
+    const struct raft_configuration *configuration = &consensus->feature_level.configuration;
+
+    if (level_is_final(consensus) || consensus->stopping) {
+        return;
+    }
+    /* The removal may not have reached this server's configuration yet. */
+    for (size_t i = 0; i < configuration->count; i++) {
+        struct removed_server present = {.index = 0};
+
+        if (removed_describe(&configuration->servers[i], &present)) {
+            (void)removed_forget_if(consensus, present, server);
+        }
+    }
+    (void)consensus_forget_removed_server(consensus, server);
+}
+
+/* --- announcements --- */
+
+void consensus_feature_level_announce(struct consensus *consensus, raft_id to)
+{
+    struct buffer *message = &consensus->scratch;
+
+    if (level_is_final(consensus) || level_awaits_replay(consensus)) {
+        return;
+    }
+    buffer_clear(message);
+    buffer_put_u8(message, (uint8_t)level_own(consensus));
+    removed_servers_encode(message, &consensus->feature_level.removed);
+    /* A lost frame is sent again with the next peer status. */
+    consensus_send_scratch(consensus, to, MESSAGE_FEATURE_LEVEL);
+}
+
+uint8_t consensus_feature_level_receive(struct consensus *consensus, struct slice payload)
+{
+    bool changed;
+
+    if (level_is_final(consensus) || payload.size == 0 ||
+        !removed_servers_merge(&consensus->feature_level.removed,
+                               slice_from(payload.data + 1, payload.size - 1), wall_now_ms(),
+                               &changed)) {
+        return 0;
+    }
+    if (changed) {
+        removed_save(consensus);
+    }
+    return (uint8_t)payload.data[0];
+}
+
+/* --- reading the level --- */
+
+/* Makes sure that older versions refuse the data directory. */
+static void level_save(const struct consensus *consensus)
+{
+    if (consensus->options.data_dir == NULL) {
+        return;
+    }
+    /* If the write fails, the next start tries again. Until then, an older version stops at the
+     * log entry instead. */
+    data_format_save(consensus->files, consensus->options.data_dir,
+                     consensus->feature_level.cluster);
+    if (level_is_final(consensus)) {
+        file_queue_remove(consensus->files, consensus->options.data_dir, REMOVED_FILE);
+    }
+}
+
+enum feature_level consensus_feature_level(struct consensus *consensus)
+{
+    struct consensus_feature_levels *levels = &consensus->feature_level;
+    enum feature_level stored;
+    struct store_txn txn;
+
+    assert(levels->cluster >= FEATURE_LEVEL_MIN);
+    if (consensus_is_rebuilding(consensus) && levels->saved > levels->cluster) {
+        return levels->saved; /* The store may not have reached the level again. */
+    }
+    if (level_is_final(consensus) || store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return levels->cluster;
+    }
+    const int rc = feature_level_get(&txn, &stored);
+
+    store_read_end(&txn);
+    levels->stored |= rc == STORE_OK && stored >= FEATURE_LEVEL_MIN;
+    if (rc != STORE_OK || stored <= levels->cluster) {
+        return levels->cluster;
+    }
+    levels->cluster = stored;
+    level_save(consensus);
+    log_write(LOG_INFO, LEVEL_LOG, "the cluster's feature level is %d", (int)stored);
+    if (stored > level_own(consensus)) {
+        log_write(LOG_WARN, LEVEL_LOG,
+                  "feature_level_max is below the cluster's feature level, which never falls; "
+                  "remove the setting");
+    }
+    if (consensus->peers != NULL) {
+        peers_require_level(consensus->peers, stored);
+    }
+    return stored;
+}
+
+void consensus_feature_level_open(struct consensus *consensus, const struct raft_state *state)
+{
+    consensus->feature_level.cluster = FEATURE_LEVEL_MIN;
+    if (consensus_feature_level(consensus) >= FEATURE_LEVEL_MAX || state->configuration == NULL) {
+        return;
+    }
+    consensus->feature_level.configuration = *state->configuration;
+    consensus->feature_level.saved = data_format_load(consensus->options.data_dir);
+    removed_load(consensus);
+}
+
+/* --- entries from below the lowest level --- */
+
+int consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
+                                  const struct raft_entry *entry)
+{
+    bool needs_old_rules;
+
+    if (consensus->feature_level.stored) {
+        return STORE_OK;
+    }
+    const int rc =
+        command_needs_old_rules(txn, slice_from(entry->data, entry->size), &needs_old_rules);
+
+    if (rc == STORE_OK && needs_old_rules) {
+        consensus_fatal("entry %llu of the Raft log was written below feature level 6, and this "
+                        "version cannot apply it: let version 0.7.0 replace it with a snapshot "
+                        "first, as in docs/how-to/upgrade.md#entries-from-below-level-6",
+                        (unsigned long long)entry->index);
+    }
+    return rc;
+}
+
+/* --- raising the level --- */
+
+/* The highest level that all servers accept, and why it is not higher. */
+struct level_limit {
+    enum feature_level level;
+    char obstacle[CONSENSUS_OBSTACLE_BYTES]; /* empty for FEATURE_LEVEL_MAX */
+};
+
+static void limit_lower(struct level_limit *limit, enum feature_level level, const char *server,
+                        const char *reason)
+{
+    if (level < limit->level) {
+        limit->level = level;
+        (void)snprintf(limit->obstacle, sizeof(limit->obstacle), "server %.128s %s", server,
+                       reason);
+    }
+}
+
+static void limit_by_peer(const struct consensus *consensus, raft_id id, struct level_limit *limit)
+{
+    const struct consensus_peer_status *status = consensus_peer_status_of(consensus, id);
+    const enum feature_level supported = peers_supported_level(consensus->peers, id);
+    char buffer[GOSSIP_NAME_BYTES_MAX + 1];
+    const char *name = consensus_server_name(consensus, id, buffer, sizeof(buffer));
+
+    if (supported != 0) {
+        limit_lower(limit, supported, name, "runs an older version; upgrade it");
+    }
+    if (supported == 0 || !consensus_peer_status_is_recent(consensus, status) ||
+        status->accepted_level == 0) {
+        limit_lower(limit, consensus->feature_level.cluster, name,
+                    "has not reported its version; start it, or remove it");
+    } else {
+        limit_lower(limit, (enum feature_level)status->accepted_level, name,
+                    "has feature_level_max set");
+    }
+}
+
+static void limit_by_removed(const struct consensus *consensus, struct level_limit *limit)
+{
+    const struct consensus_feature_levels *levels = &consensus->feature_level;
+
+    for (size_t i = 0; i < levels->removed.count; i++) {
+        const struct removed_server *server = &levels->removed.servers[i];
+        char id[UUID_TEXT_BYTES + 1], until[WALL_TEXT_BYTES], reason[256];
+
+        if (server->until_ms <= wall_now_ms() || removed_is_back(&levels->configuration, server)) {
+            continue;
+        }
+        uuid_format(&server->node_id, id);
+        (void)snprintf(reason, sizeof(reason),
+                       "was removed recently, and counts until %s; if it will not return, run "
+                       "`proconsul operator raft remove-peer -id=%s`",
+                       wall_format(server->until_ms, until), id);
+        limit_lower(limit, levels->cluster, server->name, reason);
+    }
+}
+
+static struct level_limit level_limit(const struct consensus *consensus)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+    struct level_limit limit = {.level = FEATURE_LEVEL_MAX};
+    raft_id dialled[PEERS_MAX];
+    const size_t count = peers_list(consensus->peers, dialled);
+
+    assert(consensus->role == RAFT_LEADER);
+    limit_lower(&limit, level_own(consensus), consensus->options.self.name,
+                "has feature_level_max set");
+    for (size_t i = 0; i < configuration->count; i++) {
+        if (configuration->servers[i].id != consensus->id) {
+            limit_by_peer(consensus, configuration->servers[i].id, &limit);
+        }
+    }
+    /* A connected server that is not in the configuration is waiting to be added. */
+    for (size_t i = 0; i < count; i++) {
+        if (peers_is_up(consensus->peers, dialled[i])) {
+            limit_by_peer(consensus, dialled[i], &limit);
+        }
+    }
+    limit_by_removed(consensus, &limit);
+    return limit;
+}
+
+bool consensus_feature_level_permits(struct consensus *consensus, struct slice command)
+{
+    const enum feature_level level = command_feature_level(command);
+
+    if (level <= consensus->feature_level.cluster || level <= consensus_feature_level(consensus)) {
+        return true;
+    }
+    /* The command may have been proposed by an earlier leader, which knew other servers. */
+    return command_type_of(command) == COMMAND_FEATURE_LEVEL &&
+           level <= level_limit(consensus).level;
+}
+
+void consensus_feature_level_start(struct consensus *consensus, struct buffer *out)
+{
+    if (consensus_feature_level(consensus) >= FEATURE_LEVEL_MAX) {
+        return;
+    }
+    enum feature_level level = FEATURE_LEVEL_MIN;
+
+    if (!level_awaits_replay(consensus)) {
+        level = feature_level_higher(level_limit(consensus).level, FEATURE_LEVEL_MIN);
+    }
+    /* A log without a level accepts no writes of clients, so this command must precede them. */
+    if (level > consensus->feature_level.cluster || !consensus->feature_level.stored) {
+        command_encode_state_limit(out, level, consensus_space_new_limit(consensus));
+    }
+}
+
+static void level_on_proposed(void *context, enum consensus_error error,
+                              const struct command_result *result)
+{
+    struct consensus *consensus = context;
+
+    /* After an error, the next sweep proposes the command again. */
+    (void)error;
+    (void)result;
+    assert(consensus->feature_level.proposing);
+    consensus->feature_level.proposing = false;
+    consensus_space_read_state(consensus);
+}
+
+/* Proposes `level` together with any new size limit for the state. */
+static void level_propose(struct consensus *consensus, enum feature_level level)
+{
+    buffer_clear(&consensus->command);
+    command_encode_state_limit(&consensus->command, level, consensus_space_new_limit(consensus));
+    if (!consensus->command.failed) {
+        consensus->feature_level.proposing = true;
+        consensus_propose(consensus, buffer_slice(&consensus->command), level_on_proposed,
+                          consensus);
+    }
+}
+
+void consensus_feature_level_sweep(struct consensus *consensus)
+{
+    struct consensus_feature_levels *levels = &consensus->feature_level;
+    const enum feature_level level = consensus_feature_level(consensus);
+
+    if (consensus->role != RAFT_LEADER || consensus->sessions.timers_term != consensus->term ||
+        levels->proposing) {
+        return;
+    }
+    if (consensus_space_new_limit(consensus) != 0) {
+        level_propose(consensus, level);
+    }
+    if (level >= FEATURE_LEVEL_MAX || levels->proposing) {
+        return;
+    }
+    const struct level_limit limit = level_limit(consensus);
+
+    if (limit.level > levels->cluster) {
+        level_propose(consensus, limit.level);
+    } else if (strcmp(limit.obstacle, levels->logged) != 0) {
+        memcpy(levels->logged, limit.obstacle, sizeof(levels->logged));
+        log_write(LOG_INFO, LEVEL_LOG, "the cluster stays at feature level %d: %s",
+                  (int)levels->cluster, limit.obstacle);
+    }
+}

@@ -1,0 +1,47 @@
+#ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_FEATURE_LEVEL_H
+#define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_FEATURE_LEVEL_H
+
+/* Raises the cluster's feature level once all servers support the next one. */
+
+#include "kv/util/feature_level.h"
+#include "raft/raft.h"
+#include "server/consensus/consensus.h"
+#include "server/consensus/membership/removed_servers.h"
+
+enum { CONSENSUS_OBSTACLE_BYTES = 512 };
+
+struct consensus_feature_levels {
+    /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
+    enum feature_level cluster;
+    enum feature_level saved; /* the level that this server had applied before its start */
+    /* The store has reached FEATURE_LEVEL_MIN. That is not so for the first entries of a log. */
+    bool stored;
+    bool proposing;
+    /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
+    struct raft_configuration configuration; /* the last one that was searched for removals */
+    struct removed_servers removed;
+    char logged[CONSENSUS_OBSTACLE_BYTES]; /* the last logged reason why the level does not rise */
+};
+
+/* Ends the process if the command in `entry` needs the rules of a level below FEATURE_LEVEL_MIN in
+ * the state of `txn`. Returns 0 or a store error. */
+int consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
+                                  const struct raft_entry *entry);
+/* Reads the level from the store, and the removed servers from data_dir. Call it before connecting
+ * to other servers. Errors are logged. */
+void consensus_feature_level_open(struct consensus *consensus, const struct raft_state *state);
+/* Returns whether the leader may append `command`, which must be valid. */
+bool consensus_feature_level_permits(struct consensus *consensus, struct slice command);
+/* Appends to `out` the command that raises the level, if it may rise now or none is stored. */
+void consensus_feature_level_start(struct consensus *consensus, struct buffer *out);
+/* Runs periodically. Reads the level and, on the leader, raises it or logs why it cannot rise. */
+void consensus_feature_level_sweep(struct consensus *consensus);
+/* Records the servers that the latest change of the Raft configuration has removed. */
+void consensus_feature_level_servers_changed(struct consensus *consensus);
+/* Sends a MESSAGE_FEATURE_LEVEL to server `to`, or to all servers if `to` is 0. */
+void consensus_feature_level_announce(struct consensus *consensus, raft_id to);
+/* Takes in the payload of a MESSAGE_FEATURE_LEVEL. Returns the level that its sender accepts, or 0
+ * if the message is malformed. */
+uint8_t consensus_feature_level_receive(struct consensus *consensus, struct slice payload);
+
+#endif

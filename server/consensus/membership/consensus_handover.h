@@ -1,0 +1,58 @@
+#ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_HANDOVER_H
+#define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_HANDOVER_H
+
+/* Transfers leadership to another server. */
+
+#include "raft/raft.h"
+#include "server/consensus/consensus.h"
+
+enum {
+    /* A leader that is shutting down stays up for this long after it has transferred leadership, to
+     * tell servers that still send it requests that it is no longer the leader. */
+    CONSENSUS_LINGER_MS = 200,
+    /* how long a leader that is shutting down waits for another server to take over */
+    CONSENSUS_HAND_OVER_MS = 1000,
+    /* how much longer it waits while it is still sending the session timers to its successor */
+    CONSENSUS_TIMERS_WAIT_MS = 1000,
+    /* raft_multiplier extends CONSENSUS_HAND_OVER_MS only this far: the shutdown has a deadline. */
+    CONSENSUS_HAND_OVER_MS_MAX = 3000,
+    /* Longest time that the servers may take to store a probe. A change of leader interrupts reads
+     * for three syncs, which must stay well below Patroni's timeout. */
+    CONSENSUS_PROBE_MS_MAX = 500,
+};
+
+/* An empty log entry with which the leader tests whether the other servers can replace it. */
+struct consensus_probe {
+    raft_term term;
+    raft_index index;
+    uint64_t deadline_ms; /* the servers must store the entry by this time; 0 once it is decided */
+    const char *reason;   /* the log message for a transfer */
+};
+
+/* The leadership transfer that precedes a graceful stop, and the probe for other transfers. */
+struct consensus_hand_over {
+    struct consensus_probe probe;
+    /* called when the server may stop; NULL if no transfer was requested */
+    void (*done)(void *context);
+    void *context;
+    bool started;
+    uint64_t deadline_ms;
+};
+
+/* Starts a leadership transfer to the best follower. Followers that are catching up are skipped,
+ * because they cannot stand for election. Followers that are short of disk space are skipped too,
+ * unless no other follower qualifies. Returns RAFT_OK if the transfer has started, RAFT_EINVAL if
+ * no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
+int consensus_transfer(struct consensus *consensus);
+/* Transfers leadership away from a faulty disk, but only if that helps. There is no leader until a
+ * majority has stored its votes and an entry, whereas this leader can still serve reads and
+ * renewals. The leader therefore first appends an empty entry. It starts the transfer, and logs the
+ * static text `reason`, only if a successor reaches a majority that has stored that entry promptly.
+ * Returns false if no server with enough space is likely to be elected, and true if the test has
+ * begun. */
+bool consensus_hand_over_if_helpful(struct consensus *consensus, const char *reason);
+/* Continues consensus_hand_over_if_helpful. Call it in every iteration. */
+void consensus_hand_over_probe_check(struct consensus *consensus, uint64_t now_ms);
+void consensus_hand_over_check(struct consensus *consensus, uint64_t now_ms);
+
+#endif

@@ -1,0 +1,493 @@
+/* Forwards operator requests to the leader and executes them there. */
+
+#include "server/consensus/membership/consensus_operator.h"
+
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_autopilot.h"
+#include "server/consensus/membership/consensus_bootstrap.h"
+#include "server/consensus/membership/consensus_handover.h"
+#include "server/consensus/membership/consensus_membership.h"
+
+#define OPERATOR_LOG "agent.server.operator"
+#define OPERATOR_MANY "too many requests at once, try again"
+
+/* --- requests --- */
+
+static struct consensus_request *
+operator_new(struct consensus *consensus, enum consensus_operation operation, struct slice argument)
+{
+    struct consensus_request *request = calloc(1, sizeof(*request) + argument.size);
+
+    assert(argument.size <= CONSENSUS_OPERATE_BYTES_MAX);
+    if (request == NULL) {
+        consensus_fatal("out of memory");
+    }
+    request->operation = operation;
+    request->state = REQUEST_QUEUED;
+    request->start_ms = consensus_now_ms(consensus);
+    request->argument_size = argument.size;
+    if (argument.size > 0) {
+        memcpy(request->argument, argument.data, argument.size);
+    }
+    TAILQ_INSERT_TAIL(&consensus->operators.requests, request, entry);
+    consensus_wake(consensus);
+    return request;
+}
+
+void consensus_operate(struct consensus *consensus, enum consensus_operation operation,
+                       struct slice argument, consensus_operate_done done, void *context)
+{
+    struct consensus_request *request;
+
+    if (argument.size > CONSENSUS_OPERATE_BYTES_MAX) {
+        /* Truncating is harmless: no server's ID or address is this long, so the request fails
+         * either way. */
+        argument.size = CONSENSUS_OPERATE_BYTES_MAX;
+    }
+    request = operator_new(consensus, operation, argument);
+    request->done = done;
+    request->context = context;
+}
+
+static void operator_respond_remote(struct consensus *consensus, raft_id from, uint64_t request,
+                                    enum message_status status, struct slice text)
+{
+    buffer_clear(&consensus->scratch);
+    message_put_operated(&consensus->scratch, request, status, text);
+    (void)peers_send(consensus->peers, from, MESSAGE_OPERATED,
+                     /* If the response is lost, the requester times out. */
+                     buffer_slice(&consensus->scratch));
+}
+
+static bool operator_removes(const struct consensus_request *request)
+{
+    return request->operation == CONSENSUS_REMOVE_ID ||
+           request->operation == CONSENSUS_REMOVE_ADDRESS;
+}
+
+static struct slice operator_argument(const struct consensus_request *request)
+{
+    return slice_from(request->argument, request->argument_size);
+}
+
+/* Reports the outcome of a request and frees it. `failure` is NULL on success. */
+static void operator_finish(struct consensus *consensus, struct consensus_request *request,
+                            const char *failure, struct slice response)
+{
+    assert(CONSENSUS_IS_LISTED(request));
+    assert(request->from == 0 || request->state != REQUEST_SENT); /* It is forwarded only once. */
+    /* The leader and the server that forwarded the request both do this, in case one of them fails
+     * before it has announced the removal. */
+    if (failure == NULL && operator_removes(request)) {
+        consensus_forget_server(consensus, operator_argument(request));
+    }
+    TAILQ_REMOVE(&consensus->operators.requests, request, entry);
+    if (request->from == 0) {
+        request->done(request->context, failure, response);
+    } else {
+        operator_respond_remote(consensus, request->from, request->request,
+                                failure == NULL ? MESSAGE_OK : MESSAGE_FAILED,
+                                failure == NULL ? response : slice_from_text(failure));
+    }
+    free(request);
+}
+
+/* --- on the leader --- */
+
+static const struct raft_server *operator_find(const struct consensus *consensus,
+                                               const struct consensus_request *request)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+    const struct slice argument = operator_argument(request);
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        struct consensus_server_info info;
+        char id[UUID_TEXT_BYTES + 1];
+
+        if (!consensus_server_info(&configuration->servers[i], &info)) {
+            continue;
+        }
+        uuid_format(&info.node_id, id);
+        if (slice_equal(argument, slice_from_text(request->operation == CONSENSUS_REMOVE_ADDRESS
+                                                      ? info.address
+                                                      : id))) {
+            return &configuration->servers[i];
+        }
+    }
+    return NULL;
+}
+
+static void operator_not_found(struct consensus *consensus, struct consensus_request *request)
+{
+    char text[CONSENSUS_OPERATE_BYTES_MAX + 64];
+
+    (void)snprintf(text, sizeof(text), "%s \"%.*s\" was not found in the Raft configuration",
+                   request->operation == CONSENSUS_REMOVE_ADDRESS ? "address" : "id",
+                   (int)request->argument_size, request->argument);
+    operator_finish(consensus, request, text, SLICE_EMPTY);
+}
+
+static void operator_remove(struct consensus *consensus, struct consensus_request *request,
+                            uint64_t now_ms)
+{
+    const struct raft_server *server = operator_find(consensus, request);
+
+    if (server == NULL) {
+        operator_not_found(consensus, request);
+        return;
+    }
+    const raft_id id = server->id;
+    const int rc = consensus_membership_remove(consensus, id);
+    if (rc == RAFT_EINVAL) {
+        operator_finish(consensus, request, "need at least one voter in configuration",
+                        SLICE_EMPTY);
+    } else if (rc == RAFT_OK) {
+        log_write(LOG_WARN, OPERATOR_LOG, "removed Raft peer: peer=%.*s",
+                  (int)request->argument_size, request->argument);
+        consensus_membership_ban(consensus, id, now_ms);
+        request->state = REQUEST_CHANGING;
+        request->term = consensus->term;
+        request->index = raft_configuration(consensus->raft)->index;
+        /* Any other error means that another configuration change or a transfer is in progress. The
+         * request stays queued and is retried in the next event loop iteration. */
+    }
+}
+
+static void operator_transfer(struct consensus *consensus, struct consensus_request *request)
+{
+    const struct raft_server *server = NULL;
+    int rc;
+
+    if (request->argument_size > 0) {
+        server = operator_find(consensus, request);
+        if (server == NULL) {
+            operator_not_found(consensus, request);
+            return;
+        }
+        if (server->id == consensus->id) {
+            operator_finish(consensus, request, "cannot transfer leadership to itself",
+                            SLICE_EMPTY);
+            return;
+        }
+        const struct raft_event event = {.type = RAFT_EVENT_TRANSFER,
+                                         .now_ms = consensus_clock_ms(consensus),
+                                         .peer = server->id};
+
+        rc = consensus_step(consensus, &event);
+    } else {
+        rc = consensus_transfer(consensus);
+    }
+    if (rc == RAFT_OK) {
+        request->state = REQUEST_TRANSFERRING;
+        request->term = consensus->term;
+    } else if (rc == RAFT_EINVAL) {
+        operator_finish(consensus, request, "cannot find peer", SLICE_EMPTY);
+    } else if (rc != RAFT_ENOTLEADER) {
+        operator_finish(consensus, request, raft_strerror(rc), SLICE_EMPTY);
+    }
+}
+
+static void operator_health(struct consensus *consensus, struct consensus_request *request)
+{
+    struct buffer response = {0};
+
+    if (consensus->role == RAFT_LEADER && consensus->autopilot.term != consensus->term) {
+        /* Autopilot has no health data for this term yet. The request stays queued and is
+         * retried. */
+        return;
+    }
+    consensus_health_encode(consensus, &response);
+    operator_finish(consensus, request, response.failed ? "out of memory" : NULL,
+                    buffer_slice(&response));
+    buffer_deinit(&response);
+}
+
+static void operator_lead(struct consensus *consensus, struct consensus_request *request,
+                          uint64_t now_ms)
+{
+    assert(consensus->role == RAFT_LEADER);
+    assert(request->state == REQUEST_QUEUED);
+    switch (request->operation) {
+    case CONSENSUS_HEALTH:
+        operator_health(consensus, request);
+        break;
+    case CONSENSUS_REMOVE_ID:
+    case CONSENSUS_REMOVE_ADDRESS:
+        operator_remove(consensus, request, now_ms);
+        break;
+    case CONSENSUS_TRANSFER:
+        operator_transfer(consensus, request);
+        break;
+    }
+}
+
+void consensus_on_operate(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    struct consensus_request *request;
+    uint64_t number;
+    uint8_t operation;
+    struct slice argument;
+    size_t count = 0;
+
+    if (!message_get_operate(payload, &number, &operation, &argument) ||
+        argument.size > CONSENSUS_OPERATE_BYTES_MAX || operation < CONSENSUS_HEALTH ||
+        operation > CONSENSUS_OPERATION_LAST) {
+        log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed operator request");
+        return;
+    }
+    TAILQ_FOREACH(request, &consensus->operators.requests, entry)
+    {
+        count++;
+    }
+    if (consensus->role != RAFT_LEADER) {
+        operator_respond_remote(consensus, from, number, MESSAGE_NOT_LEADER, SLICE_EMPTY);
+    } else if (count >= CONSENSUS_REQUESTS_MAX) {
+        operator_respond_remote(consensus, from, number, MESSAGE_FAILED,
+                                SLICE_LITERAL(OPERATOR_MANY));
+    } else {
+        request = operator_new(consensus, (enum consensus_operation)operation, argument);
+        request->from = from;
+        request->request = number;
+    }
+}
+
+/* --- on followers --- */
+
+static void operator_forward(struct consensus *consensus, struct consensus_request *request)
+{
+    assert(consensus->leader != consensus->id);
+    assert(request->state == REQUEST_QUEUED);
+    assert(request->from == 0);
+    if (consensus->leader == 0 || !peers_is_up(consensus->peers, consensus->leader)) {
+        return;
+    }
+    request->request = consensus_next_request(consensus);
+    buffer_clear(&consensus->scratch);
+    message_put_operate(&consensus->scratch, request->request, (uint8_t)request->operation,
+                        operator_argument(request));
+    if (peers_send(consensus->peers, consensus->leader, MESSAGE_OPERATE,
+                   buffer_slice(&consensus->scratch))) {
+        request->state = REQUEST_SENT;
+        request->sent_to = consensus->leader;
+    }
+}
+
+void consensus_on_operated(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    struct consensus_request *request = TAILQ_FIRST(&consensus->operators.requests);
+    enum message_status status;
+    uint64_t number;
+    struct slice text;
+    char failure[CONSENSUS_OPERATE_BYTES_MAX + 64];
+
+    if (!message_get_operated(payload, &number, &status, &text)) {
+        log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed response to an operator request");
+        return;
+    }
+    while (request != NULL && (request->state != REQUEST_SENT || request->request != number ||
+                               request->sent_to != from)) {
+        request = TAILQ_NEXT(request, entry);
+    }
+    if (request == NULL) {
+        return; /* The request has already timed out or failed. */
+    }
+    switch (status) {
+    case MESSAGE_OK:
+        operator_finish(consensus, request, NULL, text);
+        break;
+    case MESSAGE_NOT_LEADER:
+        request->state = REQUEST_QUEUED;
+        break;
+    case MESSAGE_FAILED:
+        (void)snprintf(failure, sizeof(failure), "%.*s", (int)text.size, text.data);
+        operator_finish(consensus, request, failure, SLICE_EMPTY);
+        break;
+    }
+}
+
+void consensus_operator_peer_lost(struct consensus *consensus, raft_id id)
+{
+    struct consensus_request *next;
+
+    for (struct consensus_request *request = TAILQ_FIRST(&consensus->operators.requests);
+         request != NULL; request = next) {
+        next = TAILQ_NEXT(request, entry);
+        if (request->state != REQUEST_SENT || request->sent_to != id) {
+            continue;
+        }
+        if (request->operation == CONSENSUS_HEALTH) {
+            request->state = REQUEST_QUEUED; /* A health request is safe to repeat. */
+        } else {
+            operator_finish(consensus, request, consensus_strerror(CONSENSUS_ELOST), SLICE_EMPTY);
+        }
+    }
+}
+
+/* --- work in each event loop iteration --- */
+
+/* Finishes a request when its configuration change has committed or this server has lost
+ * leadership. */
+static void operator_changing(struct consensus *consensus, struct consensus_request *request)
+{
+    assert(request->index > 0);
+    assert(request->term <= consensus->term);
+    if (raft_commit_index(consensus->raft) >= request->index) {
+        const bool kept = raft_term_at(consensus->raft, request->index) == request->term;
+
+        operator_finish(consensus, request, kept ? NULL : consensus_strerror(CONSENSUS_ELOST),
+                        SLICE_EMPTY);
+    } else if (consensus->role != RAFT_LEADER || consensus->term != request->term) {
+        operator_finish(consensus, request, consensus_strerror(CONSENSUS_ELOST), SLICE_EMPTY);
+    }
+}
+
+static void operator_transferring(struct consensus *consensus, struct consensus_request *request)
+{
+    assert(request->operation == CONSENSUS_TRANSFER);
+    assert(request->term <= consensus->term);
+    if (consensus->role != RAFT_LEADER || consensus->term != request->term) {
+        if (consensus->leader != 0) {
+            operator_finish(consensus, request, NULL, SLICE_EMPTY);
+        } /* This server has stepped down. If no new leader is known yet, keep waiting. */
+    } else if (raft_transfer_target(consensus->raft) == 0) {
+        operator_finish(consensus, request, "leadership transfer timeout", SLICE_EMPTY);
+    }
+}
+
+static void operator_tick(struct consensus *consensus, struct consensus_request *request,
+                          uint64_t now_ms)
+{
+    switch (request->state) {
+    case REQUEST_QUEUED:
+        if (operator_removes(request) &&
+            consensus_forget_removed_server(consensus, operator_argument(request))) {
+            operator_finish(consensus, request, NULL, SLICE_EMPTY);
+        } else if (consensus->role == RAFT_LEADER) {
+            operator_lead(consensus, request, now_ms);
+        } else if (request->from != 0) {
+            operator_respond_remote(consensus, request->from, request->request, MESSAGE_NOT_LEADER,
+                                    SLICE_EMPTY);
+            TAILQ_REMOVE(&consensus->operators.requests, request, entry);
+            free(request);
+        } else if (request->operation == CONSENSUS_HEALTH && request->argument_size > 0 &&
+                   consensus->leader == 0) {
+            operator_health(consensus, request);
+        } else {
+            operator_forward(consensus, request);
+        }
+        break;
+    case REQUEST_SENT:
+        break;
+    case REQUEST_CHANGING:
+        operator_changing(consensus, request);
+        break;
+    case REQUEST_TRANSFERRING:
+        operator_transferring(consensus, request);
+        break;
+    }
+}
+
+/* Returns whether a leaving server must delay its removal, after which it would not learn the
+ * results of its clients' writes. The removal keeps half of its timeout. */
+static bool operator_awaits_writes(const struct consensus *consensus, uint64_t waited_ms)
+{
+    return consensus->operators.leave_ms != 0 &&
+           waited_ms < consensus->options.rpc_hold_timeout_ms / 2 &&
+           (consensus_now_ms(consensus) < consensus->operators.leave_ms ||
+            !TAILQ_EMPTY(&consensus->writes.sent) || consensus->writes.logged_count > 0);
+}
+
+void consensus_operator_tick(struct consensus *consensus, uint64_t now_ms)
+{
+    const uint64_t hold_ms = consensus->options.rpc_hold_timeout_ms;
+    struct consensus_request *next;
+
+    for (struct consensus_request *request = TAILQ_FIRST(&consensus->operators.requests);
+         request != NULL; request = next) {
+        next = TAILQ_NEXT(request, entry);
+        if (duration_since_ms(request->start_ms, now_ms) >= hold_ms) {
+            operator_finish(consensus, request,
+                            request->state == REQUEST_QUEUED
+                                ? consensus_strerror(CONSENSUS_ENOLEADER)
+                                : consensus_strerror(CONSENSUS_ELOST),
+                            SLICE_EMPTY);
+        } else if (!operator_awaits_writes(consensus,
+                                           duration_since_ms(request->start_ms, now_ms))) {
+            operator_tick(consensus, request, now_ms);
+        }
+    }
+}
+
+void consensus_operator_drop_queued(struct consensus *consensus)
+{
+    struct consensus_request *next;
+
+    for (struct consensus_request *request = TAILQ_FIRST(&consensus->operators.requests);
+         request != NULL; request = next) {
+        next = TAILQ_NEXT(request, entry);
+        if (request->state == REQUEST_QUEUED) {
+            operator_finish(consensus, request, consensus_strerror(CONSENSUS_ENOLEADER),
+                            SLICE_EMPTY);
+        }
+    }
+}
+
+void consensus_operator_stop(struct consensus *consensus)
+{
+    assert(consensus->stopping);
+    while (!TAILQ_EMPTY(&consensus->operators.requests)) {
+        struct consensus_request *request = TAILQ_FIRST(&consensus->operators.requests);
+
+        TAILQ_REMOVE(&consensus->operators.requests, request, entry);
+        if (request->from == 0) {
+            request->done(request->context, consensus_strerror(CONSENSUS_ESTOPPED), SLICE_EMPTY);
+        }
+        free(request);
+    }
+}
+
+/* --- leaving --- */
+
+static void operator_on_left(void *context)
+{
+    struct consensus *consensus = context;
+    void (*done)(void *context) = consensus->operators.left_done;
+
+    consensus->operators.left_done = NULL;
+    if (done != NULL) {
+        done(consensus->operators.left_context);
+    }
+}
+
+static void operator_on_taken_out(void *context, const char *failure, struct slice response)
+{
+    struct consensus *consensus = context;
+
+    (void)response;
+    if (failure != NULL) {
+        log_write(LOG_WARN, OPERATOR_LOG,
+                  "failed to remove this server from the Raft configuration, leaving anyway: %s",
+                  failure);
+    }
+    membership_leave(consensus->membership, operator_on_left, consensus);
+}
+
+void consensus_leave(struct consensus *consensus, void (*done)(void *context), void *context)
+{
+    char id[UUID_TEXT_BYTES + 1];
+
+    assert(consensus->operators.left_done == NULL);
+    consensus->operators.left_done = done;
+    consensus->operators.left_context = context;
+    consensus->operators.leave_ms = consensus_now_ms(consensus) + CONSENSUS_LEAVE_NOTICE_MS;
+    uuid_format(&consensus->options.self.id, id);
+    consensus_operate(consensus, CONSENSUS_REMOVE_ID, slice_from_text(id), operator_on_taken_out,
+                      consensus);
+}

@@ -1,0 +1,96 @@
+#ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_PEER_STATUS_H
+#define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_PEER_STATUS_H
+
+/* Exchanges status reports with the other servers. */
+
+#include "raft/raft.h"
+#include "server/consensus/consensus.h"
+#include "server/consensus/message.h"
+#include "server/consensus/peers.h"
+
+enum {
+    /* How often a server repeats its status to the other servers. A server that has a leader and
+     * has caught up waits twice as long. */
+    CONSENSUS_PEER_STATUS_ANNOUNCE_MS = 1000,
+    /* how long a status received from another server stays valid */
+    CONSENSUS_PEER_STATUS_MS = 5 * 1000,
+    /* In a new cluster, each server chooses one server to write the first Raft configuration. A
+     * server that changes its mind withdraws its choice and waits this long before it announces
+     * another, so that the old choice has expired everywhere. */
+    CONSENSUS_CHOICE_MS = 10 * 1000,
+};
+
+/* What another server last reported about itself: whether it is catching up, whether it has a
+ * leader, and its health data. consensus_peer_status.c exchanges these reports. */
+struct consensus_peer_status {
+    raft_id id;
+    uint64_t heard_ms; /* when its last report arrived */
+    struct message_peer_status status;
+    uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
+    bool has_vitals; /* `condition` is current: the server has sent it since it last connected */
+    struct consensus_condition condition;
+    struct message_state_report state; /* all zeros unless it was sent since the server connected */
+    struct message_unreached unreached;
+    /* The highest feature level that it accepts, or 0 if it has not said since it last connected.
+     */
+    uint8_t accepted_level;
+    /* `wants_primary`, the server's primary_follows_lock setting, is current: the server has sent
+     * it since it last connected. */
+    bool knows_primary;
+    bool wants_primary;
+    /* The restrictions in the server's configuration, if it has ever reported them. They are not
+     * forgotten when the server disconnects. */
+    bool knows_acl;
+    uint8_t acl_restrictions;
+};
+
+/* The status that each peer has reported, and the status that this server reports. */
+struct consensus_peer_statuses {
+    struct consensus_peer_status list[PEERS_MAX];
+    size_t count;
+    struct message_peer_status announced; /* the status that this server last sent to its peers */
+    uint64_t announced_ms;
+    size_t unreached_count; /* the number of voters in this server's last MESSAGE_UNREACHED */
+    raft_id choice;         /* the server that this one chose to bootstrap the cluster, or 0 */
+    /* earliest time at which `choice` may be set again after it was withdrawn */
+    uint64_t choose_from_ms;
+};
+
+/* Returns the last status that server `id` reported, or NULL if it has reported none. The pointer
+ * is valid until the next message is received. */
+const struct consensus_peer_status *consensus_peer_status_of(const struct consensus *consensus,
+                                                             raft_id id);
+/* Returns whether the status arrived within the last CONSENSUS_PEER_STATUS_MS. Returns false for
+ * NULL. */
+bool consensus_peer_status_is_recent(const struct consensus *consensus,
+                                     const struct consensus_peer_status *peer_status);
+/* Announces to the other servers that this server chooses server `id` to bootstrap a new cluster.
+ * If a different server is currently chosen, the call only withdraws that choice. A later call can
+ * make the new choice once CONSENSUS_CHOICE_MS has passed. An `id` of 0 withdraws any choice. */
+void consensus_choose(struct consensus *consensus, raft_id id);
+void consensus_on_peer_status(struct consensus *consensus, raft_id from, struct slice payload);
+void consensus_on_vitals(struct consensus *consensus, raft_id from, struct slice payload);
+/* Handles a MESSAGE_STATE_REPORT from server `from`. */
+void consensus_on_state_report(struct consensus *consensus, raft_id from, struct slice payload);
+/* Returns the report that this server sends. */
+struct message_state_report consensus_state_report(const struct consensus *consensus);
+/* Handles a MESSAGE_UNREACHED from server `from`. */
+void consensus_on_unreached(struct consensus *consensus, raft_id from, struct slice payload);
+/* Returns false if server `from` has reported that it cannot exchange messages with `to`. */
+bool consensus_peer_reaches(const struct consensus *consensus, raft_id from, raft_id to);
+/* Marks the health data of a disconnected server as outdated, because the server may restart with a
+ * different version. Returns false if the data was missing or already outdated. */
+bool consensus_vitals_forget(struct consensus *consensus, raft_id id);
+/* Handles a MESSAGE_PRIMARY by recording whether server `from` has primary_follows_lock set. */
+void consensus_on_primary(struct consensus *consensus, raft_id from, struct slice payload);
+/* Handles a MESSAGE_FEATURE_LEVEL from server `from`. */
+void consensus_on_feature_level(struct consensus *consensus, raft_id from, struct slice payload);
+/* Handles a MESSAGE_ACL from server `from`. */
+void consensus_on_acl(struct consensus *consensus, raft_id from, struct slice payload);
+/* Sends this server's status to server `id`, or to all servers if `id` is 0. */
+void consensus_peer_status_announce_to(struct consensus *consensus, raft_id id);
+/* Sends consensus->scratch to server `to`, or to all servers if `to` is 0. */
+void consensus_send_scratch(struct consensus *consensus, raft_id to, uint8_t type);
+void consensus_peer_status_announce(struct consensus *consensus, uint64_t now_ms);
+
+#endif

@@ -1,0 +1,338 @@
+/* The option primary_follows_lock makes the DNS name of a database's primary follow the holder of
+ * its leader lock (docs/reference/primary-name.md). This file has the parts of that feature that
+ * cannot be computed from the replicated state alone. The leader turns the feature on once every
+ * server has the option set. It also decides whether a lock holder whose node has failed stays in
+ * DNS, which it does while it still renews its session. Every server logs
+ * the outcomes and exports them as metrics. */
+
+#include "server/consensus/primary/consensus_primary.h"
+
+#include <assert.h>
+#include <stdio.h>
+
+#include "kv/util/macros.h"
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/wall.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_peer_status.h"
+
+#define PRIMARY_LOG "agent.server.primary"
+
+/* How often the leader checks whether lock holders whose nodes have failed still renew their
+ * sessions, and whether primary_follows_lock must be turned on or off. */
+enum { PRIMARY_TICK_MS = 200 };
+/* How often the leader checks whether the remembered ties of removed nodes have expired. */
+enum { PRIMARY_EXPIRY_MS = 10 * 60 * 1000 };
+
+/* --- agreeing on the rule --- */
+
+void consensus_primary_announce(struct consensus *consensus)
+{
+    const char wanted = consensus->options.primary_follows_lock ? 1 : 0;
+
+    /* Only the leader needs the setting. A lost frame is sent again with the next peer status. */
+    if (consensus->leader != 0 && consensus->leader != consensus->id) {
+        (void)peers_send(consensus->peers, consensus->leader, MESSAGE_PRIMARY,
+                         slice_from(&wanted, 1));
+    }
+}
+
+/* Returns whether primary_follows_lock should be on for the cluster, which requires all servers to
+ * have the option set. `on` is the current state. A server that has not reported its setting
+ * leaves that state as it is. */
+static bool primary_is_wanted(const struct consensus *consensus, bool on)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+    bool wanted = consensus->options.primary_follows_lock;
+
+    for (size_t i = 0; wanted && i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct consensus_peer_status *peer = consensus_peer_status_of(consensus, id);
+
+        if (id != consensus->id) {
+            wanted = peer != NULL && peer->knows_primary ? peer->wants_primary : on;
+        }
+    }
+    return wanted;
+}
+
+/* --- keeping a holder whose node has failed --- */
+
+static void primary_on_replaced(struct watch_observer *observer)
+{
+    CONTAINER_OF(observer, struct consensus_primary, observer)->none_failed = false;
+}
+
+static void primary_on_change(struct watch_observer *observer, enum store_topic topic,
+                              struct slice key)
+{
+    (void)key;
+    if (topic == STORE_TOPIC_TIE_HEALTH || topic == STORE_TOPIC_PATRONI) {
+        primary_on_replaced(observer);
+    }
+}
+
+void consensus_primary_start(struct consensus *consensus)
+{
+    consensus->primary.observer =
+        (struct watch_observer){.on_change = primary_on_change, .on_replaced = primary_on_replaced};
+    watch_table_observe(consensus->options.watches, &consensus->primary.observer);
+}
+
+/* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It
+ * must have renewed its session within the TTL, and after its node's health check turned critical
+ * at state index `failed_index`. A new leader has seen no renewals yet, so at first the result is
+ * false, except for a remote instance that is already kept. */
+static bool primary_holder_lives(struct consensus *consensus, struct store_txn *txn,
+                                 const struct primary_tie *tie, uint64_t failed_index,
+                                 uint64_t now_ms)
+{
+    const struct session_renewal *last =
+        session_timers_last_renewal(consensus->sessions.timers, &tie->session);
+    const bool kept = (tie->flags & PRIMARY_KEPT) != 0;
+    struct session session;
+    uint64_t offset;
+
+    if (failed_index == 0 || session_get(txn, &tie->session, &session) != STORE_OK ||
+        restore_index_offset(txn, &offset) != STORE_OK) {
+        return false;
+    }
+    if (last == NULL) {
+        /* An instance can outlast its server for months, and must not lose its name at every
+         * election. A timer runs for twice the TTL, so more than one TTL is left only during the
+         * first. */
+        const struct session_timer *timer =
+            session_timers_find(consensus->sessions.timers, &tie->session);
+
+        return kept && (tie->flags & PRIMARY_REMOTE) != 0 && timer != NULL &&
+               timer->ending_index == 0 && timer->due_ms > now_ms + session.ttl_ms;
+    }
+    /* A holder that is already marked PRIMARY_KEPT need not have renewed after `failed_index`. That
+     * index advances whenever the node's check is rewritten, but the check has been critical all
+     * along, so the earlier renewal still counts. */
+    return duration_since_ms(last->at_ms, now_ms) <= session.ttl_ms &&
+           (kept || last->index + offset >= failed_index);
+}
+
+void consensus_primary_stop(struct consensus *consensus)
+{
+    if (consensus->primary.observer.on_change != NULL) {
+        watch_table_ignore(consensus->options.watches, &consensus->primary.observer);
+        consensus->primary.observer.on_change = NULL;
+    }
+}
+
+/* Finds the lock holders whose nodes have failed. Such a holder should have the flag PRIMARY_KEPT,
+ * which keeps it in DNS, exactly while it still renews its session. Appends a command to
+ * `commands` for each holder whose flags must change. */
+static void primary_find_keeps(struct consensus *consensus, struct store_txn *txn, uint64_t now_ms,
+                               struct buffer *commands)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct catalog_check check;
+    bool troubled = false;
+    int rc;
+
+    assert(consensus->sessions.timers_term == consensus->term); /* The timers hold the renewals. */
+    assert(consensus->primary.proposals == 0);
+    if (consensus->primary.none_failed ||
+        primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
+        return;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        if (uuid_is_zero(&tie.session)) {
+            continue;
+        }
+        const bool failed = catalog_check_get(txn, tie.node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+                                              &check) == STORE_OK &&
+                            catalog_check_is_critical(&check);
+        const uint64_t index = failed ? check.modify_index : 0;
+        const struct primary_keep keep = {
+            .node = tie.node,
+            .service_id = tie.service_id,
+            .session = tie.session,
+            .check_index = index,
+            .kept = primary_holder_lives(consensus, txn, &tie, index, now_ms)};
+
+        troubled |= failed;
+        if (keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
+            buffer_clear(&consensus->command);
+            command_encode_primary_keep(&consensus->command, &keep);
+            buffer_put_string(commands, buffer_slice(&consensus->command));
+            commands->failed |= consensus->command.failed;
+        }
+    }
+    primary_scan_end(&scan);
+    consensus->primary.none_failed = rc == STORE_ENOTFOUND && !troubled;
+}
+
+/* Appends a command to `commands` if the remembered ties of removed nodes need the time. */
+static void primary_find_expiry(struct consensus *consensus, struct store_txn *txn, uint64_t now_ms,
+                                struct buffer *commands)
+{
+    const uint64_t wall_ms = wall_now_ms();
+    bool due;
+
+    if (now_ms < consensus->primary.next_expiry_ms) {
+        return;
+    }
+    consensus->primary.next_expiry_ms = now_ms + PRIMARY_EXPIRY_MS;
+    if (primary_expiry_is_due(txn, wall_ms, &due) == STORE_OK && due) {
+        buffer_clear(&consensus->command);
+        command_encode_primary_expire(&consensus->command, wall_ms);
+        buffer_put_string(commands, buffer_slice(&consensus->command));
+        commands->failed |= consensus->command.failed;
+    }
+}
+
+static void primary_on_proposed(void *context, enum consensus_error error,
+                                const struct command_result *result)
+{
+    struct consensus *consensus = context;
+
+    /* Errors are ignored, because the next consensus_primary_sweep proposes the command again. */
+    (void)error;
+    (void)result;
+    assert(consensus->primary.proposals > 0);
+    consensus->primary.proposals--;
+}
+
+void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms)
+{
+    struct buffer commands = {0};
+    struct store_txn txn;
+    bool on;
+
+    if (consensus->role != RAFT_LEADER || consensus->sessions.timers_term != consensus->term) {
+        return;
+    }
+    if (consensus->primary.proposals > 0 || now_ms < consensus->primary.next_ms) {
+        return;
+    }
+    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return;
+    }
+    consensus->primary.next_ms = now_ms + PRIMARY_TICK_MS;
+    if (primary_is_on(&txn, &on) == STORE_OK && primary_is_wanted(consensus, on) != on) {
+        log_write(LOG_INFO, PRIMARY_LOG, "%s",
+                  on ? "turning primary_follows_lock off, because a server has it set to false"
+                     : "turning primary_follows_lock on, because all servers have it set");
+        buffer_clear(&consensus->command);
+        command_encode_primary_switch(&consensus->command, !on);
+        buffer_put_string(&commands, buffer_slice(&consensus->command));
+        commands.failed |= consensus->command.failed;
+    } else {
+        primary_find_keeps(consensus, &txn, now_ms, &commands);
+        primary_find_expiry(consensus, &txn, now_ms, &commands);
+    }
+    store_read_end(&txn);
+    for (struct reader it = reader_from(buffer_slice(&commands));
+         !commands.failed && !reader_done(&it);) {
+        consensus->primary.proposals++;
+        consensus_propose_journaled(consensus, reader_string(&it), &(struct journal_entry){0},
+                                    primary_on_proposed, consensus);
+    }
+    buffer_deinit(&commands);
+}
+
+/* --- the log and the metrics --- */
+
+void consensus_primary_report(enum journal_kind kind, const struct primary_tie *tie)
+{
+    static const struct {
+        enum log_level level;
+        const char *what;
+    } lines[JOURNAL_KINDS] = {
+        [JOURNAL_PRIMARY_OMITTED] = {LOG_WARN, "omitting an instance from the primary's name, "
+                                               "because another member holds the lock"},
+        [JOURNAL_PRIMARY_ADMITTED] = {LOG_INFO,
+                                      "no longer omitting an instance from the primary's name"},
+        [JOURNAL_PRIMARY_KEPT] = {LOG_WARN,
+                                  "keeping an instance in DNS although its node "
+                                  "has failed, because its member still renews its session"},
+        [JOURNAL_PRIMARY_REMOVED] = {LOG_INFO, "an instance that was omitted from the primary's "
+                                               "name has been deregistered"},
+        [JOURNAL_FORMER_SILENT] = {LOG_WARN, "a former primary has not reported its demotion; "
+                                             "check that its PostgreSQL is stopped or read-only"},
+        [JOURNAL_FORMER_DEMOTED] = {LOG_INFO, "a former primary has reported its demotion"},
+        [JOURNAL_FORMER_RETURNED] = {LOG_INFO, "a former primary is reporting again"},
+        [JOURNAL_FORMER_DISMISSED] = {LOG_INFO, "the warning about a former primary was dismissed"},
+    };
+    const bool former = journal_is_of_former(kind);
+    const struct slice name = former ? tie->member : tie->service_id;
+
+    assert(lines[kind].what != NULL);
+    log_write(lines[kind].level, PRIMARY_LOG,
+              "%s: node=%.*s %s=\"%.*s\" key=\"%.*s\" holder=\"%.*s\"", lines[kind].what,
+              (int)tie->node.size, tie->node.data, former ? "member" : "service_id", (int)name.size,
+              name.data, (int)tie->leader_key.size, tie->leader_key.data, (int)tie->holder.size,
+              tie->holder.data);
+}
+
+/* Sets a gauge for a service instance that is omitted from the primary's DNS name because another
+ * member holds the lock. Metrics can never be unregistered, so only the first
+ * CONSENSUS_OMITTED_SERIES_MAX such instances get a gauge. */
+static void primary_gauge_instance(struct consensus *consensus, const struct primary_tie *tie)
+{
+    struct consensus_primary *primary = &consensus->primary;
+    char label[sizeof(primary->series[0].label)];
+    size_t at = 0;
+
+    (void)snprintf(label, sizeof(label), "member=%.*s/%.*s", (int)tie->node.size, tie->node.data,
+                   /* Truncating a long label is acceptable. */
+                   (int)tie->service_id.size, tie->service_id.data);
+    for (char *c = strchr(label, '=') + 1; *c != '\0'; c++) {
+        if (*c <= ' ' || *c > '~' || strchr(":|,#@", *c) != NULL) {
+            *c = '_'; /* The statsd protocol has no way to escape these characters. */
+        }
+    }
+    assert(primary->series_count <= CONSENSUS_OMITTED_SERIES_MAX);
+    while (at < primary->series_count && strcmp(primary->series[at].label, label) != 0) {
+        at++;
+    }
+    if (at == CONSENSUS_OMITTED_SERIES_MAX) {
+        return;
+    }
+    if (at == primary->series_count) {
+        memcpy(primary->series[at].label, label, sizeof(label));
+        primary->series[at].metric =
+            metrics_add(consensus->options.metrics, METRIC_GAUGE, "primary.not_holder", label,
+                        "1 while this instance is omitted because another member holds the lock");
+        primary->series_count++;
+    }
+    metrics_gauge(consensus->options.metrics, primary->series[at].metric, 1);
+}
+
+void consensus_primary_metrics(struct consensus *consensus)
+{
+    struct metrics *metrics = consensus->options.metrics;
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct store_txn txn;
+    unsigned omitted = 0, kept = 0;
+    bool on;
+
+    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return;
+    }
+    if (primary_is_on(&txn, &on) == STORE_OK &&
+        primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
+        for (size_t i = 0; i < consensus->primary.series_count; i++) {
+            metrics_gauge_end(metrics, consensus->primary.series[i].metric);
+        }
+        while (primary_scan_next(&scan, &tie) == STORE_OK) {
+            kept += (tie.flags & PRIMARY_KEPT) != 0;
+            if (primary_is_stale_claim(tie.flags)) {
+                omitted++;
+                primary_gauge_instance(consensus, &tie);
+            }
+        }
+        primary_scan_end(&scan);
+        metrics_gauge(metrics, METRIC_PRIMARY_FOLLOWS_LOCK, on ? 1 : 0);
+        metrics_gauge(metrics, METRIC_PRIMARY_KEPT, kept);
+        metrics_gauge(metrics, METRIC_PRIMARY_OMITTED, omitted);
+    }
+    store_read_end(&txn);
+}

@@ -1,0 +1,49 @@
+#ifndef SERVER_CONSENSUS_PRIMARY_CONSENSUS_PRIMARY_H
+#define SERVER_CONSENSUS_PRIMARY_CONSENSUS_PRIMARY_H
+
+/* Implements the parts of primary_follows_lock that need the leader or the clock. */
+
+#include "kv/watch.h"
+#include "server/base/metrics.h"
+#include "server/consensus/consensus.h"
+
+/* With primary_follows_lock, a service instance is omitted from the primary's DNS name while
+ * another member holds the leader lock. This is the most omitted instances that get a gauge of
+ * their own. */
+enum { CONSENSUS_OMITTED_SERIES_MAX = 64 };
+
+struct consensus_primary {
+    uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
+    uint64_t next_expiry_ms; /* when it next looks for expired ties of removed nodes */
+    size_t proposals; /* commands proposed for primary_follows_lock that have not completed yet */
+    /* No tie with a session was on a failed node at the last search, and neither a tie nor a node's
+     * health has changed since. `observer` clears it. */
+    bool none_failed;
+    struct watch_observer observer;
+    struct {
+        char label[METRICS_NAME_BYTES_MAX];
+        int metric;
+    } series[CONSENSUS_OMITTED_SERIES_MAX];
+    size_t series_count;
+};
+
+/* Starts following the changes of the state. */
+void consensus_primary_start(struct consensus *consensus);
+
+/* Tells the leader whether this server has primary_follows_lock set. */
+void consensus_primary_announce(struct consensus *consensus);
+/* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
+ * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
+ * which it does while it still renews its session. */
+void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms);
+/* Undoes consensus_primary_start. It may be called again. */
+void consensus_primary_stop(struct consensus *consensus);
+/* Logs that primary_follows_lock has omitted a service instance from the primary's DNS name,
+ * readmitted it, or kept it although its node has failed. `kind` says which, and `tie` names the
+ * instance and its lock. May be called from any thread. */
+void consensus_primary_report(enum journal_kind kind, const struct primary_tie *tie);
+/* Updates the gauges of primary_follows_lock: the service instances that are omitted from the
+ * primary's DNS name, and the lock holders that are kept in DNS although their node has failed. */
+void consensus_primary_metrics(struct consensus *consensus);
+
+#endif

@@ -1,0 +1,102 @@
+/* Arms early failover, and decides when a primary is out of service. */
+
+#include "server/consensus/primary/early_decision.h"
+
+#include <assert.h>
+
+/* Returns EARLY_PHASE_ARMED if the prober could confirm a failure, and otherwise the reason. It
+ * must have reached the primary, so that a firewall never looks like a failure. */
+static enum early_phase prober_phase(const struct early_evidence *evidence,
+                                     const struct early_prober *prober)
+{
+    const struct early_report *report = &prober->report;
+    const uint64_t fenced_ago_ms = (uint64_t)report->fenced_ago_ms + report->age_ms;
+
+    if (report->age_ms > EARLY_ABSENT_MS) {
+        return EARLY_PHASE_SILENT;
+    }
+    if (!report->reached) {
+        return EARLY_PHASE_UNREACHED;
+    }
+    if (prober->role == EARLY_ROLE_STANDBY &&
+        (report->fenced_ago_ms == EARLY_NEVER ||
+         fenced_ago_ms > (uint64_t)evidence->alive_ago_ms + EARLY_FENCE_AGE_MS)) {
+        return EARLY_PHASE_UNFENCED;
+    }
+    return EARLY_PHASE_ARMED;
+}
+
+/* Returns for how long a prober's own attempts must have failed. The delay counts from the attempt
+ * that noticed the silence, and the other probers begin a little later. A prober that was already
+ * failing before the last sign of life has noticed only a fault of its own path. */
+static uint32_t silence_needed_ms(const struct early_evidence *evidence)
+{
+    for (size_t i = 0; i < evidence->count; i++) {
+        const struct early_report *report = &evidence->probers[i].report;
+
+        if (report->reached && report->silent_ms >= evidence->delay_ms &&
+            (uint64_t)report->silent_ms + report->age_ms <= evidence->alive_ago_ms) {
+            return evidence->delay_ms - EARLY_WAKE_MS;
+        }
+    }
+    return evidence->delay_ms;
+}
+
+bool early_prober_confirms(const struct early_evidence *evidence, const struct early_prober *prober)
+{
+    return prober_phase(evidence, prober) == EARLY_PHASE_ARMED &&
+           prober->report.age_ms <= EARLY_CURRENT_MS &&
+           prober->report.silent_ms >= silence_needed_ms(evidence);
+}
+
+/* Decides for the probers of one role. It takes a majority of the voters, but only one standby. */
+static struct early_decision decide_role(const struct early_evidence *evidence,
+                                         enum early_role role)
+{
+    struct early_decision lacking = {.phase = EARLY_PHASE_SILENT};
+    struct early_decision armed = {.phase = EARLY_PHASE_ARMED};
+    size_t count = 0, able = 0, confirming = 0;
+
+    for (size_t i = 0; i < evidence->count; i++) {
+        const struct early_prober *prober = &evidence->probers[i];
+        const enum early_phase phase = prober_phase(evidence, prober);
+
+        if (prober->role != role) {
+            continue;
+        }
+        count++;
+        if (phase == EARLY_PHASE_ARMED) {
+            able++;
+        } else {
+            lacking = (struct early_decision){.phase = phase, .prober = i};
+        }
+        if (early_prober_confirms(evidence, prober)) {
+            confirming++;
+            armed.prober = i;
+        }
+    }
+    const size_t needed = role == EARLY_ROLE_VOTER ? count / 2 + 1 : 1;
+
+    armed.ends = confirming >= needed;
+    return able >= needed ? armed : lacking;
+}
+
+struct early_decision early_decide(const struct early_evidence *evidence)
+{
+    assert(evidence->count <= EARLY_PROBERS_MAX);
+    assert(evidence->delay_ms >= EARLY_DELAY_MS_MIN);
+    const struct early_decision voters = decide_role(evidence, EARLY_ROLE_VOTER);
+    struct early_decision decision = decide_role(evidence, EARLY_ROLE_STANDBY);
+
+    /* A new leader leaves the record as it is until the reports have had time to arrive. */
+    if (evidence->armed && evidence->leading_ms < EARLY_ABSENT_MS) {
+        return (struct early_decision){.phase = EARLY_PHASE_ARMED};
+    }
+    if (voters.phase != EARLY_PHASE_ARMED) {
+        return voters;
+    }
+    decision.ends = decision.ends && voters.ends && evidence->armed &&
+                    evidence->leading_ms >= evidence->delay_ms &&
+                    evidence->alive_ago_ms >= evidence->delay_ms;
+    return decision;
+}

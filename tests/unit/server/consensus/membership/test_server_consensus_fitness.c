@@ -1,0 +1,51 @@
+/* Tests when a server reports that it can serve client agents. */
+
+#include <setjmp.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "server/consensus/membership/consensus_bootstrap.h"
+#include "tests/unit/support/consensus_fixture.h"
+#include "tests/unit/support/unit.h"
+
+static bool target_is_fit(struct cluster *cluster)
+{
+    return consensus_fitness(cluster->servers[cluster->target].consensus) == CONSENSUS_FIT;
+}
+
+/* Closes the target's link to the leader whenever it is dialed again. The leader's link to the
+ * target stays up. */
+static bool muted_target_is_unfit(struct cluster *cluster)
+{
+    struct consensus *consensus = cluster->servers[cluster->target].consensus;
+
+    peers_forget(consensus->peers, consensus->leader);
+    return !target_is_fit(cluster);
+}
+
+static void a_follower_that_hears_but_cannot_reach_the_leader_is_unfit(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+
+    (void)state;
+    cluster->target = (cluster_leader(cluster) + 1) % 3;
+    cluster_wait(cluster, target_is_fit);
+    cluster_wait(cluster, muted_target_is_unfit);
+    consensus_bootstrap_dial(cluster->servers[cluster->target].consensus);
+    cluster_wait(cluster, target_is_fit);
+    cluster_free(cluster);
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_follower_that_hears_but_cannot_reach_the_leader_is_unfit),
+    };
+
+    (void)signal(SIGPIPE, SIG_IGN);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

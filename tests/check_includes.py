@@ -180,7 +180,9 @@ def check_consensus_state():
     """struct consensus names a file beside each part of its state. No other file may assign to that
     part."""
     owners = dict(
-        re.findall(r"(\w+); +/\* (consensus_\w+\.c) \*/", read("server/consensus/consensus_internal.h"))
+        re.findall(
+            r"(\w+); +/\* (consensus_\w+\.c) \*/", read("server/consensus/consensus_internal.h")
+        )
     )
     if not owners:
         yield "server/consensus/consensus_internal.h: found no owners in struct consensus"
@@ -269,6 +271,27 @@ def check_words():
                         )
 
 
+# Each feature has one name in the C code. The configuration key `takeover` keeps its name.
+FEATURE_NAMES = {
+    r"(?i)(^|_)audit(_|$)": "doctor",
+    r"(?i)takeover_|_takeover": "migration",
+    r"(?i)attest|(http|journal|session)_evidence": "journaled or origin",
+}
+
+
+def check_feature_names():
+    """A replica is a PostgreSQL standby, so the word does not belong beside Raft."""
+    for top in ("server", "tests"):
+        for path in sorted(glob.glob(top + "/**/*.[ch]", root_dir=ROOT, recursive=True)):
+            names = set(identifiers(path))
+            rules = dict(FEATURE_NAMES)
+            if any(name.lower().startswith("consensus") for name in names):
+                rules[r"(?i)^replica(_|$)"] = "consensus, for the module that runs Raft"
+            for pattern, word in rules.items():
+                for name in sorted(filter(re.compile(pattern).search, names)):
+                    yield "%s: %s: say %s" % (path, name, word)
+
+
 def main():
     checks = [
         check_placement(),
@@ -277,6 +300,7 @@ def main():
         check_consensus_state(),
         check_consensus_calls(),
         check_words(),
+        check_feature_names(),
     ]
     checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
     results = [list(check) for check in checks]

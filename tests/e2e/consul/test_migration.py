@@ -1,6 +1,6 @@
 """Tests `proconsul migrate` and the standby of the servers against a fake Consul server.
-test_migration_from_consul.py and tests/release run the same guide against real servers if CONSUL_BINARY is
-set."""
+test_migration_from_consul.py and tests/release run the same guide against real servers if
+CONSUL_BINARY is set."""
 import collections
 import contextlib
 import http.server

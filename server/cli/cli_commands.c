@@ -586,6 +586,8 @@ static const struct cli_command troubleshoot_commands[] = {
 };
 static const struct cli_option validate_options[] = {
     {"quiet", CLI_SWITCH, NULL, "Prints nothing if the configuration is valid."},
+    {"addresses", CLI_SWITCH, NULL,
+     "Lists the IP addresses and ports of HTTP and DNS, which the socket unit must match."},
     {"config-format", CLI_TEXT, "json|hcl",
      "Parses all files in this format, regardless of their extension."},
     CLI_END,

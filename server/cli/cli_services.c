@@ -196,6 +196,25 @@ static void validate_on_log(void *context, const struct log_event *event)
     (void)fprintf(stderr, "Warning: %s\n", event->text);
 }
 
+/* Prints a line for each IP address in the space-separated list `addresses`, unless the port is
+ * disabled. The Ansible role reads these lines. */
+static void validate_print_addresses(const char *protocol, const char *addresses, int port)
+{
+    const char *const blanks = " \t\n";
+
+    if (port <= 0) {
+        return;
+    }
+    for (const char *at = addresses + strspn(addresses, blanks); *at != '\0';) {
+        const size_t size = strcspn(at, blanks);
+
+        if (strncmp(at, "unix://", strlen("unix://")) != 0) {
+            (void)printf("%s %.*s %d\n", protocol, (int)size, at, port);
+        }
+        at += size + strspn(at + size, blanks);
+    }
+}
+
 int cli_validate(const struct cli_call *call)
 {
     const char *format = cli_option_text(call, "config-format");
@@ -241,6 +260,10 @@ int cli_validate(const struct cli_call *call)
     free(format_copy);
     if (config == NULL) {
         return 1;
+    }
+    if (cli_option_on(call, "addresses")) {
+        validate_print_addresses("http", config->http_address, config->http_port);
+        validate_print_addresses("dns", config->dns_address, config->dns_port);
     }
     config_free(config);
     if (!cli_option_on(call, "quiet")) {

@@ -669,6 +669,17 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     return 0;
 }
 
+/* Gives the reason for a failed start to systemd, which shows it in `systemctl status`. The Ansible
+ * role reads this text. A second line would be a further instruction to systemd. */
+static void daemon_notify_failure(const struct errmsg *err)
+{
+    char status[sizeof(err->text) + sizeof("STATUS=Error starting agent: ")];
+
+    (void)snprintf(status, sizeof(status), "STATUS=Error starting agent: %.*s",
+                   (int)strcspn(err->text, "\n"), err->text);
+    process_notify(status);
+}
+
 int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *context,
                struct config *config)
 {
@@ -700,6 +711,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
         log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%s\"", err.text);
         log_flush();
         (void)fprintf(stderr, "==> %s\n", err.text);
+        daemon_notify_failure(&err);
     }
 
     const bool guarded = process_guard_start(daemon_stop_signalled, &life);

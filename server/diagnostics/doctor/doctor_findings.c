@@ -166,9 +166,11 @@ static const struct kind {
         {"reload-failed", WARNING, REPORTED, "The last reload on %n failed.",
          "The agent uses its previous configuration, and may not start again. "
          "Run proconsul reload on that host to see the error, and correct it."},
-    [DOCTOR_RESTART_PENDING] = {"restart-pending", WARNING, REPORTED,
-                                "The configuration of %n has changes that need a restart.",
-                                "Restart the agents one at a time, or undo the changes of%s."},
+    [DOCTOR_RESTART_PENDING] =
+        {"restart-pending", WARNING, REPORTED,
+         "The configuration of %n has changes that need a restart.",
+         "Restart one agent on a host without a primary first, because the changes may keep it "
+         "from starting. Then restart the others one at a time, or undo the changes of%s."},
     [DOCTOR_CERTIFICATE_INVALID] = {"certificate-invalid", CRITICAL, REPORTED,
                                     "A certificate on %n cannot be used.", "%s"},
     [DOCTOR_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,

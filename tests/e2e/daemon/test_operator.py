@@ -86,6 +86,23 @@ def test_validate_prints_the_warnings_of_an_agent(directory):
     assert run("validate", "-quiet", directory).stdout == ""
 
 
+@pytest.mark.parametrize(
+    "setting, expected",
+    [
+        ("", "http 127.0.0.1 8500,dns 127.0.0.1 8600"),
+        ('client_addr = "0.0.0.0"\nports { dns = -1 }', "http 0.0.0.0 8500"),
+        (
+            'addresses { http = "unix:///tmp/http ::1  127.0.0.2" }\nports { dns = 53 }',
+            "http ::1 8500,http 127.0.0.2 8500,dns 127.0.0.1 53",
+        ),
+    ],
+)
+def test_validate_lists_the_addresses_for_the_socket_unit(directory, setting, expected):
+    (directory / "more.hcl").write_text(setting + "\n")
+    done = run("validate", "-quiet", "-addresses", directory)
+    assert done.stdout.splitlines() == expected.split(",")
+
+
 def test_doctor_reports_an_autopilot_that_cannot_promote(server):
     path = "/v1/operator/autopilot/configuration"
     server.call("PUT", path, {"LastContactThreshold": "0s", "MaxTrailingLogs": 0})

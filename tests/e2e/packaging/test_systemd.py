@@ -154,6 +154,7 @@ def test_a_socket_that_blocks_a_configured_address_stops_the_agent(machine, conf
         assert any("socket unit proconsul.socket" in line and held in line for line in lines)
         state = [show(machine, name) for name in ("ActiveState", "ExecMainStatus", "NRestarts")]
         assert state == ["failed", "78", "0"]
+        assert re.match("Error starting agent: .*socket unit", show(machine, "StatusText"))
         # A client triggers another attempt, which must not leave it waiting.
         assert machine.shell("curl -m 30 127.0.0.1:8500", check=False).returncode in (7, 52, 55, 56)
         wait_for("the unit to fail again", lambda: show(machine, "ActiveState") == "failed")

@@ -60,6 +60,8 @@ fi
 if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then
     systemctl --no-reload disable --now proconsul.socket proconsul.service || true
 fi
+# The Ansible role leaves these after an upgrade that has failed.
+[ "$1" -ne 0 ] || rm -f /usr/bin/proconsul.previous /usr/bin/proconsul.pending
 
 %postun
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || true

@@ -4,13 +4,15 @@ The hosts run systemd and sshd, and Ansible logs in as an ordinary user who may 
 itself runs outside the hosts, with the role of the source tree and the program under test."""
 import contextlib
 import json
+import os
 import pathlib
 import re
 import shutil
+import signal
 import subprocess
 import types
 from collections.abc import Iterator
-from typing import Any
+from typing import IO, Any
 
 from . import database, network, systemd
 from .agent import PATIENT
@@ -48,6 +50,10 @@ install -D -o deploy %s/key.pub /home/deploy/.ssh/authorized_keys
 echo 'deploy ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/deploy
 ssh-keygen -A
 systemctl start ssh
+"""
+# Kills the sessions of the login user and of sudo. Only a process that has left them survives.
+HANG_UP = """
+for session in $(ps -o sid= -u deploy -C sudo | sort -u); do pkill -KILL -s $session || true; done
 """
 SSH_CONFIG = """User deploy
 IdentityFile {0}/key
@@ -179,6 +185,30 @@ class ManagedSite(GuideSite):
         assert not [secret for secret in self.secrets if secret in done.stdout]
         assert not re.search(r"\bsite:\w+:", done.stdout)
         return done.stdout
+
+    @contextlib.contextmanager
+    def interrupted(self, options: str = "") -> Iterator[IO[str]]:
+        """Starts the playbook, and yields its output. At the end of the block, Ansible is killed,
+        and so is every process of its logins on the hosts."""
+        with network.inside(self.site.namespace):
+            process = subprocess.Popen(
+                ["sh", "-ec", "%s %s" % (self.playbook(), options)],
+                cwd=self.app.directory,
+                env=self.environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                start_new_session=True,
+            )
+        with process:
+            try:
+                assert process.stdout
+                yield process.stdout
+            finally:
+                os.killpg(process.pid, signal.SIGKILL)
+                for host in self.running:
+                    host.run(HANG_UP)
 
     # --- a site with Patroni ---
 

@@ -1,74 +1,189 @@
 #!/usr/bin/python
-"""Starts the agent, restarts it while the quorum is safe, or waits until it is ready."""
+"""Starts the agent, restarts it while the quorum is safe, or waits until it is ready.
+
+A start or a restart installs `files` and the newest program, and makes the socket unit follow the
+files. If the agent then fails, the same process restores all three and starts it again."""
+import concurrent.futures
+import os
+import re
 import time
 
-from ansible.module_utils import proconsul
+from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_socket
 from ansible.module_utils.basic import AnsibleModule
-from ansible.module_utils.proconsul import CONFIG_DIR, SERVICE, SOCKET, NotReady
+from ansible.module_utils.proconsul import SERVICE, SOCKET, Failure, NotReady
+from ansible.module_utils.proconsul_change import check_ready
 
 # A report can predate a restart or a failure. It counts only if it holds for this long.
 STEADY_S = 2
 
 
-def voters(module):
-    report = proconsul.get(module, "/v1/operator/autopilot/health")
-    return [server for server in report["Servers"] if server["Voter"]]
-
-
 def check_quorum(module):
-    """The servers other than this host must be a quorum."""
-    servers, name = voters(module), module.params["name"]
-    others = [server["Name"] for server in servers if server["Healthy"] and server["Name"] != name]
-    if len(others) <= len(servers) // 2:
+    """The servers other than this host must be a quorum. A site with fewer than three servers
+    cannot keep one, so its other server must be healthy."""
+    servers = proconsul.get(module, "/v1/operator/autopilot/health")["Servers"]
+    voters = [server for server in servers if server["Voter"]]
+    others = [server for server in voters if server["Name"] != module.params["name"]]
+    healthy = [server["Name"] for server in others if server["Healthy"]]
+    needed = len(voters) // 2 + 1
+    if re.search(r"(?m)^bootstrap_expect = [12]$", module.params["files"].get("server.hcl", "")):
+        needed = min(needed, len(others))
+    if len(healthy) < needed:
         raise NotReady(
             "the other healthy servers (%s) are no quorum of the %d voters"
-            % (", ".join(others) or "none", len(servers))
+            % (", ".join(healthy) or "none", len(voters))
         )
 
 
-def check_ready(module):
-    """The agent must reach the leader and be in the catalog. A server must be a healthy voter."""
-    checks = proconsul.get(module, "/v1/health/node/%s?consistent" % module.params["name"])
-    if ("serfHealth", "passing") not in [(check["CheckID"], check["Status"]) for check in checks]:
-        raise NotReady("the catalog does not list it as alive")
-    if (CONFIG_DIR / "server.hcl").exists():
-        # The server that this one replaces can have the same name.
-        node_id = proconsul.get(module, "/v1/agent/self")["Config"]["NodeID"]
-        if not any(server["Healthy"] and server["ID"] == node_id for server in voters(module)):
-            raise NotReady("it is not a healthy voter")
+def check_nothing(module):
+    """An agent that was down may have to wait for servers that start after it."""
 
 
-def wait(module, check, failure, steady_s):
-    """Waits until `check` has passed for `steady_s` seconds. The module fails at its timeout."""
+def wait(module, check, steady_s):
+    """Waits until `check` has passed for `steady_s` seconds. Raises NotReady at the timeout."""
     started = passing_since = time.monotonic()
     while True:
         try:
             check(module)
             if time.monotonic() - passing_since >= steady_s:
                 return
-        except NotReady as error:
+        except NotReady:
             passing_since = time.monotonic()
             if passing_since - started > module.params["timeout"]:
-                name = module.params["name"]
-                module.fail_json(msg="%s %s: %s. Run `proconsul doctor`." % (name, failure, error))
+                raise
         time.sleep(0.5)
 
 
+def reported_error(module):
+    """Returns the reason for its exit that the agent has given to systemd, or "". systemd forgets
+    the reason each time it tries to start the agent again."""
+    for _ in range(5):
+        text = proconsul.unit_state(module, SERVICE)["StatusText"]
+        if text.startswith("Error starting agent"):
+            return text
+        time.sleep(0.05)
+    return ""
+
+
+def launch(module, reopen, with_socket=True):
+    """Starts or restarts the agent, and returns its process id. Patroni's requests wait in the
+    socket unit meanwhile, unless `reopen` is true. Raises Failure."""
+    try:
+        if reopen or proconsul.unit_state(module, SOCKET)["ActiveState"] != "active":
+            proconsul.systemctl(module, "daemon-reload")
+            # The socket unit cannot start while the agent holds the ports.
+            proconsul.systemctl(module, "stop", SOCKET, SERVICE)
+            units = [SOCKET, SERVICE] if with_socket else [SERVICE]
+            proconsul.systemctl(module, "start", *units, timeout_s=module.params["timeout"])
+        else:
+            proconsul.systemctl(module, "restart", SERVICE, timeout_s=module.params["timeout"])
+    except Failure as error:
+        raise Failure(reported_error(module) or str(error))
+    return proconsul.unit_state(module, SERVICE)["MainPID"]
+
+
+def supervise(module, pid, check):
+    """Waits until `check` passes. Raises Failure at the timeout, or as soon as the process ends."""
+    # The check needs a thread, because the socket unit keeps a request to a dead agent waiting.
+    waiting = concurrent.futures.ThreadPoolExecutor(1).submit(wait, module, check, STEADY_S)
+    while not concurrent.futures.wait([waiting], 0.1).done:
+        if not os.path.exists("/proc/%s/exe" % pid):
+            raise Failure("The agent has exited after its start")
+    try:
+        waiting.result()
+    except NotReady as error:
+        raise Failure("The agent is not ready after %d s: %s" % (module.params["timeout"], error))
+
+
+class Attempt:
+    """One start of the agent with the new files and the newest program. `check` must then pass."""
+
+    def __init__(self, module, check):
+        self.module, self.check = module, check
+        self.changes = proconsul_change.plan(module.params["files"])
+        self.previous_files = proconsul_change.current(self.changes)
+        self.previous_drop_in = proconsul_socket.read()
+        socket = proconsul.unit_state(module, SOCKET)
+        if proconsul.is_running(module):
+            self.had_socket = socket["ActiveState"] == "active"
+        else:
+            self.had_socket = socket["UnitFileState"] == "enabled"
+        self.new_host = proconsul.read_file("site.hcl") is None
+        self.new_program = proconsul_program.is_held_back()
+        self.came_up = False
+
+    def run(self):
+        """Raises Failure, with the result of the undo."""
+        try:
+            proconsul_change.write(self.changes)
+            drop_in = proconsul_change.validate(self.module)
+        except (Failure, OSError):
+            proconsul_change.write(self.previous_files)
+            raise
+        since = time.time()
+        try:
+            proconsul_program.use_newest()
+            pid = launch(self.module, reopen=proconsul_socket.write(drop_in))
+            self.came_up = True
+            supervise(self.module, pid, self.check)
+        except (Failure, OSError) as error:
+            until = time.time()
+            outcome = self.undo()
+            messages = proconsul.last_messages(self.module, since, until)
+            raise Failure("\n".join([str(error), outcome, messages]).strip())
+        proconsul.systemctl(self.module, "enable", SOCKET, SERVICE)
+        proconsul_program.forget_previous()
+
+    def undo(self):
+        """Returns the outcome, as a sentence for the operator."""
+        try:
+            proconsul_change.write(self.previous_files)
+            reopen = proconsul_socket.write(self.previous_drop_in) or not self.had_socket
+            if self.new_host:
+                proconsul.systemctl(self.module, "daemon-reload")
+                proconsul.systemctl(self.module, "stop", SOCKET, SERVICE)
+                return "The new files are removed, and the agent is stopped."
+            if self.new_program:
+                return self.undo_program(reopen)
+            self.start_again(reopen)
+            return "The previous files are restored, and the agent runs again."
+        except (Failure, OSError) as error:
+            return "THE AGENT ALSO FAILS WITH THE PREVIOUS FILES: %s" % error
+
+    def undo_program(self, reopen):
+        proconsul_program.use_previous()
+        try:
+            self.start_again(reopen)
+            return "The previous files and program are restored, and the agent runs again."
+        except Failure as error:
+            if not self.came_up:
+                raise
+            # The servers can raise the feature level as soon as the last one runs the new program.
+            # The previous program then refuses the data, or the other servers refuse it.
+            proconsul_program.use_newest()
+            self.start_again(reopen)
+            proconsul_program.forget_previous()
+            return (
+                "The previous files are restored, and the agent runs again. It keeps the new "
+                "program, because the previous one no longer works: %s" % error
+            )
+
+    def start_again(self, reopen):
+        supervise(self.module, launch(self.module, reopen, self.had_socket), self.check)
+
+
 def start(module):
-    proconsul.systemctl(module, "enable", SOCKET, SERVICE)
     if not proconsul.is_running(module):
-        proconsul.systemctl(module, "start", SOCKET, SERVICE)
+        proconsul_change.run_detached(Attempt(module, check_nothing).run)
+    elif proconsul_change.plan(module.params["files"]) or proconsul_program.is_held_back():
+        raise Failure("The agent has started by itself during this run. Run the playbook again.")
 
 
 def restart(module):
-    wait(module, check_quorum, "was not restarted", STEADY_S)
-    if proconsul.unit_state(module, SOCKET)["ActiveState"] == "active":
-        proconsul.systemctl(module, "restart", SERVICE)
-    else:
-        # The socket unit cannot start while the agent holds the ports.
-        proconsul.systemctl(module, "stop", SERVICE)
-        proconsul.systemctl(module, "start", SOCKET, SERVICE)
-    wait(module, check_ready, "is not ready after its restart", STEADY_S)
+    try:
+        wait(module, check_quorum, STEADY_S)
+    except NotReady as error:
+        raise Failure("The agent was not restarted: %s. Run `proconsul doctor`." % error)
+    proconsul_change.run_detached(Attempt(module, check_ready).run)
 
 
 def main():
@@ -76,20 +191,27 @@ def main():
         {
             "name": {"required": True},
             "state": {"required": True, "choices": ["started", "restarted", "ready"]},
-            "token": {"no_log": True},
-            "timeout": {"type": "int"},
+            "files": {"type": "dict", "no_log": True},
+            "token": {"required": True, "no_log": True},
+            "timeout": {"required": True, "type": "int"},
         },
         supports_check_mode=True,
     )
-    state = module.params["state"]
+    name, state = module.params["name"], module.params["state"]
     if module.check_mode:
         module.exit_json(changed=state != "ready")
-    if state == "started":
-        start(module)
-    elif state == "restarted":
-        restart(module)
-    else:
-        wait(module, check_ready, "is not ready", 0)
+    try:
+        proconsul_change.lock()
+        if state == "started":
+            start(module)
+        elif state == "restarted":
+            restart(module)
+        else:
+            wait(module, check_ready, 0)
+    except NotReady as error:
+        module.fail_json(msg="%s is not ready: %s. Run `proconsul doctor`." % (name, error))
+    except (Failure, OSError) as error:
+        module.fail_json(msg="%s: %s" % (name, error))
     module.exit_json(changed=state != "ready")
 
 

@@ -1,56 +1,62 @@
 #!/usr/bin/python
-"""Installs a host's configuration as a whole, reloads a running agent, and reports what else the
-agent needs. `files` maps file names to their contents.
+"""Installs a host's configuration if a reload can apply it, and reports what else the agent needs.
+`files` maps file names to their contents.
 
-The report depends only on the host's state, so a run completes the work of an interrupted one."""
-import os
-import pathlib
+Files that need a start or a restart are left to proconsul_agent, so the host has only files with
+which its agent has run. The report depends only on the host's state, so a run completes the work of
+an interrupted one."""
 import re
-import shutil
 
-from ansible.module_utils import proconsul
+from ansible.module_utils import proconsul, proconsul_change, proconsul_program
 from ansible.module_utils.basic import AnsibleModule
-from ansible.module_utils.proconsul import CONFIG_DIR, ROTATION_FILE, SERVICE, SOCKET
+from ansible.module_utils.proconsul import CONFIG_DIR, ROTATION_FILE, SERVICE, SOCKET, Failure
+from ansible.module_utils.proconsul_change import UNAPPLIED
 
-# This file exists while the agent has not applied its files. systemd deletes it at a restart.
-UNAPPLIED = pathlib.Path("/run/proconsul/unapplied")
-# These generated files are deleted if the site directory no longer has them.
-OPTIONAL_FILES = ("server.hcl", "ca-key.pem", "user-[123]-*.hcl")
+GOSSIP_KEY = re.compile(r'(?m)^encrypt\s*=\s*".*"')
 
 
-def gossip_key(text):
-    return re.findall(r'(?m)^encrypt\s*=\s*"(.*)"', text or "")
+def plan_gossip_key(files):
+    """Returns the changes that put only the new gossip key into the present files. Other hosts come
+    to depend on the key, so it is not part of any change that can be undone."""
+    present = proconsul.read_file("site.hcl") or ""
+    old, new = GOSSIP_KEY.search(present), GOSSIP_KEY.search(files["site.hcl"])
+    if not old or not new or old[0] == new[0]:
+        return {}
+    # The stage comes first, because nothing else shows the change once site.hcl is replaced.
+    return {
+        ROTATION_FILE: proconsul.rotation_text("install"),
+        "site.hcl": present.replace(old[0], new[0]),
+    }
 
 
-def plan_changes(files):
-    """Returns the new contents of the files that differ. None stands for a deletion."""
-    wanted = {}
-    old_key = gossip_key(proconsul.read_file("site.hcl"))
-    # This file comes first, because nothing else shows the change once site.hcl is replaced.
-    if old_key and old_key != gossip_key(files["site.hcl"]):
-        wanted[ROTATION_FILE] = proconsul.rotation_text("install")
-    for pattern in OPTIONAL_FILES:
-        wanted.update({path.name: None for path in CONFIG_DIR.glob(pattern)})
-    wanted.update(files)
-    return {name: text for name, text in wanted.items() if text != proconsul.read_file(name)}
+def try_files(module, outdated):
+    """Keeps the new files only if the running agent applies them all."""
+    changes = proconsul_change.plan(module.params["files"])
+    previous = proconsul_change.current(changes)
+    # If the running program rejects the present files, neither is worth going back to.
+    usable = proconsul_change.run_validate(module, proconsul_program.installed())[0] == 0
+    if not usable:
+        proconsul_program.use_newest()
+    keep = False
+    try:
+        proconsul_change.write(changes)
+        proconsul_change.validate(module)
+        # The previous program may not understand the new files, and is restarted anyway.
+        applied = not outdated and proconsul_change.reload(module)
+        keep = applied or not usable
+    finally:
+        if not keep:
+            proconsul_change.write(previous)
+            if usable and UNAPPLIED.exists():
+                proconsul_change.reload(module)
 
 
-def install(module, changes):
-    """Keeps the old files if the new ones are invalid. The files are validated in place, because
-    they refer to each other by absolute paths."""
-    if not shutil.which("proconsul"):
-        module.fail_json(msg="Proconsul is not installed. Set proconsul_package.")
-    previous = {name: proconsul.read_file(name) for name in changes}
-    for name, text in changes.items():
-        proconsul.write_file(name, text)
-    runuser = module.get_bin_path("runuser", required=True)
-    status, output, errors = module.run_command(
-        [runuser, "-u", "consul", "--", "proconsul", "validate", str(CONFIG_DIR)]
-    )
-    if status != 0:
-        for name, text in previous.items():
-            proconsul.write_file(name, text)
-        module.fail_json(msg="The new files are invalid, and were not kept: " + output + errors)
+def install(module, pid, outdated):
+    if outdated:
+        proconsul_program.hold_back(pid)
+    proconsul_change.write(plan_gossip_key(module.params["files"]))
+    if pid:
+        try_files(module, outdated)
 
 
 def find_duties(module):
@@ -59,18 +65,59 @@ def find_duties(module):
     try:
         servers = proconsul.get(module, "/v1/operator/raft/configuration")["Servers"]
         clusters = proconsul.get(module, "/v1/operator/patroni")
-    except proconsul.NotReady as error:
-        if error.status == 403:
-            module.fail_json(
-                msg="The running servers reject monitoring.token. Check that the site directory "
-                "belongs to this site. %s" % error
-            )
+    except proconsul.NotReady:
         # The new files may be what repairs the site. The result only orders the restarts.
         return False, False
     return (
         any(server["Leader"] and server["Node"] == name for server in servers),
         any(cluster.get("HolderNode") == name for cluster in clusters),
     )
+
+
+def is_ready(module):
+    try:
+        proconsul_change.check_ready(module)
+    except proconsul.NotReady:
+        return False
+    return True
+
+
+def converge(module):
+    """Returns the module's result."""
+    name, files = module.params["name"], module.params["files"]
+    if "site.hcl" not in files:
+        raise Failure("hosts/%s/site.hcl is missing. Check proconsul_site_dir." % name)
+    service, socket = (proconsul.unit_state(module, unit) for unit in (SERVICE, SOCKET))
+    pid = proconsul.running_pid(service)
+    outdated = bool(pid) and proconsul_program.is_outdated(pid)
+    server = "server.hcl" in files or (CONFIG_DIR / "server.hcl").exists()
+    changes = {**proconsul_change.plan(files), **plan_gossip_key(files)}
+    changed = bool(changes) or outdated or UNAPPLIED.exists()
+    withheld = False
+    if changed and not module.check_mode:
+        proconsul_change.run_detached(lambda: install(module, pid, outdated))
+        withheld = bool(proconsul_change.plan(files))
+
+    current = not (outdated or withheld or UNAPPLIED.exists()) and socket["ActiveState"] == "active"
+    needs_restart = bool(pid) and not current
+    if pid and current and not service["UnitFileState"] == socket["UnitFileState"] == "enabled":
+        changed = True
+        if not module.check_mode:
+            proconsul.systemctl(module, "enable", SOCKET, SERVICE)
+    leader, primary = find_duties(module) if needs_restart else (False, False)
+    rotating = ROTATION_FILE in changes or (CONFIG_DIR / ROTATION_FILE).exists()
+    return {
+        "changed": changed,
+        "diff": {"prepared": "".join("changed: %s\n" % (CONFIG_DIR / file) for file in changes)},
+        "name": name,
+        "server": server,
+        "leader": leader,
+        "primary": primary,
+        "rotating": rotating,
+        "needs_start": not pid,
+        "needs_restart": needs_restart,
+        "done": bool(pid) and current and not rotating and is_ready(module),
+    }
 
 
 def main():
@@ -82,42 +129,12 @@ def main():
         },
         supports_check_mode=True,
     )
-    name, files = module.params["name"], module.params["files"]
-    if "site.hcl" not in files:
-        module.fail_json(msg="hosts/%s/site.hcl is missing. Check proconsul_site_dir." % name)
-    service, socket = (proconsul.unit_state(module, unit) for unit in (SERVICE, SOCKET))
-    running = service["MainPID"] != "0"
-    outdated = running and os.readlink("/proc/%s/exe" % service["MainPID"]).endswith(" (deleted)")
-    leader, primary = find_duties(module) if running else (False, False)
-    server = "server.hcl" in files or (CONFIG_DIR / "server.hcl").exists()
-    changes = plan_changes(files)
-
-    if changes and not module.check_mode:
-        if running:
-            # The directory belongs to the agent's user, so root must not follow a link in it.
-            os.close(os.open(UNAPPLIED, os.O_CREAT | os.O_NOFOLLOW, 0o600))
-        install(module, changes)
-    # The previous program may not understand the new files, and is restarted anyway.
-    reloads = running and not outdated and UNAPPLIED.exists()
-    if reloads and not module.check_mode:
-        proconsul.systemctl(module, "reload", SERVICE)
-        if proconsul.unit_state(module, SERVICE)["StatusText"] == "All settings are applied":
-            UNAPPLIED.unlink()
-
-    enabled = service["UnitFileState"] == socket["UnitFileState"] == "enabled"
-    current = not outdated and not UNAPPLIED.exists() and socket["ActiveState"] == "active"
-    module.exit_json(
-        changed=bool(changes) or reloads,
-        diff={"prepared": "".join("changed: %s\n" % (CONFIG_DIR / file) for file in changes)},
-        name=name,
-        server=server,
-        leader=leader,
-        primary=primary,
-        outdated=outdated,
-        rotating=ROTATION_FILE in changes or (CONFIG_DIR / ROTATION_FILE).exists(),
-        needs_start=not running or not enabled,
-        needs_restart=running and not current,
-    )
+    try:
+        if not module.check_mode:
+            proconsul_change.lock()
+        module.exit_json(**converge(module))
+    except (Failure, OSError) as error:
+        module.fail_json(msg=str(error))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,14 @@
 #!/usr/bin/python
 """Sets encrypt_rotation to `stage`, and reloads a running agent. "none" removes the setting."""
-from ansible.module_utils import proconsul
+from ansible.module_utils import proconsul, proconsul_change
 from ansible.module_utils.basic import AnsibleModule
+
+
+def set_stage(module, stage):
+    text = None if stage == "none" else proconsul.rotation_text(stage)
+    proconsul_change.write({proconsul.ROTATION_FILE: text})
+    if proconsul.is_running(module):
+        proconsul_change.reload(module)
 
 
 def main():
@@ -9,12 +16,12 @@ def main():
         {"stage": {"required": True, "choices": ["use", "finish", "none"]}},
         supports_check_mode=True,
     )
-    stage = module.params["stage"]
-    if not module.check_mode:
-        text = None if stage == "none" else proconsul.rotation_text(stage)
-        proconsul.write_file(proconsul.ROTATION_FILE, text)
-        if proconsul.is_running(module):
-            proconsul.systemctl(module, "reload", proconsul.SERVICE)
+    try:
+        if not module.check_mode:
+            proconsul_change.lock()
+            set_stage(module, module.params["stage"])
+    except (proconsul.Failure, OSError) as error:
+        module.fail_json(msg=str(error))
     module.exit_json(changed=True)
 
 

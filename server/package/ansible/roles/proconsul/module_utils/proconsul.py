@@ -10,6 +10,11 @@ import tempfile
 SERVICE, SOCKET = "proconsul.service", "proconsul.socket"
 CONFIG_DIR = pathlib.Path("/etc/proconsul.d")
 ROTATION_FILE = "key-rotation.hcl"
+TIMED_OUT = 124  # the exit status of timeout(1)
+
+
+class Failure(Exception):
+    """A step has failed. The message is for the operator."""
 
 
 class NotReady(Exception):
@@ -35,9 +40,15 @@ def get(module, path):
         raise NotReady("GET %s failed: %s" % (path, error)) from error
 
 
-def systemctl(module, *arguments):
-    """Returns the command's output. The module fails if the command does."""
-    return module.run_command(["systemctl", *arguments], check_rc=True)[1]
+def systemctl(module, *arguments, timeout_s=300):
+    """Returns the command's output, or raises Failure."""
+    command = ["systemctl", *arguments]
+    status, output, errors = module.run_command(["timeout", str(timeout_s), *command])
+    if status == TIMED_OUT:
+        raise Failure("`%s` has not ended after %d s" % (" ".join(command), timeout_s))
+    if status != 0:
+        raise Failure("`%s` failed: %s" % (" ".join(command), errors.strip()))
+    return output
 
 
 def unit_state(module, unit):
@@ -46,8 +57,24 @@ def unit_state(module, unit):
     return dict(line.split("=", 1) for line in lines)
 
 
+def running_pid(state):
+    """Returns the process id in the service's `state`, or None. An agent that fails while it starts
+    also has a process for a moment, which does not count."""
+    if state["ActiveState"] in ("active", "reloading") and state["MainPID"] != "0":
+        return state["MainPID"]
+    return None
+
+
 def is_running(module):
-    return unit_state(module, SERVICE)["MainPID"] != "0"
+    return running_pid(unit_state(module, SERVICE)) is not None
+
+
+def last_messages(module, since, until):
+    """Returns the last lines in the journal of the agent's units between two Unix times."""
+    if not shutil.which("journalctl"):
+        return ""
+    command = ["journalctl", "--quiet", "--output=cat", "--lines=15", "-u", SERVICE, "-u", SOCKET]
+    return module.run_command([*command, "--since=@%.3f" % since, "--until=@%.3f" % until])[1]
 
 
 def rotation_text(stage):
@@ -60,18 +87,18 @@ def read_file(name):
     return path.read_text("utf-8") if path.exists() else None
 
 
-def write_file(name, text):
-    """Replaces a configuration file atomically, or deletes it if `text` is None."""
+def replace_file(path, text, owner, mode):
+    """Replaces a file atomically, or deletes it if `text` is None."""
     if text is None:
         with contextlib.suppress(FileNotFoundError):
-            (CONFIG_DIR / name).unlink()
+            path.unlink()
         return
-    with tempfile.TemporaryDirectory(dir=CONFIG_DIR, prefix=".") as directory:
-        path = pathlib.Path(directory, name)
-        with path.open("w", encoding="utf-8") as file:
+    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".") as directory:
+        draft = pathlib.Path(directory, path.name)
+        with draft.open("w", encoding="utf-8") as file:
             file.write(text)
             file.flush()
             os.fsync(file.fileno())
-        path.chmod(0o600)
-        shutil.chown(path, "consul", "consul")
-        path.replace(CONFIG_DIR / name)
+        draft.chmod(mode)
+        shutil.chown(draft, owner, owner)
+        draft.replace(path)

@@ -1,7 +1,11 @@
 ---
-proconsul_host_dir: "{{ proconsul_site_dir | realpath }}/hosts/{{ inventory_hostname }}"
+# One host runs the restarts of the others, and sets proconsul_delegate for each.
+proconsul_host: "{{ proconsul_delegate | default(inventory_hostname) }}"
+proconsul_host_dir: "{{ proconsul_site_dir | realpath }}/hosts/{{ proconsul_host }}"
 proconsul_token: "{{ lookup('file', proconsul_site_dir | realpath ~ '/monitoring.token') }}"
 
-# The result of proconsul_files on each host.
-proconsul_agents: "{{ ansible_play_batch | map('extract', hostvars, 'proconsul_installed') | list }}"
-proconsul_upgrading: "{{ proconsul_agents | map(attribute='outdated') is any }}"
+proconsul_agent_paths: "{{ query('fileglob', proconsul_host_dir ~ '/*.hcl', proconsul_host_dir ~ '/*.pem') }}"
+proconsul_agent_files: "{{ dict(proconsul_agent_paths | map('basename') | zip(query('file', *proconsul_agent_paths, rstrip=false))) }}"
+
+# The results of proconsul_files on the hosts that run agent.yml.
+proconsul_agents: "{{ ansible_play_batch | map('extract', hostvars, 'proconsul_installed') | rejectattr('done') | list }}"

@@ -1,0 +1,136 @@
+"""The steps that the modules share when they change the agent's files."""
+import contextlib
+import fcntl
+import json
+import os
+import pathlib
+import time
+import traceback
+
+from ansible.module_utils import proconsul, proconsul_program, proconsul_socket
+from ansible.module_utils.proconsul import CONFIG_DIR, SERVICE, Failure, NotReady
+
+LOCK = "/run/proconsul-role.lock"
+# This file exists while the agent has not applied its files. systemd deletes it at a restart.
+UNAPPLIED = pathlib.Path("/run/proconsul/unapplied")
+# These generated files are deleted if the site directory no longer has them.
+OPTIONAL_FILES = ("server.hcl", "ca-key.pem", "user-[123]-*.hcl")
+
+
+def lock():
+    """Waits for the change of an interrupted run. The lock is held until this process and its
+    children have ended."""
+    fcntl.flock(os.open(LOCK, os.O_CREAT | os.O_RDWR, 0o600), fcntl.LOCK_EX)
+
+
+def _report(writer, action):
+    try:
+        outcome = {"result": action()}
+    except (Failure, OSError) as error:
+        outcome = {"error": str(error)}
+    except Exception:
+        outcome = {"error": traceback.format_exc()}
+    with open(writer, "w", encoding="utf-8") as pipe:
+        json.dump(outcome, pipe)
+
+
+def run_detached(action):
+    """Returns the result of action(), or raises Failure. The action runs in a process outside the
+    login session, which completes it even if the connection to Ansible is lost."""
+    reader, writer = os.pipe()
+    child = os.fork()
+    if child == 0:
+        try:
+            os.setsid()
+            if os.fork() == 0:
+                null = os.open(os.devnull, os.O_RDWR)
+                for stream in (0, 1, 2, reader):
+                    os.dup2(null, stream)
+                _report(writer, action)
+        finally:
+            os._exit(0)
+    os.close(writer)
+    os.waitpid(child, 0)
+    with open(reader, encoding="utf-8") as pipe:
+        outcome = json.loads(pipe.read() or '{"error": "The change was killed. Run it again."}')
+    if "error" in outcome:
+        raise Failure(outcome["error"])
+    return outcome["result"]
+
+
+# --- files ---
+
+
+def plan(files):
+    """Returns the new contents of the files that differ. None stands for a deletion."""
+    wanted = {}
+    for pattern in OPTIONAL_FILES:
+        wanted.update({path.name: None for path in CONFIG_DIR.glob(pattern)})
+    wanted.update(files)
+    return {name: text for name, text in wanted.items() if text != proconsul.read_file(name)}
+
+
+def current(names):
+    """Returns the argument with which write() undoes a change of these files."""
+    return {name: proconsul.read_file(name) for name in names}
+
+
+def write(changes):
+    # A process that is killed can leave files that the agent has not read.
+    if changes:
+        # The directory exists only while the agent runs. It belongs to the agent's user, so root
+        # must not follow a link in it.
+        with contextlib.suppress(FileNotFoundError):
+            os.close(os.open(UNAPPLIED, os.O_CREAT | os.O_NOFOLLOW, 0o600))
+    for name, text in changes.items():
+        proconsul.replace_file(CONFIG_DIR / name, text, "consul", 0o600)
+
+
+def run_validate(module, program, *options):
+    """Returns the status and the output. The files are validated in place, because they refer to
+    each other by absolute paths."""
+    command = ["runuser", "-u", "consul", "--", str(program), "validate", "-quiet", *options]
+    status, output, errors = module.run_command([*command, str(CONFIG_DIR)])
+    return status, (output + errors).strip()
+
+
+def validate(module):
+    """Returns the drop-in that the socket unit needs for the files. Raises Failure if the newest
+    program cannot use them."""
+    program = proconsul_program.newest()
+    status, listing = run_validate(module, program, "-addresses")
+    if status == 0:
+        return proconsul_socket.drop_in_for(listing)
+    status, errors = run_validate(module, program)
+    if status != 0:
+        raise Failure("The new files are invalid, and were not kept: " + errors)
+    return proconsul_socket.read()  # Version 0.7.0 cannot list its addresses.
+
+
+# --- the agent ---
+
+
+def reload(module):
+    """Returns whether the agent has applied all settings."""
+    since = time.time()
+    try:
+        proconsul.systemctl(module, "reload", SERVICE)
+    except Failure as error:
+        raise Failure("%s\n%s" % (error, proconsul.last_messages(module, since, time.time())))
+    applied = proconsul.unit_state(module, SERVICE)["StatusText"] == "All settings are applied"
+    if applied and UNAPPLIED.exists():
+        UNAPPLIED.unlink()
+    return applied
+
+
+def check_ready(module):
+    """The agent must reach the leader and be in the catalog. A server must be a healthy voter."""
+    checks = proconsul.get(module, "/v1/health/node/%s?consistent" % module.params["name"])
+    if ("serfHealth", "passing") not in [(check["CheckID"], check["Status"]) for check in checks]:
+        raise NotReady("the catalog does not list it as alive")
+    if (CONFIG_DIR / "server.hcl").exists():
+        # The server that this one replaces can have the same name.
+        node_id = proconsul.get(module, "/v1/agent/self")["Config"]["NodeID"]
+        servers = proconsul.get(module, "/v1/operator/autopilot/health")["Servers"]
+        if not any(one["Voter"] and one["Healthy"] and one["ID"] == node_id for one in servers):
+            raise NotReady("it is not a healthy voter")

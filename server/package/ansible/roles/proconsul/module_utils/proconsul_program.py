@@ -1,0 +1,86 @@
+"""Holds back a newly installed program until the restart that tries it.
+
+While it is held back, `proconsul` is a link to `proconsul.previous`, a copy of the running program,
+and the new one is `proconsul.pending`. An agent that starts for any other reason thus gets the
+program that is known to work. The installation of a package replaces the link."""
+import os
+import pathlib
+import shutil
+
+from ansible.module_utils.proconsul import Failure
+
+PREVIOUS, PENDING = "proconsul.previous", "proconsul.pending"
+
+
+def installed():
+    path = shutil.which("proconsul")
+    if not path:
+        raise Failure("Proconsul is not installed. Set proconsul_package.")
+    return pathlib.Path(path)
+
+
+def is_held_back():
+    return installed().is_symlink() and os.readlink(installed()) == PREVIOUS
+
+
+def newest():
+    """Returns the path of the program that the next restart by the role will use."""
+    if is_held_back():
+        return installed().with_name(PENDING)
+    return installed()
+
+
+def is_outdated(pid):
+    """Returns whether the process runs another program than the newest."""
+    try:
+        return is_held_back() or os.readlink("/proc/%s/exe" % pid).endswith(
+            (" (deleted)", PREVIOUS)
+        )
+    except (FileNotFoundError, ProcessLookupError):
+        return False  # The process has ended.
+
+
+def _remove(path):
+    if os.path.lexists(path):
+        path.unlink()
+
+
+def _draft():
+    path = installed().with_name("proconsul.draft")
+    _remove(path)
+    return path
+
+
+def hold_back(pid):
+    """Makes the program of the running process the installed one again."""
+    if is_held_back():
+        return
+    with open("/proc/%s/exe" % pid, "rb") as running:
+        copy = _draft()
+        with copy.open("wb") as file:
+            shutil.copyfileobj(running, file)
+            file.flush()
+            os.fchmod(file.fileno(), 0o755)
+            os.fsync(file.fileno())
+    copy.replace(installed().with_name(PREVIOUS))
+    use_previous()
+
+
+def use_previous():
+    if is_held_back():
+        return
+    pending, link = installed().with_name(PENDING), _draft()
+    _remove(pending)
+    os.link(installed(), pending, follow_symlinks=False)
+    link.symlink_to(PREVIOUS)
+    link.replace(installed())
+
+
+def use_newest():
+    if is_held_back():
+        newest().replace(installed())
+
+
+def forget_previous():
+    for name in (PREVIOUS, PENDING):
+        _remove(installed().with_name(name))

@@ -233,7 +233,7 @@ static const char *client_token_for(const struct cli_request *request)
     const struct slice path = slice_from_text(request->path);
     const bool reads = strcmp(request->method, "GET") == 0;
 
-    if (slice_starts_with(path, SLICE_LITERAL("/v1/acl/")) ||
+    if (request->management_token != NULL || slice_starts_with(path, SLICE_LITERAL("/v1/acl/")) ||
         slice_starts_with(path, SLICE_LITERAL("/v1/event/")) ||
         slice_starts_with(path, SLICE_LITERAL("/v1/snapshot"))) {
         return "management.token";
@@ -414,6 +414,9 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
     memset(out, 0, sizeof(*out));
     if (client_find(call, &endpoint, err) == 0 &&
         (request->tokenless || client_token(call, token, err) == 0)) {
+        if (token[0] == 0 && request->management_token != NULL) {
+            (void)snprintf(token, sizeof(token), "%s", request->management_token);
+        }
         if (token[0] == 0 && call->command->everyday && client_stays_local(call, &endpoint)) {
             client_host_token(token);
         }

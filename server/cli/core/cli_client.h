@@ -41,6 +41,8 @@ struct cli_request {
     const char *progress;
     unsigned silence_s; /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
     bool tokenless;     /* Send no ACL token, even if the command has one. */
+    /* A site's management token, to send if the command has no token, or NULL. */
+    const char *management_token;
 };
 
 struct cli_response {

@@ -339,6 +339,13 @@ static const struct cli_option create_options[] = {
     {"data-dir", CLI_TEXT, "path", "Data directory on the hosts. Default: /var/lib/proconsul."},
     {0}};
 static const struct cli_option common_options[] = {COMMON_OPTIONS, {0}};
+static const struct cli_option generate_options[] = {
+    COMMON_OPTIONS,
+    {"installed", CLI_TEXT, "revision,...",
+     "Revisions that the hosts have. Change nothing if this directory lacks one of them."},
+    {"restore", CLI_TEXT, "revision,...",
+     "Revisions of another copy, which this directory replaces on purpose."},
+    {0}};
 static const struct cli_option remove_options[] = {REVOKE_OPTIONS, {0}};
 static const struct cli_option revoke_options[] = {
     REVOKE_OPTIONS,
@@ -366,14 +373,14 @@ const struct cli_command cli_site_commands[] = {
      .synopsis = "Updates the files of a site from its description",
      .about = "The command lists the hosts whose files have changed, and what each one needs.",
      .examples = "site generate -dry-run",
-     .options = common_options,
+     .options = generate_options,
      .local = true,
      .run = run},
     {.name = "reissue",
      .synopsis = "Replaces the operator's or the monitoring token",
      .arguments = "[options] operator|monitoring",
-     .about = "The command revokes the old token, and needs the management token for that.",
-     .examples = "site reissue -token-file site/management.token operator",
+     .about = "The command revokes the old token. It uses the directory's management token.",
+     .examples = "site reissue operator",
      .options = remove_options,
      .arguments_max = 1,
      .run = run},
@@ -381,8 +388,8 @@ const struct cli_command cli_site_commands[] = {
      .synopsis = "Removes a host from a site permanently",
      .arguments = "[options] NAME",
      .about = "The command revokes the host's tokens, and removes it from the voters, the\n"
-              "catalog and the description. It needs the management token.",
-     .examples = "site remove -token-file site/management.token db3",
+              "catalog and the description. It uses the directory's management token.",
+     .examples = "site remove db3",
      .options = remove_options,
      .arguments_max = 1,
      .run = run},
@@ -390,8 +397,8 @@ const struct cli_command cli_site_commands[] = {
      .synopsis = "Revokes a token or a site key permanently",
      .arguments = "[options] NAME|ACCESSOR_ID",
      .about = "With the name of a host, the command revokes its old tokens. It refuses a token\n"
-              "that is still in use, and needs the management token.",
-     .examples = "site revoke -token-file site/management.token db3",
+              "that is still in use. It uses the directory's management token.",
+     .examples = "site revoke db3",
      .options = revoke_options,
      .arguments_max = 1,
      .run = run},

@@ -110,7 +110,7 @@ bool site_load(struct site *site)
                           site->dir);
     }
     return read_json(site, SITE_SECRETS, &site->secrets) && site_secrets_open(site) &&
-           read_json(site, SITE_CHECKSUMS, &site->checksums);
+           site_revisions_check(site) && read_json(site, SITE_CHECKSUMS, &site->checksums);
 }
 
 /* --- planning --- */
@@ -259,7 +259,7 @@ bool site_commit(struct site *site)
 {
     const char *saved = "saved/1";
 
-    if (!site_plan(site)) {
+    if (!site_plan(site) || !site_revisions_update(site)) {
         return false;
     }
     for (unsigned number = 2; site_has_file(site, saved); number++) {

@@ -130,6 +130,14 @@ const char *site_accessor(struct site *site, const char *secret);
 /* Returns true if no server of the description has this address. */
 bool site_is_former_server(const struct site *site, const char *address);
 
+/* --- site_revision.c --- */
+
+/* Checks the list of revisions in site->secrets. A directory of version 0.7.0 has none. */
+bool site_revisions_check(struct site *site);
+/* Adds the revisions of -restore to the list, and then a new one if site->files are not those of
+ * the latest. Fails if a revision of -installed is still missing. */
+bool site_revisions_update(struct site *site);
+
 /* --- site_text.c --- */
 
 /* The section [pgbouncer] of PgBouncer's configuration. */
@@ -154,7 +162,8 @@ bool site_load(struct site *site);
 /* Generates the files, and fills site->changes. Fails for an edited file, except with -overwrite.
  */
 bool site_plan(struct site *site);
-/* Calls site_plan, writes the changes except with -dry-run, and prints the report. */
+/* Calls site_plan and site_revisions_update, writes the changes except with -dry-run, and prints
+ * the report. */
 bool site_commit(struct site *site);
 
 /* --- site_report.c and site_remove.c --- */

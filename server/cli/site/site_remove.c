@@ -22,21 +22,31 @@ enum {
 static bool request(struct site *site, const char *method, const char *path, const char *body,
                     int tolerated, json_t **result)
 {
+    const struct cli_request sent = {
+        .method = method,
+        .path = path,
+        .body = slice_from_text(body),
+        .body_fd = -1,
+        .response_fd = -1,
+        .management_token = json_get_text(site->secrets, "management_token"),
+    };
     struct cli_response response = {0};
     struct errmsg err;
 
     if (result == NULL && cli_option_on(site->call, "dry-run")) {
         return true;
     }
-    const int rc =
-        cli_send_buffered(site->call, method, path, slice_from_text(body), &response, &err);
+    const int rc = cli_send(site->call, &sent, &response, &err);
     const char *text = json_string_value(site_keep_buffer(site, &response.body));
 
+    if (rc != 0 && response.status == 0) {
+        return site_error(site,
+                          "%s %s has failed: %s. Give the address of an agent, or run the command "
+                          "with Ansible (docs/how-to/ansible.md)",
+                          method, path, err.text);
+    }
     if (rc != 0 && response.status != tolerated) {
-        return site_error(site, "%s %s has failed: %s%s", method, path, err.text,
-                          response.status == 0 || response.status == 403
-                              ? ". Give the address of an agent and the management token"
-                              : "");
+        return site_error(site, "%s %s has failed: %s", method, path, err.text);
     }
     if (result != NULL && (*result = site_keep(site, json_loads(text, 0, NULL))) == NULL) {
         return site_error(site, "%s %s has returned no JSON: %s", method, path, text);

@@ -127,8 +127,7 @@ static void print_command(struct site *site, const char *owner)
     } else if (json_object_get(site->hosts, owner) == NULL) {
         verb = "remove";
     }
-    (void)printf("    proconsul site %s -dir %s -token-file %s %s\n", verb, site->dir,
-                 site_path(site, "management.token"), owner);
+    (void)printf("    proconsul site %s -dir %s %s\n", verb, site->dir, owner);
 }
 
 static void print_leftovers(struct site *site)

@@ -60,18 +60,21 @@ static void put_common(struct buffer *out, struct site *site)
                   "  enabled        = true\n"
                   "  default_policy = \"deny\"\n"
                   "}\n\n"
-                  "dns_config {\n"
-                  "  # Without this setting, PgBouncer 1.24 caches an empty response for an hour.\n"
-                  "  negative_ns = true\n"
-                  "  # Patroni's connect_address may be a host name.\n"
-                  "  resolve_host_names = true\n"
-                  "}\n\n"
+                  "# Without this setting, PgBouncer 1.24 caches an empty response for an hour.\n"
+                  "dns_config { negative_ns = true }\n\n"
                   "telemetry {\n"
                   "  prometheus_retention_time = \"1m\"\n"
                   "  disable_hostname          = true\n"
                   "}\n",
                   site_setting(site, "config_dir"));
 }
+
+/* The settings that version 0.7.0 rejects have a file of their own. That version must accept all
+ * other files, so that an upgrade can be rolled back. */
+static const char since_0_8_settings[] =
+    GENERATED "# Delete this file before you go back to version 0.7.0.\n\n"
+              "# Patroni's connect_address may be a host name.\n"
+              "dns_config { resolve_host_names = true }\n";
 
 /* New servers must not found a second cluster beside the running one. A cluster is therefore
  * founded only if all servers are empty, and they also contact the former servers. */
@@ -393,6 +396,7 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
 {
     add_token_files(site, name);
     add_file(site, name, "site.hcl", json_object_get(site->files, "site.hcl"));
+    add_file(site, name, "since-0.8.hcl", site_keep(site, json_string(since_0_8_settings)));
     if (site_item(host, "uses", 0) != NULL) {
         struct buffer text = {0};
 

@@ -43,6 +43,13 @@ class Directory:
         paths = [*self.path.glob("hosts/*/*"), *self.path.glob("*.token")]
         return set(re.findall(r'site:[^"\s]+', "".join(path.read_text() for path in paths)))
 
+    def revision(self):
+        return json.loads(self.read("secrets.json"))["revisions"][-1]
+
+    def copy(self, name):
+        shutil.copytree(self.path, self.path.parent / name / "site")
+        return Directory(self.path.parent / name)
+
     def routes(self, host):
         entry = r"(?m)^(\S+) = host=master\.(\S+)\.service\.consul port=(\d+) dbname=(\S+)$"
         return set(re.findall(entry, self.read(f"hosts/{host}/pgbouncer.ini")))
@@ -117,7 +124,15 @@ def test_an_error_names_its_line(example, old, new, line, message):
 
 
 @pytest.mark.parametrize(
-    "old, new", [("{", ""), ("site:host", "x"), ('"site_key"', '"x"'), ('d": {}', 'd": {"a": ""}')]
+    "old, new",
+    [
+        ("{", ""),
+        ("site:host", "x"),
+        ('"site_key"', '"x"'),
+        ('d": {}', 'd": {"a": ""}'),
+        ('"1-', '"'),
+        ('"revisions": [', '"revisions": [1,'),
+    ],
 )
 def test_damaged_secrets_are_not_replaced(example, old, new):
     example.edit(old, new, "secrets.json")
@@ -247,3 +262,54 @@ def test_a_directory_without_a_description_must_be_converted_by_the_last_release
         (example.path / name).unlink()
     assert "`proconsul site generate` of version 0.7.0" in example.refuse("generate")
     assert example.refuse("create -server s1=10.0.0.1")
+
+
+def test_a_copy_that_is_older_or_has_diverged_is_refused(example):
+    first, other = example.revision(), example.copy("other")
+    example.run("rotate tokens")
+    # An interrupted rollout leaves both revisions on the hosts.
+    generate = f"generate -installed {first} -installed {example.revision()}"
+    example.run(generate)
+    assert f"lacks the site's revision {example.revision()}." in other.refuse(generate)
+    other.write("local/all.hcl", 'log_level = "debug"')
+    assert "out of date" in other.refuse(generate)
+    for _ in range(2):
+        other.run("rotate tokens")
+        assert "out of date" in other.refuse(generate)
+
+
+def test_a_change_that_was_taken_back_does_not_return_with_an_older_copy(example):
+    example.write("local/all.hcl", 'log_level = "debug"')
+    example.run("generate")
+    other = example.copy("other")
+    (example.path / "local/all.hcl").unlink()
+    example.run("generate")
+    assert "out of date" in other.refuse("generate -installed " + example.revision())
+
+
+def test_copies_that_make_the_same_edit_agree(example):
+    """Both began as directories of 0.7.0, which have no revisions."""
+    example.edit('"revisions"', '"other"', "secrets.json")
+    other = example.copy("other")
+    for port in ("5434", "5435"):
+        for directory in (example, other):
+            directory.write("description.hcl", EXAMPLE.replace("5433", port))
+        example.run("generate")
+        other.run("generate -installed " + example.revision())
+        assert other.revision() == example.revision()
+
+
+def test_a_restored_directory_supersedes_the_newer_copy(example):
+    backup = example.copy("backup")
+    example.run("rotate tokens")
+    newer = example.revision()
+    assert "is not a revision" in backup.refuse(f"generate -installed {newer} -restore true")
+    backup.run(f"generate -installed {newer} -restore {newer}")
+    restored = backup.revision()
+    backup.run(f"generate -installed {newer},{restored}")
+    backup.run(f"generate -restore {newer}")
+    assert backup.revision() == restored
+    assert "out of date" in example.refuse("generate -installed " + restored)
+    # An option that someone has left in place does not cover later revisions.
+    example.run("rotate tokens")
+    assert backup.refuse(f"generate -installed {example.revision()} -restore {newer}")

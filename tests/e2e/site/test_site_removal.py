@@ -8,6 +8,7 @@ from generated import generated_site
 from harness import wait_for
 from harness.acl import known
 from harness.doctor import finds
+from harness.site_files import succeed
 
 pytestmark = pytest.mark.default
 
@@ -121,7 +122,12 @@ def test_a_token_in_use_blocks_a_revocation_but_not_a_removal():
         assert "members/db1" in site.run("site revoke db1", 1)
         assert site.put(site.secret("db1", "pg"), "session/renew/" + session) == 200
         site.server.store("after-the-renewal", "")
-        site.run("site revoke db1")
+        denied = site.server.cli("site", "revoke", "db1", token="unknown")
+        assert denied.returncode == 1 and "-token-file with management.token" in denied.stderr
+        # A command without a token takes the management token from the directory.
+        address = "-http-addr=%s:%d" % site.server.endpoint()
+        with site.server.as_client():
+            succeed(site.path.parent, "revoke db1 " + address)
         assert known(site.server, old) and not known(site.server, patroni)
 
         missed.pause()

@@ -8,3 +8,4 @@ proconsul_dnsmasq: false
 proconsul_pgbouncer: false
 proconsul_hosts_down: []
 proconsul_timeout: 120
+proconsul_restore: ""

@@ -2,6 +2,15 @@
 - name: Deploy Proconsul, and stop on all hosts if one fails
   any_errors_fatal: true
   block:
+    - name: Check the site directory
+      ansible.builtin.import_tasks: site.yml
+
+    # The record comes first, so that it also covers the files of an interrupted run.
+    - name: Record the revision of the site directory
+      proconsul_revision:
+        revision: "{{ proconsul_site.revision }}"
+      when: proconsul_facts.revision != proconsul_site.revision
+
     - name: Install the package
       ansible.builtin.include_tasks: package.yml
       when: proconsul_package | length > 0

@@ -1,8 +1,10 @@
 ---
 # One host runs the restarts of the others, and sets proconsul_delegate for each.
 proconsul_host: "{{ proconsul_delegate | default(inventory_hostname) }}"
-proconsul_host_dir: "{{ proconsul_site_dir | realpath }}/hosts/{{ proconsul_host }}"
+# In check mode, the files are generated in a copy of the site directory.
+proconsul_host_dir: "{{ proconsul_site.directory }}/hosts/{{ proconsul_host }}"
 proconsul_token: "{{ lookup('file', proconsul_site_dir | realpath ~ '/monitoring.token') }}"
+proconsul_site_command: ""  # Only command.yml sets it.
 
 proconsul_agent_paths: "{{ query('fileglob', proconsul_host_dir ~ '/*.hcl', proconsul_host_dir ~ '/*.pem') }}"
 proconsul_agent_files: "{{ dict(proconsul_agent_paths | map('basename') | zip(query('file', *proconsul_agent_paths, rstrip=false))) }}"

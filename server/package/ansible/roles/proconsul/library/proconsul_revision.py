@@ -1,0 +1,23 @@
+#!/usr/bin/python
+"""Records the revision of the site directory that the host is about to receive."""
+import os
+
+from ansible.module_utils import proconsul, proconsul_site
+from ansible.module_utils.basic import AnsibleModule
+
+
+def main():
+    module = AnsibleModule({"revision": {"required": True}}, supports_check_mode=True)
+    if not module.check_mode:
+        # A new host has neither the package's directory nor its user yet.
+        proconsul.CONFIG_DIR.mkdir(mode=0o750, exist_ok=True)
+        draft = proconsul_site.REVISION_FILE.with_suffix(".new")
+        with draft.open("w", encoding="utf-8") as file:
+            print(module.params["revision"], file=file, flush=True)
+            os.fsync(file.fileno())
+        draft.replace(proconsul_site.REVISION_FILE)
+    module.exit_json(changed=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -104,7 +104,7 @@ static void print_changes(struct site *site)
         if (sscanf(name, "hosts/%63[^/]/%127s", host, file) != 2) {
             (void)printf("==> %s %s\n", json_object_get(site->files, name) ? "Wrote" : "Deleted",
                          site_path(site, name));
-        } else if (strcmp(file, "token-ids") != 0) {
+        } else if (strcmp(file, "token-ids") != 0 && strcmp(file, "primary-names") != 0) {
             site_list_add(site_child(hosts, host), "files", file);
         }
     }

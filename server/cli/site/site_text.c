@@ -60,8 +60,12 @@ static void put_common(struct buffer *out, struct site *site)
                   "  enabled        = true\n"
                   "  default_policy = \"deny\"\n"
                   "}\n\n"
-                  "# Without this setting, PgBouncer 1.24 caches an empty response for an hour.\n"
-                  "dns_config { negative_ns = true }\n\n"
+                  "dns_config {\n"
+                  "  # Without this setting, PgBouncer 1.24 caches an empty response for an hour.\n"
+                  "  negative_ns = true\n"
+                  "  # Without this one, PgBouncer behind systemd-resolved misses a failover.\n"
+                  "  soa { use_query_name = true }\n"
+                  "}\n\n"
                   "telemetry {\n"
                   "  prometheus_retention_time = \"1m\"\n"
                   "  disable_hostname          = true\n"
@@ -281,6 +285,16 @@ static void put_pgbouncer(struct buffer *out, struct site *site, const json_t *h
     buffer_printf(out, "\n%s", site_pgbouncer_settings);
 }
 
+/* Appends the names of the primaries that an application host must be able to resolve. */
+static void put_primary_names(struct buffer *out, struct site *site, const json_t *host)
+{
+    const char *scope;
+
+    for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
+        buffer_printf(out, "master.%s.service.consul\n", site_service_of(site, scope));
+    }
+}
+
 static const char dnsmasq_settings[] = "# Forwards the consul domain to the local agent.\n"
                                        "listen-address=127.0.0.1\n"
                                        "bind-interfaces\n"
@@ -404,6 +418,8 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
         buffer_append_slice(&text, local_pgbouncer);
         add_file(site, name, "pgbouncer.ini", site_keep_buffer(site, &text));
         add_file(site, name, "dnsmasq.conf", json_object_get(site->files, "dnsmasq.conf"));
+        put_primary_names(&text, site, host);
+        add_file(site, name, "primary-names", site_keep_buffer(site, &text));
     }
     if (site_is_server(host)) {
         add_file(site, name, "server.hcl", json_object_get(site->files, "server.hcl"));

@@ -4,7 +4,8 @@ proconsul_site_dir: "{{ inventory_dir }}"
 proconsul_package: ""
 proconsul_patroni_dir: ""
 proconsul_patroni_unit: patroni
-proconsul_dnsmasq: false
+proconsul_dns: "{{ proconsul_dnsmasq | default(false) }}"  # 0.7.0 had the other name.
+proconsul_ordinary_names: [example.com]
 proconsul_pgbouncer: false
 proconsul_hosts_down: []
 proconsul_timeout: 120

@@ -25,11 +25,13 @@ class NotReady(Exception):
         self.status = status
 
 
-def get(module, path):
-    """Returns the decoded response of the agent, or raises NotReady."""
+def get(module, path, token=None):
+    """Returns the decoded response of the agent, or raises NotReady. The default token is the
+    module's."""
+    headers = {"X-Consul-Token": token or module.params["token"]}
     try:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", 8500, 15)) as connection:
-            connection.request("GET", path, headers={"X-Consul-Token": module.params["token"]})
+            connection.request("GET", path, headers=headers)
             response = connection.getresponse()
             body = response.read().decode()
         # The health report has status 429 if any server is unhealthy.

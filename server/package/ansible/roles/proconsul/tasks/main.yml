@@ -26,20 +26,5 @@
       ansible.builtin.include_tasks: agent.yml
       when: not proconsul_installed.done
 
-    - name: Provide Patroni's settings
-      ansible.builtin.include_tasks: patroni.yml
-      loop: "{{ query('fileglob', proconsul_host_dir ~ '/patroni-*.yml') | map('regex_replace', '.*/patroni-(.*)[.]yml$', '\\1') | sort }}"
-      loop_control:
-        loop_var: proconsul_scope
-      when: proconsul_patroni_dir | length > 0
-
-    # dnsmasq does not read its configuration at a reload.
-    - name: Set up the application host
-      ansible.builtin.include_tasks: application.yml
-      loop:
-        - {name: dnsmasq, wanted: "{{ proconsul_dnsmasq }}", file: dnsmasq.conf, dest: /etc/dnsmasq.d/proconsul, owner: root, apply: restarted}
-        - {name: pgbouncer, wanted: "{{ proconsul_pgbouncer }}", file: pgbouncer.ini, dest: /etc/pgbouncer/pgbouncer.ini, owner: postgres, apply: reloaded}
-      loop_control:
-        loop_var: proconsul_program
-        label: "{{ proconsul_program.name }}"
-      when: proconsul_program.wanted | bool and (proconsul_host_dir ~ '/' ~ proconsul_program.file) is file
+    - name: Set up the programs that use the agent
+      ansible.builtin.import_tasks: programs.yml

@@ -1,0 +1,51 @@
+"""Gives Patroni its settings. Patroni is reloaded, but never started or restarted."""
+import json
+import os
+import re
+
+
+def debian_path(unit):
+    """Returns the configuration that Debian's unit of this name reads, or None."""
+    match = re.fullmatch(r"patroni(?:@(.+?))?(?:\.service)?", unit)
+    if not match:
+        return None
+    return "/etc/patroni/%s.yml" % (match.group(1) or "config")
+
+
+def point_unit(system, unit, directory, shared):
+    """Makes the unit's missing configuration a link to the directory. Unlike an override of the
+    unit, the link also serves `patronictl -c`. An existing link is never changed, because a running
+    Patroni would follow it at its next reload. `shared` says that several clusters name the unit."""
+    path = debian_path(unit)
+    if path is None or os.path.realpath(path) == os.path.realpath(directory):
+        return
+    if not os.path.lexists(path) and not shared:
+        system.link(path, os.path.normpath(directory))
+    elif os.path.normpath(directory) not in system.show(unit, "ExecStart"):
+        system.module.warn(
+            "The unit %s does not read %s, so its Patroni may use another token. Move the settings "
+            "from %s into that directory, or correct proconsul_patroni_unit."
+            % (unit, directory, path)
+        )
+
+
+def set_up(system, settings):
+    """`settings` maps each scope of this host to the content of its patroni-SCOPE.yml."""
+    params = system.module.params
+    shared = len(settings) > 1 and "SCOPE" not in params["patroni_unit"]
+    for scope, text in sorted(settings.items()):
+        directory = params["patroni_dir"].replace("SCOPE", scope)
+        unit = params["patroni_unit"].replace("SCOPE", scope)
+        path = os.path.join(directory, "patroni-%s.yml" % scope)
+        system.write(path, text, unit, owner="postgres", mode=0o600)
+        point_unit(system, unit, directory, shared)
+        system.apply(unit, "reload")
+
+
+def setting(text, name):
+    """Returns a string from a generated patroni-SCOPE.yml, which writes it as JSON does."""
+    return json.loads(re.search(r'(?m)^ *%s: (".*")$' % name, text).group(1))
+
+
+def leader_key(text):
+    return "%s/%s/leader" % (setting(text, "namespace").strip("/"), setting(text, "scope"))

@@ -1,0 +1,146 @@
+"""Changes the files, packages and units of other programs on this host."""
+import contextlib
+import os
+import pathlib
+import pwd
+import tempfile
+
+from ansible.module_utils.proconsul import Failure
+
+# Has a file for each unit that has not yet applied its changed files. A run therefore completes
+# the work of an interrupted one.
+UNAPPLIED = pathlib.Path("/run/proconsul-unapplied")
+# needrestart would restart the agents of all hosts at once.
+INSTALL_ENVIRONMENT = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
+APT_OPTIONS = ["-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold"]
+
+
+def read(path):
+    """Returns the content of a file, or None if it does not exist."""
+    try:
+        return pathlib.Path(path).read_text("utf-8", "surrogateescape")
+    except FileNotFoundError:
+        return None
+
+
+class System:
+    """Records each change in `changes`. In check mode, the methods only record. They raise Failure
+    or OSError."""
+
+    def __init__(self, module):
+        self.module = module
+        self.changes = []
+
+    def record(self, change):
+        """Returns whether the caller may make the change."""
+        self.changes.append(change)
+        return not self.module.check_mode
+
+    def run(self, *command, **options):
+        """Runs a command that must succeed, and returns its output."""
+        status, output, errors = self.module.run_command(list(command), **options)
+        if status != 0:
+            raise Failure("`%s` failed: %s" % (" ".join(command), (errors or output).strip()))
+        return output
+
+    # --- packages ---
+
+    def install(self, package):
+        """Installs a package. Returns whether it was missing."""
+        if os.path.exists("/etc/redhat-release"):
+            missing = self.module.run_command(["rpm", "--query", package])[0] != 0
+            command = ["dnf", "install", "-y", package]
+        else:
+            query = ["dpkg-query", "--show", "--showformat=${db:Status-Status}", package]
+            missing = self.module.run_command(query, expand_user_and_vars=False)[1] != "installed"
+            command = ["apt-get", "install", "-y", *APT_OPTIONS, package]
+        if missing and self.record("installed: " + package):
+            self.run(*command, environ_update=INSTALL_ENVIRONMENT)
+        return missing
+
+    # --- files ---
+
+    @contextlib.contextmanager
+    def _replacing(self, path, unit):
+        """Yields a new path that then replaces `path` atomically."""
+        if unit:
+            UNAPPLIED.mkdir(exist_ok=True)
+            (UNAPPLIED / unit).touch()
+        directory = os.path.dirname(path)
+        # The programs must be able to enter the directory, whatever the umask of sudo is.
+        if not os.path.isdir(directory):
+            self.run("install", "-d", directory)
+        with tempfile.TemporaryDirectory(dir=directory, prefix=".") as private:
+            yield private + "/new"
+            os.replace(private + "/new", path)
+        self.module.set_default_selinux_context(path, False)
+
+    def write(self, path, text, unit=None, owner="root", mode=0o644):
+        """Gives a file this content. `unit` is the one that must then apply it."""
+        if read(path) == text or not self.record("changed: " + path):
+            return
+        try:
+            user = pwd.getpwnam(owner)
+        except KeyError:
+            raise Failure("%s needs the user %s. Install its program first." % (path, owner))
+        with self._replacing(path, unit) as new:
+            with open(new, "x", encoding="utf-8", errors="surrogateescape") as file:
+                file.write(text)
+                file.flush()
+                os.fchmod(file.fileno(), mode)
+                os.fchown(file.fileno(), user.pw_uid, user.pw_gid)
+                os.fsync(file.fileno())
+
+    def link(self, path, target):
+        """Makes `path` a symbolic link."""
+        if self.record("changed: " + path):
+            with self._replacing(path, None) as new:
+                os.symlink(target, new)
+
+    def save(self, path):
+        """Returns a function that gives a public file, or a link, its present state again."""
+        if os.path.islink(path):
+            target = os.readlink(path)
+            return lambda: self.link(path, target)
+        text = read(path)
+        if text is not None:
+            return lambda: self.write(path, text)
+        return lambda: self.run("rm", "-f", path)
+
+    # --- units ---
+
+    def show(self, unit, name):
+        """Returns a property of a unit, or "" if it has none."""
+        for line in self.run("systemctl", "show", "--property", name, unit).splitlines():
+            if line.startswith(name + "="):
+                return line[len(name) + 1 :]
+        return ""
+
+    def is_active(self, unit):
+        return self.show(unit, "ActiveState") in ("active", "reloading")
+
+    def is_enabled(self, unit):
+        return self.show(unit, "UnitFileState") == "enabled"
+
+    def systemctl(self, verb, unit):
+        if self.record("%s: %s" % (verb, unit)):
+            self.run("systemctl", verb, unit)
+
+    def is_unapplied(self, unit):
+        return (UNAPPLIED / unit).exists()
+
+    def apply(self, unit, verb):
+        """Reloads or restarts a unit whose files have changed. A stopped unit stays stopped."""
+        if not self.is_unapplied(unit):
+            return
+        if self.is_active(unit):
+            self.systemctl(verb, unit)
+        if not self.module.check_mode:
+            (UNAPPLIED / unit).unlink()
+
+    def start(self, unit):
+        """Enables and starts a unit."""
+        if not self.is_enabled(unit):
+            self.systemctl("enable", unit)
+        if not self.is_active(unit):
+            self.systemctl("start", unit)

@@ -43,6 +43,8 @@ install(CODE "execute_process(RESULT_VARIABLE failed COMMAND /usr/bin/python3 -B
     message(FATAL_ERROR \"Failed to build the manual, which needs the packages mkdocs-material and python3-markdown-it.\")
   endif()" ${debian})
 install(DIRECTORY ${here}/ansible DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian} PATTERN __pycache__ EXCLUDE)
+set(erase ${here}/ansible/roles/proconsul/files/erase.sh)
+install(PROGRAMS ${erase} DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian})
 install_output(${CMAKE_INSTALL_DOCDIR}/changelog.gz "cat \"${here}/changelog\"" ${debian})
 
 function(install_alias directory name target)
@@ -76,7 +78,10 @@ if(NOT PROCONSUL_STATIC)
 endif()
 set(CPACK_DEBIAN_MAIN_PACKAGE_DEPENDS adduser)
 set(CPACK_DEBIAN_MAIN_PACKAGE_SUGGESTS proconsul-consul)
-set(CPACK_DEBIAN_MAIN_PACKAGE_CONTROL_EXTRA ${here}/conffiles ${here}/postinst ${here}/prerm ${here}/postrm)
+file(READ ${erase} PROCONSUL_ERASE)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${erase})
+configure_file(${here}/postrm ${CMAKE_BINARY_DIR}/postrm @ONLY)
+set(CPACK_DEBIAN_MAIN_PACKAGE_CONTROL_EXTRA ${here}/conffiles ${here}/postinst ${here}/prerm ${CMAKE_BINARY_DIR}/postrm)
 
 set(CPACK_DEBIAN_CONSUL_PACKAGE_NAME proconsul-consul)
 set(CPACK_DEBIAN_CONSUL_DESCRIPTION "This package gives Proconsul the name consul, for scripts and runbooks.

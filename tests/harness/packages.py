@@ -45,10 +45,23 @@ start
 test "$(proconsul kv get kept)" = value
 stop
 
+proconsul site create -dir /tmp/site -server db=10.0.0.1 -database db -scope shop -data-dir /srv/data
 apt-get remove -y proconsul
 test ! -e /usr/bin/proconsul -a -d /var/lib/proconsul/raft -a -s /etc/proconsul.d/proconsul.hcl
-apt-get purge -y proconsul
+
+# A purge also deletes the files of a generated site. It keeps the backups, and Patroni's settings.
+cp -r /tmp/site/hosts/db/. /etc/proconsul.d
+install -d -o consul /srv/data /srv/data-backups
+runuser -u consul -- sh -c 'cd /srv; touch data/node-id data/keys data-backups/1.snap'
+mkdir /etc/patroni /srv/patroni
+ln -s /srv/patroni /etc/patroni/config.yml
+install -o nobody -m 0600 /tmp/site/hosts/db/patroni-shop.yml /srv/patroni
+apt-get purge -y proconsul | tee /tmp/output
+grep 'The backups in /srv/data-backups are kept' /tmp/output
 test -z "$(find /etc /usr /var -name '*proconsul*')"
+test "$(find /srv/data* -type f)" = /srv/data-backups/1.snap
+sed 's/"site:.*"/""/' /tmp/site/hosts/db/patroni-shop.yml | diff - /srv/patroni/patroni-shop.yml
+test "$(stat -c %U:%a /srv/patroni/patroni-shop.yml)" = nobody:600
 """
 
 

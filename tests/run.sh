@@ -24,7 +24,7 @@ chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns
 mkdocs-material python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
 etcd-client python3-etcd jq ansible-core ansible-lint openssh-server sudo libfaketime
-python3-matplotlib"
+python3-matplotlib dbus dnf rpm"
 
 fail() {
     echo "run.sh: $*" >&2

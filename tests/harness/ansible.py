@@ -28,7 +28,7 @@ CREATE = (
     "-database db-11,db-12,db-13 -scope patroni -service db-replica -app app-21"
 ).format(SUBNET)
 # These options save time in the runs that do not concern the packages or other programs.
-AGENT_ONLY = " -e 'proconsul_dnsmasq=false proconsul_pgbouncer=false proconsul_patroni_dir='"
+AGENT_ONLY = " -e 'proconsul_dns=false proconsul_pgbouncer=false proconsul_patroni_dir='"
 FILES_ONLY = AGENT_ONLY + " -e proconsul_package="
 # A busy test machine must not make the servers unhealthy.
 SERVERS = "performance { raft_multiplier = %(raft_multiplier)d }\n" % PATIENT["performance"]
@@ -92,12 +92,9 @@ class EmptyHost(GuideHost):
             self.run("rm -rf /var/lib/apt/lists/*")  # Every use of apt would parse them again.
 
     def start_patroni(self, scope: str) -> None:
-        self.configure_patroni({})
-        self.run(
-            f"""cp /etc/patroni/config.yml /etc/patroni/{scope}.d
-            sed -i s,config.yml,{scope}.d, /lib/systemd/system/patroni.service
-            systemctl daemon-reload; systemctl start patroni"""
-        )
+        """Puts the tutorial's settings beside the role's file, as the guide says."""
+        self.configure_patroni({}, scope + ".d/config.yml")
+        self.run("systemctl start patroni")
 
     def started(self, unit: str = "proconsul.service") -> int:
         """Returns when the unit last became active, in microseconds of the monotonic clock."""

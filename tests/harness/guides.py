@@ -150,12 +150,12 @@ class GuideHost:
             content if isinstance(content, str) else json.dumps(content)
         )
 
-    def configure_patroni(self, more: Config) -> None:
+    def configure_patroni(self, more: Config, name: str = "config.yml") -> None:
         """Writes the tutorial's configuration of Patroni, in which `more` replaces whole
         sections."""
         text = TUTORIAL["config.yml"].replace("NAME", self.name).replace("ADDRESS", self.address)
         config = {**yaml.safe_load(text.replace("/usr/lib/postgresql/15/bin", pg_bin())), **more}
-        (self.directory / "etc" / "patroni" / "config.yml").write_text(yaml.safe_dump(config))
+        (self.directory / "etc" / "patroni" / name).write_text(yaml.safe_dump(config))
 
     def edit_patroni(self, change: Callable[[Config], object]) -> None:
         """Calls `change` with Patroni's configuration, and saves the result."""

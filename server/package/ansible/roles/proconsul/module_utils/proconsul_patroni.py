@@ -15,7 +15,8 @@ def debian_path(unit):
 def point_unit(system, unit, directory, shared):
     """Makes the unit's missing configuration a link to the directory. Unlike an override of the
     unit, the link also serves `patronictl -c`. An existing link is never changed, because a running
-    Patroni would follow it at its next reload. `shared` says that several clusters name the unit."""
+    Patroni would follow it at its next reload. `shared` says that several clusters name the unit.
+    """
     path = debian_path(unit)
     if path is None or os.path.realpath(path) == os.path.realpath(directory):
         return

@@ -1,0 +1,165 @@
+"""Tests what the Ansible role does for Patroni and for name resolution, and its final check. The
+tests share one site, and each leaves it healthy. app-21 has a plain /etc/resolv.conf, and app-22
+uses systemd-resolved."""
+import json
+import re
+import shutil
+
+import pytest
+
+from harness import run_program, wait_for
+from harness.ansible import ManagedSite, changed_hosts
+from harness.guides import TUTORIAL
+from harness.name_server import name_server
+from harness.network import SUBNET, inside, ip
+
+pytestmark = pytest.mark.deep
+
+UPSTREAM, WIKI = SUBNET + "53", SUBNET + "99"
+RESOLV_CONF = "search site.example\nnameserver %s\noptions timeout:2\n" % UPSTREAM
+PRIMARY = "master.patroni.service.consul"
+DOWNLOAD = """
+apt-get download -q systemd-resolved libsystemd-shared isc-dhcp-client
+cp /lib/systemd/system/dbus.s* .
+"""
+# Installing the packages would also upgrade systemd. The server is in resolved.conf, where a second
+# one for the domain consul would break ordinary names.
+START_RESOLVED = f"""
+for file in packages/systemd-resolved_*.deb packages/libsystemd-shared_*.deb; do
+    dpkg-deb --fsys-tarfile $file | tar -x -C / --keep-directory-symlink --no-overwrite-dir
+done
+cp packages/dbus.s* /lib/systemd/system
+systemd-sysusers systemd-resolve.conf
+printf '[Resolve]\\nDNS={UPSTREAM}\\nDomains=site.example\\n' >/etc/systemd/resolved.conf
+systemctl daemon-reload
+systemctl start dbus systemd-resolved
+ln -sf /run/systemd/resolve/resolv.conf /etc/resolv.conf
+"""
+RENEW_LEASE = f"""
+env reason=RENEW interface=eth0 old_ip_address={{0}} new_ip_address={{0}} \\
+    new_domain_name_servers={UPSTREAM} dhclient/sbin/dhclient-script
+"""
+
+
+def resolve(host, name):
+    return host.attempt("getent hosts " + name).stdout.split()[:1]
+
+
+def last_task(site, hosts, options="", fails=False):
+    """Runs only the role's last task, which installs the host's files without any check."""
+    directory = json.dumps({"proconsul_host_dir": "%s/hosts/{{ inventory_hostname }}" % site.path})
+    start = "--start-at-task 'Connect Patroni*' --limit %s -e '%s' " % (hosts, directory)
+    return site.play(start + options, fails)
+
+
+@pytest.fixture(name="site", scope="module")
+def create_site(tmp_path_factory):
+    packages = tmp_path_factory.mktemp("packages")
+    run_program(["sh", "-ec", DOWNLOAD], cwd=packages, timeout=300, check=True)
+    zone = {"wiki.site.example": WIKI, "example.com": WIKI}
+    with ManagedSite() as site:
+        plain, resolved = site.app, site.named["app-22"]
+        site.describe()
+        site.command("add -app app-22")
+        resolved.boot()
+        site.running.append(resolved)
+        for host in (plain, resolved):
+            shutil.copytree(packages, host.directory / "packages")
+        resolved.run(START_RESOLVED)
+        resolved.host.path("/etc/pgbouncer/userlist.txt").write_text(
+            TUTORIAL["/etc/pgbouncer/userlist.txt"]
+        )
+        plain.run("dpkg-deb -x packages/isc-dhcp-client_*.deb dhclient")
+        plain.run("mkdir -p /etc/dhcp/dhclient-enter-hooks.d")
+        plain.host.path("/etc/resolv.conf").write_text(RESOLV_CONF)
+        with inside(site.site.namespace):
+            ip("addr add %s/24 dev br0" % UPSTREAM)
+        with name_server(site.site, zone) as site.queries:
+            # The host has a forgotten setting, with which dnsmasq would hide the site's own names.
+            plain.run("mkdir -p /etc/dnsmasq.d; echo local=/example.com/ >/etc/dnsmasq.d/old")
+            site.failed_run = site.play(fails=True)
+            site.after_failure = plain.run(
+                """cat /etc/resolv.conf; ls /etc/dnsmasq.d/proconsul* /etc/resolv.conf.* || true
+                systemctl show --value -p ActiveState -p UnitFileState dnsmasq
+                rm /etc/dnsmasq.d/old"""
+            )
+            site.first_run = last_task(site, "app-21")
+            site.start_patroni()
+            yield site
+
+
+def test_a_change_that_breaks_ordinary_names_is_undone(site):
+    assert "the ordinary name example.com. no longer resolves" in site.failed_run
+    assert site.after_failure == RESOLV_CONF + "inactive\ndisabled\n"
+
+
+def test_a_cluster_without_a_primary_passes_with_the_name_of_the_servers(site):
+    assert "consul.service.consul resolves" in site.first_run
+
+
+def test_debians_unit_and_patronictl_read_the_directory(site):
+    primary = site.wait_primary()
+    members = primary.run("patronictl -c /etc/patroni/config.yml list")
+    assert re.search(primary.name + ".*Leader", members)
+
+
+@pytest.mark.parametrize("name", ["app-21", "app-22"])
+def test_the_host_resolves_the_primary_and_keeps_its_upstream_server(site, name):
+    host, primary = site.named[name], site.wait_primary()
+    assert resolve(host, PRIMARY) == [primary.address]
+    assert resolve(host, "wiki") == [WIKI]
+    query = TUTORIAL["primary"].strip() + " shop"
+    wait_for("PgBouncer", lambda: primary.address in host.attempt(query).stdout, 60)
+    assert not [query for query in site.queries if query.endswith(".consul")]
+
+
+def test_the_names_survive_a_new_lease_and_a_restart_of_resolved(site):
+    primary, resolved = site.wait_primary(), site.named["app-22"]
+    site.app.run(RENEW_LEASE.format(site.app.address))
+    assert resolve(site.app, PRIMARY) == [primary.address]
+    assert site.app.run("cat /etc/resolv.conf.before-proconsul") == RESOLV_CONF
+    # This is what a boot does.
+    resolved.run("systemctl stop systemd-resolved; rm -rf /run/systemd/resolve/netif")
+    resolved.run("systemctl start systemd-resolved")
+    wait_for("the name", lambda: resolve(resolved, PRIMARY) == [primary.address], 60)
+
+
+def test_a_second_run_only_checks(site):
+    with site.writing() as primary:
+        output = site.play("-e proconsul_package=")
+    assert not changed_hosts(output)
+    checked = dict(re.findall(r'(?m)^ok: \[(\S+)\] => {\n.*\n +"checked": \[\n +"(.*)"', output))
+    assert checked == {
+        **{host.name: "Patroni's token for patroni works." for host in site.of("db")},
+        **{host.name: f"{PRIMARY} resolves to {primary.address}." for host in site.of("app")},
+    }
+
+
+def test_a_wrong_address_fails_the_check(site):
+    primary, host = site.wait_primary(), site.named["app-22"]
+    host.run("cp /etc/hosts hosts; echo %s %s >>/etc/hosts" % (WIKI, PRIMARY))
+    output = last_task(site, host.name, "-e proconsul_timeout=1", fails=True)
+    host.run("cp hosts /etc/hosts")
+    assert "at %s, but the primary is at %s" % (WIKI, primary.address) in output
+    wait_for("the name", lambda: resolve(host, PRIMARY) == [primary.address], 60)
+
+
+def test_a_rejected_token_fails_the_check(site):
+    path = site.path / "hosts/db-11/patroni-patroni.yml"
+    text = path.read_text()
+    path.write_text(re.sub(r':\w{32}"', ':%s"' % ("0" * 32), text))
+    output = last_task(site, "db-11", "-e proconsul_patroni_dir=", fails=True)
+    path.write_text(text)
+    assert "The servers reject Patroni's token for patroni" in output
+
+
+def test_another_directory_neither_restarts_patroni_nor_moves_the_link(site):
+    with site.writing() as primary:
+        started = primary.started("patroni")
+        options = "-e proconsul_patroni_dir=/etc/patroni/other"
+        assert changed_hosts(last_task(site, primary.name, options + " --check"))
+        assert primary.run("ls /etc/patroni").split() == ["config.yml", "patroni.d"]
+        assert "does not read /etc/patroni/other" in last_task(site, primary.name, options)
+        assert primary.run("readlink /etc/patroni/config.yml") == "/etc/patroni/patroni.d\n"
+        assert primary.started("patroni") == started
+        primary.run("rm -r /etc/patroni/other")

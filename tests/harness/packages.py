@@ -45,7 +45,8 @@ start
 test "$(proconsul kv get kept)" = value
 stop
 
-proconsul site create -dir /tmp/site -server db=10.0.0.1 -database db -scope shop -data-dir /srv/data
+proconsul site create -dir /tmp/site -server db=10.0.0.1 -database db -scope shop \
+    -data-dir /srv/data
 apt-get remove -y proconsul
 test ! -e /usr/bin/proconsul -a -d /var/lib/proconsul/raft -a -s /etc/proconsul.d/proconsul.hcl
 

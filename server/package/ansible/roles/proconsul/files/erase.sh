@@ -41,6 +41,9 @@ grep -RlsI 'site:patroni:' /etc/patroni "$@" | while read -r file; do
     echo "Patroni's token is removed from $file."
 done
 
+# The Ansible role has created these files.
+rm -f /etc/systemd/system/proconsul.socket.d/site.conf /var/cache/proconsul.deb /var/cache/proconsul.rpm
+
 # The directories stay, because they can be mount points. The configuration is deleted last, so
 # that an interrupted run can be repeated.
 for directory in /var/lib/proconsul /var/log/proconsul /etc/proconsul.d; do

@@ -10,13 +10,11 @@ import re
 import shutil
 import signal
 import subprocess
-import types
 from collections.abc import Iterator
 from typing import IO, Any
 
-from . import database, network, systemd
+from . import network, systemd
 from .agent import PATIENT
-from .database import CREATE_TABLE, Inserter
 from .guides import TUTORIAL, GuideHost, GuideSite, guide
 from .images import build_image
 from .network import SUBNET
@@ -32,7 +30,6 @@ AGENT_ONLY = " -e 'proconsul_dns=false proconsul_pgbouncer=false proconsul_patro
 FILES_ONLY = AGENT_ONLY + " -e proconsul_package="
 # A busy test machine must not make the servers unhealthy.
 SERVERS = "performance { raft_multiplier = %(raft_multiplier)d }\n" % PATIENT["performance"]
-LOGIN = {"password": "PASSWORD", "connect_timeout": 0}
 
 # Prepares a booted host. The placeholder is the directory with the user's key.
 SET_UP = """
@@ -227,23 +224,3 @@ class ManagedSite(GuideSite):
 
     def starts(self, unit: str = "proconsul.service") -> dict[EmptyHost, int]:
         return {host: host.started(unit) for host in self.running if isinstance(host, EmptyHost)}
-
-    @contextlib.contextmanager
-    def writing(self, pooled: bool = True) -> Iterator[GuideHost]:
-        """Like undisturbed(), and also fails if any insert of an application fails or is lost."""
-
-        def connect() -> Any:
-            if pooled:
-                return database.connect(
-                    self.app.host, "127.0.0.1", port=6432, dbname="shop", **LOGIN
-                )
-            return database.connect(self.app.host, primary.address, **LOGIN)
-
-        with self.undisturbed() as primary:
-            primary.sql("DROP TABLE IF EXISTS t; " + CREATE_TABLE)
-            members: list[Any] = [types.SimpleNamespace(address="0.0.0.0")]
-            with Inserter(members, connect, pause=lambda: 0.2) as writer:
-                yield primary
-                writer.wait_progress()
-            assert writer.errors == 0
-            assert int(primary.sql("SELECT count(*) FROM t")) == len(writer.commits)

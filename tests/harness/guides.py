@@ -13,6 +13,7 @@ import socket
 import subprocess
 import threading
 import time
+import types
 from collections.abc import Callable, Iterator
 from typing import Any, ContextManager, Self
 
@@ -20,8 +21,9 @@ import dns.message
 import dns.rcode
 import yaml
 
+from . import database
 from .agent import DNS_PORT, Config
-from .database import pg_bin
+from .database import CREATE_TABLE, Inserter, pg_bin
 from .network import SUBNET
 from .site import Site
 from .sources import ROOT, blocks
@@ -32,6 +34,7 @@ Step = Callable[["GuideHost"], object]
 TUTORIAL = blocks("tutorial/patroni.md")
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
 APT_GET = '#!/bin/sh\nexec install "$2" /usr/bin/proconsul\n'
+LOGIN = {"password": "PASSWORD", "connect_timeout": 0}
 # These guides put no token into the environment, so their commands must work without one.
 TOKENLESS_PAGES = ("certificates", "deploy", "monitoring")
 tokenless_blocks: set[str] = set()
@@ -359,6 +362,27 @@ class GuideSite:
                 watcher.result()
         assert state() <= before, "the primary was disturbed: %r" % (state() - before)
         assert not self.wrong_responses, "the primary lost its name: %r" % self.wrong_responses[:20]
+
+    @contextlib.contextmanager
+    def writing(self, pooled: bool = True) -> Iterator[GuideHost]:
+        """Like undisturbed(), and also fails if any insert of an application fails or is lost. The
+        application connects through PgBouncer if `pooled` is set."""
+
+        def connect() -> Any:
+            if pooled:
+                return database.connect(
+                    self.app.host, "127.0.0.1", port=6432, dbname="shop", **LOGIN
+                )
+            return database.connect(self.app.host, primary.address, **LOGIN)
+
+        with self.undisturbed() as primary:
+            primary.sql("DROP TABLE IF EXISTS t; " + CREATE_TABLE)
+            members: list[Any] = [types.SimpleNamespace(address="0.0.0.0")]
+            with Inserter(members, connect, pause=lambda: 0.2) as writer:
+                yield primary
+                writer.wait_progress()
+            assert writer.errors == 0
+            assert int(primary.sql("SELECT count(*) FROM t")) == len(writer.commits)
 
     # --- steps that several guides share ---
 

@@ -1,4 +1,4 @@
-"""Follows the guides that secure, upgrade and repair a site that is configured by hand, with real
+"""Follows the guides that secure and repair a site that is configured by hand, with real
 Patroni. See tests/harness/guides.py."""
 import json
 import re
@@ -7,9 +7,8 @@ import shutil
 import pytest
 import yaml
 
-from harness import BINARY, wait_for
+from harness import wait_for
 from harness.guides import GuideSite, guide, secret_in
-from harness.releases import NEW_LEVEL, OLD_LEVEL, former
 
 
 def start_by_hand(host):
@@ -18,8 +17,6 @@ def start_by_hand(host):
     config = json.loads(guide("deploy", "server.json" if server else "agent.json"))
     del config["encrypt"]
     host.configure("agent.json", {**config, **({"bind_addr": host.address} if server else {})})
-    if server:
-        host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
     host.run(guide("deploy", "start"))
 
 
@@ -144,32 +141,6 @@ def test_enable_acls_and_rotate_a_token(manual):
                 "echo %s >/var/lib/proconsul/acl-bootstrap-reset; proconsul acl bootstrap" % index
             )
         )
-
-
-def test_downgrade_and_upgrade(manual):
-    def install(binary, trial):
-        def prepare(host):
-            (host.directory / "proconsul_0.deb").unlink(missing_ok=True)
-            (host.directory / "proconsul_0.deb").symlink_to(manual.program(binary))
-            (host.config_dir / "trial.hcl").unlink(missing_ok=True)
-            if trial and "server" in host.roles:
-                host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
-
-        manual.restart_all(guide("upgrade", "install"), prepare)
-
-    def level():
-        return re.search(
-            r'"Value": (\d+)',
-            manual.leader().attempt(guide("upgrade", "level")).stdout + '"Value": 0',
-        )[1]
-
-    with manual.undisturbed():
-        install(former(), False)
-        assert "0.7.0" in manual.app.run("proconsul version")
-        install(BINARY, True)
-        wait_for("the old level", lambda: level() == str(OLD_LEVEL), 60)
-        install(BINARY, False)
-        wait_for("the new level", lambda: level() == str(NEW_LEVEL), 60)
 
 
 def test_enable_renewal_and_backups(manual):

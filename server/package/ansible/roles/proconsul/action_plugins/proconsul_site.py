@@ -4,7 +4,9 @@ The action generates the files, unless the directory lacks a revision in `report
 results of proconsul_facts. It then runs `command`, or else tests the tokens of `hosts`. All
 requests go to the agent of the host that the task is delegated to, if that host is `serving`.
 
-The result has the `directory` with the generated files, and its `revision`."""
+The result has the `directory` with the generated files, its `revision`, and the SHA-256 of the file
+`package`."""
+import hashlib
 import http.server
 import json
 import os
@@ -25,6 +27,7 @@ ARGUMENTS = {
     "reports": {"required": True, "type": "list", "elements": "dict"},
     "serving": {"required": True, "type": "bool"},
     "hosts": {"required": True, "type": "list", "elements": "str"},
+    "package": {"required": True},
     "restore": {"required": True},
     "command": {"required": True},
 }
@@ -88,6 +91,15 @@ def scratch_copy(directory):
 
 def read(path):
     return path.read_text("utf-8") if path.exists() else ""
+
+
+def package_checksum(path):
+    if not path:
+        return ""
+    try:
+        return hashlib.sha256(pathlib.Path(path).read_bytes()).hexdigest()
+    except OSError as error:
+        raise AnsibleActionFail("Cannot read proconsul_package: %s" % error)
 
 
 def tokens_of(directory, hosts):
@@ -155,5 +167,6 @@ class ActionModule(ActionBase):
             "changed": read(directory / "secrets.json") != secrets,
             "directory": str(directory),
             "revision": json.loads(read(directory / "secrets.json"))["revisions"][-1],
+            "package": package_checksum(arguments["package"]),
             "report": report.splitlines(),
         }

@@ -8,7 +8,8 @@ import os
 import re
 import time
 
-from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_socket
+from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_site
+from ansible.module_utils import proconsul_socket
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import SERVICE, SOCKET, Failure, NotReady
 from ansible.module_utils.proconsul_change import check_ready
@@ -183,6 +184,7 @@ def restart(module):
         wait(module, check_quorum, STEADY_S)
     except NotReady as error:
         raise Failure("The agent was not restarted: %s. Run `proconsul doctor`." % error)
+    proconsul_site.check_host_token(module)
     proconsul_change.run_detached(Attempt(module, check_ready).run)
 
 

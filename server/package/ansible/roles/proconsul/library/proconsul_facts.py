@@ -1,9 +1,9 @@
 #!/usr/bin/python
-"""Reports the revision of the host's files, and whether it is a server that has a leader. Changes
-nothing."""
+"""Reports the revision of the host's files, the checksum of its Debian package, and whether it is a
+server that has a leader. Changes nothing."""
 import re
 
-from ansible.module_utils import proconsul, proconsul_site
+from ansible.module_utils import proconsul, proconsul_deb, proconsul_site
 from ansible.module_utils.basic import AnsibleModule
 
 
@@ -26,9 +26,15 @@ def is_serving(module):
 
 def main():
     module = AnsibleModule({"name": {"required": True}}, supports_check_mode=True)
-    module.exit_json(
-        name=module.params["name"], revision=installed_revision(), serving=is_serving(module)
-    )
+    try:
+        module.exit_json(
+            name=module.params["name"],
+            revision=installed_revision(),
+            package=proconsul_deb.installed_checksum(module),
+            serving=is_serving(module),
+        )
+    except (proconsul.Failure, OSError) as error:
+        module.fail_json(msg=str(error))
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ which its agent has run. The report depends only on the host's state, so a run c
 an interrupted one."""
 import re
 
-from ansible.module_utils import proconsul, proconsul_change, proconsul_program
+from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_site
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR, ROTATION_FILE, SERVICE, SOCKET, Failure
 from ansible.module_utils.proconsul_change import UNAPPLIED
@@ -95,6 +95,8 @@ def converge(module):
     changed = bool(changes) or outdated or UNAPPLIED.exists()
     withheld = False
     if changed and not module.check_mode:
+        if pid:
+            proconsul_site.check_host_token(module)
         proconsul_change.run_detached(lambda: install(module, pid, outdated))
         withheld = bool(proconsul_change.plan(files))
 

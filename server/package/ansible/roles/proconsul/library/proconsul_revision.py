@@ -1,7 +1,5 @@
 #!/usr/bin/python
 """Records the revision of the site directory that the host is about to receive."""
-import os
-
 from ansible.module_utils import proconsul, proconsul_site
 from ansible.module_utils.basic import AnsibleModule
 
@@ -11,11 +9,8 @@ def main():
     if not module.check_mode:
         # A new host has neither the package's directory nor its user yet.
         proconsul.CONFIG_DIR.mkdir(mode=0o750, exist_ok=True)
-        draft = proconsul_site.REVISION_FILE.with_suffix(".new")
-        with draft.open("w", encoding="utf-8") as file:
-            print(module.params["revision"], file=file, flush=True)
-            os.fsync(file.fileno())
-        draft.replace(proconsul_site.REVISION_FILE)
+        text = module.params["revision"] + "\n"
+        proconsul.replace_file(proconsul_site.REVISION_FILE, text, "root", 0o644)
     module.exit_json(changed=True)
 
 

@@ -67,6 +67,8 @@ def plan(files):
     for pattern in OPTIONAL_FILES:
         wanted.update({path.name: None for path in CONFIG_DIR.glob(pattern)})
     wanted.update(files)
+    if proconsul_program.is_last_release():
+        wanted[proconsul.NEW_SETTINGS_FILE] = None
     return {name: text for name, text in wanted.items() if text != proconsul.read_file(name)}
 
 

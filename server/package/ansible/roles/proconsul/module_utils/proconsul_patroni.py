@@ -3,6 +3,9 @@ import json
 import os
 import re
 
+from ansible.module_utils import proconsul_site
+from ansible.module_utils.proconsul_system import read
+
 
 def debian_path(unit):
     """Returns the configuration that Debian's unit of this name reads, or None."""
@@ -38,6 +41,9 @@ def set_up(system, settings):
         directory = params["patroni_dir"].replace("SCOPE", scope)
         unit = params["patroni_unit"].replace("SCOPE", scope)
         path = os.path.join(directory, "patroni-%s.yml" % scope)
+        # A request could start an agent that is stopped.
+        if not system.module.check_mode:
+            proconsul_site.check_new_token(system.module, os.path.basename(path), text, read(path))
         system.write(path, text, unit, owner="postgres", mode=0o600)
         point_unit(system, unit, directory, shared)
         system.apply(unit, "reload")

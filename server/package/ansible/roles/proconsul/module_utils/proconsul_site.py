@@ -1,12 +1,13 @@
 """Lets the role's modules compare the site directory with the running site."""
 import contextlib
 import http.client
+import re
 import time
 
-from ansible.module_utils.proconsul import CONFIG_DIR
+from ansible.module_utils import proconsul
 
 # The revision of the site directory that this host has received. See site_revision.c.
-REVISION_FILE = CONFIG_DIR / "revision"
+REVISION_FILE = proconsul.CONFIG_DIR / "revision"
 # The first leader of a site rejects all tokens until it has stored the site key.
 REJECTION_STEADY_S = 3
 
@@ -58,3 +59,17 @@ def check_tokens(module, tokens):
             "tokens`, or the monitoring token with `proconsul site reissue`. If you have changed "
             "site_key, the servers need their server.hcl first." % ", ".join(sorted(rejected))
         )
+
+
+def check_new_token(module, name, text, present):
+    """Calls check_tokens if `text` gives the file `name` another token than its `present` content,
+    which may be None. The test at the start of the run may have found the servers down."""
+    token = re.search(r'"(site:.*)"', text)[1]
+    if token not in (present or ""):
+        check_tokens(module, {name: token.replace("\\/", "/")})
+
+
+def check_host_token(module):
+    """Calls check_new_token for the agent's own token. The agent must be running."""
+    name = "host.hcl"
+    check_new_token(module, name, module.params["files"][name], proconsul.read_file(name))

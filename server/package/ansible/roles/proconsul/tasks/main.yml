@@ -13,7 +13,7 @@
 
     - name: Install the package
       ansible.builtin.include_tasks: package.yml
-      when: proconsul_package | length > 0
+      when: proconsul_package | length > 0 and proconsul_facts.package != proconsul_site.package
 
     - name: Install the files that a reload can apply
       proconsul_files:

@@ -30,6 +30,7 @@
     reports: "{{ reports }}"
     serving: "{{ servers | length > 0 }}"
     hosts: "{{ ansible_play_batch }}"
+    package: "{{ proconsul_package }}"
     restore: "{{ proconsul_restore }}"
     command: "{{ proconsul_site_command }}"
   delegate_to: "{{ servers | first | default(inventory_hostname) }}"

@@ -1,0 +1,65 @@
+#!/usr/bin/python
+"""Reports whether the copy of the Debian package is older than the installed one. Fails if it is,
+and its program could not use this host's data or files. Changes nothing."""
+import pathlib
+import re
+import tempfile
+
+from ansible.module_utils import proconsul, proconsul_deb
+from ansible.module_utils.basic import AnsibleModule
+from ansible.module_utils.proconsul import CONFIG_DIR, NEW_SETTINGS_FILE
+
+# The highest feature level of each release. Earlier releases lack the lowest level of this one.
+LEVELS = {"0.7": 6, "0.8": 7}
+
+
+def feature_level():
+    """Returns the level that a server's data needs, or 0 if the host has no such data."""
+    data_dir = re.search(r'(?m)^data_dir\s*=\s*"(.*)"', proconsul.read_file("site.hcl"))[1]
+    path = pathlib.Path(data_dir, "format")
+    if not (CONFIG_DIR / "server.hcl").exists() or not path.exists():
+        return 0
+    return int(path.read_text("utf-8"))
+
+
+def check_level(module, version):
+    level = feature_level()
+    if level > LEVELS.get(".".join(version.split(".")[:2]), 0):
+        module.fail_json(
+            msg="Version %s cannot use this server's data, which has feature level %d. Set "
+            "proconsul_package to a newer package. See docs/how-to/upgrade.md." % (version, level)
+        )
+
+
+def check_files(module, version):
+    """An agent can start at any time after the installation, with the files that it has now."""
+    paths = sorted([*CONFIG_DIR.glob("*.hcl"), *CONFIG_DIR.glob("*.json")])
+    kept = [str(path) for path in paths if path.name != NEW_SETTINGS_FILE]
+    # Programs in /tmp may not be executable.
+    with tempfile.TemporaryDirectory(dir="/var/cache") as root:
+        module.run_command(["dpkg-deb", "--extract", proconsul_deb.COPY, root], check_rc=True)
+        status, output, errors = module.run_command(
+            [root + "/usr/bin/proconsul", "validate", *kept]
+        )
+    if status != 0:
+        module.fail_json(
+            msg="Version %s rejects this host's files: %s. Remove the setting, and deploy that "
+            "with the present package first." % (version, (output + errors).strip())
+        )
+
+
+def main():
+    module = AnsibleModule({}, supports_check_mode=True)
+    version = proconsul_deb.copy_version(module)
+    if not version:
+        module.fail_json(msg="proconsul_package is not a Debian package.")
+    installed = proconsul_deb.installed_version(module)
+    older = module.run_command(["dpkg", "--compare-versions", version, "lt", installed])[0] == 0
+    if older and (CONFIG_DIR / "site.hcl").exists():
+        check_level(module, version)
+        check_files(module, version)
+    module.exit_json(older=older)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,168 @@
+"""Tests that the Ansible role refuses a site directory that would harm the site, and that it can
+upgrade a site and go back. The hosts run real Patroni."""
+import json
+import re
+import shutil
+
+import pytest
+
+from harness import wait_for
+from harness.ansible import CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
+from harness.guides import guide
+from harness.releases import NEW_LEVEL, OLD_LEVEL, former
+from harness.site_files import tree
+
+pytestmark = pytest.mark.deep
+
+AGENT_AND_PATRONI = " -e 'proconsul_package= proconsul_dns=false proconsul_pgbouncer=false'"
+OLDER = " -e proconsul_site_dir=older"
+OUT_OF_DATE = "The site directory is out of date"
+
+
+def state_of_hosts(site):
+    return [tree(host.directory / "etc") for host in site.running], site.starts()
+
+
+def state(site):
+    return tree(site.path), tree(site.app.directory / "older"), state_of_hosts(site)
+
+
+def refusal(site, options):
+    """Returns the output of a run that must fail, and change nothing."""
+    before = state(site)
+    output = site.play(options, fails=True)
+    assert state(site) == before
+    return output
+
+
+def command(site, words):
+    """Runs a `site` command as the guide does, and returns Ansible's output."""
+    changes = {"/usr/share/proconsul/ansible": str(site.role), "revoke -unused": words}
+    done = site.attempt(guide("ansible", "command", **changes).strip() + " -vvv")
+    assert site.management not in done.stdout
+    assert done.returncode == 0, done.stdout[-3000:]
+    return done.stdout
+
+
+def use_package(path):
+    return " -e proconsul_package=%s" % path
+
+
+def versions(site):
+    """Returns the versions of the programs that the agents run."""
+    script = "/proc/$(systemctl show --value -p MainPID proconsul.service)/exe version"
+    return {re.search(r"Proconsul v(\S+)", host.run(script))[1] for host in site.running}
+
+
+def levels(site):
+    return {int(host.run("cat /var/lib/proconsul/format")) for host in site.of("server")}
+
+
+def test_upgrade_a_site_of_the_last_release_and_go_back():
+    with ManagedSite() as site:
+        old = site.site.dir + "/former.deb"
+        site.app.run(
+            f"""dpkg-deb -R proconsul_*.deb former
+            install -s {site.program(former())} former/usr/bin/proconsul
+            sed -i 's/^Version: .*/Version: 0.7.0/' former/DEBIAN/control
+            dpkg-deb -Znone -b former {old}"""
+        )
+        for host in site.running:
+            host.run("dpkg -i " + old)
+        site.create(CREATE)
+        site.write("local/servers.hcl", SERVERS + "feature_level_max = %d\n" % OLD_LEVEL)
+        for host in site.running:
+            site.install(host)
+        site.wait_servers()
+        with site.writing(pooled=False):
+            site.play()
+            assert versions(site) == {"0.8.0"} and levels(site) == {OLD_LEVEL}
+            assert all((host.config_dir / "since-0.8.hcl").exists() for host in site.running)
+
+            site.app.configure("own.hcl", "primary_asks_patroni = false\n")
+            assert "0.7.0 rejects this host's files" in refusal(site, use_package(old))
+            (site.app.config_dir / "own.hcl").unlink()
+            site.play(use_package(old))
+            assert versions(site) == {"0.7.0"}
+            assert not changed_hosts(site.play(FILES_ONLY))
+
+            (site.path / "local/servers.hcl").write_text(SERVERS)
+            site.play()
+            wait_for("the feature level", lambda: levels(site) == {NEW_LEVEL}, 120)
+            assert "which has feature level 7" in refusal(site, use_package(old))
+            for host in site.running:
+                assert "v0.8.0" in host.run("proconsul version")
+
+
+@pytest.fixture(name="site", scope="module")
+def create_site():
+    """Beside the site directory is the copy `older`, whose tokens have been replaced."""
+    with ManagedSite() as site:
+        site.describe()
+        shutil.copytree(site.path, site.app.directory / "older")
+        site.command("rotate tokens")
+        for host in site.of("db"):
+            host.run("dpkg -i /opt/proconsul_*.deb")
+        # An interrupted first run can leave a server that has no leader, and rejects all tokens.
+        first = site.of("server")[0]
+        shutil.copytree(site.files(first), first.directory / "files")
+        first.run("cd files\n" + guide("deploy", "install"))
+        site.play(AGENT_AND_PATRONI)
+        site.start_patroni()
+        yield site
+
+
+def test_an_older_copy_is_refused_until_it_is_restored_on_purpose(site):
+    with site.writing(pooled=False):
+        assert "Revoked" in command(site, "revoke -unused")
+        assert not json.loads((site.path / "secrets.json").read_text())["unused"]
+        output = refusal(site, AGENT_AND_PATRONI + OLDER)
+        assert OUT_OF_DATE in output
+        # A host that has no record does not hide those of the servers.
+        (site.app.config_dir / "revision").unlink()
+        assert OUT_OF_DATE in refusal(site, FILES_ONLY + OLDER + " --limit app-21")
+
+        restore = " -e proconsul_restore=" + re.search(r"site's revision (\S+)\.", output)[1]
+        before = state_of_hosts(site)
+        output = site.play(AGENT_AND_PATRONI + OLDER + restore, fails=True)
+        assert re.search(r"reject the tokens in .*db-11/patroni-patroni.yml", output)
+        assert state_of_hosts(site) == before
+        site.command("rotate -dir older tokens")
+        site.play(AGENT_AND_PATRONI + OLDER)
+        site.app.run("mv site superseded; mv older site; mv superseded older")
+        assert OUT_OF_DATE in refusal(site, FILES_ONLY + OLDER)
+
+
+def test_a_check_shows_an_edit_and_writes_nothing(site):
+    (site.path / "local/all.hcl").write_text('log_level = "debug"\n')
+    before = state(site)
+    assert "changed: /etc/proconsul.d/user-1-all.hcl" in site.play("--check" + FILES_ONLY)
+    assert state(site) == before
+    assert not list(site.home.rglob("secrets.json"))
+    (site.path / "local/all.hcl").unlink()
+
+
+def test_a_dead_server_stops_neither_a_limited_run_nor_its_removal(site):
+    site.command("add -server server-4=" + site.named["server-4"].address)
+    assert "app-21" in changed_hosts(site.play("--check --limit app-21" + FILES_ONLY))
+    assert "server-4: no longer in the site" in command(site, "remove server-4")
+    assert "server-4" not in (site.path / "inventory.ini").read_text()
+
+
+def test_a_site_whose_servers_are_down_is_guarded_and_repaired(site):
+    """The role can test Patroni's new token only after it has repaired the servers."""
+    victim = site.named["db-12"]
+    site.command("rotate tokens db-12")
+    accessor = (site.files(victim) / "token-ids").read_text().split()[1]
+    site.app.run("proconsul acl token delete -id " + accessor, site.management)
+    for host in site.of("server"):
+        host.run("systemctl stop patroni proconsul.socket proconsul.service")
+        (host.config_dir / "host.hcl").unlink()
+    assert OUT_OF_DATE in refusal(site, FILES_ONLY + OLDER)
+
+    (site.path / "local/all.hcl").write_text('log_level = "debug"\n')
+    before = tree(victim.directory / "etc/patroni")
+    assert "reject the tokens in patroni-patroni.yml" in site.play(AGENT_AND_PATRONI, fails=True)
+    assert tree(victim.directory / "etc/patroni") == before
+    site.wait_servers()
+    assert "debug" in (site.app.config_dir / "user-1-all.hcl").read_text()

@@ -10,7 +10,7 @@ from harness.deployment import PREFIX, Deployment, volume
 from harness.isolation import launch
 from harness.network import run
 from harness.patroni import require
-from harness.storage import REPLACED, UNUSABLE, flip
+from harness.storage import REPLACED, RESUMED, UNUSABLE, flip
 
 pytestmark = pytest.mark.deep
 
@@ -62,28 +62,28 @@ class Primary:
     def fill(self):
         run("fallocate", "-l", str(shutil.disk_usage(self.data_dir).free), self.volume + "/x")
 
-    def wait_repair(self, count):
+    def wait_repair(self, message, count):
         path = "/v1/operator/autopilot/health"
-        wait_log(self.agent, REPLACED, count)
+        wait_log(self.agent, message, count)
         require("three voters", lambda: self.server.get_json(path)["FailureTolerance"] == 1)
         self.check()
 
     def findings(self):
-        audit = self.server.get_json("/v1/operator/doctor?settle=0s", timeout=60)
-        return [one["Code"] for one in audit["Findings"]]
+        report = self.server.get_json("/v1/operator/doctor?settle=0s", timeout=60)
+        return [one["Code"] for one in report["Findings"]]
 
 
 def break_a_server(job):
     primary = Primary(job, 0)
     primary.survives(primary.damage_log)
-    primary.wait_repair(1)
+    primary.wait_repair(REPLACED, 1)
     primary.survives(lambda: primary.remount("ro"))
     wait_log(primary.agent, UNUSABLE, 2)
     primary.remount("rw")
-    primary.wait_repair(2)
+    primary.wait_repair(RESUMED, 1)
     primary.survives(primary.damage_log, primary.fill)
     primary.remount("size=400m")
-    primary.wait_repair(3)
+    primary.wait_repair(REPLACED, 2)
     primary.survives(primary.erase)
     return True
 

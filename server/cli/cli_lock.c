@@ -113,25 +113,34 @@ static uint64_t lock_wait_ms(const struct lock *lock)
     return left_ms < LOCK_WAIT_TAKE_MS ? left_ms : LOCK_WAIT_TAKE_MS;
 }
 
-/* Reads the lock's KV entry with a blocking query on `*index`, and updates `*index`. The caller
- * owns the result. Returns NULL if the key does not exist (`err` is empty) or the request fails
- * (`err` has a message). */
-static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg *err)
+/* Reads the lock's key, or with `all` every key below the prefix, with a blocking query on
+ * `*index`, and updates `*index`. The caller owns the list of entries. Returns NULL with a message
+ * in `err` if the request fails. */
+static json_t *lock_list(const struct lock *lock, bool all, uint64_t *index, struct errmsg *err)
 {
     struct cli_response response = {0};
     struct buffer target = {0};
-    json_t *entry = NULL;
 
     err->text[0] = 0;
     cli_put_key(&target, lock->prefix);
-    buffer_printf(&target, "/.lock?consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms", *index,
+    buffer_append_text(&target, all ? "/?recurse=&" : "/.lock?");
+    buffer_printf(&target, "consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms", *index,
                   lock_wait_ms(lock));
     json_t *list = cli_read(lock->call, &target, LOCK_SILENCE_S, &response, err);
 
     if (list != NULL) {
         *index = response.index;
-        entry = json_incref(json_array_get(list, 0));
     }
+    return list;
+}
+
+/* Like lock_list(), but returns the entry of the lock's key. Returns NULL with an empty `err` if
+ * the key does not exist. */
+static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg *err)
+{
+    json_t *list = lock_list(lock, false, index, err);
+    json_t *entry = json_incref(json_array_get(list, 0));
+
     json_decref(list);
     return entry;
 }
@@ -404,6 +413,22 @@ static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
 
 /* --- running the command --- */
 
+/* Returns true if the `entries` from lock_list() show that this command holds the lock. A semaphore
+ * goes on listing a holder whose session has ended, so the contender key must be locked too. */
+static bool lock_is_held(const struct lock *lock, const json_t *entries)
+{
+    bool locked = false;
+    bool listed = lock->limit == 1;
+
+    for (size_t i = 0; i < json_array_size(entries); i++) {
+        const json_t *entry = json_array_get(entries, i);
+
+        locked = locked || lock_is_ours(lock, entry);
+        listed = listed || semaphore_is_ours(lock, entry);
+    }
+    return locked && listed;
+}
+
 /* Monitors the lock from a helper process. Returns when the lock is lost or more than
  * -monitor-retry consecutive queries have failed. The helper then exits, which makes the parent
  * terminate the child command. */
@@ -416,17 +441,16 @@ static void lock_watch(void *context)
 
     while (failures <= retries) {
         struct errmsg err = {""};
-        json_t *entry = lock_read(lock, &index, &err);
+        json_t *entries = lock_list(lock, lock->limit > 1, &index, &err);
 
-        if (entry == NULL && err.text[0] != 0) {
+        if (entries == NULL) {
             failures++;
             (void)sleep(1);
             continue;
         }
-        const bool ours =
-            lock->limit > 1 ? semaphore_is_ours(lock, entry) : lock_is_ours(lock, entry);
+        const bool ours = lock_is_held(lock, entries);
 
-        json_decref(entry);
+        json_decref(entries);
         failures = 0;
         if (!ours) {
             return;

@@ -535,3 +535,42 @@ def test_a_token_expires(cluster):
         == b"ACL not found",
         90,
     )
+
+
+def test_a_misspelled_resource_grants_nothing(cluster):
+    server = cluster.servers[0]
+    token = grant(server, 'key_prefx "" { policy = "write" }')
+    assert status(server, "/v1/kv/a", token, "PUT") == 403
+
+
+def test_the_web_uis_policy_can_read_but_not_write(cluster):
+    server = cluster.servers[0]
+    token = grant(server, blocks("how-to/web-ui.md")["read-only.hcl"])
+    server.store("shown", "1")
+    for path in ("kv/shown", "operator/status", "operator/journal", "operator/doctor?quick"):
+        code, headers, _ = server.request("GET", "/v1/" + path, token=token)
+        assert code == 200 and "X-Consul-Results-Filtered-By-ACLs" not in headers, path
+    for path in ("kv/shown", "session/create", "operator/autopilot/configuration"):
+        assert status(server, "/v1/" + path, token, "PUT", "{}") == 403, path
+
+
+@pytest.mark.deep
+def test_a_server_that_is_cut_off_learns_of_a_revocation_when_it_returns():
+    with Site(3, PATIENT, acl=True, namespaces=True) as site:
+        leader = site.wait_leader()
+        alone = site.others(leader)[0]
+        token = grant(leader, 'key "a" { policy = "write" }')
+        leader.store("a", "1")
+        site.wait_equal()
+        wait_for(
+            "its own data",
+            lambda: alone.log().count("so it relays") == alone.log().count("own data again"),
+        )
+        for server in site.others(alone):
+            server.host.block(alone.host)
+        revoke(leader, token)
+        wait_for("the loss of the leader", lambda: not alone.leader())
+        assert status(alone, "/v1/kv/a?stale", token) == 200
+        assert status(alone, "/v1/kv/a", token, "PUT") == 500
+        site.heal()
+        wait_for("the revocation", lambda: status(alone, "/v1/kv/a?stale", token) == 403)

@@ -368,3 +368,53 @@ def test_gossip_connections_leave_from_bind_addr(cluster, agent):
         connection.close()
         join.join()
     assert source == agent.address
+
+
+@pytest.mark.deep
+def test_events_and_registrations_need_no_leader():
+    with Site(2, {"performance": {"rpc_hold_timeout": "1s"}}) as site:
+        server, other = site.servers
+        client = site.start_agent()
+        site.wait_members()
+        other.kill()
+        wait_for("no leader", lambda: not server.leader())
+        for sender, receiver in ((client, server), (server, client)):
+            sender.call("PUT", "/v1/event/fire/" + sender.name)
+            wait_for("the event", lambda: receiver.get_json("/v1/event/list?name=" + sender.name))
+            sender.call("PUT", "/v1/agent/service/register", {"Name": "late"})
+        other.start()
+        wait_for("the catalog", lambda: len(server.get_json("/v1/catalog/service/late")) == 2)
+
+
+@pytest.mark.deep
+def test_only_a_ttl_check_keeps_its_status_if_its_node_has_failed_meanwhile():
+    """The listener never responds, so the HTTP check gets no result."""
+    with Site(1) as site, socket.create_server(("127.0.0.1", 0)) as listener:
+        server, client = site.servers[0], site.start_agent()
+        site.wait_members()
+        url = "http://%s:%d/" % listener.getsockname()
+        checks = {"ttl": {"TTL": "1h"}, "http": {"HTTP": url, "Interval": "1h", "Timeout": "1h"}}
+        for name, check in checks.items():
+            service = {"Name": name, "Check": check | {"Status": "passing"}}
+            client.call("PUT", "/v1/agent/service/register", service)
+        client.call("PUT", "/v1/agent/check/pass/service:ttl")
+
+        def named():
+            return {name for name in checks if server.addresses(name + ".service.consul")}
+
+        wait_for("both names", lambda: named() == {"ttl", "http"})
+        client.stop()
+        wait_for("the failure", lambda: not named(), 120)
+        client.start()
+        site.wait_members()
+        assert named() == {"ttl"}
+
+
+def test_start_join_is_repeated_until_it_succeeds():
+    with Site(1) as site:
+        server = site.servers[0]
+        server.stop()
+        client = site.start_agent({"retry_join": None, "start_join": [server.address]})
+        wait_for("the failure", lambda: "cannot join" in client.log())
+        server.start()
+        client.store("joined", "1")

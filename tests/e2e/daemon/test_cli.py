@@ -99,7 +99,8 @@ def test_an_unknown_append_filename_field_saves_nothing(server, tmp_path):
 
 def test_an_interrupted_save_leaves_no_file(tmp_path):
     """The command streams the snapshot to a file, so that it need not fit into memory. An interrupt
-    must remove that file."""
+    must remove that file, and keep an earlier snapshot of the same name."""
+    (tmp_path / "b.tgz").write_text("earlier")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = "127.0.0.1:%d" % listener.getsockname()[1]
         command = [BINARY, "snapshot", "save", "-http-addr", address, "b.tgz"]
@@ -108,13 +109,13 @@ def test_an_interrupted_save_leaves_no_file(tmp_path):
             peer.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n" + bytes(1000))
             wait_for(
                 "the first bytes",
-                lambda: [name.stat().st_size for name in tmp_path.iterdir()] == [1000],
+                lambda: 1000 in [name.stat().st_size for name in tmp_path.iterdir()],
                 60,
             )
             process.send_signal(signal.SIGINT)
             process.wait_exit(-signal.SIGINT)
             peer.close()
-    assert os.listdir(tmp_path) == []
+    assert os.listdir(tmp_path) == ["b.tgz"] and (tmp_path / "b.tgz").read_text() == "earlier"
 
 
 def test_inspect_without_flags_prints_as_consul_1_8(server, directory):
@@ -384,3 +385,15 @@ def test_a_semaphore_keeps_its_holders_when_they_cannot_be_listed(server, tmp_pa
     assert "Lock acquisition failed" in result.stderr
     assert not (tmp_path / "ran").exists()
     assert len(json.loads(result.stdout)["Holders"]) == 1
+
+
+def test_invalid_base64_is_not_written(server, tmp_path):
+    assert run(server, tmp_path, "kv", "put", "-base64", "encoded", "not base64!").returncode == 1
+    assert server.get_json("/v1/kv/encoded") is None
+
+
+def test_snapshots_and_private_keys_are_readable_only_by_their_owner(server, tmp_path):
+    for command in ("snapshot save b.snap", "tls ca create", "tls cert create -server"):
+        assert run(server, tmp_path, *command.split()).returncode == 0
+    secret = [tmp_path / "b.snap", *tmp_path.glob("*-key.pem")]
+    assert [path.stat().st_mode & 0o777 for path in secret] == [0o600] * 3

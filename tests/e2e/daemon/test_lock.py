@@ -1,4 +1,4 @@
-"""Tests that `proconsul lock` stops its job when it loses contact, and only then."""
+"""Tests that `proconsul lock` stops its job when it loses the lock or contact, and only then."""
 import contextlib
 import os
 import pathlib
@@ -13,14 +13,48 @@ TTL_S = 15
 
 
 @contextlib.contextmanager
-def running_job(host, directory):
-    """Yields the command's process once its job runs. The job creates `stopped` on SIGTERM."""
-    job = "trap 'touch stopped; exit' TERM; touch started; while sleep 0.1; do :; done"
-    command = [BINARY, "lock", "-http-addr", "%s:%d" % (host.address, HTTP_PORT), "job", job]
+def running_job(host, directory, holders=1, then="exit"):
+    """Yields the command's process once its job runs. On SIGTERM, the job creates `stopped` and
+    runs `then`."""
+    job = "trap 'touch stopped; %s' TERM; touch started; while sleep 0.1; do :; done" % then
+    address = "%s:%d" % (host.address, HTTP_PORT)
+    command = [BINARY, "lock", "-http-addr", address, "-n", str(holders), "job", job]
     with Process("lock", command, str(directory / "log"), cwd=directory) as process:
         process.expect_exit(0)
         wait_for("the job", (directory / "started").exists, 60)
         yield process
+
+
+def destroy_the_session(server):
+    (session,) = server.get_json("/v1/session/list")
+    server.call("PUT", "/v1/session/destroy/" + session["ID"])
+
+
+def delete_the_key(server):
+    server.call("DELETE", "/v1/kv/job/.lock")
+
+
+@pytest.mark.parametrize("holders", [1, 2])
+@pytest.mark.parametrize("lose", [destroy_the_session, delete_the_key])
+def test_the_job_is_stopped_when_the_lock_is_lost(tmp_path, lose, holders):
+    """Regression test: the holder of a semaphore ran on for a TTL after the end of its session."""
+    with Site(size=1) as site:
+        site.wait_members()
+        with running_job(site.servers[0], tmp_path, holders) as process:
+            lose(site.servers[0])
+            process.wait_exit(0, 60)
+            assert (tmp_path / "stopped").exists()
+            assert "Lock lost" in process.log() and "not renewed" not in process.log()
+
+
+@pytest.mark.deep
+def test_a_job_that_ignores_sigterm_is_killed(tmp_path):
+    with Site(size=1) as site:
+        site.wait_members()
+        with running_job(site.servers[0], tmp_path, then=":") as process:
+            destroy_the_session(site.servers[0])
+            process.wait_exit(0, 60)
+            assert (tmp_path / "stopped").exists() and "signal: killed" in process.log()
 
 
 def test_the_job_is_stopped_when_renewals_hang(tmp_path):

@@ -421,3 +421,28 @@ def test_debug_collects_an_archive(server):
         assert {"cluster.json", "metrics.json", "consul.log"} <= set(
             map(os.path.basename, archive.getnames())
         )
+
+
+@pytest.mark.deep
+def test_a_syslog_daemon_that_hangs_stops_no_request(tmp_path):
+    def manage(server):
+        script = 'mount --bind /dev/null $0/null; mount --rbind $0 /dev; exec "$@"'
+        server.wrapper = ["unshare", "--mount", "sh", "-ec", script, tmp_path]
+
+    (tmp_path / "null").touch()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log:
+        log.bind(str(tmp_path / "log"))
+        with Site(1, {"enable_syslog": True}, prepare=manage) as site:
+            server = site.servers[0]
+            for number in range(700):  # Linux queues at most 512 datagrams by default.
+                server.call("PUT", "/v1/agent/service/register", {"Name": "web-%d" % number})
+            wait_for("the last line", lambda: "web-699" in server.log())
+
+
+def test_a_running_handler_gets_sigterm_when_the_agent_stops(tmp_path):
+    job = "cd $0; trap 'touch stopped; exit' TERM; touch started; while sleep 0.1; do :; done"
+    watch = {"type": "nodes", "args": ["sh", "-c", job, str(tmp_path)]}
+    with Site(1, {"watches": [watch]}) as site:
+        wait_for("the handler", (tmp_path / "started").exists)
+        site.servers[0].stop()
+        wait_for("its end", (tmp_path / "stopped").exists)

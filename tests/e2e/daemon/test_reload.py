@@ -359,3 +359,19 @@ def test_verify_incoming_closes_open_https_connections(server):
     with concurrent.futures.ThreadPoolExecutor() as other_thread, pytest.raises(OSError):
         other_thread.submit(leader, without).result()
     assert reload(server, {"verify_incoming_https": True})[0] == 200 and leader(certified)
+
+
+def test_a_reload_with_an_invalid_definition_changes_nothing():
+    with Site(1, {"services": [{"name": "old"}], "node_meta": {"rack": "old"}}) as site:
+        server = site.servers[0]
+        site.extra |= {
+            "services": [{"name": "new"}],
+            "node_meta": {"rack": "new"},
+            "dns_config": {"node_ttl": "7s"},
+            "checks": [{"name": "orphan", "ttl": "1s", "service_id": "nowhere"}],
+        }
+        site.wait_members()
+        assert server.reload()[0] == 500
+        assert list(server.get_json("/v1/agent/services")) == ["old"]
+        assert server.get_json("/v1/agent/self")["Meta"]["rack"] == "old"
+        assert server.query(server.name + ".node.consul").answer[0].ttl == 0

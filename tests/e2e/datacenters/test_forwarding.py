@@ -447,3 +447,9 @@ def test_a_local_token_is_not_forwarded():
                     403 if local else 200
                 )
                 expect([one], "guarded.service.dc2", "NXDOMAIN" if local else ["10.2.0.1"])
+        for local, secret in secrets.items():
+            service = {"Service": "guarded", "Failover": {"Datacenters": ["dc2"]}}
+            query = {"Name": "local-%d" % local, "Token": secret, "Service": service}
+            here.call("POST", "/v1/query", query)
+            found = here.get_json("/v1/query/%s/execute" % query["Name"])["Nodes"]
+            assert len(found) == (0 if local else 1)

@@ -231,3 +231,36 @@ def test_script_checks_work_as_installed_or_with_the_documented_override(machine
         define({name: script})
         override(machine, "proconsul.service", BLOCKS[name])
         assert passing_checks(machine) == {name}
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("signal, end", [("KILL", "killed KILL"), ("STOP", "ABRT")])
+def test_an_agent_that_crashes_or_hangs_is_restarted(machine, signal, end, monkeypatch):
+    monkeypatch.setattr(systemd, "FAILURES", failures := [])
+    machine.shell(BLOCKS["start"])
+    machine.shell("systemctl kill -s %s proconsul.service" % signal)
+    wait_for("the restart", lambda: show(machine, "NRestarts") == "1", 180)
+    wait_for("a write", lambda: machine.shell("proconsul kv put a b", check=False).returncode == 0)
+    machine.power_off()
+    assert len(failures) == 1 and end in failures[0]
+
+
+@pytest.mark.deep
+def test_the_next_client_starts_a_stopped_agent(machine):
+    machine.shell(BLOCKS["start"] + "systemctl stop proconsul.service")
+    assert show(machine, "ActiveState") == "inactive"
+    machine.shell("proconsul members")
+
+
+@pytest.mark.deep
+def test_the_documented_settings_give_a_group_the_unix_socket(machine):
+    page = blocks("reference/configuration.md")
+    override(machine, "proconsul.service", page["socket-override"])
+    configure(machine, page["socket.hcl"])
+    machine.shell("systemctl start proconsul")
+    command = " proconsul members -http-addr unix:///run/consul/http.sock"
+    machine.shell("setpriv --reuid postgres --regid postgres --clear-groups" + command)
+    denied = machine.shell(
+        "setpriv --reuid nobody --regid nogroup --clear-groups" + command, check=False
+    )
+    assert "permission denied" in denied.stdout.lower()

@@ -6,6 +6,8 @@ import os
 import shutil
 import threading
 
+import pytest
+
 from harness import PATIENT, SERVER_PORT, Site, wait_for
 from harness.raft import raft_stat
 from linearizable import check
@@ -194,3 +196,69 @@ def test_an_invalid_peers_json_is_refused():
         server.start()
         cluster.wait_leader()
         assert server.get_json("/v1/kv/k")[0]["Value"] == "dg=="
+
+
+@pytest.mark.deep
+def test_a_server_that_is_reverted_to_an_older_disk_catches_up(tmp_path):
+    """The leader stays, and so remembers that this server has stored more."""
+    with Site(3, GROWING | PATIENT) as cluster:
+        leader = cluster.wait_leader()
+        reverted, other = cluster.others(leader)
+        wait_voters(cluster, cluster.servers)
+        reverted.kill()
+        shutil.copytree(reverted.data_dir, tmp_path / "disk")
+        reverted.start()
+        for number in range(20):
+            leader.store("key/%d" % number, "v")
+        cluster.wait_equal()
+        reverted.kill()
+        shutil.rmtree(reverted.data_dir)
+        shutil.copytree(tmp_path / "disk", reverted.data_dir)
+        reverted.start()
+        wait_for(
+            "its own data",
+            lambda: "the state is rebuilt" in reverted.log().rpartition("---- started")[2],
+        )
+        wait_voters(cluster, cluster.servers)
+        other.kill()
+        leader.store("key/last", "v")
+        assert len(reverted.get_json("/v1/kv/key/?keys")) == 21
+
+
+@pytest.mark.deep
+def test_a_running_server_is_added_back_after_its_removal():
+    with Site(3, GROWING | PATIENT) as cluster:
+        leader = cluster.wait_leader()
+        running = cluster.others(leader)[0]
+        for command in (
+            ["operator", "raft", "remove-peer", "-id", running.node_id()],
+            ["force-leave", running.name],
+        ):
+            wait_voters(cluster, cluster.servers)
+            assert leader.cli(*command).returncode == 0
+            wait_voters(cluster, cluster.servers)
+            cluster.wait_members()
+
+
+@pytest.mark.deep
+def test_leave_on_terminate_removes_a_server():
+    with Site(3, GROWING | PATIENT | {"leave_on_terminate": True}) as cluster:
+        wait_voters(cluster, cluster.servers)
+        stopped = cluster.others(cluster.wait_leader())[0]
+        stopped.stop()
+        wait_voters(cluster, cluster.others(stopped))
+
+
+def test_peers_json_is_refused_by_a_server_without_a_log():
+    with Site(1) as cluster:
+        server = cluster.servers[0]
+        server.kill()
+        for name in ("raft", "snapshots"):
+            shutil.rmtree(os.path.join(server.data_dir, name), ignore_errors=True)
+        os.mkdir(os.path.join(server.data_dir, "raft"))
+        peer = {"id": server.node_id(), "address": "%s:%d" % (server.address, SERVER_PORT)}
+        with open(os.path.join(server.data_dir, "raft/peers.json"), "w", encoding="utf-8") as file:
+            json.dump([peer], file)
+        server.start()
+        server.process.wait_exit(1)
+        assert "peers.json" in server.log().rpartition("---- started")[2]

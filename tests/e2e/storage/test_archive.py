@@ -8,10 +8,12 @@ import json
 import os
 import tarfile
 import threading
+import time
 
 import pytest
 
-from harness import Site, wait_for
+from harness import PATIENT, Site, wait_for
+from harness.catalog import register
 from harness.raft import raft_stat
 from harness.storage import slow_syncs
 
@@ -208,3 +210,63 @@ def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
             follower.process.wait_exit(1)
         else:
             assert b"another restore has started" in body
+
+
+@pytest.mark.deep
+def test_readers_see_the_old_or_the_new_data_during_a_restore():
+    def write_all(value):
+        for number in range(KEYS):
+            server.store("k/%d" % number, value * 20000)
+
+    def values(reader, query):
+        entries = reader.get_json("/v1/kv/k/?recurse" + query, timeout=120)
+        assert len(entries) == KEYS
+        return {base64.b64decode(entry["Value"])[:1] for entry in entries}
+
+    with Site(3, PATIENT) as cluster:
+        server = cluster.wait_leader()
+        register(server, "db", "192.0.2.1", "pg")
+        write_all("a")
+        archive = server.request("GET", "/v1/snapshot")[2]
+        write_all("b")
+        wait_for(
+            "all servers", lambda: all(values(one, "&stale") == {b"b"} for one in cluster.servers)
+        )
+        with slow_syncs(server.process.pid, 0.2):
+            restoring, result = background(
+                lambda: server.request("PUT", "/v1/snapshot", archive, 240)
+            )
+            while restoring.is_alive():
+                for reader in cluster.servers:
+                    assert reader.addresses("pg.service.consul") == ["192.0.2.1"]
+                    for query in ("&stale", ""):
+                        assert values(reader, query) in ({b"a"}, {b"b"})
+        assert result[0][0] == 200 and values(server, "") == {b"a"}
+
+
+@pytest.mark.deep
+def test_a_restored_session_starts_with_its_full_ttl():
+    """The session has ended before the restore, so no timer of its own is left."""
+    with Site(1, {"session_ttl_min": "1s"}) as cluster:
+        server = cluster.servers[0]
+        cluster.wait_members()
+        session = server.create_session(TTL="4s")
+        archive = server.request("GET", "/v1/snapshot")[2]
+        wait_for("the expiry", lambda: not server.get_json("/v1/session/info/" + session))
+        began = time.monotonic()
+        assert server.request("PUT", "/v1/snapshot", archive)[0] == 200
+        wait_for("the second expiry", lambda: not server.get_json("/v1/session/info/" + session))
+        assert time.monotonic() - began >= 8
+
+
+@pytest.mark.deep
+def test_a_stale_snapshot_is_saved_without_a_leader():
+    with Site(2, {"performance": {"rpc_hold_timeout": "1s"}}) as cluster:
+        server, other = cluster.servers
+        server.store("k", "v")
+        wait_for("the state", lambda: "the state is rebuilt" in server.log())
+        other.kill()
+        wait_for("no leader", lambda: not server.leader())
+        assert server.cli("snapshot", "save", "a.snap").returncode == 1
+        assert server.cli("snapshot", "save", "-stale", "a.snap").returncode == 0
+        assert '"dg=="' in server.cli("snapshot", "decode", "a.snap").stdout

@@ -375,3 +375,17 @@ def test_an_intermediate_ca_in_a_subdirectory_and_rsa_key_encipherment_work(ours
                     until=b"\r\n\r\n",
                 )
             ) == (files is good)
+
+
+def test_old_protocols_and_cbc_suites_are_refused_by_default(ours):
+    def connects(*options):
+        command = ["openssl", "s_client", "-connect", cluster.servers[0].address + ":8501"]
+        return run_program([*command, *options], stdin=subprocess.DEVNULL).returncode == 0
+
+    cbc = ("-tls1_2", "-cipher", "ECDHE-ECDSA-AES128-SHA")
+    old = ("-tls1_1", "-cipher", "ECDHE-ECDSA-AES128-SHA:@SECLEVEL=0")
+    with Site(1, ours.files("server") | HTTPS) as cluster:
+        assert connects("-tls1_2") and not connects(*cbc)
+        cluster.extra["tls_cipher_suites"] = "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA"
+        assert cluster.servers[0].reload()[0] == 200
+        assert connects(*cbc) and not connects(*old)

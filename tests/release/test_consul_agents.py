@@ -1,11 +1,14 @@
-"""Tests real Consul agents that answer DNS from their cache, against Proconsul's servers. From
-Consul 1.10 on, such an agent subscribes over gRPC."""
+"""Tests real Consul agents and Consul's command line against Proconsul's servers. The agents
+answer DNS from their cache. From Consul 1.10 on, such an agent subscribes over gRPC."""
+import json
+import os
 import re
 
 import pytest
 
-from harness import CONSUL, Site, run_program, wait_for
+from harness import BINARY, CONSUL, PATIENT, Site, acl, run_program, wait_for
 from harness.peers import needs_consul
+from harness.tls import GOSSIP_KEY
 
 pytestmark = needs_consul
 NAME = "primary.pg.service.consul"
@@ -16,12 +19,216 @@ def promote(server, address):
     wait_for("the write", lambda: server.call("PUT", "/v1/catalog/register", body, timeout=3))
 
 
+def is_at_least(*release):
+    version = re.search(r"v(\d+)\.(\d+)", run_program([CONSUL, "version"]).stdout)
+    return tuple(map(int, version.groups())) >= release
+
+
 def start_consul_agent(site):
-    agent = site.add_agent({"dns_config": {"use_cache": True}})
+    agent = site.add_agent({"dns_config": {"use_cache": True}, "consul_agent_cidrs": None})
+    if site.token:
+        agent.extra |= acl.settings({"agent": site.token})
     agent.binary = CONSUL
     agent.start()
     site.wait_members()
     return agent
+
+
+def run(agent, *command):
+    """Runs a command that uses the agent."""
+    env = {
+        "CONSUL_HTTP_ADDR": "%s:%d" % agent.endpoint(),
+        "CONSUL_HTTP_TOKEN": agent.site.token or "",
+    }
+    return run_program(command, env=os.environ | env, cwd=agent.site.dir)
+
+
+def consul(agent, line):
+    """Runs a command of Consul, which must succeed. Returns its output."""
+    done = run(agent, CONSUL, *line.split())
+    assert done.returncode == 0, (line, done.stdout, done.stderr)
+    return done.stdout
+
+
+@pytest.fixture(name="agent", scope="module")
+def start_site():
+    settings = PATIENT | {"encrypt": GOSSIP_KEY, "consul_agent_cidrs": ["127.0.0.0/8"]}
+    with Site(3, settings, acl=True) as site:
+        yield start_consul_agent(site)
+
+
+def test_an_agent_uses_keys_transactions_and_sessions(agent):
+    session = agent.create_session(TTL="60s")
+    consul(agent, "kv put -acquire -session %s app/lock held" % session)
+    assert agent.call("PUT", "/v1/session/renew/" + session)[0]["ID"] == session
+    operations = [
+        {"KV": {"Verb": "check-session", "Key": "app/lock", "Session": session}},
+        {"KV": {"Verb": "set", "Key": "app/value", "Value": "MQ=="}},
+    ]
+    assert len(agent.call("PUT", "/v1/txn", operations)["Results"]) == 2
+    agent.call("PUT", "/v1/session/destroy/" + session)
+    assert agent.request("PUT", "/v1/txn", operations)[0] == 409
+    assert consul(agent, "kv get -recurse app/").split() == ["app/lock:held", "app/value:1"]
+
+
+def test_an_agent_uses_the_catalog_health_coordinates_and_queries(agent):
+    consul(agent, "services register -name web -port 80")
+    wait_for("the service", lambda: agent.get_json("/v1/health/service/web?passing"))
+    assert "web" in consul(agent, "catalog services")
+    assert agent.name in consul(agent, "catalog nodes -service web")
+    query = {"Name": "www", "Token": agent.site.token, "Service": {"Service": "web"}}
+    agent.call("POST", "/v1/query", query)
+    assert agent.addresses("www.query.consul") == [agent.address]
+    server = agent.site.servers[0]
+    wait_for(
+        "both coordinates",
+        lambda: "rtt:" in run(agent, CONSUL, "rtt", server.name, agent.name).stdout,
+        120,
+    )
+
+
+def test_events_pass_between_consuls_agents_and_the_servers(agent):
+    server = agent.site.servers[0]
+    for sender, receiver in ((agent, server), (server, agent)):
+        consul(sender, "event -name %s" % sender.name)
+        wait_for("the event", lambda: receiver.get_json("/v1/event/list?name=" + sender.name))
+
+
+def test_an_agent_manages_tokens_policies_and_roles(agent):
+    def create(line):
+        return json.loads(consul(agent, "acl %s -format json" % line))
+
+    policy = create('policy create -name reader -rules operator="read"')
+    role = create("role create -name readers -policy-name reader")
+    token = create("token create -role-name readers")
+    path = "/v1/operator/raft/configuration"
+    assert agent.request("GET", path, token=token["SecretID"])[0] == 200
+    consul(agent, 'acl policy update -id %s -rules operator="deny"' % policy["ID"])
+    assert agent.request("GET", path, token=token["SecretID"])[0] == 403
+    for kind, name in (
+        ("token", token["AccessorID"]),
+        ("role", role["ID"]),
+        ("policy", policy["ID"]),
+    ):
+        assert name in consul(agent, "acl %s read -id %s" % (kind, name))
+        assert name in consul(agent, "acl %s list" % kind)
+        consul(agent, "acl %s delete -id %s" % (kind, name))
+        assert name not in consul(agent, "acl %s list" % kind)
+
+
+def test_an_agent_takes_part_in_a_rotation_of_the_gossip_key(agent):
+    """A client agent of Consul 1.8.7 refuses these requests itself."""
+    host = agent if is_at_least(1, 16) else agent.site.servers[0]
+    new = consul(host, "keygen").strip()
+    for option in ("-install=" + new, "-use=" + new, "-remove=" + GOSSIP_KEY):
+        wait_for(option, lambda: run(host, CONSUL, "keyring", option).returncode == 0)
+    assert set(re.findall(r"(\S+) \[4/4\]", consul(host, "keyring -list"))) == {new}
+
+
+def test_an_agent_saves_and_restores_a_snapshot(agent):
+    consul(agent, "kv put saved before")
+    consul(agent, "snapshot save backup.snap")
+    consul(agent, "kv put saved after")
+    consul(agent, "snapshot restore backup.snap")
+    assert consul(agent, "kv get saved") == "before\n"
+
+
+def test_an_agent_gets_errors_or_empty_lists_for_unsupported_features(agent):
+    for line in (
+        "intention create a b",
+        "acl auth-method read -name a",
+        "config read -kind service-defaults -name a",
+    ):
+        assert run(agent, CONSUL, *line.split()).returncode != 0, line
+    assert agent.get_json("/v1/connect/intentions") == agent.get_json("/v1/acl/auth-methods") == []
+
+
+@pytest.mark.parametrize(
+    "programs", [(CONSUL, BINARY), (BINARY, CONSUL)], ids=["consul", "proconsul"]
+)
+@pytest.mark.parametrize("holders", [1, 2])
+def test_both_lock_commands_respect_each_others_locks(agent, programs, holders):
+    """Each command runs the next one while it holds the lock. The last one is one too many."""
+    holder, contender = programs
+    lock = ["lock", "-shell=false", "-timeout=1s", "-n=%d" % holders, "job-%d" % holders]
+    for depth, output in ((holders - 1, "ran\n"), (holders, "")):
+        done = run(agent, *[holder, *lock] * depth, contender, *lock, "echo", "ran")
+        assert done.stdout == output, done.stderr
+    assert "timeout during lock acquisition" in done.stderr
+
+
+def test_an_agent_uses_the_raft_and_autopilot_operations():
+    with Site(5, PATIENT, acl=True) as site:
+        agent, leader = start_consul_agent(site), site.wait_leader()
+        peers = consul(agent, "operator raft list-peers")
+        assert re.search(leader.name + " .* leader ", peers) and peers.count(" follower ") == 4
+        consul(agent, "operator autopilot set-config -max-trailing-logs=777")
+        assert "MaxTrailingLogs = 777" in consul(agent, "operator autopilot get-config")
+        wait_for("health", lambda: agent.get_json("/v1/operator/autopilot/health")["Healthy"])
+        first, second = site.others(leader)[:2]
+        for dead, option in (
+            (first, "-id=" + first.node_id()),
+            (second, "-address=%s:8300" % second.address),
+        ):
+            dead.kill()
+            wait_for(
+                "the failure", lambda: re.search(dead.name + " .* failed", consul(agent, "members"))
+            )
+            consul(agent, "operator raft remove-peer " + option)
+            assert dead.name not in consul(agent, "operator raft list-peers")
+
+
+def cut_off_each_server(site):
+    """Yields a server of the majority while each server in turn is cut off from the others. The
+    agent's own server is therefore among them."""
+    for alone in site.servers:
+        for server in site.others(alone):
+            alone.host.block(server.host)
+            server.host.block(alone.host)
+        yield site.others(alone)[0]
+        site.heal()
+        site.wait_equal()
+
+
+def test_an_agent_that_is_refused_writes_through_another_server():
+    with Site(3, namespaces=True) as site:
+        agent = start_consul_agent(site)
+        for _ in cut_off_each_server(site):
+            agent.store("written", "1", 120)
+
+
+def test_a_subscriber_leaves_a_server_that_has_lost_the_leader():
+    def is_named(address):
+        found = agent.addresses(NAME, 60)
+        assert found, "the agent has dropped its data"
+        return found == [address]
+
+    if not is_at_least(1, 10):
+        pytest.skip("because only Consul 1.10 and later subscribe")
+    with Site(3, namespaces=True) as site:
+        agent = start_consul_agent(site)
+        promote(site.servers[0], "192.0.2.9")
+        site.wait_equal()
+        wait_for("the name", lambda: agent.addresses(NAME, 60))
+        for number, server in enumerate(cut_off_each_server(site)):
+            address = "192.0.2.%d" % (10 + number)
+            promote(server, address)
+            wait_for("the new primary", lambda: is_named(address), 120)
+
+
+def test_an_agent_that_stops_normally_keeps_patronis_kind_of_session():
+    with Site(1) as site:
+        server, agent = site.servers[0], start_consul_agent(site)
+        consul(agent, "services register -name web")
+        wait_for("the name", lambda: server.addresses("web.service.consul"))
+        kept = agent.create_session(TTL="600s", Checks=[])
+        agent.create_session(TTL="600s")
+        agent.stop()
+        wait_for("the name to go", lambda: not server.addresses("web.service.consul"))
+        wait_for(
+            "one session",
+            lambda: [one["ID"] for one in server.get_json("/v1/session/list")] == [kept],
+        )
 
 
 def test_every_connection_of_an_agent_is_encrypted():
@@ -37,8 +244,7 @@ def test_every_connection_of_an_agent_is_encrypted():
 
 
 def test_an_agent_transfers_the_leadership():
-    version = re.search(r"v(\d+)\.(\d+)", run_program([CONSUL, "version"]).stdout)
-    if tuple(map(int, version.groups())) < (1, 15):
+    if not is_at_least(1, 15):
         pytest.skip("because only Consul 1.15 and later have transfer-leader")
     with Site(3, acl=True) as site:
         agent, leader = start_consul_agent(site), site.wait_leader()

@@ -312,3 +312,45 @@ def test_a_federation_with_acls_migrates_and_goes_back(both):
                 lambda: other.lookup(site.extra["datacenter"]) == [site.group.members[0].address],
                 120,
             )
+
+
+def test_a_switch_whose_consul_server_dies_is_completed_after_its_restart():
+    """Follows the advice for `THE SITE IS DOWN`. That server is expelled if it starts later."""
+    with ConsulSite(1) as site:
+        (agent,) = site.start_agents(1)
+        site.start_new_servers()
+        site.remove_followers()
+        old, new = site.source, site.new[0]
+        agent.store("written", "after the rehearsal")
+        words, options = site.command(GUIDE["switch"], new)
+        command = new.host.start("migrate", *words, **options)
+        command.expect_exit(1)
+        wait_for(
+            "Consul to leave", lambda: "server starting leave" in old.log(), 120, interval=0.01
+        )
+        old.kill()
+        command.wait_exit(1, 240)
+        assert re.search("CHECK NOW|THE SITE IS DOWN", command.log())
+        wait_for(
+            "the advice",
+            lambda: "THE SITE IS DOWN" in site.shell(GUIDE["switch"], new).stdout,
+            120,
+            interval=1,
+        )
+        old.arguments = ["-retry-join", new.address]
+        old.start()
+        old.process.expect_exit(0)
+        wait_for("Consul's leader", old.leader, 120)
+        wait_for("the switch", lambda: "Switched" in site.shell(GUIDE["switch"], new).stdout, 240)
+        old.process.wait_exit(0)
+        assert agent.request("GET", "/v1/kv/written?raw")[2] == b"after the rehearsal"
+
+        agent.store("written", "in Proconsul")
+        assert new.get_json("/v1/operator/takeover")["SecondsSinceExpulsion"] == -1
+        old.arguments = ["-retry-join", agent.address]
+        old.start()
+        path = "/v1/operator/takeover"
+        wait_for("the expulsion", lambda: new.get_json(path)["SecondsSinceExpulsion"] >= 0, 120)
+        wait_for(
+            "the agent", lambda: agent.request("GET", "/v1/kv/written?raw")[2] == b"in Proconsul"
+        )

@@ -7,6 +7,8 @@
 - Each value in docs/reference/limits.md equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
+- Each test that a page names exists.
+- Each guarantee has a test with a mutant, and all mutants still apply to the sources.
 - README.md and the text files in docs/ together have at most 80,000 words.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
@@ -20,7 +22,9 @@ import functools
 import os
 import pathlib
 import re
+import subprocess
 import sys
+import tomllib
 
 import yaml
 
@@ -30,6 +34,8 @@ LIMITS_PAGE = "docs/reference/limits.md"
 SETTINGS_PAGE = "docs/reference/configuration.md"
 METRICS_PAGE = "docs/reference/metrics.md"
 FINDINGS_PAGE = "docs/reference/doctor.md"
+GUARANTEES_PAGE = "docs/reference/guarantees.md"
+MUTANTS = "tests/sim/mutants/"
 ALERT_RULES = "docs/how-to/alerts.yml"
 WORDS_MAX = 80_000
 STRING_LITERALS = r'(?:"[^"]*"\s*)+'
@@ -406,15 +412,54 @@ def check_docs_paths():
             yield from check_target(source, path, anchor)
 
 
+# --- Tests ---
+
+
+def check_named_tests():
+    """Checks each `test_file.py::test_name`, and each `name` in `tests/unit/file.c`."""
+    for page in project_files():
+        if not page.endswith(".md"):
+            continue
+        for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read(page)):
+            paths = [path for path in project_files() if path.endswith("/" + file)]
+            if not any("\ndef %s(" % test in read(path) for path in paths):
+                yield "%s: %s has no test %s" % (page, file, test)
+        for test, file in re.findall(r"`(\w+)`\s+in\s+`(tests/unit/[\w/]+\.c)`", read(page)):
+            if (ROOT / file).exists() and "void %s(" % test not in read(file):
+                yield "%s: %s has no test %s" % (page, file, test)
+
+
+def check_guarantees():
+    """A guarantee is a list item that ends with lines of tests. A name without "::" is that of a
+    test in suite.cmake. The first test must be the guarantee's own, and must have a mutant."""
+    mutants = tomllib.loads(read(MUTANTS + "mutants.toml"))["mutant"]
+    mutated = {mutant["test"] for mutant in mutants if "test" in mutant}
+    suite = re.findall(r"(?m)^proconsul_(?:test|simulation)\((\w+) ", read("tests/suite.cmake"))
+    named = set()
+    for item in re.findall(r"(?m)^- .*\n(?:  .*\n)*", read(GUARANTEES_PAGE)):
+        tests = re.findall(r"`([^`]+)`", "".join(re.findall(r"(?m)^  (?:`[\w.:]+`,? ?)+$", item)))
+        if not tests or tests[0] not in mutated - named:
+            yield "%s: no test with its own mutant comes first for: %s" % (
+                GUARANTEES_PAGE,
+                item.splitlines()[0],
+            )
+        for test in tests:
+            if "::" not in test and test not in suite:
+                yield "%s: tests/suite.cmake has no test %s" % (GUARANTEES_PAGE, test)
+        named.update(tests)
+    for test in sorted(mutated - named):
+        yield "%s does not name %s, which has a mutant" % (GUARANTEES_PAGE, test)
+
+
+def check_mutants():
+    command = [sys.executable, ROOT / MUTANTS / "weave.py", "--check"]
+    done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+    if done.returncode != 0:
+        yield "%smutants.toml needs an update: %s" % (MUTANTS, done.stderr.strip())
+
+
 def check_threat_model():
     page = "docs/reference/threat-model.md"
-    for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read(page)):
-        paths = (ROOT / "tests/e2e").glob("*/" + file)
-        if not any("def %s(" % test in read(path) for path in paths):
-            yield "%s: %s has no test %s" % (page, file, test)
-    for test, file in re.findall(r"`(\w+)`\s+in\s+`(tests/unit/[\w/]+\.c)`", read(page)):
-        if (ROOT / file).exists() and "void %s(" % test not in read(file):
-            yield "%s: %s has no test %s" % (page, file, test)
     for statement, tests in re.findall(r"^\| (.+?) \|(.*)\|$", read(page), re.M):
         if tests != " Test " and "`" not in tests:
             yield "%s: no test is named for: %s" % (page, statement)
@@ -447,7 +492,7 @@ def main():
     write = parser.parse_args().write
     checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
-    checks.append(check_length())
+    checks += [check_named_tests(), check_guarantees(), check_mutants(), check_length()]
     failed = 0
     for check in checks:
         problems = list(check)

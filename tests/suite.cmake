@@ -169,6 +169,8 @@ proconsul_test(model_early_failover default COST 20 COMMAND sh tests/model/check
 proconsul_test(model_early_failover_variants deep COST 20 COMMAND sh tests/model/check.sh all)
 proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants/run
                                              ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)
+proconsul_test(guarantees deep COST 500 COMMAND ${PYTHON} tests/sim/mutants/run --tests
+                                                ${CMAKE_CURRENT_BINARY_DIR}/proconsul_mutants)
 
 # --- fuzzers ---
 proconsul_fixture(build_fuzz COMMAND ${NICE} sh tests/build.sh fuzz fuzzers)

@@ -38,7 +38,7 @@ def drill(cluster: Site, group: PatroniCluster, hosts: list[Agent]) -> None:
     group.wait_replicas(2, 180)
 
     # 2. The Raft leader dies. Patroni must be unaffected.
-    timeline = primary.timeline()
+    timeline, session = primary.timeline(), lock_session(primary)
     victim = move_leader_away(cluster, hosts)
     start = time.monotonic()
     victim.kill()
@@ -52,6 +52,8 @@ def drill(cluster: Site, group: PatroniCluster, hosts: list[Agent]) -> None:
     cluster.wait_leader()
     hosts[0].store("still", "works")
     watch_steady(group, inserter, primary, timeline, 10)
+    # Patroni can take a lost lock again before a replica notices, so the timeline is no proof.
+    assert lock_session(primary) == session, "the primary has lost its session"
 
     # 4. Three servers are down. Without a quorum, the primary demotes itself.
     replica_host = next(member.agent for member in group.members if member is not primary)
@@ -83,6 +85,12 @@ def drill(cluster: Site, group: PatroniCluster, hosts: list[Agent]) -> None:
     cluster.wait_equal()
     for what, seconds in report.items():
         print("%s: %.2f s" % (what, seconds))
+
+
+def lock_session(member: Member) -> str:
+    path = "/v1/kv/service/%s/leader" % SCOPE
+    entries: list[Any] = wait_for("the leader key", lambda: member.agent.get_json(path))
+    return str(entries[0]["Session"])
 
 
 def move_leader_away(cluster: Site, hosts: list[Agent]) -> Agent:

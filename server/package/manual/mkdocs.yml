@@ -55,6 +55,7 @@ nav:
       - how-to/migrate-datacenters.md
       - how-to/from-etcd.md
   - Reference:
+      - reference/guarantees.md
       - reference/configuration.md
       - reference/commands.md
       - reference/status.md

@@ -293,6 +293,9 @@ def test_periods_without_commits_or_a_quorum_are_in_the_history():
         wait_for(
             "old data", lambda: re.search(r"age: ([89]|\d\d) s", last.cli("status").stdout), 60
         )
+        for status in last.get_json("/v1/operator/status?stale")["Clusters"]:
+            outcomes = {one["Answer"] for one in status["Prediction"].values()}
+            assert outcomes | {status["Severity"]} == {"unknown"}, "old data gave a verdict"
         leader.start()
         wait_for("the outage", lambda: change(last).startswith("no quorum, <"), 90)
         outage = incidents(last, "shop")[-1]

@@ -7,8 +7,9 @@ import time
 
 import pytest
 
-from harness import SERF_PORT, Site, StallMeter, setting_up, wait_for
+from harness import PATIENT, SERF_PORT, SERVER_PORT, Site, StallMeter, setting_up, wait_for
 
+ALIVE = 1  # the Status of a member
 GRACE = 10
 SLACK = 2  # seconds of tolerance for a busy machine
 
@@ -60,17 +61,35 @@ def lives(fleet, session):
     return bool(fleet.servers[0].get_json("/v1/session/info/" + session))
 
 
-def test_one_broken_link_does_not_mark_a_node_failed(fleet):
-    agent, server = fleet.agents[0], fleet.servers[0]
-    agent.host.block(server.host)
-    server.host.block(agent.host)
-    try:
-        end = time.monotonic() + 15
+def journal(agent):
+    """Returns the kinds and causes of the journal's entries about the agent's node."""
+    entries = agent.site.servers[0].get_json("/v1/operator/journal?node=" + agent.name)
+    return [(entry["Kind"], entry.get("Cause")) for entry in entries]
+
+
+def test_one_server_with_bad_links_does_not_mark_a_node_failed():
+    """Gossip would route around a single broken link, so the server loses all gossip."""
+
+    def gossip_status():
+        assert health(agent) == "passing"
+        members = server.get_json("/v1/agent/members")
+        return {one["Name"]: one["Status"] for one in members}.get(agent.name)
+
+    with Site(3, PATIENT, namespaces=True) as site:
+        agent, server = site.start_agent(), site.others(site.wait_leader())[0]
+        server.stop()
+        # The server then notices its loss sooner.
+        server.extra["gossip_lan"] = {"probe_interval": "100ms", "probe_timeout": "50ms"}
+        server.start()
+        site.wait_leader()
+        site.wait_members()
+        wait_for("the server to know the agent", lambda: gossip_status() == ALIVE)
+        server.host.filter("th dport %d drop" % SERF_PORT, "th sport %d drop" % SERF_PORT)
+        wait_for("the server to lose the agent", lambda: gossip_status() != ALIVE)
+        end = time.monotonic() + 3
         while time.monotonic() < end:
             assert health(agent) == "passing"
             time.sleep(0.1)
-    finally:
-        fleet.heal()
 
 
 def test_a_host_that_is_away_for_a_moment_keeps_its_locks(fleet):
@@ -98,6 +117,8 @@ def test_a_host_that_is_away_for_a_moment_keeps_its_locks(fleet):
         agent.host.reconnect()
     time_until(agent, "passing", 1)
     assert lives(fleet, by_ttl)
+    expected = {("member-failed", None), ("session-ended", "node-failed"), ("member-alive", None)}
+    assert expected <= set(journal(agent))
 
 
 def test_an_agent_that_leaves_keeps_its_ttl_only_sessions(fleet):
@@ -107,6 +128,7 @@ def test_an_agent_that_leaves_keeps_its_ttl_only_sessions(fleet):
     agent.leave()
     wait_for("the session to end", lambda: not lives(fleet, by_health), 30)
     assert lives(fleet, by_ttl)
+    wait_for("the journal's entry", lambda: ("member-left", None) in journal(agent), 30)
     agent.start()
     wait_health(agent, "passing", 30)
     assert lives(fleet, by_ttl)
@@ -116,6 +138,12 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
     """The database stops being the primary while its host is cut off. After the host returns, its
     outdated passing check must never be served."""
     agent = fleet.agents[1]
+
+    def has_returned_unsynced():
+        members = fleet.wait_leader().get_json("/v1/agent/members")
+        member = next(one for one in members if one["Name"] == agent.name)
+        return member["Status"] == ALIVE and "unsynced" in member["Tags"]
+
     with agent.host.inside():
         database = socket.create_server(("127.0.0.1", 0))
     port = database.getsockname()[1]
@@ -127,8 +155,17 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
     try:
         wait_health(agent, "critical", 30)
         database.close()
+        # The agent would otherwise sync too soon for the test to see the old status.
+        agent.host.filter("tcp sport %d drop" % SERVER_PORT)
+        agent.host.reconnect()
+        wait_for("the agent's return", has_returned_unsynced, 60)
+        end = time.monotonic() + 2
+        while time.monotonic() < end:
+            assert not passing_nodes(fleet, "primary")
+            time.sleep(0.1)
     finally:
         agent.host.reconnect()
+        agent.host.filter()
     passing = None
     while passing is None or time.monotonic() < passing + 1:
         assert not passing_nodes(fleet, "primary")
@@ -211,3 +248,19 @@ def test_the_leader_finds_members_at_the_addresses_of_their_nodes(fleet):
     finally:
         agent.stop()
         fleet.agents.remove(agent)
+
+
+@pytest.mark.deep
+def test_a_node_whose_gossip_stays_blocked_returns_without_serf_health():
+    """force-leave stands in for the removal after reconnect_timeout."""
+    with Site(1, namespaces=True) as site:
+        agent, server = site.start_agent(), site.servers[0]
+        site.wait_members()
+        agent.call("PUT", "/v1/agent/service/register", {"Name": "db"})
+        agent.host.filter("th dport %d drop" % SERF_PORT, "th sport %d drop" % SERF_PORT)
+        wait_health(agent, "critical", 60)
+        server.call("PUT", "/v1/agent/force-leave/" + agent.name)
+        wait_for(
+            "the service without a check",
+            lambda: [one["Checks"] for one in server.get_json("/v1/health/service/db")] == [[]],
+        )

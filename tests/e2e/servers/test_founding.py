@@ -115,7 +115,8 @@ def status(server):
 
 
 def wait_refusal(server, text):
-    wait_for("the silent entries in the log", lambda: text in server.log())
+    wait_for("the silent entries in the log", lambda: server.leader() or text in server.log())
+    assert server.leader() == "", "the servers have founded a site"
     wait_for("the silent entries in the status", lambda: text in status(server))
     assert server.leader() == ""
 

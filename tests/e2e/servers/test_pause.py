@@ -7,7 +7,9 @@ import os
 import socket
 import time
 
-from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program, wait_for
+import pytest
+
+from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program
 
 
 def query_while_stopped(server, request):
@@ -32,24 +34,29 @@ def value_of(body):
     return base64.b64decode(json.loads(body)[0]["Value"]).decode()
 
 
-def test_a_paused_leader_never_returns_an_old_value():
-    with Site(size=3) as cluster:
-        for iteration in range(3):
-            leader = cluster.wait_leader()
-            leader.store("k", "old-%d" % iteration)
-            leader.pause()
-            others = cluster.others(leader)
-            wait_for("a write through the others", lambda: others[0].put("k", "new-%d" % iteration))
-            time.sleep(3)
-            waiting = [
-                query_while_stopped(leader, "GET /v1/kv/k" + query)
-                for query in ["", "?consistent"] * 10
-            ]
-            leader.resume()
-            for connection in waiting:
-                status, body = response_of(connection)
-                assert status in (200, 500), body
-                assert status == 500 or value_of(body) == "new-%d" % iteration
+@pytest.mark.parametrize("cut_off", [True, False])
+def test_a_paused_leader_never_returns_an_old_value(cut_off):
+    """A leader that is also cut off cannot learn of its successor, so only its lease stops it."""
+    settings = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "1s"}}
+    with Site(3, settings, namespaces=True) as cluster:
+        cluster.servers[0].store("k", "old")
+        cluster.wait_equal()
+        leader = cluster.wait_leader()
+        others = cluster.others(leader)
+        leader.pause()
+        if cut_off:
+            leader.host.filter(*("ip saddr %s drop" % other.address for other in others))
+        others[0].store("k", "new")
+        waiting = [
+            query_while_stopped(leader, "GET /v1/kv/k" + query)
+            for query in ["", "?consistent"] * 10
+        ]
+        leader.resume()
+        for connection in waiting:
+            status, body = response_of(connection)
+            assert status in (200, 500), body
+            assert status == 500 or value_of(body) == "new"
+        leader.host.filter()
 
 
 def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():

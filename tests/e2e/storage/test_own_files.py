@@ -128,7 +128,8 @@ def test_a_server_that_has_lost_the_end_of_its_log_does_not_vote(damage):
 
         damaged.start()
         behind.start()
-        wait_for("the refusal", lambda: UNUSABLE in damaged.log())
+        wait_for("the refusal", lambda: behind.leader() or UNUSABLE in damaged.log())
+        assert not behind.leader(), "servers without the acknowledged write have elected a leader"
         intact.start()
         wait_for("the repair", lambda: REPLACED in damaged.log())
         wait_for("the promotion", lambda: len(voters(intact)) == 3)

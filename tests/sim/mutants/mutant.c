@@ -9,23 +9,24 @@
 #include <string.h>
 
 static const char *mutant_name;
-static bool mutant_known;
-static uint64_t mutant_reached;
+static _Atomic uint64_t mutant_reached;
 
 static void mutant_report(void)
 {
     fprintf(stderr, "mutant %s: reached %" PRIu64 " times\n", mutant_name, mutant_reached);
 }
 
+/* This runs before the program has threads. */
+__attribute__((constructor)) static void mutant_select(void)
+{
+    mutant_name = getenv("PROCONSUL_MUTANT");
+    if (mutant_name != NULL) {
+        atexit(mutant_report);
+    }
+}
+
 bool mutant_is(const char *name)
 {
-    if (!mutant_known) {
-        mutant_known = true;
-        mutant_name = getenv("PROCONSUL_MUTANT");
-        if (mutant_name != NULL) {
-            atexit(mutant_report);
-        }
-    }
     if (mutant_name == NULL || strcmp(mutant_name, name) != 0) {
         return false;
     }

@@ -4,11 +4,26 @@ import tomllib
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(HERE)))
-FIELDS = {"name", "breaks", "mode", "seeds", "caught_by", "options", "change"}
+COMMON_FIELDS = {"name", "breaks", "change"}
+SIMULATOR_FIELDS = {"mode", "seeds"}
+OPTIONAL_FIELDS = {"caught_by", "options"}  # for the simulator
+TEST_FIELDS = {"test", "fails_with"}
 
 
 class Fault(Exception):
     """The table is invalid or does not match a source file."""
+
+
+def check_fields(mutant):
+    required = set(COMMON_FIELDS)
+    if "test" in mutant:
+        required |= TEST_FIELDS
+    if "mode" in mutant or "test" not in mutant:
+        required |= SIMULATOR_FIELDS
+    if wrong := (mutant.keys() - OPTIONAL_FIELDS) ^ required:
+        raise Fault(
+            "%s: fields missing or unknown: %s" % (mutant["name"], ", ".join(sorted(wrong)))
+        )
 
 
 def read(path=os.path.join(HERE, "mutants.toml")):
@@ -18,15 +33,10 @@ def read(path=os.path.join(HERE, "mutants.toml")):
     mutants = table["mutant"]
     names = [mutant["name"] for mutant in mutants]
     for mutant in mutants:
-        missing = FIELDS - {"caught_by", "options"} - mutant.keys()
-        if missing or mutant.keys() - FIELDS:
-            raise Fault(
-                "%s: fields missing or unknown: %s"
-                % (mutant["name"], ", ".join(sorted(missing | (mutant.keys() - FIELDS))))
-            )
+        check_fields(mutant)
         if names.count(mutant["name"]) > 1:
             raise Fault("%s: duplicate mutant name" % mutant["name"])
-        if mutant["mode"] not in table["mode"]:
+        if "mode" in mutant and mutant["mode"] not in table["mode"]:
             raise Fault("%s: unknown mode %s" % (mutant["name"], mutant["mode"]))
         for change in mutant["change"]:
             if os.path.normpath(change["file"]).startswith("tests/"):
@@ -35,6 +45,16 @@ def read(path=os.path.join(HERE, "mutants.toml")):
                     % (mutant["name"], change["file"])
                 )
     return table["mode"], mutants
+
+
+def programs(mutant):
+    """Yields the programs in which the mutant is tested."""
+    if "test" in mutant:
+        yield "proconsul"
+    if mutant.get("mode", "").startswith("site"):
+        yield "site"
+    elif "mode" in mutant:
+        yield "sim"
 
 
 def changes(mutants):

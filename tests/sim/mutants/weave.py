@@ -2,8 +2,9 @@
 """Generates copies of the sources that contain every mutant of mutants.toml, selectable at run
 time.
 
-    weave.py --files [sim|site]  lists the source files that have mutants, one per line,
-                                 for one simulator or both
+    weave.py --files [PROGRAM]   lists the source files that have mutants, one per line,
+                                 for sim, site, proconsul or all three
+    weave.py --check             fails unless every mutant still applies to the sources
     weave.py ROOT OUT FILE...    writes a modified copy of each ROOT/FILE to OUT/FILE
 
 An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, and a statement becomes `if
@@ -53,21 +54,31 @@ def woven(path, text, changes):
     return '#include "tests/sim/mutants/mutant.h"\n#line 1 "%s"\n%s' % (path, text)
 
 
+def woven_file(root, path, changes):
+    try:
+        with open(os.path.join(root, path), encoding="utf-8") as source:
+            return woven(path, source.read(), changes)
+    except FileNotFoundError as error:
+        raise table.Fault("mutant %s: %s does not exist" % (changes[0][0], path)) from error
+
+
 def main():
     _, mutants = table.read()
     by_file = table.changes(mutants)
     if sys.argv[1] == "--files":
         if sys.argv[2:]:
-            site = sys.argv[2] == "site"
             by_file = table.changes(
-                [mutant for mutant in mutants if mutant["mode"].startswith("site") == site]
+                [mutant for mutant in mutants if sys.argv[2] in table.programs(mutant)]
             )
         print("\n".join(sorted(by_file)))
         return
+    if sys.argv[1] == "--check":
+        for path, changes in by_file.items():
+            woven_file(table.ROOT, path, changes)
+        return
     root, out, *paths = sys.argv[1:]
     for path in paths:
-        with open(os.path.join(root, path), encoding="utf-8") as source:
-            text = woven(path, source.read(), by_file[path])
+        text = woven_file(root, path, by_file[path])
         target = os.path.join(out, path)
         os.makedirs(os.path.dirname(target), exist_ok=True)
         with open(target, "w", encoding="utf-8") as copy:

@@ -1,13 +1,15 @@
 """Tests what docs/reference/threat-model.md says that an attacker can do, so that the page stays
 true."""
+import contextlib
 import gzip
 import json
 import pathlib
 
 import pytest
 
-from harness import HTTP_PORT, wait_for
-from harness.acl import MASTER, grant, status
+from harness import HTTP_PORT, Site, wait_for
+from harness.acl import MASTER, grant, revoke, status
+from harness.patroni import PatroniCluster, require
 from secured import POLICIES, instance, server_with_two_teams
 
 pytestmark = pytest.mark.default
@@ -107,3 +109,40 @@ def test_a_snapshot_and_the_disk_hold_secrets_unencrypted(one):
     assert all(
         secret in stored for secret in (b"hunter2", MASTER.encode()) for stored in (snapshot, log)
     )
+
+
+@contextlib.contextmanager
+def real_primary():
+    """Yields the only member of a Patroni cluster, which has a token of its own."""
+    with Site(1, acl=True) as site:
+        cluster = PatroniCluster(site, site.servers, pgbouncer=False)
+        (member,) = cluster.members
+        rules = ['%s_prefix "" { policy = "write" }' % kind for kind in ("key", "session")]
+        member.consul_settings.update(
+            register_service=False, token=grant(member.agent, " ".join(rules))
+        )
+        site.wait_members()
+        member.start()
+        require("the configuration", lambda: cluster.key("config") and cluster.holder())
+        yield member
+
+
+@pytest.mark.deep
+def test_write_access_to_patronis_configuration_runs_commands():
+    with real_primary() as member:
+        key, proof = "service/%s/config" % member.scope, pathlib.Path(member.directory, "proof")
+        config = member.agent.get_json("/v1/kv/%s?raw" % key)
+        config["postgresql"]["callbacks"] = {"on_reload": "touch %s --" % proof}
+        config["postgresql"]["parameters"]["work_mem"] = "5MB"  # This causes a reload.
+        token = grant(member.agent, 'key "%s" { policy = "write" }' % key)
+        assert member.agent.call("PUT", "/v1/kv/" + key, config, token=token)
+        wait_for("the command", proof.exists)
+        assert proof.owner() == pathlib.Path(member.directory, "pg").owner()
+
+
+@pytest.mark.deep
+def test_patroni_demotes_its_primary_when_its_token_is_denied():
+    with real_primary() as member:
+        require("the primary", member.is_primary)
+        revoke(member.agent, member.consul_settings["token"])
+        require("the demotion", lambda: member.sql("SELECT pg_is_in_recovery()")[0][0])

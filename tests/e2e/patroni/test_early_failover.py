@@ -270,6 +270,49 @@ def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(clust
     pg.die()
 
 
+@pytest.mark.deep
+def test_a_slow_rest_api_never_arms_the_rule(cluster):
+    pg = Patroni(cluster, "slow").expect()
+    pg.api.respond = lambda path: time.sleep(3.5) or pg.respond(path)
+    pg.expect("not-fenced")
+    end = time.monotonic() + 10
+    while time.monotonic() < end:
+        assert pg.state() == "not-fenced"
+        time.sleep(0.1)
+    pg.die()
+
+
+@pytest.mark.deep
+def test_the_report_of_a_standby_needs_write_access_to_its_node(cluster):
+    pg = Patroni(cluster, "denied").expect()
+    standby = pg.agents[1]
+
+    def give(policy):
+        token = grant(pg.server, 'node "%s" { policy = "%s" }' % (standby.name, policy))
+        standby.call("PUT", "/v1/agent/token/agent", {"Token": token})
+
+    give("read")
+    try:
+        pg.expect("no-report")
+    finally:
+        give("write")
+    pg.expect().die()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("own_tls, state", [(False, "not-fenced"), (True, "armed")])
+def test_a_rest_api_can_require_the_agents_certificate(own_tls, state):
+    with Site(3, PATIENT | {"enable_agent_tls_for_checks": own_tls}, tls=True) as cluster:
+        cluster.wait_members()
+        files = cluster.ca.files("server")
+        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=cluster.ca.ca)
+        tls.load_cert_chain(files["cert_file"], files["key_file"])
+        tls.verify_mode = ssl.CERT_REQUIRED
+        pg = Patroni(cluster, "pg", agents=cluster.servers, tls=tls).expect(state)
+        assert bool(pg.api.paths) == own_tls
+        pg.die()
+
+
 @pytest.mark.system
 def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
     with Site(3, {**PATIENT, "ui": True}) as cluster:

@@ -1,5 +1,6 @@
-"""Tests the script and the command of docs/how-to/fencing.md. A sleeping process stands in for
-PostgreSQL. `tests/bench/application-pause --fence` runs the script with real Patroni."""
+"""Tests the script and the command of docs/how-to/fencing.md. Except in the last test, a
+sleeping process stands in for PostgreSQL."""
+import contextlib
 import os
 import pathlib
 import re
@@ -9,6 +10,7 @@ import string
 import pytest
 
 from harness import BINARY, HTTP_PORT, PATIENT, ROOT, Process, Site, run_program, wait_for
+from harness.patroni import require
 from patroni_api import Port
 
 GUIDES = pathlib.Path(ROOT, "docs", "how-to")
@@ -85,13 +87,41 @@ def test_only_a_primary_without_a_lock_and_a_patroni_is_stopped(member, change, 
     assert state.si_status == (signal.SIGQUIT if stops else signal.SIGSTOP)
 
 
-def test_the_command_of_the_unit_follows_the_lock(member):
+def watch_command(arguments):
+    """Returns the command of the guide's unit."""
     line = re.search("ExecStart=/usr/bin/proconsul (.*)", (GUIDES / "fencing.md").read_text())[1]
-    line = string.Template(line).substitute(member.arguments).replace("/usr/local/bin", str(GUIDES))
+    line = string.Template(line).substitute(arguments).replace("/usr/local/bin", str(GUIDES))
+    return [BINARY, *line.split()]
+
+
+def test_the_command_of_the_unit_follows_the_lock(member):
     member.put("leader", "db1")
-    command = [BINARY, *line.split()]
+    command = watch_command(member.arguments)
     with Process("watch", command, member.data / "watch.log", env=member.environment) as watch:
         wait_for("the first run of the script", lambda: member.api.paths, 60)
         member.put("leader", "db2")
         member.postgres.wait_exit(-signal.SIGQUIT)
         watch.stop()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("fenced", [False, True])
+def test_the_postgresql_of_a_frozen_patroni_accepts_writes_unless_it_is_fenced(fenced):
+    with Site(1) as site:
+        cluster = site.start_patroni(2)
+        old, new = sorted(cluster.members, key=lambda member: not member.is_primary())
+        if fenced:
+            arguments = {"PREFIX": "service/" + old.scope, "MEMBER": old.name}
+            arguments |= {"DATA": old.directory + "/pg", "PATRONI": "http://%s:8008" % old.address}
+            environment = {"CONSUL_HTTP_ADDR": "%s:%d" % old.agent.endpoint()}
+            watch = old.host.start("watch", *watch_command(arguments), env=environment)
+        with contextlib.closing(old.connect(options="-c synchronous_commit=local")) as connection:
+            old.process.pause()
+            require("the promotion", new.is_primary)
+            cluster.wait_dns(new)
+            if fenced:
+                wait_for("PostgreSQL to stop", lambda: not old.postmaster())
+                assert "stopping PostgreSQL" in watch.log()
+            else:
+                connection.cursor().execute("INSERT INTO t VALUES ('old', 1)")
+                assert old.sql("TABLE t") and not new.sql("TABLE t")

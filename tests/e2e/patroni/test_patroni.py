@@ -47,6 +47,9 @@ def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
                 dcs.refresh_session()
             assert "Changing Session TTL from 7.5 to 10.0" in caplog.text
             dcs.refresh_session()
-        assert [session["TTL"] for session in server.get_json("/v1/session/list")] == ["10.0s"]
+        (session,) = server.get_json("/v1/session/list")
+        assert session["TTL"] == "10.0s"
+        # docs/reference/failure-detection.md relies on these defaults of Patroni.
+        assert session["LockDelay"] == 1_000_000 and not session["NodeChecks"]
         # As in Consul, the Config object does not contain SessionTTLMin.
         assert "SessionTTLMin" not in server.get_json("/v1/agent/self")["Config"]

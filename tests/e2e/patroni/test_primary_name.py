@@ -68,6 +68,7 @@ def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
     )
     pg.expect([2])
     pg.expect([1, 2], tag="")
+    assert pg.listed(agent, '/v1/health/service/%s?filter="master"+in+Service.Tags') == [1, 2]
     # as a Consul agent asks
     found = Caller(pg.server)(
         "Health.ServiceNodes", ServiceName="failover", TagFilter=True, ServiceTags=["master"]
@@ -126,6 +127,7 @@ def test_a_failed_holder_is_named_only_while_it_renews(cluster):
     # The session lasts for twice its TTL, but the name only for the TTL.
     wait_for("the name to end", lambda: pg.resolve(pg.server, "master.") == [], 60)
     assert pg.server.get_json("/v1/kv/" + pg.key)
+    assert pg.server.get_json("/v1/operator/journal?service=gossip&kind=primary-kept")
 
 
 @pytest.mark.parametrize("way", ["kv", "txn"])

@@ -3,10 +3,13 @@ depend on, and a new leader must honor existing lock-delays and TTLs."""
 import json
 import time
 
+import pytest
+
 from harness import PATIENT, Site, wait_for
 
 TTL_S = 10
 LOCK_DELAY_S = 10
+GRACE_S = 15
 
 
 def there(server, session):
@@ -83,3 +86,18 @@ def test_a_new_leader_keeps_lock_delays_and_restarts_session_ttls():
         assert (
             time.monotonic() - killed >= 2 * TTL_S
         ), "the new leader took over an earlier deadline"
+
+
+@pytest.mark.deep
+def test_the_grace_period_starts_again_under_a_new_leader():
+    with Site(3, PATIENT | {"session_check_grace": "%ds" % GRACE_S}) as cluster:
+        agent, server = cluster.start_agent(), cluster.servers[0]
+        cluster.wait_members()
+        session = server.create_session(Node=agent.name)
+        agent.kill()
+        wait_for("the failure", lambda: unreachable(server, agent.name))
+        time.sleep(GRACE_S / 3)
+        transferred = time.monotonic()
+        server.call("PUT", "/v1/operator/raft/transfer-leader")
+        wait_for("the end of the session", lambda: not there(server, session))
+        assert time.monotonic() - transferred >= GRACE_S

@@ -34,6 +34,8 @@ def test_a_restarted_server_does_not_respond_without_a_leader(pair):
         stop()
         start(server)
         assert lookups(server) == (None, None)
+    backup = server.cli("snapshot", "save", "-stale", "backup.snap")
+    assert backup.returncode == 1 and "No cluster leader" in backup.stderr
     other.start()
     wait_for("the current state", lambda: lookups(server) == ("192.0.2.2", "192.0.2.2"), 60)
 

@@ -92,6 +92,21 @@ def test_each_kind_of_damage_is_repaired_from_the_other_servers():
         cluster.wait_equal()
 
 
+@pytest.mark.deep
+def test_old_files_are_not_kept_if_space_is_short():
+    with Site(3, SETTINGS) as cluster:
+        server = cluster.servers[0]
+        server.store("early", TEXT)
+        server.stop()
+        damage_log(server)
+        # The file is sparse, so this takes no space.
+        os.truncate(files(server, "raft/*.wal")[0], shutil.disk_usage(server.data_dir).free // 2)
+        server.start()
+        wait_for("the repair", lambda: REPLACED in server.log())
+        assert not files(server, "raft/damaged/*")
+        wait_for("the data", lambda: reads(server, "early") == TEXT)
+
+
 def test_a_damaged_cluster_id_or_keyring_does_not_keep_a_server_out():
     with Site(2, {**SETTINGS, "encrypt": "A" * 43 + "="}) as cluster:
         server = cluster.servers[0]

@@ -8,6 +8,7 @@ import pytest
 
 from harness import BINARY, CONSUL, PATIENT, Site, acl, run_program, wait_for
 from harness.peers import needs_consul
+from harness.primary_name import Patroni, wait_rule
 from harness.tls import GOSSIP_KEY
 
 pytestmark = needs_consul
@@ -252,3 +253,43 @@ def test_an_agent_transfers_the_leadership():
         assert agent.request("POST", path, token="")[0] == 403
         assert wait_for("the transfer", lambda: agent.call("POST", path)) == {"Success": True}
         assert site.wait_leader() is not leader
+
+
+def test_an_agent_omits_a_former_primary():
+    with Site(
+        1, {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
+    ) as site:
+        wait_rule(site, 1)
+        agent, pg = start_consul_agent(site), Patroni(site, "pg")
+        query = {"Name": "pg", "Service": {"Service": "pg", "Tags": ["master"]}}
+        pg.server.call("POST", "/v1/query", query)
+        pg.expect([1, 2])
+        pg.lead(2)
+        pg.expect([2])
+        assert pg.listed(agent, "/v1/catalog/service/%s?tag=master") == [2]
+        wait_for("the query", lambda: agent.addresses("pg.query.consul") == ["10.0.0.2"])
+
+
+def test_an_agent_leaves_a_server_that_is_cut_off_from_the_others():
+    """Each server has its turn, so the agent must move at least once."""
+    with Site(3, namespaces=True) as site:
+        agent = start_consul_agent(site)
+        for server in site.servers:
+            others = site.others(server)
+            server.host.filter(*("ip saddr %s drop" % other.address for other in others))
+            others[0].store("k", server.name)
+            wait_for(
+                "the new value",
+                lambda: agent.request("GET", "/v1/kv/k?stale&raw")[2] == server.name.encode(),
+            )
+            server.host.filter()
+            site.wait_leader()
+
+
+def test_consuls_servers_end_a_session_without_checks_when_its_agent_leaves():
+    with Site(1, binary=CONSUL) as site:
+        agent = start_consul_agent(site)
+        path = "/v1/session/info/" + agent.create_session(Checks=[], TTL="1h")
+        assert site.servers[0].get_json(path)
+        agent.leave()
+        wait_for("the end of the session", lambda: not site.servers[0].get_json(path))

@@ -218,6 +218,45 @@ def test_the_journal_is_replicated_and_survives_a_restore():
         wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
 
 
+@pytest.mark.deep
+def test_a_snapshot_in_consuls_format_has_no_journal(one):
+    one.call("PUT", "/v1/session/destroy/" + hold(one, "k"))
+    with Site(1, acl=True) as other:
+        for query, entries in (("?format=consul", 0), ("", 2)):
+            snapshot = one.request("GET", "/v1/snapshot" + query)[2]
+            assert other.servers[0].request("PUT", "/v1/snapshot", snapshot)[0] == 200
+            assert len(journal(other.servers[0], "key=k")) == entries
+
+
+@pytest.mark.deep
+def test_elections_and_changes_of_the_servers_are_recorded():
+    with Site(3, PATIENT) as cluster:
+
+        def expect(cause, old):
+            server = cluster.others(old)[0]
+
+            def last_election():
+                entry = journal(server, "kind=leader-elected")[-1]
+                return entry.get("Cause"), entry.get("Detail")
+
+            wait_for("an election after " + cause, lambda: last_election() == (cause, old.name))
+
+        cluster.wait_members()
+        old = cluster.wait_leader()
+        old.call("PUT", "/v1/operator/raft/transfer-leader")
+        expect("handed-over", old)
+        old = cluster.wait_leader()
+        old.pause()
+        expect("silence", old)
+        old.resume()
+        old = cluster.wait_leader()
+        old.kill()
+        expect("connection-lost", old)
+        leader = cluster.wait_leader()
+        leader.call("DELETE", "/v1/operator/raft/peer?id=" + old.node_id())
+        wait_for("the removal", lambda: recorded(leader, "kind=servers-changed"))
+
+
 @pytest.mark.parametrize("form", [[], ["-format=consul"]])
 def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp_path, form):
     path = str(tmp_path / "backup.snap")

@@ -129,11 +129,17 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
     size_t count = 0;
 
     int rc = store_scan_from(&scan, txn, STORE_TOMBSTONE, prefix, buffer_slice(from));
-    while (rc == 0 && count < max && (rc = store_scan_next(&scan, &key, &record)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while (count < max && (rc = store_scan_next(&scan, &key, &record)) == 0) {
         uint64_t deleted;
 
         rc = store_number_decode(record, &deleted);
-        if (rc == 0 && deleted > highest) {
+        if (rc != 0) {
+            break;
+        }
+        if (deleted > highest) {
             highest = deleted;
         }
         count++;
@@ -467,7 +473,10 @@ static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
     buffer_clear(batch);
     *count = 0;
     int rc = kv_scan_begin(&scan, txn, prefix);
-    while (rc == 0 && *count < KV_BATCH_COUNT && (rc = kv_scan_next(&scan, &entry)) == 0 &&
+    if (rc != 0) {
+        return rc;
+    }
+    while (*count < KV_BATCH_COUNT && (rc = kv_scan_next(&scan, &entry)) == 0 &&
            kv_step_add(step, entry.key.size + entry.value.size)) {
         buffer_append(batch, entry.session.bytes, UUID_BYTES);
         buffer_put_string(batch, entry.key);

@@ -349,8 +349,10 @@ static int store_visit_copy(struct store_txn *txn, enum store_table table, struc
 
     buffer_clear(batch);
     int rc = store_scan_from(&scan, txn, table, prefix, buffer_slice(from));
-    while (rc == 0 && count < STORE_VISIT_COUNT &&
-           (rc = store_scan_next(&scan, &key, &value)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while (count < STORE_VISIT_COUNT && (rc = store_scan_next(&scan, &key, &value)) == 0) {
         buffer_put_string(batch, key);
         buffer_put_string(batch, value);
         count++;

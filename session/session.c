@@ -650,7 +650,10 @@ static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
     const size_t ended_before_bytes = ended->size;
 
     int rc = session_scan_begin_node(&scan, txn, node);
-    while (rc == 0 && (rc = session_scan_next(&scan, &session)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = session_scan_next(&scan, &session)) == 0) {
         uint32_t position = 0;
 
         if (lost != NULL ? session_depends_on(&session, lost, &position)

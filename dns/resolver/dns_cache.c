@@ -358,7 +358,10 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
     size_t count = 0;
     int rc = dns_reading_begin(&reading, r, slot->service);
 
-    while (rc == 0 && (rc = dns_reading_next(&reading, r, &instance)) == 0) {
+    if (rc != 0) {
+        return false;
+    }
+    while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
         /* The list is large enough, because an earlier query counted the instances and no node or
          * service has changed since. */
         assert(count < slot->instance_count);

@@ -487,7 +487,10 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     bool declared = false;
     int rc = dns_reading_begin(&reading, r, service);
 
-    while (rc == 0 && (rc = dns_reading_next(&reading, r, &instance)) == 0) {
+    if (!dns_store_read_ok(r, rc)) {
+        return 0;
+    }
+    while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
         const bool included =
             corrected ? instance_correct(r, &reading.service, tag, &instance)
                       : dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag);

@@ -24,7 +24,10 @@ static struct dns_name *reverse_read_nodes(struct dns_resolver *r, const struct 
     struct dns_name *found = NULL;
     int rc = catalog_nodes_begin(&scan, r->txn);
 
-    while (rc == 0 && found == NULL && (rc = catalog_nodes_next(&scan, &node)) == 0) {
+    if (!dns_store_read_ok(r, rc)) {
+        return NULL;
+    }
+    while (found == NULL && (rc = catalog_nodes_next(&scan, &node)) == 0) {
         if (text_is_ip(node.address, ip) && caller_sees(&r->zone->caller, node.name, SLICE_EMPTY)) {
             found = dns_name_from_text(r, node.name, &r->zone->node_name);
         }
@@ -41,7 +44,10 @@ static struct dns_name *reverse_read_services(struct dns_resolver *r, const stru
     struct dns_name *found = NULL;
     int rc = catalog_services_begin(&scan, r->txn, SLICE_EMPTY);
 
-    while (rc == 0 && found == NULL && (rc = catalog_services_next(&scan, &service)) == 0) {
+    if (!dns_store_read_ok(r, rc)) {
+        return NULL;
+    }
+    while (found == NULL && (rc = catalog_services_next(&scan, &service)) == 0) {
         if (service.address.size > 0 && text_is_ip(service.address, ip) &&
             caller_sees(&r->zone->caller, service.node, service.name)) {
             found = dns_name_from_text(r, service.name, &r->zone->service_name);
@@ -105,7 +111,10 @@ static bool reverse_keep_nodes(struct dns_cache *cache, struct dns_resolver *r)
     struct catalog_node node;
     int rc = catalog_nodes_begin(&scan, r->txn);
 
-    while (rc == 0 && (rc = catalog_nodes_next(&scan, &node)) == 0) {
+    if (!dns_store_read_ok(r, rc)) {
+        return rc == STORE_ENOTFOUND;
+    }
+    while ((rc = catalog_nodes_next(&scan, &node)) == 0) {
         if (caller_sees(&r->zone->caller, node.name, SLICE_EMPTY) &&
             !reverse_keep(cache, node.address, node.name, &r->zone->node_name)) {
             break;
@@ -122,7 +131,10 @@ static bool reverse_keep_services(struct dns_cache *cache, struct dns_resolver *
     struct catalog_service service;
     int rc = catalog_services_begin(&scan, r->txn, SLICE_EMPTY);
 
-    while (rc == 0 && (rc = catalog_services_next(&scan, &service)) == 0) {
+    if (!dns_store_read_ok(r, rc)) {
+        return rc == STORE_ENOTFOUND;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == 0) {
         if (caller_sees(&r->zone->caller, service.node, service.name) &&
             !reverse_keep(cache, service.address, service.name, &r->zone->service_name)) {
             break;

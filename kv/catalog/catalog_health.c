@@ -27,7 +27,10 @@ static int health_read_node(struct catalog_health *health, struct store_txn *txn
     health->node = SLICE_EMPTY;
     buffer_clear(&health->checks);
     int rc = catalog_checks_begin(&scan, txn, node);
-    while (rc == STORE_OK && (rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
         buffer_append(&health->checks, &check, sizeof(check));
     }
     catalog_scan_end(&scan);

@@ -170,7 +170,10 @@ static int marks_visit(struct store_txn *txn, struct slice prefix,
     struct mark mark;
     int rc = store_scan_begin(&scan, txn, STORE_SETTING, prefix);
 
-    while (rc == 0 && (rc = store_scan_next(&scan, &key, &value)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = store_scan_next(&scan, &key, &value)) == 0) {
         const char *letter =
             key.size > head ? memchr(mark_kinds, key.data[head], DNS_MIRROR_KINDS) : NULL;
 
@@ -595,7 +598,10 @@ static int response_find_missing(struct response *response)
     struct catalog_service service;
     int rc = catalog_instances_begin(&scan, &response->txn, response->service);
 
-    while (rc == 0 && (rc = catalog_instances_next(&scan, &service, NULL)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_instances_next(&scan, &service, NULL)) == 0) {
         response_note_gone(response, &service);
     }
     catalog_scan_end(&scan);

@@ -145,7 +145,10 @@ static int list_recorded(struct consensus *consensus, struct store_txn *txn)
     struct slice key, value;
     int rc = store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&kind, 1));
 
-    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
         cluster_list(consensus, slice_from(key.data + 1, key.size - 1));
     }
     store_scan_end(&scan);

@@ -46,7 +46,10 @@ static int cost_count_session_checks(const struct cost *cost, size_t *count)
     struct catalog_check check;
     int rc = catalog_checks_begin(&scan, cost->txn, cost->node);
 
-    while (rc == 0 && (rc = catalog_checks_next(&scan, &check)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
         *count += session_check_is(&check);
     }
     catalog_scan_end(&scan);

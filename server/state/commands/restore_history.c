@@ -13,7 +13,10 @@ int restore_history_update(struct restore_history *history, struct store_txn *tx
     struct journal_entry entry;
     int rc = journal_scan_begin(&scan, txn, history->last_id, 0);
 
-    while (rc == STORE_OK && (rc = journal_scan_next(&scan, &entry)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = journal_scan_next(&scan, &entry)) == STORE_OK) {
         history->last_id = entry.id;
         if (entry.kind == JOURNAL_STATE_RESTORED && entry.index != history->indexes[0]) {
             memmove(history->indexes + 1, history->indexes,

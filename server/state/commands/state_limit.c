@@ -214,8 +214,10 @@ static int charge_records(struct store_txn *txn, enum store_table table, struct 
     struct slice key, value;
     int rc = store_scan_begin(&scan, txn, table, prefix);
 
-    while (rc == STORE_OK && *left >= 0 &&
-           (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (*left >= 0 && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
         *left -= (int64_t)(key.size + value.size + STORE_RECORD_OVERHEAD_BYTES);
     }
     store_scan_end(&scan);
@@ -279,6 +281,9 @@ static int charge_sessions(struct store_txn *txn, const struct session *created,
     struct session other;
     int rc = session_scan_begin_node(&scan, txn, created->node);
 
+    if (rc != STORE_OK) {
+        return rc;
+    }
     while (rc == STORE_OK && *left >= 0 && (rc = session_scan_next(&scan, &other)) == STORE_OK) {
         if (slice_equal(other.scope, created->scope) &&
             (other.scope.size > 0 || slice_equal(other.name, created->name))) {
@@ -311,8 +316,10 @@ static int charge_service(struct store_txn *txn, enum store_table table,
     struct slice key, value;
     int rc = catalog_scan_begin(&scan, txn, table, service->node);
 
-    while (rc == STORE_OK && *left >= 0 &&
-           (rc = catalog_scan_next(&scan, &key, &value)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (*left >= 0 && (rc = catalog_scan_next(&scan, &key, &value)) == STORE_OK) {
         if (slice_equal_nocase(record_service_name(table, value), service->name)) {
             *left -= (int64_t)(key.size + value.size + STORE_RECORD_OVERHEAD_BYTES);
         }

@@ -113,7 +113,10 @@ static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
     struct kv_entry entry;
     int rc = kv_scan_begin(&scan, run->txn, op->key);
 
-    while (rc == 0 && (rc = kv_scan_next(&scan, &entry)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = kv_scan_next(&scan, &entry)) == 0) {
         (void)txn_result_put_entry(run, &entry, true);
         if (run->results.size > TXN_RESPONSE_BYTES_MAX) {
             break;
@@ -244,8 +247,10 @@ int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *respon
         }
         int rc = kv_scan_begin(&scan, txn, op.key);
 
-        while (rc == 0 && bytes <= TXN_WRITE_TREES_BYTES_MAX &&
-               (rc = kv_scan_next(&scan, &entry)) == 0) {
+        if (rc != 0) {
+            return rc;
+        }
+        while (bytes <= TXN_WRITE_TREES_BYTES_MAX && (rc = kv_scan_next(&scan, &entry)) == 0) {
             bytes += TXN_ENTRY_BYTES + entry.key.size + entry.value.size;
         }
         kv_scan_end(&scan);

@@ -55,7 +55,10 @@ static int wake_agents(const struct primary_write *write, struct slice leader_ke
     struct catalog_key node;
     int rc = primary_scan_cluster(&scan, write->txn, leader_key);
 
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         if (catalog_key_begin(&node, tie.node)) {
             store_note(write->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
         }

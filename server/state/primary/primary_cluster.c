@@ -107,7 +107,10 @@ static int cluster_copy_ties(struct cluster *cluster, struct slice leader_key)
     struct primary_tie tie;
     int rc = primary_scan_cluster(&scan, cluster->txn, leader_key);
 
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         primary_tie_pack(&cluster->records, &tie);
         cluster->count++;
     }

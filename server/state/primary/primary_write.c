@@ -76,7 +76,10 @@ static int follow_node(struct primary_update *update, enum store_topic topic, st
     struct buffer ids = {0};
     int rc = primary_scan_node(&scan, update->txn, node);
 
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
         if (topic == STORE_TOPIC_NODE) {
             buffer_put_string(&ids, tie.service_id);
         } else {

@@ -81,11 +81,17 @@ static int change_touch_node(struct catalog_change *change, struct slice node)
     struct catalog_name name;
     int rc = catalog_services_begin(&scan, change->txn, node);
 
-    while (rc == 0 && (rc = catalog_services_next(&scan, &service)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == 0) {
         /* Copy the name, because the first write invalidates slices read from the store. */
         catalog_name_copy(&name, service.name);
         rc = change->nodes ? catalog_change_touch_service(change, catalog_name_slice(&name))
                            : change_move_service(change, catalog_name_slice(&name));
+        if (rc != 0) {
+            break;
+        }
     }
     catalog_scan_end(&scan);
     return rc == STORE_ENOTFOUND ? 0 : rc;
@@ -343,7 +349,10 @@ int catalog_collect_checks(struct catalog_change *change, struct slice node,
     struct catalog_check check;
     int rc = catalog_checks_begin(&scan, change->txn, node);
 
-    while (rc == 0 && (rc = catalog_checks_next(&scan, &check)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
         if (slice_equal_nocase(check.service_id, service_id)) {
             buffer_put_string(ids, check.id);
         }
@@ -423,14 +432,23 @@ static int strip_node_collect(struct catalog_change *change, struct slice node,
     struct catalog_service service;
     int rc = catalog_checks_begin(&scan, change->txn, node);
 
-    while (rc == 0 && (rc = catalog_checks_next(&scan, &check)) == 0) {
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
         if (!slice_equal_nocase(check.id, except_id)) {
             buffer_put_string(checks, check.id);
         }
     }
     catalog_scan_end(&scan);
-    rc = rc == STORE_ENOTFOUND ? catalog_services_begin(&scan, change->txn, node) : rc;
-    while (rc == 0 && (rc = catalog_services_next(&scan, &service)) == 0) {
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    rc = catalog_services_begin(&scan, change->txn, node);
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == 0) {
         buffer_put_string(services, service.id);
     }
     catalog_scan_end(&scan);

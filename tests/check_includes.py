@@ -136,6 +136,13 @@ def check_includes(top):
                     yield "%s:%d: %s" % (path, number, reason)
 
 
+def check_error_codes():
+    """An error code is a number."""
+    for path in files("raft", "kv", "session", "dns", "server"):
+        if re.search(r"errmsg_set\w*\([^,]*,\s*false,", read(path)):
+            yield "%s: use errmsg_fail instead of errmsg_set with false" % path
+
+
 def check_name_lookups():
     """Only server/net/resolve.c looks up host names."""
     for path in files("raft", "kv", "session", "dns", "server"):
@@ -296,6 +303,7 @@ def main():
     checks = [
         check_placement(),
         check_name_lookups(),
+        check_error_codes(),
         check_unit_tests(),
         check_consensus_state(),
         check_consensus_calls(),

@@ -42,3 +42,15 @@ int errmsg_set_errno(struct errmsg *err, int code, const char *format, ...)
     }
     return code;
 }
+
+bool errmsg_fail(struct errmsg *err, const char *format, ...)
+{
+    if (err != NULL) {
+        va_list arguments;
+
+        va_start(arguments, format);
+        errmsg_format(err, format, arguments);
+        va_end(arguments);
+    }
+    return false;
+}

@@ -5,6 +5,7 @@
  * what failed, on what, and what to do. */
 
 #include <stdarg.h>
+#include <stdbool.h>
 
 /* Maximum size of an error message, including its NUL. */
 enum { ERRMSG_BYTES_MAX = 512 };
@@ -20,5 +21,7 @@ int errmsg_set(struct errmsg *err, int code, const char *format, ...)
 /* Like errmsg_set, but appends ": " and strerror(errno) to the message. */
 int errmsg_set_errno(struct errmsg *err, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+/* Like errmsg_set, for a function that returns false on failure. Always returns false. */
+bool errmsg_fail(struct errmsg *err, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 #endif

@@ -132,7 +132,7 @@ bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *er
             continue;
         }
         if (over || (digit < 0 && !pads) || (padding > 0 && !pads)) {
-            return errmsg_set(err, false, "illegal base64 data at input byte %zu", at);
+            return errmsg_fail(err, "illegal base64 data at input byte %zu", at);
         }
         group = group << 6 | (pads ? 0 : (uint32_t)digit);
         padding += pads;
@@ -146,7 +146,7 @@ bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *er
         }
     }
     if (digits != 0) {
-        return errmsg_set(err, false, "illegal base64 data at input byte %zu", text.size);
+        return errmsg_fail(err, "illegal base64 data at input byte %zu", text.size);
     }
     return true;
 }

@@ -55,8 +55,8 @@ static bool json_decode_mismatch(const json_t *value, const char *type_name, con
     /* Go's message uses the type name without its package. An anonymous struct has no name. */
     const char *dot = strrchr(type_name, '.');
 
-    return errmsg_set(err, false, "json: cannot unmarshal %s into Go struct field %s.%s of type %s",
-                      json_go_type(value), dot == NULL ? type_name : dot + 1, name, wanted);
+    return errmsg_fail(err, "json: cannot unmarshal %s into Go struct field %s.%s of type %s",
+                       json_go_type(value), dot == NULL ? type_name : dot + 1, name, wanted);
 }
 
 static bool json_decode_duration(const json_t *value, int64_t *out, struct errmsg *err)
@@ -201,8 +201,8 @@ static bool json_decode_by(bool (*equal)(const char *, const char *), const json
         return true; /* Like Go, leave the struct unchanged. */
     }
     if (!json_is_object(value)) {
-        return errmsg_set(err, false, "json: cannot unmarshal %s into Go value of type %s",
-                          json_go_type(value), type_name);
+        return errmsg_fail(err, "json: cannot unmarshal %s into Go value of type %s",
+                           json_go_type(value), type_name);
     }
     json_t *object = json_unconst(value);
     for (void *it = json_object_iter(object); it != NULL; it = json_object_iter_next(object, it)) {
@@ -214,7 +214,7 @@ static bool json_decode_by(bool (*equal)(const char *, const char *), const json
             i++;
         }
         if (i == field_count) {
-            return errmsg_set(err, false, "json: unknown field \"%s\"", name);
+            return errmsg_fail(err, "json: unknown field \"%s\"", name);
         }
         if (json_is_null(item)) {
             continue;

@@ -36,8 +36,8 @@ static bool metadata_check_keys(const json_t *object, bool reserved, struct errm
 
     if (json_object_size(object) > METADATA_PAIRS_MAX) {
         /* This is Consul's message, which says "Node metadata" even for a service. */
-        return errmsg_set(err, false, "Node metadata cannot contain more than %d key/value pairs",
-                          METADATA_PAIRS_MAX);
+        return errmsg_fail(err, "Node metadata cannot contain more than %d key/value pairs",
+                           METADATA_PAIRS_MAX);
     }
     json_object_foreach((json_t *)(uintptr_t)object, key, value)
     {

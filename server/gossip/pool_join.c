@@ -106,15 +106,15 @@ bool pool_join_on_peeked(struct exchange *exchange, struct errmsg *err)
     }
     if (doubtful && pool->screens && join->done == NULL) {
         pool->postponed = true;
-        return errmsg_set(err, false,
-                          "that pool belongs to Consul, and this server must hear from its own "
-                          "cluster first");
+        return errmsg_fail(err,
+                           "that pool belongs to Consul, and this server must hear from its own "
+                           "cluster first");
     }
     const char *refusal =
         pool->check_join == NULL ? NULL : pool->check_join(pool->context, join->done != NULL);
 
     if (refusal != NULL) {
-        return errmsg_set(err, false, "%s", refusal);
+        return errmsg_fail(err, "%s", refusal);
     }
     gossip_set_closed(pool->gossip, false);
     /* One member list is enough. If that join fails, the next attempt tries all addresses again. */

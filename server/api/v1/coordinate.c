@@ -39,10 +39,10 @@ static bool number_read(const json_t *value, const char *name, double *out, stru
     if (json_is_null(value)) {
         return true;
     }
-    return errmsg_set(err, false,
-                      "json: cannot unmarshal %s into Go struct field Coordinate.Coord.%s of type "
-                      "float64",
-                      json_go_type(value), name);
+    return errmsg_fail(err,
+                       "json: cannot unmarshal %s into Go struct field Coordinate.Coord.%s of type "
+                       "float64",
+                       json_go_type(value), name);
 }
 
 static bool vec_read(const json_t *value, struct coordinate *out, size_t *count, struct errmsg *err)
@@ -52,10 +52,10 @@ static bool vec_read(const json_t *value, struct coordinate *out, size_t *count,
         return true;
     }
     if (!json_is_array(value)) {
-        return errmsg_set(err, false,
-                          "json: cannot unmarshal %s into Go struct field Coordinate.Coord.Vec of "
-                          "type []float64",
-                          json_go_type(value));
+        return errmsg_fail(err,
+                           "json: cannot unmarshal %s into Go struct field Coordinate.Coord.Vec of "
+                           "type []float64",
+                           json_go_type(value));
     }
     *count = json_array_size(value);
     for (size_t i = 0; i < *count; i++) {

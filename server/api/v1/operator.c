@@ -216,17 +216,18 @@ static bool autopilot_from_body(const json_t *root, struct autopilot_config *out
     if (body.max_trailing_logs < 0 || body.min_quorum < 0) {
         const bool trailing = body.max_trailing_logs < 0;
 
-        return errmsg_set(err, false,
-                          "json: cannot unmarshal number %" PRId64
-                          " into Go struct field AutopilotConfiguration.%s of type %s",
-                          trailing ? body.max_trailing_logs : body.min_quorum,
-                          trailing ? "MaxTrailingLogs" : "MinQuorum", trailing ? "uint64" : "uint");
+        return errmsg_fail(err,
+                           "json: cannot unmarshal number %" PRId64
+                           " into Go struct field AutopilotConfiguration.%s of type %s",
+                           trailing ? body.max_trailing_logs : body.min_quorum,
+                           trailing ? "MaxTrailingLogs" : "MinQuorum",
+                           trailing ? "uint64" : "uint");
     }
     if (!slice_copy_text(body.redundancy_zone_tag, out->redundancy_zone_tag,
                          sizeof(out->redundancy_zone_tag)) ||
         !slice_copy_text(body.upgrade_version_tag, out->upgrade_version_tag,
                          sizeof(out->upgrade_version_tag))) {
-        return errmsg_set(err, false, "a tag has more than %d bytes", AUTOPILOT_TAG_BYTES_MAX);
+        return errmsg_fail(err, "a tag has more than %d bytes", AUTOPILOT_TAG_BYTES_MAX);
     }
     out->cleanup_dead_servers = body.cleanup_dead_servers;
     out->last_contact_threshold_ns = body.last_contact_threshold_ns;

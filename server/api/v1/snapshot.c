@@ -507,7 +507,7 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     const char *loss = NULL;
 
     if (restore_keep_bootstrap(snapshot) != STORE_OK) {
-        return errmsg_set(&snapshot->err, false, "the store cannot be read");
+        return errmsg_fail(&snapshot->err, "the store cannot be read");
     }
     if (!here->enabled && (has_tokens || (lost & ACL_RESTRICTS_DEFAULT) != 0)) {
         loss = "the snapshot comes from a site with ACLs, but ACLs are disabled here, so its "
@@ -525,7 +525,7 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     if (loss == NULL || snapshot->may_open) {
         return true;
     }
-    return errmsg_set(&snapshot->err, false, "%s restore with -without-acls (?without-acls)", loss);
+    return errmsg_fail(&snapshot->err, "%s restore with -without-acls (?without-acls)", loss);
 }
 
 static void snapshot_work_done(uv_work_t *work, int status)

@@ -105,7 +105,7 @@ static bool txn_text_fits(struct txn_read *read, const char *name, struct slice 
     if (text.size <= TXN_TEXT_BYTES_MAX) {
         return true;
     }
-    return errmsg_set(&read->err, false, "%s is longer than %d bytes", name, TXN_TEXT_BYTES_MAX);
+    return errmsg_fail(&read->err, "%s is longer than %d bytes", name, TXN_TEXT_BYTES_MAX);
 }
 
 static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice verb)
@@ -132,10 +132,10 @@ static bool txn_number_fits(struct txn_read *read, const char *name, int64_t num
     if (number >= 0) {
         return true;
     }
-    return errmsg_set(&read->err, false,
-                      "json: cannot unmarshal number %lld into Go struct field KVTxnOp.KV.%s of "
-                      "type uint64",
-                      (long long)number, name);
+    return errmsg_fail(&read->err,
+                       "json: cannot unmarshal number %lld into Go struct field KVTxnOp.KV.%s of "
+                       "type uint64",
+                       (long long)number, name);
 }
 
 static bool txn_read_kv(struct txn_read *read, const json_t *json)
@@ -153,7 +153,7 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
         return false;
     }
     if (input.key.size > COMMAND_KEY_BYTES_MAX) {
-        return errmsg_set(&read->err, false, "Key is longer than %d bytes", COMMAND_KEY_BYTES_MAX);
+        return errmsg_fail(&read->err, "Key is longer than %d bytes", COMMAND_KEY_BYTES_MAX);
     }
     if (!json_base64_decode(&value, input.value, &read->err)) {
         buffer_deinit(&value);

@@ -117,8 +117,8 @@ static bool option_check(const struct cli_option *option, const char *value, str
     switch (option->kind) {
     case CLI_SWITCH:
         if (!cli_is_bool(value)) {
-            return errmsg_set(err, false, "invalid boolean value \"%.100s\" for -%s: parse error",
-                              value, option->name);
+            return errmsg_fail(err, "invalid boolean value \"%.100s\" for -%s: parse error", value,
+                               option->name);
         }
         break;
     case CLI_TEXT:
@@ -135,15 +135,18 @@ static bool option_check(const struct cli_option *option, const char *value, str
         break;
     case CLI_PAIR:
         if (strchr(value, '=') == NULL) {
-            return errmsg_set(err, false,
-                              "invalid value \"%.100s\" for flag -%s: Missing \"=\" value in "
-                              "argument: %.100s",
-                              value, option->name, value);
+            return errmsg_fail(err,
+                               "invalid value \"%.100s\" for flag -%s: Missing \"=\" value in "
+                               "argument: %.100s",
+                               value, option->name, value);
         }
         break;
     }
-    return good || errmsg_set(err, false, "invalid value \"%.100s\" for flag -%s: parse error",
-                              value, option->name);
+    if (!good) {
+        return errmsg_fail(err, "invalid value \"%.100s\" for flag -%s: parse error", value,
+                           option->name);
+    }
+    return true;
 }
 
 bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
@@ -170,18 +173,18 @@ bool cli_parse(struct cli_call *call, const struct cli_command *command, int arg
             break;
         }
         if (option == NULL) {
-            return errmsg_set(err, false, "flag provided but not defined: -%.*s", (int)size, name);
+            return errmsg_fail(err, "flag provided but not defined: -%.*s", (int)size, name);
         }
         if (name[size] == '=') {
             value = name + size + 1;
         } else if (option->kind != CLI_SWITCH) {
             if (i == argc) {
-                return errmsg_set(err, false, "flag needs an argument: -%s", option->name);
+                return errmsg_fail(err, "flag needs an argument: -%s", option->name);
             }
             value = argv[i++];
         }
         if (call->given_count == CLI_GIVEN_MAX) {
-            return errmsg_set(err, false, "too many options: the limit is %d", CLI_GIVEN_MAX);
+            return errmsg_fail(err, "too many options: the limit is %d", CLI_GIVEN_MAX);
         }
         if (!option_check(option, value, err)) {
             return false;

@@ -89,18 +89,20 @@ static bool look_at_proconsul(struct migration *migration)
         if (migration_is(member, "Tags.role", "consul") && !migration_is_new_server(member) &&
             json_object_set_new(migration->consul_servers, migration_text(member, "Name"),
                                 json_integer(migration_status(member))) != 0) {
-            return errmsg_set(&migration->err, false, "out of memory");
+            return errmsg_fail(&migration->err, "out of memory");
         }
     }
-    return json_is_object(migration->record) ||
-           errmsg_set(&migration->err, false,
-                      "-http-addr must be the address of a Proconsul server of this version");
+    if (!json_is_object(migration->record)) {
+        return errmsg_fail(&migration->err,
+                           "-http-addr must be the address of a Proconsul server of this version");
+    }
+    return true;
 }
 
 static bool look_at_consul(struct migration *migration)
 {
     if (cli_option_text(migration->proconsul, "from") == NULL) {
-        return errmsg_set(&migration->err, false, "-from must be the address of a Consul server");
+        return errmsg_fail(&migration->err, "-from must be the address of a Consul server");
     }
     return refetch(migration, &migration->consul, "/v1/agent/self", &migration->consul_self);
 }
@@ -280,9 +282,9 @@ static bool await_phase(struct migration *migration, const struct cli_call *side
                 (all ? migration_status(member) != SERF_LEFT
                      : migration_status(member) == SERF_ALIVE) &&
                 !migration_is(member, "Tags.takeover", phase)) {
-                reached = errmsg_set(&migration->err, false,
-                                     "the Proconsul server %s has not reached the phase \"%s\"",
-                                     migration_text(member, "Name"), phase);
+                reached = errmsg_fail(&migration->err,
+                                      "the Proconsul server %s has not reached the phase \"%s\"",
+                                      migration_text(member, "Name"), phase);
                 (void)usleep(MIGRATE_POLL_US);
             }
         }
@@ -327,9 +329,10 @@ static bool await_rejoin(struct migration *migration)
 static bool preflight(struct migration *migration)
 {
     if (proconsul_serves(migration) || !source_is_member(migration)) {
-        return errmsg_set(&migration->err, false,
-                          "-from must be the address of a running Consul server, and the Proconsul "
-                          "servers must have joined it");
+        return errmsg_fail(
+            &migration->err,
+            "-from must be the address of a running Consul server, and the Proconsul "
+            "servers must have joined it");
     }
     /* A later phase is kept, because the agents already know the servers. A server that has just
      * seen Consul records the standby itself, so the first attempt may lose to it. */
@@ -347,8 +350,10 @@ static bool preflight(struct migration *migration)
     }
     migration_check_settings(migration, false);
     migration_check_certificates(migration);
-    return migration->obstacles == 0 ||
-           errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
+    if (migration->obstacles > 0) {
+        return errmsg_fail(&migration->err, "the checks failed, so nothing was copied");
+    }
+    return true;
 }
 
 /* --- the switch --- */
@@ -387,10 +392,10 @@ static bool source_is_last(struct migration *migration)
     {
         if (json_integer_value(status) != SERF_LEFT &&
             !migration_is(migration->consul_self, "Config.NodeName", name)) {
-            return errmsg_set(&migration->err, false,
-                              "the Consul server %s has returned; run the command again with its "
-                              "address as -from",
-                              name);
+            return errmsg_fail(&migration->err,
+                               "the Consul server %s has returned; run the command again with its "
+                               "address as -from",
+                               name);
         }
     }
     return true;
@@ -410,14 +415,16 @@ static bool await_freeze(struct migration *migration)
         }
     } while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms);
     if (status == 200) {
-        return errmsg_set(&migration->err, false, "the Consul server has not left");
+        return errmsg_fail(&migration->err, "the Consul server has not left");
     }
     /* A server that has merely lost its leadership could accept writes again. */
-    migration->frozen =
-        status == 500 && error_has(migration, "No cluster leader") && look_at_consul(migration) &&
-        (source_leaves(migration) ||
-         errmsg_set(&migration->err, false, "the Consul server has no leader, but has not left")) &&
-        source_is_last(migration);
+    if (status == 500 && error_has(migration, "No cluster leader") && look_at_consul(migration)) {
+        if (!source_leaves(migration)) {
+            return errmsg_fail(&migration->err,
+                               "the Consul server has no leader, but has not left");
+        }
+        migration->frozen = source_is_last(migration);
+    }
     if (migration->frozen) {
         migration_say(migration, "Consul has stopped accepting writes");
     }
@@ -605,8 +612,10 @@ static bool back_preflight(struct migration *migration)
         !migration_check_empty(migration, phase_is(migration, "returning"))) {
         return false;
     }
-    return migration->obstacles == 0 ||
-           errmsg_set(&migration->err, false, "the checks failed, so nothing was copied");
+    if (migration->obstacles > 0) {
+        return errmsg_fail(&migration->err, "the checks failed, so nothing was copied");
+    }
+    return true;
 }
 
 /* Makes `side` join the given element of /v1/agent/members. `seconds` is as in send_request. */

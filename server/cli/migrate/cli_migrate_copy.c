@@ -95,8 +95,9 @@ bool migration_copy(struct migration *migration, bool back)
     char path[64];
 
     if (fd < 0) {
-        return errmsg_set_errno(&migration->err, false,
-                                "failed to create an in-memory file for the snapshot");
+        (void)errmsg_set_errno(&migration->err, 0,
+                               "failed to create an in-memory file for the snapshot");
+        return false;
     }
     (void)snprintf(path, sizeof(path), "/v1/snapshot?takeover=%" PRIu64, migration->serial);
     const struct cli_request restore = {.method = "PUT",
@@ -281,10 +282,11 @@ bool migration_compare(struct migration *migration)
                       ": %u keys, %u sessions, %u services",
                       migration->index, keys, sessions, services);
     }
-    return ok &&
-           (migration->differences == 0 ||
-            errmsg_set(&migration->err, false, "%u records differ between Consul and Proconsul",
-                       migration->differences));
+    if (ok && migration->differences > 0) {
+        return errmsg_fail(&migration->err, "%u records differ between Consul and Proconsul",
+                           migration->differences);
+    }
+    return ok;
 }
 
 /* Returns an owned JSON object that maps the name of each record at `path` to its CreateIndex, or

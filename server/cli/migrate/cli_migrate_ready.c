@@ -161,7 +161,8 @@ bool migration_is_ready(struct migration *migration, bool switches)
     if (steps == 0 && migration->obstacles == 0) {
         steps = advise_removals(migration);
     }
-    return (steps == 0 && migration->obstacles == 0) ||
-           errmsg_set(&migration->err, false,
-                      "not ready to switch; complete the steps above first");
+    if (steps > 0 || migration->obstacles > 0) {
+        return errmsg_fail(&migration->err, "not ready to switch; complete the steps above first");
+    }
+    return true;
 }

@@ -19,19 +19,22 @@ bool query_form_fits(const struct query_form *form, struct errmsg *err)
     struct query decoded;
 
     if (form->unsupported != NULL) {
-        return errmsg_set(err, false,
-                          "Service.%s is not supported by Proconsul, see "
-                          "docs/reference/prepared-queries.md",
-                          form->unsupported);
+        return errmsg_fail(err,
+                           "Service.%s is not supported by Proconsul, see "
+                           "docs/reference/prepared-queries.md",
+                           form->unsupported);
     }
     query_encode(&record, &form->query);
     const bool fits = !record.failed && query_decode(buffer_slice(&record), &decoded);
 
     buffer_deinit(&record);
-    return fits || errmsg_set(err, false,
-                              "the definition is too large: the limits are %d bytes in all, %d "
-                              "bytes for the name, and %d items in a list",
-                              QUERY_BYTES_MAX, QUERY_NAME_BYTES_MAX, QUERY_LIST_MAX);
+    if (!fits) {
+        return errmsg_fail(err,
+                           "the definition is too large: the limits are %d bytes in all, %d "
+                           "bytes for the name, and %d items in a list",
+                           QUERY_BYTES_MAX, QUERY_NAME_BYTES_MAX, QUERY_LIST_MAX);
+    }
+    return true;
 }
 
 static bool check_ttl(struct slice ttl, struct errmsg *err)
@@ -39,10 +42,13 @@ static bool check_ttl(struct slice ttl, struct errmsg *err)
     int64_t ns = 0;
 
     if (ttl.size > 0 && !duration_parse(ttl, &ns, err)) {
-        return errmsg_set(err, false, "Bad DNS TTL '%.*s': time: invalid duration \"%.*s\"",
-                          shown(ttl), ttl.data, shown(ttl), ttl.data);
+        return errmsg_fail(err, "Bad DNS TTL '%.*s': time: invalid duration \"%.*s\"", shown(ttl),
+                           ttl.data, shown(ttl), ttl.data);
     }
-    return ns >= 0 || errmsg_set(err, false, "DNS TTL '%" PRId64 "', must be >=0", ns);
+    if (ns < 0) {
+        return errmsg_fail(err, "DNS TTL '%" PRId64 "', must be >=0", ns);
+    }
+    return true;
 }
 
 /* The checks are in Consul's order. */
@@ -51,19 +57,18 @@ static bool check_fields(const struct query_form *form, struct errmsg *err)
     const struct query *query = &form->query;
 
     if (!query_is_named(query) && form->session.size == 0) {
-        return errmsg_set(err, false, "Must be bound to a session");
+        return errmsg_fail(err, "Must be bound to a session");
     }
     if (slice_equal(query->token, SLICE_LITERAL("<hidden>"))) {
-        return errmsg_set(err, false,
-                          "Bad Token '<hidden>', it looks like a query definition with a redacted "
-                          "token was submitted");
+        return errmsg_fail(err,
+                           "Bad Token '<hidden>', it looks like a query definition with a redacted "
+                           "token was submitted");
     }
     if (query->service.size == 0) {
-        return errmsg_set(err, false, "Must provide a Service name to query");
+        return errmsg_fail(err, "Must provide a Service name to query");
     }
     if (form->nearest_count < 0) {
-        return errmsg_set(err, false, "Bad NearestN '%" PRId64 "', must be >= 0",
-                          form->nearest_count);
+        return errmsg_fail(err, "Bad NearestN '%" PRId64 "', must be >= 0", form->nearest_count);
     }
     return metadata_check_filter(form->node_meta, err) && check_ttl(query->ttl, err) &&
            query_form_fits(form, err);
@@ -76,7 +81,7 @@ bool query_form_check(struct query_form *form, struct errmsg *err)
     struct errmsg reason;
 
     if (!check_fields(form, &reason)) {
-        return errmsg_set(err, false, "Invalid prepared query: %s", reason.text);
+        return errmsg_fail(err, "Invalid prepared query: %s", reason.text);
     }
     /* Filling the template in for its own name finds every error but a result that is too large. */
     const bool compiles =
@@ -84,10 +89,12 @@ bool query_form_check(struct query_form *form, struct errmsg *err)
 
     buffer_deinit(&filled);
     if (!compiles) {
-        return errmsg_set(err, false, "failed compiling template: %s", reason.text);
+        return errmsg_fail(err, "failed compiling template: %s", reason.text);
     }
-    return form->session.size == 0 ||
-           (uuid_parse(form->session, &query->session) && !uuid_is_zero(&query->session)) ||
-           errmsg_set(err, false, "invalid session \"%.*s\"", shown(form->session),
-                      form->session.data);
+    if (form->session.size > 0 &&
+        (!uuid_parse(form->session, &query->session) || uuid_is_zero(&query->session))) {
+        return errmsg_fail(err, "invalid session \"%.*s\"", shown(form->session),
+                           form->session.data);
+    }
+    return true;
 }

@@ -143,15 +143,22 @@ static struct strings fill_list(struct fill *fill, struct strings list, enum lis
 static bool fill_groups(struct fill *fill, struct slice pattern)
 {
     struct errmsg reason;
-    struct regex *regex = pattern.size == 0 ? NULL : regex_new_capturing(pattern, &reason);
+
+    if (pattern.size == 0) {
+        return true;
+    }
+    struct regex *regex = regex_new_capturing(pattern, &reason);
 
     if (regex == NULL) {
-        return pattern.size == 0 || errmsg_set(fill->err, false, "Bad Regexp: %s", reason.text);
+        return errmsg_fail(fill->err, "Bad Regexp: %s", reason.text);
     }
     const bool ok = regex_capture(regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX);
 
     regex_free(regex);
-    return ok || errmsg_set(fill->err, false, "out of memory");
+    if (!ok) {
+        return errmsg_fail(fill->err, "out of memory");
+    }
+    return true;
 }
 
 bool query_template_fill(struct buffer *out, const struct query *query, struct slice name,
@@ -168,8 +175,8 @@ bool query_template_fill(struct buffer *out, const struct query *query, struct s
 
     assert(name.size <= QUERY_NAME_BYTES_MAX);
     if (!slice_equal(query->template_type, SLICE_LITERAL("name_prefix_match"))) {
-        return errmsg_set(err, false, "Bad Template.Type '%.*s'", (int)query->template_type.size,
-                          query->template_type.data);
+        return errmsg_fail(err, "Bad Template.Type '%.*s'", (int)query->template_type.size,
+                           query->template_type.data);
     }
     if (!fill_groups(&fill, query->regexp)) {
         return false;
@@ -193,5 +200,11 @@ bool query_template_fill(struct buffer *out, const struct query *query, struct s
         buffer_deinit(&parts[i]);
     }
     buffer_deinit(&fill.text);
-    return !fill.failed && (!out->failed || errmsg_set(err, false, "out of memory"));
+    if (fill.failed) {
+        return false;
+    }
+    if (out->failed) {
+        return errmsg_fail(err, "out of memory");
+    }
+    return true;
 }

@@ -71,7 +71,7 @@ static bool items_valid(const json_t *list, const struct json_field *fields, siz
     struct acl_form ignored;
 
     if (json_array_size(list) > ACL_LINKS_MAX) {
-        return errmsg_set(err, false, "a list has more than %d items", ACL_LINKS_MAX);
+        return errmsg_fail(err, "a list has more than %d items", ACL_LINKS_MAX);
     }
     for (size_t i = 0; i < json_array_size(list); i++) {
         if (!json_decode(json_array_get(list, i), "structs.ACLLink", fields, count, &ignored,
@@ -103,9 +103,10 @@ bool acl_form_read(struct acl_form *form, enum acl_kind kind, struct errmsg *err
         !items_valid(form->templates, template_fields, ARRAY_COUNT(template_fields), err)) {
         return false;
     }
-    return form->expiration.size == 0 || wall_parse(form->expiration, &form->record.expires_ms) ||
-           errmsg_set(err, false,
-                      "ExpirationTime must be a timestamp such as 2026-01-31T12:00:00Z");
+    if (form->expiration.size > 0 && !wall_parse(form->expiration, &form->record.expires_ms)) {
+        return errmsg_fail(err, "ExpirationTime must be a timestamp such as 2026-01-31T12:00:00Z");
+    }
+    return true;
 }
 
 void acl_form_deinit(struct acl_form *form)

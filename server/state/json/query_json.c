@@ -88,7 +88,7 @@ static bool targets_read(struct query_form *form, struct members *out, struct er
     struct buffer *list = &form->lists[2];
 
     if (out->nearest_count != 0 || json_array_size(out->datacenters) > 0) {
-        return errmsg_set(err, false, "Targets cannot be populated with NearestN or Datacenters");
+        return errmsg_fail(err, "Targets cannot be populated with NearestN or Datacenters");
     }
     for (size_t i = 0; i < count; i++) {
         out->target_datacenter = SLICE_EMPTY;
@@ -143,7 +143,7 @@ bool query_form_read(struct query_form *form, const json_t *json, struct errmsg 
     }
     for (size_t i = 0; i < ARRAY_COUNT(form->lists); i++) {
         if (form->lists[i].failed) {
-            return errmsg_set(err, false, "out of memory");
+            return errmsg_fail(err, "out of memory");
         }
     }
     return true;

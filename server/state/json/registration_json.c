@@ -197,8 +197,7 @@ bool registration_json_read_service(const json_t *json, const char *type_name,
     /* Unlike Consul, reject an out-of-range port. Consul would store it and later return a port
      * that no client can use. */
     if (!service_json_ports_in_range(service)) {
-        return errmsg_set(err, false, "Invalid service port: must be between 0 and %d",
-                          SERVICE_PORT_MAX);
+        return errmsg_fail(err, "Invalid service port: must be between 0 and %d", SERVICE_PORT_MAX);
     }
     const struct service_json_weights weights = service_json_weights(service);
 
@@ -322,10 +321,10 @@ static bool catalog_read_definition(const json_t *json, bool in_txn, char **text
         return false;
     }
     if (definition.output_bytes_max < 0) {
-        return errmsg_set(err, false,
-                          "json: cannot unmarshal number %" PRId64 " into Go struct field "
-                          "HealthCheckDefinition.OutputMaxSize of type uint",
-                          definition.output_bytes_max);
+        return errmsg_fail(err,
+                           "json: cannot unmarshal number %" PRId64 " into Go struct field "
+                           "HealthCheckDefinition.OutputMaxSize of type uint",
+                           definition.output_bytes_max);
     }
     catalog_definition_prefer(&definition.interval_ns, definition.other_interval_ns);
     catalog_definition_prefer(&definition.timeout_ns, definition.other_timeout_ns);
@@ -397,7 +396,7 @@ static bool catalog_read_checks(const struct register_request *input, struct buf
 
     *count = 0;
     if (json_array_size(input->checks) >= VALIDATE_CHECKS_MAX) {
-        return errmsg_set(err, false, "too many checks (limit: %d)", VALIDATE_CHECKS_MAX - 1);
+        return errmsg_fail(err, "too many checks (limit: %d)", VALIDATE_CHECKS_MAX - 1);
     }
     json_array_foreach(input->checks, i, item)
     {
@@ -451,10 +450,13 @@ static bool catalog_check_elsewhere(const json_t *json, struct errmsg *err)
     {
         name = name != NULL ? name : catalog_elsewhere(check);
     }
-    return name == NULL || errmsg_set(err, false,
-                                      "json: unknown field \"%s\" - Namespaces, partitions "
-                                      "and peers are not supported by Proconsul",
-                                      name);
+    if (name != NULL) {
+        return errmsg_fail(err,
+                           "json: unknown field \"%s\" - Namespaces, partitions "
+                           "and peers are not supported by Proconsul",
+                           name);
+    }
+    return true;
 }
 
 bool registration_form_read(struct registration_form *form, const json_t *json, struct errmsg *err)

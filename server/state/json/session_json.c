@@ -60,8 +60,11 @@ static bool decode_last(const json_t *json, const char *type_name, const struct 
 
         ok = value == NULL || json_object_set(known, fields[i].name, value) == 0;
     }
-    ok = ok ? json_decode(known, type_name, fields, count, out, err)
-            : errmsg_set(err, false, "out of memory");
+    if (ok) {
+        ok = json_decode(known, type_name, fields, count, out, err);
+    } else {
+        (void)errmsg_fail(err, "out of memory");
+    }
     json_decref(known);
     return ok;
 }

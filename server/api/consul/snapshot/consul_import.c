@@ -65,7 +65,7 @@ static bool put(struct record *record, enum store_table table, struct slice key,
     if (!ok || chunk->failed ||
         !restore_records_valid(slice_from(chunk->data + before, chunk->size - before))) {
         chunk->size = before;
-        ok = errmsg_set(&record->err, false, "a key or name in it is empty, invalid or too long");
+        ok = errmsg_fail(&record->err, "a key or name in it is empty, invalid or too long");
     }
     record->import->taken[table] += ok;
     record->out_of_memory |= record->bytes.failed;
@@ -389,10 +389,10 @@ static bool is_enterprise(struct slice packed)
 static bool record_open(struct record *record, bool as_json)
 {
     if (record->packed.size > CONSUL_RECORD_BYTES_MAX || is_enterprise(record->packed)) {
-        return errmsg_set(&record->err, false, "%s",
-                          is_enterprise(record->packed)
-                              ? "it is in a namespace or partition of Consul Enterprise"
-                              : "it is too large");
+        return errmsg_fail(&record->err, "%s",
+                           is_enterprise(record->packed)
+                               ? "it is in a namespace or partition of Consul Enterprise"
+                               : "it is too large");
     }
     if (as_json && record_to_json(&record->bytes, record->packed)) {
         record->json = json_loadb(record->bytes.data, record->bytes.size, JSON_ALLOW_NUL, NULL);
@@ -474,8 +474,10 @@ static bool import_next(struct archive_import *archive, struct reader *state, bo
                                          .last_index = pack_number(record.packed, "LastIndex")};
         archive->origin.index =
             import->last_index > archive->origin.index ? import->last_index : archive->origin.index;
-        return (import->last_index > 0 && archive->origin.index <= RESTORE_INDEX_MAX) ||
-               errmsg_set(err, false, "state.bin is neither in Proconsul's format nor in Consul's");
+        if (import->last_index == 0 || archive->origin.index > RESTORE_INDEX_MAX) {
+            return errmsg_fail(err, "state.bin is neither in Proconsul's format nor in Consul's");
+        }
+        return true;
     }
     bool ok = !state->failed && take(&record, type) && archive->origin.index <= RESTORE_INDEX_MAX;
 

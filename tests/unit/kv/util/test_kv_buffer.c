@@ -205,6 +205,9 @@ static void error_texts_are_cut_and_carry_errno(void **state)
     assert_int_equal(errmsg_set_errno(&err, -7, "open %s", "f"), -7);
     assert_string_equal(err.text, "open f: No such file or directory");
     assert_int_equal(errmsg_set(NULL, -3, "nobody listens"), -3);
+    assert_false(errmsg_fail(&err, "%d are too many", 3));
+    assert_string_equal(err.text, "3 are too many");
+    assert_false(errmsg_fail(NULL, "nobody listens"));
 
     memset(name, 'x', sizeof(name) - 1);
     name[sizeof(name) - 1] = '\0';

@@ -143,6 +143,29 @@ def check_error_codes():
             yield "%s: use errmsg_fail instead of errmsg_set with false" % path
 
 
+# The tables of messages, and the files that name their placeholders.
+MESSAGE_TABLES = {
+    "doctor/doctor_findings.c": ["diagnostics/doctor/doctor_findings.c"],
+    "explain/explain_text.c": ["diagnostics/explain/explain_text.c", "state/tables/journal.c"],
+    "patroni/patroni_early.c": ["diagnostics/patroni/patroni_text.c"],
+    "patroni/patroni_reasons.h": ["diagnostics/patroni/patroni_text.c"],
+    "patroni/patroni_text.c": ["diagnostics/patroni/patroni_text.c"],
+}
+
+
+def check_placeholders():
+    """A message would show an unknown placeholder as it is. See server/base/placeholder.h."""
+    for table, sources in MESSAGE_TABLES.items():
+        path = "server/diagnostics/" + table
+        text = re.sub(r"/\*.*?\*/", "", read(path), flags=re.S)
+        known = re.findall(r'"(\w+)"', "".join(read("server/" + source) for source in sources))
+        for name in sorted(set(re.findall(r"\{([A-Z][A-Za-z]+)\}", text)) - set(known)):
+            yield "%s: {%s} is not a placeholder of this table" % (path, name)
+        outside_functions = re.sub(r"^\{$.*?^\}$", "", text, flags=re.S | re.M)
+        for mark in sorted(set(re.findall(r"%[a-z]", outside_functions))):
+            yield "%s: write a placeholder as {Name} instead of %s" % (path, mark)
+
+
 def check_name_lookups():
     """Only server/net/resolve.c looks up host names."""
     for path in files("raft", "kv", "session", "dns", "server"):
@@ -304,6 +327,7 @@ def main():
         check_placement(),
         check_name_lookups(),
         check_error_codes(),
+        check_placeholders(),
         check_unit_tests(),
         check_consensus_state(),
         check_consensus_calls(),

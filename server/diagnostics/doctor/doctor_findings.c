@@ -7,7 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/base/json.h"
+#include "server/base/placeholder.h"
 
 enum {
     NODES_NAMED_MAX = 5, /* A summary names this many nodes, and counts the rest. */
@@ -28,7 +30,7 @@ enum {
     VARYING = 1 << 7,    /* Its detail changes while the problem lasts. */
 };
 
-/* In the texts, %s stands for the detail, %n for the nodes and %c for the Patroni cluster. */
+/* The texts have the placeholders {Detail}, {Nodes} and {Cluster} (placeholder.h). */
 static const struct kind {
     const char *code;
     enum severity severity;
@@ -37,11 +39,11 @@ static const struct kind {
 } kinds[DOCTOR_KINDS] = {
     [DOCTOR_SECOND_CLUSTER] =
         {"second-cluster", CRITICAL, QUICK | PUBLIC | REPORTED,
-         "The server at %s belongs to a second set of servers for this datacenter.",
+         "The server at {Detail} belongs to a second set of servers for this datacenter.",
          "Each set can grant the same leader lock. Stop the servers that were set up by mistake, "
          "and follow docs/how-to/recovery.md#two-sets-of-servers."},
     [DOCTOR_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
-                           "The servers have not bootstrapped yet.", "%s"},
+                           "The servers have not bootstrapped yet.", "{Detail}"},
     [DOCTOR_NO_LEADER] =
         {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The servers have no leader.",
          "All writes fail, and Patroni will demote its primaries. Make sure that "
@@ -49,20 +51,20 @@ static const struct kind {
          "permanently lost, follow docs/how-to/recovery.md#recover-from-a-lost-majority."},
     [DOCTOR_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
     [DOCTOR_ADDRESS_CHANGED] =
-        {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of %s.",
+        {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of {Detail}.",
          "The other members cannot reach that host. Correct its bind_addr and advertise_addr "
          "unless they are templates, and restart its agent."},
     [DOCTOR_SERVER_DOWN] =
-        {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "%s is not responding.",
+        {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "{Detail} is not responding.",
          "Start the server or fix its network. If it is permanently lost, remove "
          "it with proconsul force-leave."},
     [DOCTOR_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
-                            "%s is running, but has no link to the leader.",
+                            "{Detail} is running, but has no link to the leader.",
                             "It relays its requests through another server. Check the network and "
                             "the firewall between it and the leader."},
     [DOCTOR_FILES_UNUSABLE] =
         {"files-unusable", CRITICAL, QUICK | PUBLIC,
-         "The Raft log or the snapshots on %n are damaged or cannot be written.",
+         "The Raft log or the snapshots on {Nodes} are damaged or cannot be written.",
          "The server does not vote. It keeps trying the files, and replaces damaged ones once the "
          "other servers have a leader. Check its log and its disk, and see "
          "docs/how-to/recovery.md#unusable-files."},
@@ -71,212 +73,219 @@ static const struct kind {
                              "Restart or replace the missing servers, or add a server. Do not stop "
                              "any server until then."},
     [DOCTOR_SERVERS_MISSING] = {"servers-missing", WARNING, QUICK | PUBLIC | BRIEF,
-                                "The site has %s.",
+                                "The site has {Detail}.",
                                 "Start or replace the servers that were removed. If the smaller "
                                 "number is intended, lower bootstrap_expect."},
     [DOCTOR_BOOTSTRAP_SET] =
         {"bootstrap-set", WARNING, QUICK | PUBLIC,
-         "The server on %n is in bootstrap mode, although there are several servers.",
+         "The server on {Nodes} is in bootstrap mode, although there are several servers.",
          "With an empty data_dir and no retry_join, it would grant locks by itself. Remove "
          "bootstrap, set bootstrap_expect to the number of servers, and restart it."},
     [DOCTOR_AUTOPILOT_STRICT] =
         {"autopilot-too-strict", WARNING, QUICK | PUBLIC,
          "Autopilot may never promote a new server, because its configuration is too strict.",
-         "Run `proconsul operator autopilot set-config %s`."},
+         "Run `proconsul operator autopilot set-config {Detail}`."},
     [DOCTOR_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
-                             "Disk writes on %n are stalled.",
+                             "Disk writes on {Nodes} are stalled.",
                              "Check the kernel log and the storage of data_dir."},
-    [DOCTOR_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC, "%s is running out of space.",
+    [DOCTOR_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC,
+                           "{Detail} is running out of space.",
                            "Free disk space, but delete no files in data_dir. If the state is too "
                            "large, delete unused keys or increase limits.state_max_size."},
     [DOCTOR_DISK_DAMAGE] =
         {"disk-damage", WARNING, QUICK | PUBLIC,
-         "A snapshot or the Raft log on %n was damaged within the last hour.",
+         "A snapshot or the Raft log on {Nodes} was damaged within the last hour.",
          "The server replaces the file by itself. Check its log and the storage of data_dir."},
     [DOCTOR_STATE_MISMATCH] =
         {"state-mismatch", CRITICAL, QUICK | PUBLIC,
-         "The data on %n differed from that of other servers within the last hour.",
+         "The data on {Nodes} differed from that of other servers within the last hour.",
          "A server that differs from a majority fetches a new copy. Check its log and its "
          "machine's memory."},
     [DOCTOR_DISK_SLOW] = {"disk-slow", WARNING, QUICK | PUBLIC | BRIEF,
-                          "Disk writes on %n are slow.",
+                          "Disk writes on {Nodes} are slow.",
                           "A sync takes more than 50 ms on average. Reduce other load on the disk, "
                           "or move data_dir to a dedicated one."},
     [DOCTOR_SERVER_BEHIND] = {"server-behind", WARNING, QUICK | PUBLIC | BRIEF,
-                              "%s is catching up.",
+                              "{Detail} is catching up.",
                               "Do not stop another server until it has caught up."},
     [DOCTOR_SERVER_UNFIT] = {"server-unfit", WARNING, REPORTED | PUBLIC | BRIEF | LEADERLESS,
-                             "The data on %n is out of date, or cannot be written.",
+                             "The data on {Nodes} is out of date, or cannot be written.",
                              "Agents and lookups use the other servers meanwhile. Check the "
                              "server's log, its disk and its connection to the leader."},
     [DOCTOR_SERVER_VERSIONS] = {"server-versions", WARNING, QUICK | PUBLIC,
                                 "The servers run different versions.",
-                                "Finish the upgrade. The versions are %s."},
+                                "Finish the upgrade. The versions are {Detail}."},
     [DOCTOR_AGENT_VERSIONS] = {"agent-versions", WARNING, 0,
-                               "The agent on %n runs another version than the servers.",
-                               "Finish the upgrade. The agent's version is %s."},
-    [DOCTOR_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC, "The servers disagree on %s.",
-                                "The behavior depends on which server leads or responds. "
-                                "Correct the configuration of %n."},
+                               "The agent on {Nodes} runs another version than the servers.",
+                               "Finish the upgrade. The agent's version is {Detail}."},
+    [DOCTOR_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC,
+                                "The servers disagree on {Detail}.",
+                                "The behavior depends on which server leads or responds. Correct "
+                                "the configuration of {Nodes}."},
     [DOCTOR_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
-                                       "Datacenter %s is unreachable.",
+                                       "Datacenter {Detail} is unreachable.",
                                        "Check its servers and the WAN link. If it is permanently "
                                        "lost, remove its servers with proconsul force-leave -wan."},
     [DOCTOR_MEMBER_FAILED] =
-        {"member-failed", WARNING, QUICK | BRIEF, "The agent on %n has failed.",
+        {"member-failed", WARNING, QUICK | BRIEF, "The agent on {Nodes} has failed.",
          "Start the agent or fix its network. If the host is permanently lost, "
          "remove it with proconsul force-leave."},
     [DOCTOR_HOST_REMOVED] =
         {"host-removed", WARNING, 0,
-         "The agent on %n still runs, although its host was removed from the site.",
+         "The agent on {Nodes} still runs, although its host was removed from the site.",
          "Stop it with systemctl disable --now proconsul.socket proconsul.service. If you cannot, "
          "change the gossip key to shut it out."},
-    [DOCTOR_HOST_SILENT] =
-        {"host-silent", WARNING, 0, "The agent on %n did not report.",
-         "Check that the agent is running and is not overloaded, and that UDP on "
-         "the gossip port is open between it and %s."},
-    [DOCTOR_HOST_CANNOT_CONNECT] =
-        {"host-cannot-connect", CRITICAL, REPORTED | BRIEF | VARYING,
-         "The agent on %n cannot open a connection to a server.",
-         "Check the firewall for the server port, the path's MTU, and the certificates "
-         "of both hosts. The error was: %s"},
+    [DOCTOR_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on {Nodes} did not report.",
+                            "Check that the agent is running and is not overloaded, and that UDP "
+                            "on the gossip port is open between it and {Detail}."},
+    [DOCTOR_HOST_CANNOT_CONNECT] = {"host-cannot-connect", CRITICAL, REPORTED | BRIEF | VARYING,
+                                    "The agent on {Nodes} cannot open a connection to a server.",
+                                    "Check the firewall for the server port, the path's MTU, and "
+                                    "the certificates of both hosts. The error was: {Detail}"},
     [DOCTOR_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
-                          "The agent on %n is not connected to any server.",
+                          "The agent on {Nodes} is not connected to any server.",
                           "Patroni on that host will demote its primary. The agent's log gives the "
                           "reason."},
     [DOCTOR_PACKET_LOSS] = {"packet-loss", WARNING, REPORTED,
-                            "Packets from %s to %n are being lost.",
+                            "Packets from {Detail} to {Nodes} are being lost.",
                             "Check the network between these hosts. The metric net.packet_loss "
                             "shows the rate."},
     [DOCTOR_HOST_STARVED] =
-        {"host-starved", WARNING, REPORTED, "The agent on %n is paused again and again.",
+        {"host-starved", WARNING, REPORTED, "The agent on {Nodes} is paused again and again.",
          "Check the host's CPU load, CPU limits and swapping, and its hypervisor."},
     [DOCTOR_HOST_FILE] = {"host-file", WARNING, REPORTED | VARYING,
-                          "The agent on %n cannot read or write a file in data_dir.",
-                          "Repair the disk or the file before you restart the agent. %s"},
+                          "The agent on {Nodes} cannot read or write a file in data_dir.",
+                          "Repair the disk or the file before you restart the agent. {Detail}"},
     [DOCTOR_LIMIT_NEAR] = {"limit-near", WARNING, REPORTED,
-                           "The agent on %n is near its limit on %s.",
+                           "The agent on {Nodes} is near its limit on {Detail}.",
                            "Find the program that uses it up, or raise the limit. See "
                            "docs/reference/limits.md#limits-that-patroni-shares."},
     [DOCTOR_CLOCK_DIFFERS] =
-        {"clock-differs", WARNING, 0, "The clock of %n differs from that of %s.",
+        {"clock-differs", WARNING, 0, "The clock of {Nodes} differs from that of {Detail}.",
          "Certificates, tokens that expire and the journal depend on the time. "
          "Check NTP on these hosts."},
     [DOCTOR_RELOAD_FAILED] =
-        {"reload-failed", WARNING, REPORTED, "The last reload on %n failed.",
+        {"reload-failed", WARNING, REPORTED, "The last reload on {Nodes} failed.",
          "The agent uses its previous configuration, and may not start again. "
          "Run proconsul reload on that host to see the error, and correct it."},
     [DOCTOR_RESTART_PENDING] =
         {"restart-pending", WARNING, REPORTED,
-         "The configuration of %n has changes that need a restart.",
+         "The configuration of {Nodes} has changes that need a restart.",
          "Restart one agent on a host without a primary first, because the changes may keep it "
-         "from starting. Then restart the others one at a time, or undo the changes of%s."},
+         "from starting. Then restart the others one at a time, or undo the changes of{Detail}."},
     [DOCTOR_CERTIFICATE_INVALID] = {"certificate-invalid", CRITICAL, REPORTED,
-                                    "A certificate on %n cannot be used.", "%s"},
+                                    "A certificate on {Nodes} cannot be used.", "{Detail}"},
     [DOCTOR_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,
-                                     "A certificate on %n is about to expire.", "%s"},
+                                     "A certificate on {Nodes} is about to expire.", "{Detail}"},
     [DOCTOR_KEYRING_DIFFERS] = {"keyring-differs", WARNING, 0,
-                                "The gossip keys on %n differ from those of most members.",
+                                "The gossip keys on {Nodes} differ from those of most members.",
                                 "Repeat the last step of the rotation before you remove a key. See "
                                 "docs/how-to/security.md#the-gossip-key."},
     [DOCTOR_KEYRING_ROTATION] =
-        {"keyring-rotation", WARNING, REPORTED, "The gossip keyring on %n has %s keys.",
+        {"keyring-rotation", WARNING, REPORTED, "The gossip keyring on {Nodes} has {Detail} keys.",
          "Each of them admits a host to the site. Finish the rotation as in "
          "docs/how-to/security.md#the-gossip-key."},
     [DOCTOR_GOSSIP_UNVERIFIED] = {"gossip-unverified", WARNING, REPORTED,
-                                  "Gossip on %n has a key, but does not require encryption.",
-                                  "Finish turning on encryption: set %s to true, and restart the "
-                                  "agents one at a time."},
-    [DOCTOR_BACKUP_OVERDUE] = {"backup-overdue", CRITICAL, REPORTED, "The backup on %n is overdue.",
-                               "Check backup.directory and its free space. %s"},
-    [DOCTOR_BACKUP_FAILED] = {"backup-failed", WARNING, REPORTED, "The last backup on %n failed.",
-                              "Check backup.directory and its free space. %s"},
+                                  "Gossip on {Nodes} has a key, but does not require encryption.",
+                                  "Finish turning on encryption: set {Detail} to true, and restart "
+                                  "the agents one at a time."},
+    [DOCTOR_BACKUP_OVERDUE] = {"backup-overdue", CRITICAL, REPORTED,
+                               "The backup on {Nodes} is overdue.",
+                               "Check backup.directory and its free space. {Detail}"},
+    [DOCTOR_BACKUP_FAILED] = {"backup-failed", WARNING, REPORTED,
+                              "The last backup on {Nodes} failed.",
+                              "Check backup.directory and its free space. {Detail}"},
     [DOCTOR_TOKEN_UNKNOWN] = {"token-unknown", CRITICAL, ASKED | BRIEF,
-                              "The %s token of %n does not exist or has expired.",
-                              "Set a valid one in acl.tokens.%s and reload, or use proconsul acl "
-                              "set-agent-token."},
+                              "The {Detail} token of {Nodes} does not exist or has expired.",
+                              "Set a valid one in acl.tokens.{Detail} and reload, or use proconsul "
+                              "acl set-agent-token."},
     [DOCTOR_TOKEN_DENIED] = {"token-denied", WARNING, ASKED | BRIEF,
-                             "The agent token of %n may not write its own node.",
+                             "The agent token of {Nodes} may not write its own node.",
                              "Set acl.tokens.agent to a token with node:write on the node's name, "
                              "and reload."},
     [DOCTOR_TOKEN_EXPIRING] = {"token-expiring", WARNING, ASKED,
-                               "The %s token of %n expires within 30 days.",
+                               "The {Detail} token of {Nodes} expires within 30 days.",
                                "Replace it with a token that does not expire."},
     [DOCTOR_REGISTRATION_REJECTED] =
         {"registration-rejected", CRITICAL, REPORTED | BRIEF,
-         "The catalog rejects the service or check %s of %n.",
+         "The catalog rejects the service or check {Detail} of {Nodes}.",
          "DNS does not reflect its state. Give it a token with write "
          "access, for example in "
          "acl.tokens.config_file_service_registration. The agent's log "
          "gives the reason."},
     [DOCTOR_REGISTRATION_LOST] =
         {"registration-lost", WARNING, REPORTED,
-         "The agent on %n has lost the registration of %s, so its check does not run.",
+         "The agent on {Nodes} has lost the registration of {Detail}, so its check does not run.",
          "Keep the agent's data_dir across restarts. To make Patroni register again, change its "
          "consul.service_tags and reload it."},
     [DOCTOR_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
-                           "DNS on %n does not resolve %s.",
+                           "DNS on {Nodes} does not resolve {Detail}.",
                            "The DNS token may not read the service or its node. Set acl.tokens.dns "
                            "to a token with service:read and node:read, and reload."},
-    [DOCTOR_DNS_WRONG] = {"dns-wrong", CRITICAL, REPORTED | BRIEF, "DNS on %n answers %s.",
+    [DOCTOR_DNS_WRONG] = {"dns-wrong", CRITICAL, REPORTED | BRIEF,
+                          "DNS on {Nodes} answers {Detail}.",
                           "Applications on that host do not reach the primary. Compare the agent's "
                           "domain and dns_config with those of the servers, and check its log."},
     [DOCTOR_DNS_STALE] = {"dns-stale", CRITICAL, REPORTED | BRIEF | LEADERLESS,
-                          "DNS on %n answers from data that is more than 10 seconds old.",
+                          "DNS on {Nodes} answers from data that is more than 10 seconds old.",
                           "It may name a former primary. Check that host's connection to the "
                           "servers."},
     [DOCTOR_DNS_DROPPED] = {"dns-dropped", WARNING, REPORTED,
-                            "DNS on %n could not store an update within the last hour.",
+                            "DNS on {Nodes} could not store an update within the last hour.",
                             "Lookups of that name fail until it has been fetched again. The host's "
                             "log has the name and the reason."},
-    [DOCTOR_DNS_TTL] = {"dns-ttl", WARNING, REPORTED, "DNS on %n lets resolvers cache %s.",
+    [DOCTOR_DNS_TTL] = {"dns-ttl", WARNING, REPORTED,
+                        "DNS on {Nodes} lets resolvers cache {Detail}.",
                         "They name the former primary for that long after a failover. Lower "
                         "dns_config.service_ttl for this service, and reload."},
     [DOCTOR_DNS_CANNOT_ASK] =
         {"dns-cannot-ask-patroni", INFO, REPORTED,
-         "The agent on %n cannot reach Patroni's REST API for %s.",
+         "The agent on {Nodes} cannot reach Patroni's REST API for {Detail}.",
          "It may name a former primary while it or that member cannot reach the servers. Open the "
          "API's port to this host. With TLS, the host must trust the API's CA."},
     [DOCTOR_PATRONI_SERF_HEALTH] =
         {"patroni-serf-health", WARNING, 0,
-         "Patroni cluster %c has sessions that depend on serfHealth.",
-         "A brief network outage or agent failure then causes a "
-         "failover. Set consul.checks to [] in Patroni on %s. It applies "
-         "to the next session of each member."},
-    [DOCTOR_PATRONI_TIMING] = {"patroni-timing", WARNING, 0,
-                               "Patroni cluster %c has a ttl below loop_wait + 2 * retry_timeout.",
-                               "The lock can expire while the primary is still running. Raise ttl "
-                               "to at least %s with patronictl edit-config."},
+         "Patroni cluster {Cluster} has sessions that depend on serfHealth.",
+         "A brief network outage or agent failure then causes a failover. Set consul.checks to [] "
+         "in Patroni on {Detail}. It applies to the next session of each member."},
+    [DOCTOR_PATRONI_TIMING] =
+        {"patroni-timing", WARNING, 0,
+         "Patroni cluster {Cluster} has a ttl below loop_wait + 2 * retry_timeout.",
+         "The lock can expire while the primary is still running. Raise ttl to at least {Detail} "
+         "with patronictl edit-config."},
     [DOCTOR_PATRONI_DENIED] =
         {"patroni-denied", WARNING, REPORTED,
-         "Requests that Patroni sends to the agent on %s are denied.",
+         "Requests that Patroni sends to the agent on {Detail} are denied.",
          "That member cannot hold the lock or register its service. Correct consul.token in "
-         "Patroni, or the token's policy. The log of %n names the missing permission."},
-    [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster %c is paused.",
+         "Patroni, or the token's policy. The log of {Nodes} names the missing permission."},
+    [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster {Cluster} is paused.",
                                "Patroni does not fail over until you run patronictl resume."},
     [DOCTOR_PATRONI_SLOW_DETECTION] =
         {"patroni-slow-standby-detection", INFO, 0,
-         "The dynamic configuration of Patroni cluster %c lacks the recommended %s.",
+         "The dynamic configuration of Patroni cluster {Cluster} lacks the recommended {Detail}.",
          "Commits may wait longer for a silent synchronous standby. The members' local settings "
          "were not checked. See docs/how-to/patroni-settings.md for the values and their price."},
-    [DOCTOR_EARLY_NOT_ARMED] = {"early-failover-not-armed", WARNING, SWITCHOVER,
-                                "Early failover is not armed for Patroni cluster %c: %s.",
-                                "A failover waits for the TTL. The web UI and "
-                                "docs/reference/early-failover.md#status explain this state."},
+    [DOCTOR_EARLY_NOT_ARMED] =
+        {"early-failover-not-armed", WARNING, SWITCHOVER,
+         "Early failover is not armed for Patroni cluster {Cluster}: {Detail}.",
+         "A failover waits for the TTL. The web UI and "
+         "docs/reference/early-failover.md#status explain this state."},
     [DOCTOR_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
-                            "Early failover is armed for Patroni cluster %c.",
+                            "Early failover is armed for Patroni cluster {Cluster}.",
                             "The lock ends early if the primary is out of service."},
     [DOCTOR_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
-                               "The check %s is critical on %n.",
+                               "The check {Detail} is critical on {Nodes}.",
                                "Instances with a critical check are excluded from DNS. Run "
                                "proconsul explain node NAME, or see the output in the web UI."},
-    [DOCTOR_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF, "The audit is incomplete: %s.",
+    [DOCTOR_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF,
+                           "The audit is incomplete: {Detail}.",
                            "Correct the other problems, and run it again."},
     [DOCTOR_NOT_CHECKED] = {"not-audited", INFO, 0,
-                            "The agent on %n runs Consul and cannot be audited.",
+                            "The agent on {Nodes} runs Consul and cannot be audited.",
                             "Its certificates, tokens and DNS answers were not checked. Upgrade it "
                             "to include it."},
-    [DOCTOR_HIDDEN] = {"hidden", WARNING, PUBLIC, "This token may not see %s of the findings.",
+    [DOCTOR_HIDDEN] = {"hidden", WARNING, PUBLIC,
+                       "This token may not see {Detail} of the findings.",
                        "Use a token that may read all nodes, services and Patroni keys, such as "
                        "monitoring.token."},
 };
@@ -519,7 +528,7 @@ static void put_nodes(struct buffer *text, const struct row *rows, size_t count)
 static void put_text(struct buffer *out, const char *name, const char *template,
                      const struct row *rows, size_t count)
 {
-    struct buffer text = {0};
+    struct buffer text = {0}, nodes = {0};
     struct slice cluster = rows->leader_key;
 
     if (template == NULL) {
@@ -528,17 +537,14 @@ static void put_text(struct buffer *out, const char *name, const char *template,
     }
     (void)slice_take_suffix(&cluster, SLICE_LITERAL("/leader"));
     (void)slice_take_prefix(&cluster, SLICE_LITERAL("service/"));
-    for (const char *at = template; *at != '\0'; at++) {
-        if (*at != '%') {
-            buffer_append_char(&text, *at);
-        } else if (*++at == 'n') {
-            put_nodes(&text, rows, count);
-        } else {
-            buffer_append_slice(&text, *at == 'c' ? cluster : rows->detail);
-        }
-    }
+    put_nodes(&nodes, rows, count);
+    const struct placeholder values[] = {
+        {"Detail", rows->detail}, {"Nodes", buffer_slice(&nodes)}, {"Cluster", cluster}};
+
+    placeholder_expand(&text, template, values, ARRAY_COUNT(values));
     json_member_string(out, name, buffer_slice(&text));
-    out->failed |= text.failed;
+    out->failed |= text.failed || nodes.failed;
+    buffer_deinit(&nodes);
     buffer_deinit(&text);
 }
 

@@ -109,7 +109,7 @@ struct doctor_findings {
 };
 
 /* Adds a finding, unless the set already has it. The formatted text is its detail, which replaces
- * %s in the summary and the advice. */
+ * {Detail} in the summary and the advice. */
 void doctor_add(struct doctor_findings *findings, enum doctor_kind kind,
                 struct doctor_subject subject, const char *format, ...)
     __attribute__((format(printf, 4, 5)));

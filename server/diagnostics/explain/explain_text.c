@@ -1,16 +1,15 @@
 /* Determines the cause of a journal entry and describes it in English.
  *
- * The sentences are templates with these placeholders:
+ * The sentences have these placeholders (placeholder.h):
  * - {Node}, {Key} and other field names insert that field of the entry.
  * - {Holder} inserts the session's name or ID.
  * - {Span} inserts the duration from the entry's Since to its Time.
- * - {When} inserts how long before or after the explained entry this entry occurred.
- *
- * Text in [brackets] is omitted if any placeholder in it is empty. */
+ * - {When} inserts how long before or after the explained entry this entry occurred. */
 
-#include <assert.h>
+#include <stdio.h>
 
 #include "server/base/json.h"
+#include "server/base/placeholder.h"
 #include "server/diagnostics/explain/explain_internal.h"
 
 enum { FLAPS_MIN = 4, OUTAGE_S = 3 };
@@ -167,51 +166,31 @@ static const struct diagnosis site_down = {
 
 /* --- expanding templates --- */
 
-/* Appends the value of the placeholder `name`. Returns false if the value is empty. */
-static bool say_field(struct buffer *out, struct slice name, const struct journal_entry *entry,
-                      uint64_t at_ms)
-{
-    const size_t before = out->size;
-
-    if (slice_equal(name, SLICE_LITERAL("Holder"))) {
-        buffer_append_slice(out, explain_holder(entry));
-    } else if (slice_equal(name, SLICE_LITERAL("Span")) && entry->since_ms != 0) {
-        buffer_printf(out, "%.1f s", explain_seconds(entry->since_ms, entry->time_ms));
-    } else if (slice_equal(name, SLICE_LITERAL("When")) && entry->time_ms != at_ms) {
-        buffer_printf(out, entry->time_ms < at_ms ? "%.1f s earlier" : "%.1f s later",
-                      explain_seconds(entry->time_ms, at_ms) +
-                          explain_seconds(at_ms, entry->time_ms));
-    }
-    for (int field = 0; field < JOURNAL_FIELDS; field++) {
-        if (slice_equal(name, slice_from_text(journal_field_names[field]))) {
-            buffer_append_slice(out, entry->text[field]);
-        }
-    }
-    return out->size > before;
-}
-
+/* Appends `sentence` with the values of `entry`. {When} counts from the Unix time `at_ms`. */
 static void say(struct buffer *out, const char *sentence, const struct journal_entry *entry,
                 uint64_t at_ms)
 {
-    size_t part = 0;
-    bool whole = true;
+    struct placeholder values[JOURNAL_FIELDS + 3];
+    char span[32] = "", when[32] = "";
+    size_t count = 0;
 
-    for (const char *at = sentence; *at != '\0'; at++) {
-        if (*at == '[') {
-            part = out->size;
-            whole = true;
-        } else if (*at == ']') {
-            out->size = whole ? out->size : part;
-        } else if (*at == '{') {
-            const struct slice name = slice_from(at + 1, strcspn(at + 1, "}"));
-
-            whole &= say_field(out, name, entry, at_ms);
-            at += name.size + 1;
-            assert(*at == '}');
-        } else {
-            buffer_append_char(out, *at);
-        }
+    if (entry->since_ms != 0) {
+        (void)snprintf(span, sizeof(span), "%.1f s",
+                       explain_seconds(entry->since_ms, entry->time_ms));
     }
+    if (entry->time_ms < at_ms) {
+        (void)snprintf(when, sizeof(when), "%.1f s earlier",
+                       explain_seconds(entry->time_ms, at_ms));
+    } else if (entry->time_ms > at_ms) {
+        (void)snprintf(when, sizeof(when), "%.1f s later", explain_seconds(at_ms, entry->time_ms));
+    }
+    values[count++] = (struct placeholder){"Holder", explain_holder(entry)};
+    values[count++] = (struct placeholder){"Span", slice_from_text(span)};
+    values[count++] = (struct placeholder){"When", slice_from_text(when)};
+    for (int field = 0; field < JOURNAL_FIELDS; field++) {
+        values[count++] = (struct placeholder){journal_field_names[field], entry->text[field]};
+    }
+    placeholder_expand(out, sentence, values, count);
 }
 
 /* Expands the template `sentence` for `entry` and appends the result to the open JSON array.

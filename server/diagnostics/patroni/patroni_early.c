@@ -35,18 +35,17 @@ static const struct {
     [EARLY_NO_AGENT] = {"no-agent",
                         "The synchronous standby does not use an agent on its own host."},
     [EARLY_OLD_PATRONI] = {"old-patroni", "The primary must run Patroni 4.0.6 or later."},
-    [EARLY_FORBIDDEN] = {"forbidden", "allow_early_failover is false on %s."},
+    [EARLY_FORBIDDEN] = {"forbidden", "allow_early_failover is false on {Subject}."},
     [EARLY_PENDING] = {"pending", "The probes have not started. If this lasts, the limit of 128 "
                                   "clusters with early failover has been reached."},
-    [EARLY_NO_RESPONSE] = {"no-report", "There is no report from %s. Check that it runs Proconsul, "
-                                        "and that its agent token may write its node."},
-    [EARLY_UNREACHED] = {"unreached",
-                         "The probes from %s have not reached both PostgreSQL and Patroni's REST "
-                         "API on the primary. Check the firewall."},
+    [EARLY_NO_RESPONSE] = {"no-report", "There is no report from {Subject}. Check that it runs "
+                                        "Proconsul, and that its agent token may write its node."},
+    [EARLY_UNREACHED] = {"unreached", "The probes from {Subject} have not reached both PostgreSQL "
+                                      "and Patroni's REST API on the primary. Check the firewall."},
     [EARLY_UNFENCED] =
         {"not-fenced",
-         "The agent on %s does not see that PostgreSQL waits for the synchronous standbys. Check "
-         "sync_state in the response of the primary's REST API to GET /patroni."},
+         "The agent on {Subject} does not see that PostgreSQL waits for the synchronous standbys. "
+         "Check sync_state in the response of the primary's REST API to GET /patroni."},
     [EARLY_RETAKEN] = {"lock-retaken", "The primary has lost its lock and taken it again. The rule "
                                        "is armed once Patroni's ttl has passed."},
 };
@@ -75,7 +74,7 @@ int patroni_put_early(const struct patroni_cluster *cluster)
         return rc;
     }
     const char *description = reasons[status.reason].description;
-    const bool named = strstr(description, "%s") != NULL && status.detail.size > 0 &&
+    const bool named = strstr(description, "{Subject}") != NULL && status.detail.size > 0 &&
                        patroni_may(cluster->view, RESOURCE_NODE, status.detail);
 
     json_member_open(out, "EarlyFailover", '{');

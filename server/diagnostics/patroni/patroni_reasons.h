@@ -3,8 +3,7 @@
  *
  *     REASON(id, name, questions, outcome, problem, summary, advice)
  *
- * In the texts, %h stands for the holder of the lock, %k for its key, and %s for the member
- * concerned. */
+ * The texts have the placeholders of patroni_text.c. {Subject} is the member concerned. */
 
 REASON(OUTDATED, "outdated", ALL, UNKNOWN, UNCLEAR, "This server has no current data.",
        "Make sure that it reaches a majority of the servers.")
@@ -14,17 +13,17 @@ REASON(MALFORMED, "malformed", ALL, UNKNOWN, UNCLEAR,
        "One of Patroni's keys is malformed or too large.",
        "Inspect the keys with proconsul kv get -recurse.")
 REASON(DUPLICATE_MEMBER, "duplicate-member", ALL, UNKNOWN, DUPLICATE_MEMBER,
-       "Two addresses keep taking the key of %s in turn.",
+       "Two addresses keep taking the key of {Subject} in turn.",
        "Both can become the primary at once. Stop one Patroni, and give it another name.")
 
 REASON(STANDBY_CLUSTER, "standby-cluster", COMMITS, NO, NONE, "A standby cluster is read-only.", "")
 REASON(UNLOCKED, "unlocked", COMMITS, MAYBE, NONE,
        "The lock is free, but a primary can keep running during a pause or in failsafe_mode.", "")
 REASON(NO_PRIMARY, "no-primary", COMMITS, NO, NONE, "Nobody holds the leader lock.", "")
-REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "%h has not finished its promotion.",
+REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "{Holder} has not finished its promotion.",
        "If this lasts, end the queries that block its replay of WAL.")
 REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,
-       "PostgreSQL is not running or not responding on %h.", "Check its PostgreSQL log.")
+       "PostgreSQL is not running or not responding on {Holder}.", "Check its PostgreSQL log.")
 REASON(READ_ONLY, "read-only", COMMITS, NO, NO_COMMITS,
        "default_transaction_read_only is on, so writes fail unless a session overrides it.",
        "Turn it off with patronictl edit-config.")
@@ -36,15 +35,15 @@ REASON(STANDBY_NAMES, "standby-names", COMMITS, NO, NO_COMMITS,
        "Start that standby, or change the setting with patronictl edit-config.")
 REASON(STANDBY_LOST, "standby-lost", COMMITS, NO, NO_COMMITS,
        "Commits wait until Patroni drops a synchronous standby that has stopped streaming.",
-       "Check the standby and its link to %h.")
+       "Check the standby and its link to {Holder}.")
 REASON(REMOTE_APPLY, "remote-apply", COMMITS, NO, NO_COMMITS,
-       "With remote_apply, commits wait for %s, which has stopped replaying WAL.",
+       "With remote_apply, commits wait for {Subject}, which has stopped replaying WAL.",
        "End the queries that block its replay, or resume a paused replay.")
 REASON(STANDBY_UNREACHABLE, "standby-unreachable", COMMITS, MAYBE, DEGRADED,
        "Commits may be waiting for a synchronous standby that is unreachable.",
        "Check the standby's host.")
 REASON(PRIMARY_UNREACHABLE, "primary-unreachable", COMMITS, UNKNOWN, NONE,
-       "%h does not respond to its checks.", "")
+       "{Holder} does not respond to its checks.", "")
 REASON(COMMITS_UNREPORTED, "unreported", COMMITS, UNKNOWN, NONE, "Patroni has not reported enough.",
        "")
 REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits is known.", "")
@@ -52,54 +51,59 @@ REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits i
 REASON(PAUSED, "paused", FAILS_OVER, NO, NONE, "The cluster is paused.", "Run patronictl resume.")
 REASON(SINGLE_MEMBER, "single-member", FAILS_OVER, NO, NONE, "The cluster has one member.", "")
 REASON(SWITCHOVER_BLOCKS, "switchover-blocks", FAILS_OVER, NO, NO_REPLICA,
-       "%s would defer to a switchover's candidate, which may not lead.",
+       "{Subject} would defer to a switchover's candidate, which may not lead.",
        "Cancel the switchover with patronictl flush.")
 REASON(OUTRANKED, "outranked", FAILS_OVER, NO, NO_REPLICA,
-       "%s would defer to a member that is ahead of it, but may not lead.",
+       "{Subject} would defer to a member that is ahead of it, but may not lead.",
        "Stop that member, or rebuild it with patronictl reinit.")
 REASON(NO_QUORUM, "no-quorum", FAILS_OVER, NO, NO_REPLICA,
-       "%s would lack the votes of other synchronous standbys.",
+       "{Subject} would lack the votes of other synchronous standbys.",
        "Start those standbys, and check their tags and watchdogs.")
 REASON(NEGATIVE_LAG_LIMIT, "negative-lag-limit", FAILS_OVER, MAYBE, NO_REPLICA,
        "maximum_lag_on_failover is negative, which excludes every replica of an idle primary.",
        "Set it to a number of bytes.")
 REASON(OLD_TIMELINE, "old-timeline", FAILS_OVER, NO, NO_REPLICA,
-       "check_timeline excludes %s, which is not on the primary's timeline.",
+       "check_timeline excludes {Subject}, which is not on the primary's timeline.",
        "Check its PostgreSQL log.")
 REASON(LAGGING, "lagging", FAILS_OVER, NO, NO_REPLICA,
-       "%s is further behind than maximum_lag_on_failover.", "Check its PostgreSQL log.")
-REASON(WATCHDOG, "watchdog", FAILS_OVER, NO, NO_REPLICA, "%s cannot use its required watchdog.",
+       "{Subject} is further behind than maximum_lag_on_failover.", "Check its PostgreSQL log.")
+REASON(WATCHDOG, "watchdog", FAILS_OVER, NO, NO_REPLICA,
+       "{Subject} cannot use its required watchdog.",
        "Make the device writable, and restart its Patroni.")
 REASON(REPLICA_DOWN, "replica-down", FAILS_OVER, NO, NO_REPLICA,
-       "%s is unreachable, or is not running as a replica.", "Check its host and its Patroni log.")
+       "{Subject} is unreachable, or is not running as a replica.",
+       "Check its host and its Patroni log.")
 REASON(NOT_SYNCHRONOUS, "not-synchronous", FAILS_OVER, NO, NO_REPLICA,
-       "%s is not a synchronous standby.",
+       "{Subject} is not a synchronous standby.",
        "Check that it is streaming, and does not have the tag nosync.")
 REASON(NOFAILOVER, "nofailover", FAILS_OVER, NO, NO_REPLICA,
-       "Only replicas with the tag nofailover or a failover_priority of 0 are left, such as %s.",
+       "Only replicas with the tag nofailover or a failover_priority of 0 are left, such as "
+       "{Subject}.",
        "Start or add a replica that may be promoted. Even the string \"false\" turns the tag on.")
 REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica is left.",
        "Start or rebuild a replica. If one member is intended, run proconsul operator patroni "
-       "dismiss -no-replica %k")
+       "dismiss -no-replica {Key}")
 REASON(CONNECTING, "connecting", FAILOVER, UNKNOWN, UNCLEAR,
-       "%s has not yet reported that it follows %h.", "Wait a few seconds.")
+       "{Subject} has not yet reported that it follows {Holder}.", "Wait a few seconds.")
 REASON(UNREPORTED, "unreported", FAILOVER, UNKNOWN, NONE, "Patroni has not reported enough.", "")
 REASON(CANDIDATE_REPLAYING, "candidate-replaying", FAILS_OVER, YES, NONE,
-       "%s could take over, but would first have to replay the WAL that is waiting there.", "")
-REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "%s could take over.", "")
+       "{Subject} could take over, but would first have to replay the WAL that is waiting there.",
+       "")
+REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "{Subject} could take over.", "")
 
 REASON(NO_FAILOVER, "no-failover", LOSES_COMMITS, NO, NONE, "Patroni would promote no member.", "")
 REASON(DIVERGED, "diverged", LOSES_COMMITS, YES, LOSSY_FAILOVER,
-       "Patroni could promote %s, which is still on an old timeline.",
+       "Patroni could promote {Subject}, which is still on an old timeline.",
        "Rebuild it with patronictl reinit, and consider use_pg_rewind.")
 REASON(SWITCHOVER_IGNORES_LAG, "switchover-ignores-lag", LOSES_COMMITS, YES, LOSSY_FAILOVER,
-       "A requested switchover lets %s take over despite maximum_lag_on_failover.",
+       "A requested switchover lets {Subject} take over despite maximum_lag_on_failover.",
        "Cancel the switchover with patronictl flush.")
 REASON(SWITCHOVER_IGNORES_SYNC, "switchover-ignores-sync", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
-       "A scheduled switchover lets %s take over even if another standby has later commits.",
+       "A scheduled switchover lets {Subject} take over even if another standby has later commits.",
        "Cancel the switchover with patronictl flush.")
 REASON(CANDIDATE_BEHIND, "candidate-behind", LOSES_COMMITS, YES, NONE,
-       "Patroni could promote %s, which does not follow %h.", "Check its PostgreSQL log.")
+       "Patroni could promote {Subject}, which does not follow {Holder}.",
+       "Check its PostgreSQL log.")
 REASON(LOCAL_COMMIT, "local-commit", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
        "synchronous_commit keeps commits from waiting for the synchronous standbys.",
        "Set it to on, or turn synchronous_mode off.")
@@ -109,22 +113,22 @@ REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,
        "The new primary would have every acknowledged commit.", "")
 
 REASON(NOT_REPLICATING, "not-replicating", NONE, UNKNOWN, DEGRADED,
-       "%s does not receive the current WAL of %h.", "Check its PostgreSQL log.")
+       "{Subject} does not receive the current WAL of {Holder}.", "Check its PostgreSQL log.")
 REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
-       "%s stays down, and a replication slot may retain WAL for it.",
+       "{Subject} stays down, and a replication slot may retain WAL for it.",
        "Check its host, and its PostgreSQL and Patroni logs.")
 REASON(REPLAY_BLOCKED, "replay-blocked", NONE, UNKNOWN, DEGRADED,
-       "%s has stopped replaying WAL, and its promotion could wait without end.",
+       "{Subject} has stopped replaying WAL, and its promotion could wait without end.",
        "End the queries that block its replay, or limit max_standby_streaming_delay.")
 REASON(TOKEN_EXPIRING, "token-expiring", NONE, UNKNOWN, DEGRADED,
-       "The token of %s expires within 30 days, and its session will end then.",
+       "The token of {Subject} expires within 30 days, and its session will end then.",
        "Give its Patroni a token that does not expire.")
 REASON(SOURCE_LOST, "source-lost", NONE, UNKNOWN, DEGRADED,
-       "The standby leader %h does not stream from its source.", "Check its PostgreSQL log.")
+       "The standby leader {Holder} does not stream from its source.", "Check its PostgreSQL log.")
 REASON(CANDIDATE_GONE, "candidate-gone", NONE, UNKNOWN, DEGRADED,
-       "A scheduled switchover's candidate cannot take over, so %h would keep the lock if its "
-       "PostgreSQL did not start.",
+       "A scheduled switchover's candidate cannot take over, so {Holder} would keep the lock if "
+       "its PostgreSQL did not start.",
        "Cancel the switchover with patronictl flush.")
 REASON(SLOTS_DROPPED, "slots-dropped", NONE, UNKNOWN, DEGRADED,
-       "%h has the tag nofailover, so Patroni drops its permanent slots.",
+       "{Holder} has the tag nofailover, so Patroni drops its permanent slots.",
        "Remove the tag, and check the slots' consumers.")

@@ -1,9 +1,11 @@
-/* Describes the problems of a Patroni cluster in English, for the web UI and the command line. In a
- * template, %c stands for the cluster, %k for its leader key, %h for the holder of its lock, and
- * %s for the subject of the problem. */
+/* Describes the problems of a Patroni cluster in English, for the web UI and the command line. The
+ * texts have the placeholders (placeholder.h) {Cluster}, {Key} for its leader key, {Holder} for the
+ * holder of its lock, and {Subject} for what the problem is about. */
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
+#include "server/base/placeholder.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 const char *const patroni_outcome_names[PATRONI_OUTCOMES] = {"unknown", "yes", "no", "maybe"};
@@ -20,53 +22,59 @@ struct words {
 static const struct words problems[PATRONI_PROBLEMS] = {
     [PATRONI_FORMER_PRIMARY] =
         {"former-primary", "may have two primaries",
-         "Patroni cluster %c may have two primaries: %s has not reported its demotion.",
+         "Patroni cluster {Cluster} may have two primaries: {Subject} has not reported its "
+         "demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
          "warning ends when that member reports its demotion. If the member is gone, dismiss it."},
-    [PATRONI_NO_PRIMARY] = {"no-primary", "has no primary", "Patroni cluster %c has no primary.",
+    [PATRONI_NO_PRIMARY] = {"no-primary", "has no primary",
+                            "Patroni cluster {Cluster} has no primary.",
                             "Nobody holds the leader lock. Run patronictl list, and check the "
                             "Patroni log of each member."},
-    [PATRONI_WRONG_NAME] = {"wrong-name", "has the wrong primary in DNS",
-                            "Patroni cluster %c: DNS and the lock disagree.",
-                            "%h holds the lock, but DNS names %s. Writes may reach the wrong "
-                            "member."},
+    [PATRONI_WRONG_NAME] =
+        {"wrong-name", "has the wrong primary in DNS",
+         "Patroni cluster {Cluster}: DNS and the lock disagree.",
+         "{Holder} holds the lock, but DNS names {Subject}. Writes may reach the wrong member."},
     [PATRONI_SHARED_NAME] =
         {"shared-name", "shares its DNS name with another cluster",
-         "Patroni cluster %c shares its DNS name with another cluster.",
-         "DNS also returns the primary of %s, so writes may reach the wrong database. Give one of "
-         "the clusters another scope or service name. Patroni's service names ignore the namespace "
-         "and the case, and treat '_', '.' and '-' alike."},
+         "Patroni cluster {Cluster} shares its DNS name with another cluster.",
+         "DNS also returns the primary of {Subject}, so writes may reach the wrong database. Give "
+         "one of the clusters another scope or service name. Patroni's service names ignore the "
+         "namespace and the case, and treat '_', '.' and '-' alike."},
     [PATRONI_NOT_IN_DNS] = {"not-in-dns", "has no primary in DNS",
-                            "Patroni cluster %c has no primary in DNS.",
-                            "%h holds the lock, but its instance is missing, fails a check, or "
-                            "lacks the primary's tag or a valid address."},
-    [PATRONI_STALE_CLAIM] = {"stale-claim", "has a former primary in the catalog",
-                             "Patroni cluster %c: the catalog still lists %s as primary.",
-                             "DNS omits that member, because %h holds the lock. Check that it is "
-                             "read-only and that its agent can reach the servers."},
+                            "Patroni cluster {Cluster} has no primary in DNS.",
+                            "{Holder} holds the lock, but its instance is missing, fails a check, "
+                            "or lacks the primary's tag or a valid address."},
+    [PATRONI_STALE_CLAIM] =
+        {"stale-claim", "has a former primary in the catalog",
+         "Patroni cluster {Cluster}: the catalog still lists {Subject} as primary.",
+         "DNS omits that member, because {Holder} holds the lock. Check that it is read-only and "
+         "that its agent can reach the servers."},
     [PATRONI_BARE_CNAME] =
         {"bare-cname", "has a primary without an address in DNS",
-         "Patroni cluster %c: DNS gives no address for its primary.",
-         "The response is only a CNAME for %s, which most clients do not follow. Check that name, "
-         "and set dns_config.resolve_host_names or recursors on all agents and servers."},
+         "Patroni cluster {Cluster}: DNS gives no address for its primary.",
+         "The response is only a CNAME for {Subject}, which most clients do not follow. Check that "
+         "name, and set dns_config.resolve_host_names or recursors on all agents and servers."},
     [PATRONI_UNPROTECTED] = {"unprotected", "is unprotected", NULL, NULL},
     [PATRONI_LONG_PAUSE] = {"paused", "has been paused for more than a day",
-                            "Patroni cluster %c has been paused for more than a day.",
+                            "Patroni cluster {Cluster} has been paused for more than a day.",
                             "Patroni does not fail over until you run patronictl resume."},
     /* The prediction gives the advice for the remaining problems. */
-    [PATRONI_DUPLICATE_MEMBER] = {"duplicate-member", "has two members with one name",
-                                  "Patroni cluster %c has two members with the name %s.", NULL},
-    [PATRONI_NO_COMMITS] = {"no-commits", "cannot commit", "Patroni cluster %c cannot commit.",
-                            NULL},
+    [PATRONI_DUPLICATE_MEMBER] =
+        {"duplicate-member", "has two members with one name",
+         "Patroni cluster {Cluster} has two members with the name {Subject}.", NULL},
+    [PATRONI_NO_COMMITS] = {"no-commits", "cannot commit",
+                            "Patroni cluster {Cluster} cannot commit.", NULL},
     [PATRONI_HIDDEN] = {"unknown", "was not fully checked",
-                        "Patroni cluster %c was not fully checked.", NULL},
+                        "Patroni cluster {Cluster} was not fully checked.", NULL},
     [PATRONI_NO_REPLICA] = {"no-replica", "cannot fail over",
-                            "Patroni cluster %c cannot fail over.", NULL},
+                            "Patroni cluster {Cluster} cannot fail over.", NULL},
     [PATRONI_LOSSY_FAILOVER] = {"lossy-failover", "could lose commits in a failover",
-                                "Patroni cluster %c could lose commits in a failover.", NULL},
-    [PATRONI_DEGRADED] = {"degraded", "is degraded", "Patroni cluster %c is degraded.", NULL},
+                                "Patroni cluster {Cluster} could lose commits in a failover.",
+                                NULL},
+    [PATRONI_DEGRADED] = {"degraded", "is degraded", "Patroni cluster {Cluster} is degraded.",
+                          NULL},
     [PATRONI_UNCLEAR] = {"unknown", "was not fully checked",
-                         "Patroni cluster %c was not fully checked.", NULL},
+                         "Patroni cluster {Cluster} was not fully checked.", NULL},
 };
 
 /* The sets of questions that a reason can answer. */
@@ -94,7 +102,7 @@ static const struct {
 #undef REASON
 };
 
-#define UNPROTECTED "Patroni cluster %c is unprotected: "
+#define UNPROTECTED "Patroni cluster {Cluster} is unprotected: "
 #define EFFECT "DNS can name a former primary. "
 #define DECLARE "add patroni-leader-key and patroni-member to the meta of the primary's service"
 
@@ -105,23 +113,26 @@ static const struct words reasons[PATRONI_REASONS] = {
     [REASON_NO_SERVICE] = {"no-service", NULL, UNPROTECTED "no service is tied to its lock.",
                            "If applications find the primary through DNS, they can reach a former "
                            "primary. Set consul.register_service to true in Patroni, or " DECLARE
-                           ". Otherwise, run proconsul operator patroni dismiss -no-service %k"},
+                           ". Otherwise, run proconsul operator patroni dismiss -no-service {Key}"},
     [REASON_NOT_DECLARED] = {"not-declared", NULL,
-                             UNPROTECTED "instance %s does not declare its lock.",
+                             UNPROTECTED "instance {Subject} does not declare its lock.",
                              EFFECT "On every database host, " DECLARE "."},
     [REASON_UNTRUSTED] = {"untrusted-token", NULL,
-                          UNPROTECTED "the Patroni of instance %s may not write its service.",
+                          UNPROTECTED
+                          "the Patroni of instance {Subject} may not write its service.",
                           EFFECT "Give Patroni's token write access to the service."},
     [REASON_ADDRESS] = {"address-mismatch", NULL,
-                        UNPROTECTED "instance %s is not at the address that its Patroni reports.",
+                        UNPROTECTED
+                        "instance {Subject} is not at the address that its Patroni reports.",
                         EFFECT "Register the instance with the host and port in "
                                "postgresql.connect_address, or " DECLARE "."},
-    [REASON_NOT_TIED] = {"not-tied", NULL, UNPROTECTED "instance %s is not tied to its lock.",
+    [REASON_NOT_TIED] = {"not-tied", NULL,
+                         UNPROTECTED "instance {Subject} is not tied to its lock.",
                          EFFECT "Start that member's Patroni, or deregister the instance if the "
                                 "member is gone. If the servers are being upgraded, finish the "
                                 "upgrade. See docs/reference/primary-name.md#ties."},
     [REASON_HOLDER] = {"unknown-holder", NULL,
-                       UNPROTECTED "the lock's holder, %h, is not recognized.",
+                       UNPROTECTED "the lock's holder, {Holder}, is not recognized.",
                        EFFECT "Check patroni-member and patroni-leader-key in the service "
                               "definition on the holder's host, and that Patroni itself has taken "
                               "the lock."},
@@ -139,8 +150,8 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
                "while it reaches all members. Check its agent and its Patroni log.";
     }
     if (cluster->subject[PATRONI_NO_PRIMARY].size > 0) {
-        return "Nobody holds the leader lock, but DNS still names %s. Check whether that member "
-               "accepts writes.";
+        return "Nobody holds the leader lock, but DNS still names {Subject}. Check whether that "
+               "member accepts writes.";
     }
     return cluster->members > 0 ? problems[PATRONI_NO_PRIMARY].advice
                                 : "No member is running. Start Patroni. If the cluster no longer "
@@ -157,19 +168,13 @@ struct slice patroni_name_of(struct slice leader_key)
 void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
                       struct slice subject)
 {
+    const struct placeholder values[] = {{"Cluster", patroni_name_of(cluster->leader_key)},
+                                         {"Key", cluster->leader_key},
+                                         {"Holder", cluster->holder},
+                                         {"Subject", subject}};
     struct buffer text = {0};
 
-    for (const char *at = template; *at != '\0'; at++) {
-        if (*at != '%') {
-            buffer_append_char(&text, *at);
-        } else if (*++at == 'c') {
-            buffer_append_slice(&text, patroni_name_of(cluster->leader_key));
-        } else if (*at == 'k') {
-            buffer_append_slice(&text, cluster->leader_key);
-        } else {
-            buffer_append_slice(&text, *at == 'h' ? cluster->holder : subject);
-        }
-    }
+    placeholder_expand(&text, template, values, ARRAY_COUNT(values));
     json_member_string(cluster->out, name, buffer_slice(&text));
     cluster->out->failed |= text.failed;
     buffer_deinit(&text);
@@ -196,7 +201,7 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
     } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
-        words.advice = "%h holds the lock, but its instance fails a check: %s";
+        words.advice = "{Holder} holds the lock, but its instance fails a check: {Subject}";
     } else if (problem == PATRONI_SHARED_NAME) {
         subject = subject.size > 0 ? patroni_name_of(subject) : SLICE_LITERAL("that cluster");
     }

@@ -1,0 +1,56 @@
+/* Expands the placeholders in a message. */
+
+#include "server/base/placeholder.h"
+
+#include <string.h>
+
+/* Returns the placeholder whose name in braces begins at `at`, or NULL. */
+static const struct placeholder *
+placeholder_at(const char *at, const struct placeholder *placeholders, size_t count)
+{
+    if (*at != '{') {
+        return NULL;
+    }
+    for (size_t i = 0; i < count; i++) {
+        const size_t size = strlen(placeholders[i].name);
+
+        if (strncmp(at + 1, placeholders[i].name, size) == 0 && at[1 + size] == '}') {
+            return &placeholders[i];
+        }
+    }
+    return NULL;
+}
+
+static bool begins_optional_part(const char *at)
+{
+    return *at == '[' && at[strcspn(at, "{]")] == '{';
+}
+
+void placeholder_expand(struct buffer *out, const char *message,
+                        const struct placeholder *placeholders, size_t count)
+{
+    bool optional = false; /* An optional part is open. */
+    bool complete = true;  /* No placeholder in that part was empty. */
+    size_t part_start = 0;
+
+    for (const char *at = message; *at != '\0'; at++) {
+        const struct placeholder *placeholder = placeholder_at(at, placeholders, count);
+
+        if (placeholder != NULL) {
+            buffer_append_slice(out, placeholder->value);
+            complete &= placeholder->value.size > 0;
+            at += strlen(placeholder->name) + 1;
+        } else if (begins_optional_part(at)) {
+            optional = true;
+            complete = true;
+            part_start = out->size;
+        } else if (optional && *at == ']') {
+            optional = false;
+            if (!complete) {
+                out->size = part_start;
+            }
+        } else {
+            buffer_append_char(out, *at);
+        }
+    }
+}

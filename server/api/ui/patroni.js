@@ -1,19 +1,7 @@
 // The Patroni clusters on the Overview page: who holds each leader lock, and whom DNS names as
 // primary.
 
-import {
-  callApi,
-  card,
-  clock,
-  groupBy,
-  h,
-  link,
-  reason,
-  settings,
-  size,
-  state,
-  table,
-} from "./parts.js";
+import { callApi, card, clock, groupBy, h, link, reason, settings, state, table } from "./parts.js";
 
 const CLUSTERS = "operator/patroni";
 /** The live queries for the Patroni clusters. The worst ones are always current. On a large site,
@@ -150,6 +138,9 @@ function dnsOf(cluster, instance) {
   );
 }
 
+// A server of version 0.7.0 sends only the number.
+const lagOf = ({ Lag, LagBytes }) => Lag ?? (LagBytes === undefined ? "" : `${LagBytes} B`);
+
 function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
   const instances = groupBy(
     Instances.filter((one) => !isStandby(one)),
@@ -177,7 +168,7 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
           : formers.has(name) || own[0].Member
             ? state("critical", "not reporting")
             : state("warning", "not a member"),
-        member?.LagBytes === undefined ? "" : size(member.LagBytes),
+        member ? lagOf(member) : "",
         own.map(dns),
       ];
     });

@@ -9,15 +9,21 @@ const ROWS = 10; // More clusters would push the problems off the first screen.
 
 const severity = (name, text = name) => state(name === "ok" ? "passing" : name, text);
 
-// The server words the texts. One of version 0.7.0 does not, and the cells then stay empty.
-const row = ({ LeaderKey, Name, Severity, Holder, Row = {} }) => [
-  link("locks", LeaderKey, Name),
-  severity(Severity, Row.Status),
-  Row.Primary ?? Holder ?? "",
-  Row.Since ?? "",
-  Row.Replicas?.join(", ") ?? "",
-  Row.LastChange ?? "",
-];
+const replicaNames = ({ Members, Holder }) =>
+  Members.map((member) => member.Name).filter((name) => name !== Holder);
+
+// The server words the texts in Row. One of version 0.7.0 does not, and only names are then shown.
+function row(cluster) {
+  const { LeaderKey, Name, Severity, Holder, LastChange, Row = {} } = cluster;
+  return [
+    link("locks", LeaderKey, Name),
+    severity(Severity, Row.Status),
+    Row.Primary ?? Holder ?? "none",
+    Row.Since ?? "",
+    (Row.Replicas ?? replicaNames(cluster)).join(", "),
+    Row.LastChange ?? LastChange?.Kind ?? "",
+  ];
+}
 
 /** Returns [severity, description, advice] for each problem of the site. */
 export const siteProblems = (site) =>

@@ -42,17 +42,6 @@ static struct duration_text round_seconds(const json_t *seconds)
     return duration_round((uint64_t)(1000 * json_number_value(seconds)));
 }
 
-static void put_size(struct buffer *out, uint64_t bytes)
-{
-    static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB", "EB"};
-    size_t unit = 0;
-
-    for (; bytes >= 1024; bytes /= 1024) {
-        unit++;
-    }
-    buffer_printf(out, "%" PRIu64 " %s", bytes, units[unit]);
-}
-
 static bool is_holder(const json_t *cluster, const json_t *member)
 {
     return slice_equal(json_get_slice(member, "Name"), json_get_slice(cluster, "Holder"));
@@ -103,9 +92,8 @@ static json_t *replica_cell(const json_t *member)
     buffer_append_slice(&text, json_get_slice(member, "Name"));
     if (!has_text(member, "State", "running")) {
         buffer_printf(&text, " %s", json_get_text(member, "State"));
-    } else if (json_object_get(member, "LagBytes") != NULL) {
-        buffer_append_char(&text, ' ');
-        put_size(&text, json_get_u64(member, "LagBytes"));
+    } else if (json_object_get(member, "Lag") != NULL) {
+        buffer_printf(&text, " %s", json_get_text(member, "Lag"));
     }
     return take_text(&text);
 }
@@ -178,12 +166,10 @@ static void put_member(struct buffer *out, const json_t *member)
     if (json_object_get(member, "Timeline") != NULL) {
         buffer_printf(out, ", timeline %" PRIu64, json_get_u64(member, "Timeline"));
     }
-    if (has_text(member, "State", "running") && json_object_get(member, "LagBytes") != NULL) {
-        buffer_append_text(out, ", lag ");
-        put_size(out, json_get_u64(member, "LagBytes"));
-        if (json_object_get(member, "ReplayLagBytes") != NULL) {
-            buffer_append_text(out, ", replay lag ");
-            put_size(out, json_get_u64(member, "ReplayLagBytes"));
+    if (has_text(member, "State", "running") && json_object_get(member, "Lag") != NULL) {
+        buffer_printf(out, ", lag %s", json_get_text(member, "Lag"));
+        if (json_object_get(member, "ReplayLag") != NULL) {
+            buffer_printf(out, ", replay lag %s", json_get_text(member, "ReplayLag"));
         }
     }
     if (json_is_true(json_object_get(member, "Synchronous"))) {

@@ -1,6 +1,7 @@
 /* Evaluates one Patroni cluster from the keys that Patroni writes (patroni/dcs/__init__.py,
  * versions 3 and 4). */
 
+#include <inttypes.h>
 #include <stdlib.h>
 
 #include "server/base/json.h"
@@ -214,6 +215,20 @@ static void put_tags(struct buffer *out, struct slice value)
     json_decref(tags);
 }
 
+/* Appends a size as a number, and as the text that `status` and the web UI show. */
+static void put_lag(struct buffer *out, const char *number_name, const char *text_name,
+                    uint64_t bytes)
+{
+    static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB", "EB"};
+    size_t unit = 0;
+
+    json_member_u64(out, number_name, bytes);
+    for (; bytes >= 1024; bytes /= 1024) {
+        unit++;
+    }
+    json_member_format(out, text_name, "%" PRIu64 " %s", bytes, units[unit]);
+}
+
 /* Appends the optional fields of the member key `value` that `patronictl list` shows. */
 static void put_member_details(struct buffer *out, struct slice value)
 {
@@ -311,9 +326,9 @@ static void cluster_put_member(struct patroni_cluster *cluster, const struct mem
             const struct patroni_replay replay = patroni_replay_of(member).replay;
             const uint64_t lag = own < leader ? leader - own : 0;
 
-            json_member_u64(out, "LagBytes", lag);
+            put_lag(out, "LagBytes", "Lag", lag);
             if (replay.replayed > 0) {
-                json_member_u64(out, "ReplayLagBytes", lag + patroni_replay_backlog(replay));
+                put_lag(out, "ReplayLagBytes", "ReplayLag", lag + patroni_replay_backlog(replay));
             }
         }
     }

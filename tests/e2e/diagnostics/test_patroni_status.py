@@ -446,7 +446,7 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             third.write("kv/service/billing/config", pause=True, synchronous_mode=True)
             page.sees("paused Patroni does not fail over", "dd")
             page.sees("pg3", "dd")
-            page.sees("3.0 MiB", "td")
+            page.sees("3 MB", "td")
             page.sees("pg2 at 10.0.0.2 port 5432, as primary.billing.service.consul", "dd")
             page.sees(
                 "Omitted from the primary's name, because pg2 holds service/billing/leader.", "td"

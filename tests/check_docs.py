@@ -236,7 +236,7 @@ def finding_codes():
     def codes(path, prefix):
         return set(parse_rows(path, read(path), r"^ +\[%s_\w+\] =\s*\{" % prefix, r'\s*"([^"]+)"'))
 
-    # The audit appends a cluster's status to the code "patroni-".
+    # Doctor appends a cluster's status to the code "patroni-".
     own = codes("server/diagnostics/doctor/doctor_findings.c", "DOCTOR") - {"patroni-"}
     statuses = codes("server/diagnostics/patroni/patroni_text.c", "PATRONI")
     return own | {"patroni-" + status for status in statuses}

@@ -244,6 +244,8 @@ def check_consensus_calls():
 AVOIDED_WORDS = {
     "answer": "response",
     "asker": "client, sender or requester",
+    "attest": "journaled",
+    "audit": "doctor",
     "piece": "chunk",
     "place": "address, slot or position",
     "survey": "scan",
@@ -303,9 +305,8 @@ def check_words():
 
 # Each feature has one name in the C code. The configuration key `takeover` keeps its name.
 FEATURE_NAMES = {
-    r"(?i)(^|_)audit(_|$)": "doctor",
     r"(?i)takeover_|_takeover": "migration",
-    r"(?i)attest|(http|journal|session)_evidence": "journaled or origin",
+    r"(http|journal|session)_evidence": "origin",
 }
 
 

@@ -64,8 +64,8 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     struct agent *agent = check->agent;
     const uint64_t now_ms = uv_now(agent->loop);
     const bool same_status = check->status == status;
-    /* A check is critical and has no output until it has run. If it then fails, operators and the
-     * audit need the reason at once. */
+    /* A check is critical and has no output until it has run. If it then fails, operators and
+     * doctor need the reason at once. */
     const bool first_reason = check->failures > 0 && check->output.size == 0;
 
     check->awaits_result = false;

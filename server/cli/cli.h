@@ -60,8 +60,8 @@ int cli_debug(const struct cli_call *call);
 int cli_event(const struct cli_call *call);
 /* `exec`: reports that remote execution is not supported. Always returns 1. */
 int cli_exec(const struct cli_call *call);
-/* `doctor`: audits the site and prints the findings. Returns 0 if there is no problem, 1 for
- * warnings, 2 for a critical problem, and 3 if the audit could not be run. */
+/* `doctor`: checks the site and prints the findings. Returns 0 if there is no problem, 1 for
+ * warnings, 2 for a critical problem, and 3 if it could not run. */
 int cli_doctor(const struct cli_call *call);
 /* `explain`: prints the history of a key, node or service. Works without a leader. Returns 1 if an
  * argument is invalid or the request fails. */

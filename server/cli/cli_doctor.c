@@ -1,4 +1,4 @@
-/* The `doctor` command, which prints the findings of a server's audit of the site. */
+/* The `doctor` command, which prints the findings of a server's run of doctor. */
 
 #include <inttypes.h>
 #include <string.h>
@@ -10,7 +10,7 @@
 
 enum {
     DOCTOR_UNKNOWN = 3, /* The exit statuses are those of Nagios plugins. */
-    /* An audit of a large site can take a minute, and the request may wait for another one. */
+    /* A run on a large site can take a minute, and the request may wait for another one. */
     DOCTOR_TIMEOUT_S = 300,
 };
 
@@ -117,7 +117,7 @@ int cli_doctor(const struct cli_call *call)
 {
     struct cli_response response = {0};
     struct errmsg err = {"the response is not an audit"};
-    char path[80] = "/v1/operator/doctor?stale"; /* An audit is needed most without a leader. */
+    char path[80] = "/v1/operator/doctor?stale"; /* It is needed most without a leader. */
 
     if (cli_option(call, "settle") != NULL) {
         (void)snprintf(path + strlen(path), sizeof(path) - strlen(path), "&settle=%" PRId64 "ns",

@@ -1,4 +1,4 @@
-/* The replica's life cycle: it opens, starts, stops and frees all parts. */
+/* The consensus module's life cycle: it opens, starts, stops and frees all parts. */
 
 #include <assert.h>
 #include <stdlib.h>

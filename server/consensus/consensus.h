@@ -1,10 +1,10 @@
 #ifndef SERVER_CONSENSUS_CONSENSUS_H
 #define SERVER_CONSENSUS_CONSENSUS_H
 
-/* This server's replica of the cluster state. It connects the Raft core, the Raft log, the links to
- * other servers and the store to which the log is applied. Callers submit writes as encoded
- * commands, and reads wait here until the local store is recent enough. All functions and callbacks
- * run on the event loop. */
+/* Runs Raft for this server, and keeps its copy of the cluster state. It connects the Raft core,
+ * the Raft log, the links to other servers and the store to which the log is applied. Callers
+ * submit writes as encoded commands, and reads wait here until the local store is recent enough.
+ * All functions and callbacks run on the event loop. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -26,7 +26,7 @@ struct port;
 struct consensus;
 struct watch_table;
 
-/* Settings that can change while the replica runs. */
+/* Settings that can change while the consensus module runs. */
 struct consensus_limits {
     /* take a snapshot only after this many entries were applied since the last one */
     uint64_t snapshot_threshold;
@@ -37,11 +37,11 @@ struct consensus_limits {
     uint64_t check_interval_ms;
 };
 
-/* Options for consensus_open. Everything they point to must outlive the replica. */
+/* Options for consensus_open. Everything they point to must outlive the consensus module. */
 struct consensus_options {
     uv_loop_t *loop;
-    /* This server's identity. Its cluster_id is ignored, because the replica persists the ID
-     * itself. */
+    /* This server's identity. Its cluster_id is ignored, because the consensus module persists the
+     * ID itself. */
     struct link_identity self;
     const char *bind_addr;        /* address on which to listen, at self.server_port */
     const char *data_dir;         /* NULL keeps everything in memory */
@@ -90,11 +90,11 @@ struct consensus_options {
  * returns an error code and sets `err`. */
 int consensus_open(const struct consensus_options *options, struct consensus **out,
                    struct errmsg *err);
-/* Listens on the server port and starts to take part in the cluster. The replica finds the other
- * servers through `membership`, which is borrowed until consensus_stop. Returns 0, or an error code
- * with `err` set. After a failure, the replica can only be freed. */
+/* Listens on the server port and starts to take part in the cluster. The consensus module finds the
+ * other servers through `membership`, which is borrowed until consensus_stop. Returns 0, or an
+ * error code with `err` set. After a failure, the consensus module can only be freed. */
 int consensus_start(struct consensus *consensus, struct membership *membership, struct errmsg *err);
-/* Returns the replica's store, which is valid until consensus_free. */
+/* Returns the consensus module's store, which is valid until consensus_free. */
 struct store *consensus_store(const struct consensus *consensus);
 /* Returns true if this server's state says that `site remove` has removed the member. The leader
  * does not add such a server. The caller must have no open transaction. */
@@ -121,15 +121,15 @@ void consensus_hand_over(struct consensus *consensus, void (*done)(void *context
 /* Fails all waiting requests with CONSENSUS_ESTOPPED, waits for worker threads, and closes the
  * links and the Raft log. The store remains readable. A second call does nothing. */
 void consensus_stop(struct consensus *consensus);
-/* Stops the replica if necessary, closes the store and frees the replica. No store transaction may
- * be open. Accepts NULL. */
+/* Stops `consensus` if necessary, closes the store and frees everything. No store
+ * transaction may be open. Accepts NULL. */
 void consensus_free(struct consensus *consensus);
 
-/* Notifies the replica that a member joined, failed, recovered or left. The replica dials any new
- * servers and checks whether it can bootstrap a new cluster. */
+/* Notifies the consensus module that a member joined, failed, recovered or left. The consensus
+ * module dials any new servers and checks whether it can bootstrap a new cluster. */
 void consensus_members_changed(struct consensus *consensus);
-/* Notifies the replica of a change of `member`, which is borrowed. The leader thus removes a server
- * that has left even if gossip forgets that server at once. */
+/* Notifies the consensus module of a change of `member`, which is borrowed. The leader thus removes
+ * a server that has left even if gossip forgets that server at once. */
 void consensus_member_changed(struct consensus *consensus, const struct member *member);
 
 /* --- failure reports --- */
@@ -180,7 +180,7 @@ void consensus_put_servers(const struct consensus *consensus, struct buffer *out
 
 /* --- errors --- */
 
-/* Reasons why a request to the replica can fail. */
+/* Reasons why a request to the consensus module can fail. */
 enum consensus_error {
     CONSENSUS_OK = 0,
     CONSENSUS_ENOLEADER = -601, /* no leader was found within rpc_hold_timeout */
@@ -257,7 +257,7 @@ typedef void (*consensus_read_done)(void *context, enum consensus_error error,
 struct consensus_read {
     consensus_read_done done;
     void *context;
-    /* The remaining fields are private to the replica. */
+    /* The remaining fields are private to the consensus module. */
     enum consensus_consistency consistency;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     uint64_t deadline_ms;
@@ -419,7 +419,7 @@ bool consensus_health_decode(struct slice bytes, struct consensus_health *out);
 
 /* Keeps the store open for a worker thread: consensus_stop will wait until the matching
  * consensus_store_release. Call it on the event loop before starting a worker thread that reads the
- * store. Also call it if the worker's completion callback uses the replica. */
+ * store. Also call it if the worker's completion callback uses the consensus module. */
 void consensus_store_hold(struct consensus *consensus);
 /* Releases one hold that consensus_store_hold took. */
 void consensus_store_release(struct consensus *consensus);

@@ -1,4 +1,5 @@
-/* What all parts of the replica use: the clock, waking the event loop, fatal errors and getters. */
+/* What all parts of the consensus module use: the clock, waking the event loop, fatal errors and
+ * getters. */
 
 #include <assert.h>
 #include <stdarg.h>

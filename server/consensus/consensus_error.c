@@ -1,5 +1,5 @@
-/* The texts of the replica's errors. If Consul has the same error, the text is Consul's, because
- * clients compare error texts. A follower also identifies the leader's errors by their text
+/* The texts of the consensus module's errors. If Consul has the same error, the text is Consul's,
+ * because clients compare error texts. A follower also identifies the leader's errors by their text
  * (consensus_error_from), so those texts must stay the same across versions. */
 
 #include "server/consensus/consensus_error.h"

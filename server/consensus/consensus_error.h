@@ -1,7 +1,7 @@
 #ifndef SERVER_CONSENSUS_CONSENSUS_ERROR_H
 #define SERVER_CONSENSUS_CONSENSUS_ERROR_H
 
-/* Converts error texts to the replica's error codes. */
+/* Converts error texts to the consensus module's error codes. */
 
 #include "server/consensus/consensus.h"
 

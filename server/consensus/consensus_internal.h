@@ -5,14 +5,14 @@
  * Every other source file has a private header of its own. This header includes only those whose
  * state struct consensus embeds.
  *
- * During an event loop iteration, the replica records incoming messages, proposals, reads and
- * completed disk writes, or passes them to the Raft core. At the end of the iteration,
+ * During an event loop iteration, the consensus module records incoming messages, proposals, reads
+ * and completed disk writes, or passes them to the Raft core. At the end of the iteration,
  * consensus_end_iteration handles them as a batch: it proposes commands, applies entries, responds
  * to clients and writes to the peers. The "sweep" is the part of consensus_end_iteration that runs
  * only every CONSENSUS_SWEEP_MS, for timeouts and periodic work. A function whose name ends in
  * _tick runs in every iteration, and one that ends in _announce or _sweep runs with the sweep.
  *
- * Three things limit what the replica's code may assume, and therefore what it may assert:
+ * Three things limit what the consensus module's code may assume, and therefore what it may assert:
  * - Any event that is passed to the Raft core can end this server's leadership.
  * - A callback to another module may submit new requests, cancel reads and read the store.
  * - Reading the store commits its open transaction. If that fails, apply.index moves back. */
@@ -101,8 +101,8 @@ enum {
 static_assert(CONSENSUS_LEASE_MS < CONSENSUS_ELECTION_MS,
               "a deposed leader must stop serving before another one can be elected");
 
-/* The libuv handles that drive the replica, and the state for detecting pauses and suspends. Only
- * consensus_loop.c and consensus_base.c change these fields. */
+/* The libuv handles that drive the consensus module, and the state for detecting pauses and
+ * suspends. Only consensus_loop.c and consensus_base.c change these fields. */
 struct consensus_loop {
     uv_check_t *check;
     uv_idle_t
@@ -186,8 +186,8 @@ struct consensus {
     struct consensus_metrics metrics;                 /* consensus_metrics.c */
     bool expect_logged;                               /* consensus_bootstrap.c */
 
-    /* Any of the replica's source files may change the remaining fields: reusable working buffers,
-     * and the last number that consensus_next_request returned. */
+    /* Any of the consensus module's source files may change the remaining fields: reusable working
+     * buffers, and the last number that consensus_next_request returned. */
     struct buffer scratch;      /* the message that is being encoded */
     struct buffer command;      /* the command that is being encoded */
     struct raft_entry *entries; /* MESSAGE_ENTRIES_MAX entries, for decoding */

@@ -1,7 +1,7 @@
 /* This server's contributions to the journal (state/tables/journal.h). The server attaches
- * "evidence" to the commands that it proposes, such as who sent them. It also writes "notes", which
- * are journal entries about events that it observes. Notes are queued here until there is a leader.
- */
+ * an "origin" to the commands that it proposes, such as who sent them. It also writes "notes",
+ * which are journal entries about events that it observes. Notes are queued here until there is a
+ * leader. */
 
 #include "server/consensus/consensus_journal.h"
 
@@ -67,7 +67,7 @@ static bool journal_takes_locks(struct consensus *consensus, struct slice comman
     return locks;
 }
 
-/* --- evidence: the circumstances that are attached to a command --- */
+/* --- origin: the circumstances that are attached to a command --- */
 
 /* Returns a copy of `origin`. If `origin` names no server, the copy gets this server's name. */
 static struct journal_entry journal_signed(const struct consensus *consensus,

@@ -1,4 +1,5 @@
-/* The replica's work in each event loop iteration. Start reading at consensus_end_iteration. */
+/* The consensus module's work in each event loop iteration. Start reading at
+ * consensus_end_iteration. */
 
 #include <assert.h>
 #include <stdlib.h>

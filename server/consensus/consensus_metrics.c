@@ -1,5 +1,5 @@
-/* The replica's metrics. Most gauges are updated when a client requests metrics, and at the end of
- * each metrics interval. Other metrics are recorded as events happen. */
+/* The consensus module's metrics. Most gauges are updated when a client requests metrics, and at
+ * the end of each metrics interval. Other metrics are recorded as events happen. */
 
 #include "server/consensus/consensus_metrics.h"
 

@@ -1,7 +1,7 @@
 #ifndef SERVER_CONSENSUS_CONSENSUS_METRICS_H
 #define SERVER_CONSENSUS_CONSENSUS_METRICS_H
 
-/* Records the replica's metrics. */
+/* Records the consensus module's metrics. */
 
 #include <stdatomic.h>
 

@@ -1,8 +1,8 @@
 #ifndef SERVER_CONSENSUS_PEERS_H
 #define SERVER_CONSENSUS_PEERS_H
 
-/* The replica's connections to the other servers: a listener on the server port, and one outgoing
- * link to each server.
+/* The consensus module's connections to the other servers: a listener on the server port, and one
+ * outgoing link to each server.
  *
  * A server sends all frames for a peer, including responses, on its own outgoing link, so they
  * arrive in order. A follower therefore receives the leader's response to a proposal before it

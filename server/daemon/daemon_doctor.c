@@ -1,4 +1,4 @@
-/* Connects the audit of the site to this agent, and finds the problems that only this agent knows
+/* Connects doctor to this agent, and finds the problems that only this agent knows
  * about. */
 
 #include <ctype.h>

@@ -34,20 +34,20 @@ struct events *daemon_events_new(struct daemon *daemon);
  * - A user event is added to the event list.
  * - A new-leader event makes the agent resync with the catalog.
  * - A change of the keys is passed to the WAN pool.
- * - A direct message goes to the audit.
+ * - A direct message goes to doctor.
  * - A query response goes to the keyring request that is waiting for it. */
 void daemon_on_gossip(void *context, const struct gossip_event *event);
 
 /* --- daemon_doctor.c --- */
 
-/* Lets this agent take part in audits of the site, and lets a server run them. Call it after
+/* Lets this agent take part in runs of doctor, and lets a server run them. Call it after
  * the role has started.
  * Returns 0, or -1 with `err` set. */
 int daemon_start_doctor(struct daemon *daemon, struct errmsg *err);
-/* Fails the requests that wait for an audit, and abandons this agent's reports. Call it before any
- * other component stops. It is safe to call twice. */
+/* Fails the requests that wait for a run of doctor, and abandons this agent's reports. Call it
+ * before any other component stops. It is safe to call twice. */
 void daemon_stop_doctor(struct daemon *daemon);
-/* Handles an untrusted gossip datagram of an audit (enum doctor_message). */
+/* Handles an untrusted gossip datagram of a run of doctor (enum doctor_message). */
 void daemon_doctor_hear(struct daemon *daemon, struct slice sender, struct slice message);
 
 /* --- daemon_metrics.c --- */

@@ -268,7 +268,7 @@ struct membership_migration {
     bool hidden;
     uint64_t settings; /* a hash of the settings that all servers must share, or 0 */
 };
-/* Copies `takeover`, and advertises it if it has changed. Also applies the current result of
+/* Copies `migration`, and advertises it if it has changed. Also applies the current result of
  * membership_policy.admission. A server calls this periodically. */
 void membership_migration(struct membership *membership,
                           const struct membership_migration *migration);

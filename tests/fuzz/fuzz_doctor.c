@@ -1,4 +1,5 @@
-/* Fuzzes the reports that hosts send during an audit. Each line of the input is one server's. */
+/* Fuzzes the reports that hosts send during a run of doctor. Each line of the input is one
+ * server's. */
 
 #include <assert.h>
 #include <stdlib.h>

@@ -274,7 +274,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct h2_peer peer;
 
     if (fixture.server.http == NULL) {
-        http_fixture_open(&fixture, -1); /* Only the store and the replica are used. */
+        http_fixture_open(&fixture, -1); /* Only the store and the consensus module are used. */
     }
     struct budget *total = budget_new_total("server");
     struct stream_lease lease = {.on_end = fuzz_on_lease_end,

@@ -1,4 +1,4 @@
-"""Runs audits for the tests of `proconsul doctor`."""
+"""Runs `proconsul doctor` for its tests."""
 import json
 from typing import Any
 
@@ -9,11 +9,11 @@ from .waiting import wait_for
 
 
 def acl(**tokens: str) -> Config:
-    """Returns ACL settings about which the audit has no complaint."""
+    """Returns ACL settings about which doctor has no complaint."""
     return settings(dict.fromkeys(("initial_management", "agent", "dns"), MASTER) | tokens)
 
 
-def audit(host: Agent, query: str = "settle=0s", token: str | None = None) -> Any:
+def run_doctor(host: Agent, query: str = "settle=0s", token: str | None = None) -> Any:
     return host.call("GET", "/v1/operator/doctor?stale&" + query, timeout=180, token=token)
 
 
@@ -21,14 +21,16 @@ def findings(host: Agent, omitted: str | None = "disk-slow", **options: Any) -> 
     """Returns {code: finding}. By default, a slow disk is left out, because a busy test machine has
     one."""
     return {
-        one["Code"]: one for one in audit(host, **options)["Findings"] if one["Code"] != omitted
+        one["Code"]: one
+        for one in run_doctor(host, **options)["Findings"]
+        if one["Code"] != omitted
     }
 
 
 def finds(
     host: Agent, codes: str, seconds: float = 60, exactly: bool = True, token: str | None = None
 ) -> dict[str, Any]:
-    """Waits until an audit has the findings with the space-separated `codes`, and returns them."""
+    """Waits until doctor has the findings with the space-separated `codes`, and returns them."""
     found: dict[str, Any] = {}
 
     def has() -> bool:

@@ -1,4 +1,4 @@
-"""Causes the findings of `proconsul doctor` that take long, and audits a large site. The others are
+"""Causes the findings of `proconsul doctor` that take long, and checks a large site. The others are
 in tests/e2e/diagnostics/test_doctor.py."""
 import concurrent.futures
 import contextlib
@@ -9,7 +9,7 @@ import re
 import time
 
 from harness import BINARY, CONSUL, HTTP_PORT, Site, lossy, run_program, setting_up, wait_for
-from harness.doctor import audit, findings, finds, pair
+from harness.doctor import findings, finds, pair, run_doctor
 from harness.patroni_records import wait_ties
 from harness.peers import needs_consul
 from harness.releases import OLD_LEVEL, former
@@ -84,7 +84,7 @@ def test_hosts_that_hang_fail_or_are_removed():
         for server in cluster.servers[1:]:
             server.start()
         agent = cluster.start_agent()
-        wait_for("the agent's report", lambda: audit(first)["Hosts"] == 4, 60)
+        wait_for("the agent's report", lambda: run_doctor(first)["Hosts"] == 4, 60)
         agent.pause()
         assert finds(first, "host-silent", exactly=False)["host-silent"]["Nodes"] == [agent.name]
         finds(first, "member-failed")
@@ -93,7 +93,7 @@ def test_hosts_that_hang_fail_or_are_removed():
             1, {"datacenter": "dc2", "ports": {"serf_wan": 8302}, "retry_join_wan": [first.address]}
         ):
             wait_for(
-                "an audit of the other datacenter",
+                "a run in the other datacenter",
                 lambda: "Audited 1 host " in agent.cli("doctor", "-datacenter=dc2").stdout,
                 120,
             )
@@ -177,7 +177,7 @@ def test_a_consul_agent_is_only_noted():
 
 
 def test_a_large_site(agents=100, clusters=1000):
-    """The audit must cover every host and name."""
+    """Doctor must cover every host and name."""
     with Site(1, {"performance": {"raft_multiplier": 10}}, parent_dir="/dev/shm") as cluster:
         server = cluster.servers[0]
         wait_ties(server)
@@ -185,10 +185,10 @@ def test_a_large_site(agents=100, clusters=1000):
             list(pool.map(lambda number: pair(server, "pg%d" % number), range(clusters)))
         for _ in range(agents):
             cluster.start_agent()
-        wait_for("all reports", lambda: audit(server)["Hosts"] == agents + 1, 300)
+        wait_for("all reports", lambda: run_doctor(server)["Hosts"] == agents + 1, 300)
         start = time.monotonic()
-        result = audit(server, "")
-        print("The audit took %.1f s." % (time.monotonic() - start))
+        result = run_doctor(server, "")
+        print("The run took %.1f s." % (time.monotonic() - start))
         assert (result["Findings"], result["Hosts"], result["Clusters"]) == (
             [],
             agents + 1,

@@ -20,7 +20,7 @@ enum {
     /* How often the services are read from the store: normally, and while they are in doubt. */
     DOUBT_READ_MS = 900,
     DOUBT_REVISE_MS = 250,
-    /* An audit waits at most this long for its requests. A later audit can use their results. */
+    /* Doctor waits at most this long for its requests. A later run can use their results. */
     DOUBT_DOCTOR_WAIT_MS = 4000,
     DOUBT_FAILURE_MS = 10 * 60 * 1000, /* A failed request is reported for this long. */
 };
@@ -644,7 +644,7 @@ struct slice doubt_corrections(const struct doubt *doubt)
     return doubt == NULL ? SLICE_EMPTY : buffer_slice(&doubt->corrections);
 }
 
-/* --- the audit --- */
+/* --- a run of doctor --- */
 
 void doubt_ask_for_doctor(struct doubt *doubt)
 {

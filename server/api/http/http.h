@@ -382,8 +382,8 @@ bool http_request_keep(struct http_request *request, struct buffer *bytes);
 /* Returns the borrowed memory budget of the request's peer (net/budget.h), or NULL if it has none.
  */
 struct budget *http_peer_budget(const struct http_request *request);
-/* Keeps the request allocated, even if it is cancelled, while other code (such as a pending replica
- * call) points to it. Each call must be paired with http_request_release. */
+/* Keeps the request allocated, even if it is cancelled, while other code (such as a pending
+ * proposal) points to it. Each call must be paired with http_request_release. */
 void http_request_hold(struct http_request *request);
 /* Releases one hold. Returns true if the caller still has to respond. Returns false if the request
  * was cancelled, in which case the caller must not use it again. */

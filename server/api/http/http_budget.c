@@ -132,7 +132,7 @@ static void work_on_prepare(uv_prepare_t *prepare)
 }
 
 /* Returns true if requests have time left in this event loop iteration. uv_now cannot identify the
- * iteration, because the replica updates it for each read. */
+ * iteration, because the consensus module updates it for each read. */
 static bool work_has_time(struct http_server *http)
 {
     const uint64_t now_ns = uv_hrtime();

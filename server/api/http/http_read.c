@@ -1,14 +1,14 @@
 /* Serves reads, including consistency modes and blocking queries.
  *
- * A read is served from the local store once the replica (the Raft layer) reports that the store is
+ * A read is served from the local store once the consensus module reports that the store is
  * current enough for the consistency mode. If the client already has the result's index, the
  * request is "parked": it waits in the watch table. A parked request keeps its path and parameters
  * and frees its other memory.
  *
  * When a change wakes the request, the store has just applied that change, so it can be read
- * without asking the replica again (http_scheduler.c schedules the read). When the wait time
- * expires instead, the replica is asked again, because this server may have lost its quorum in the
- * meantime. */
+ * without asking the consensus module again (http_scheduler.c schedules the read). When the wait
+ * time expires instead, the consensus module is asked again, because this server may have lost its
+ * quorum in the meantime. */
 
 #include <assert.h>
 #include <string.h>

@@ -1,24 +1,24 @@
 // The second card of the Overview page: the findings of `proconsul doctor`.
-// An audit asks every host, so the page does not poll it. It polls only the findings that a server
+// A run asks every host, so the page does not poll it. It polls only the findings that a server
 // has without asking anyone.
 
 import { callApi, card, clock, count, h } from "./parts.js";
 
 const SHOWN = 20; // findings that the card lists
-const DOCTOR_MINUTES = 10; // All open pages together cause one audit per server in this time.
+const DOCTOR_MINUTES = 10; // All open pages together cause one run per server in this time.
 const SEVERITIES = ["critical", "warning", "info"];
 // The page follows the status of the Patroni clusters and the critical checks anyway, so it
-// replaces these older findings of the audit.
+// replaces these older findings of the run.
 const isFollowed = ({ Source, Code }) =>
   Source !== "audit" || Code === "check-critical" || Code === "patroni-paused";
 
-// The token, the last result or error, and when the next audit is due; kept when the user visits
+// The token, the last result or error, and when the next run is due; kept when the user visits
 // other pages.
-let audit = {};
+let latest = {};
 
-/** Gets an audit that is younger than `maxAge`. */
+/** Gets a result that is younger than `maxAge`. */
 async function run(view, maxAge) {
-  const own = Object.assign(audit, { running: true });
+  const own = Object.assign(latest, { running: true });
   try {
     const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}`);
     Object.assign(own, { result: data, error: null, dueMs: Date.now() + DOCTOR_MINUTES * 60000 });
@@ -30,14 +30,14 @@ async function run(view, maxAge) {
 }
 
 function footer(view) {
-  const { Time, Hosts, Clusters } = audit.result ?? {};
+  const { Time, Hosts, Clusters } = latest.result ?? {};
   const onclick = () => {
     run(view, "0s");
     view.redraw();
   };
   return h(
     "p",
-    audit.error && h("strong.warning", `The audit failed: ${audit.error} `),
+    latest.error && h("strong.warning", `The audit failed: ${latest.error} `),
     Time &&
       h(
         "small",
@@ -45,7 +45,7 @@ function footer(view) {
         clock(Time),
         ". ",
       ),
-    audit.running ? h("small", "Auditing the hosts…") : h("button", { onclick }, "Audit now"),
+    latest.running ? h("small", "Auditing the hosts…") : h("button", { onclick }, "Audit now"),
   );
 }
 
@@ -54,13 +54,13 @@ function footer(view) {
 export function findingsCard(view, site, current, failing) {
   const available = Boolean(site?.Problems);
   const token = sessionStorage.getItem("token");
-  if (audit.token !== token) audit = { token, dueMs: 0 };
-  if (available && !audit.running && Date.now() >= audit.dueMs)
-    run(view, audit.result ? `${DOCTOR_MINUTES}m` : "1m");
+  if (latest.token !== token) latest = { token, dueMs: 0 };
+  if (available && !latest.running && Date.now() >= latest.dueMs)
+    run(view, latest.result ? `${DOCTOR_MINUTES}m` : "1m");
   const asRow = (one) => [one.Severity, one.Summary, one.Advice];
   const rows = [
     ...current,
-    ...(audit.result?.Findings ?? []).filter((one) => !isFollowed(one)).map(asRow),
+    ...(latest.result?.Findings ?? []).filter((one) => !isFollowed(one)).map(asRow),
   ];
   if (failing.length)
     rows.push([
@@ -82,7 +82,7 @@ export function findingsCard(view, site, current, failing) {
       ),
     available &&
       site.Status === "ok" &&
-      Boolean(audit.result?.Findings) &&
+      Boolean(latest.result?.Findings) &&
       rows.every(([severity]) => severity === "info") &&
       h("p", h("strong.passing", "The site is healthy.")),
     !available &&

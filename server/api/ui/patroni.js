@@ -49,7 +49,7 @@ export const problemsOf = (clusters) =>
 /** Returns the critical checks that mean trouble. A service for replicas fails its check on the
  * primary, and the reverse, by design: Patroni answers 503 on the path of a role that the member
  * does not have. It also does so for a replica with the tag noloadbalance. The rules are those of
- * check_reflects_role and check_reflects_tag in the audit. */
+ * check_reflects_role and check_reflects_tag in doctor_checks.c. */
 export function unexpected(failing, clusters) {
   const expected = new Set(
     clusters.flatMap(({ Holder, Members }) =>

@@ -504,7 +504,7 @@ static bool agent_force_leave_lan(const struct v1 *v1, struct slice name, bool p
     if (v1->consensus == NULL || (member != NULL && member->status == MEMBER_ALIVE)) {
         return known;
     }
-    /* Autopilot's removals look the same in gossip, so the replica cannot tell by itself. */
+    /* Autopilot's removals look the same in gossip, so the consensus module must be told. */
     const bool was_removed = consensus_forget_removed_server(v1->consensus, name);
 
     consensus_forget_server(v1->consensus, name);

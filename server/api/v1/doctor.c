@@ -1,5 +1,5 @@
-/* Implements /v1/operator/doctor, which audits the site, and the two endpoints through which the
- * hosts take part in an audit. See docs/reference/doctor.md. */
+/* Implements /v1/operator/doctor, which checks the site, and the two endpoints through which the
+ * hosts take part in a run of doctor. See docs/reference/doctor.md. */
 
 #include <stdlib.h>
 

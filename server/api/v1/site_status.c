@@ -73,7 +73,7 @@ static json_t *report_add_host(struct report *report, json_t *finding, const cha
     return json_object_get(report->hosts, name);
 }
 
-/* Adds the findings for which `doctor` needs no audit. */
+/* Adds the findings for which `doctor` need not ask any host. */
 static void report_add_findings(struct report *report)
 {
     struct buffer json = {0};

@@ -497,7 +497,7 @@ static void fetch_store_next(struct acl_fetch *fetch)
         return;
     }
     fetch->proposing = true;
-    /* The replica rejects an empty command, which reports the lack of memory. */
+    /* The consensus module rejects an empty command, which reports the lack of memory. */
     consensus_propose(fetch->options.consensus,
                       command.failed ? SLICE_EMPTY : buffer_slice(&command), fetch_on_stored,
                       fetch);

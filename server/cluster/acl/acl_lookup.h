@@ -41,7 +41,7 @@ bool acl_lookups_wait(struct acl_lookups *lookups, struct slice secret,
                       struct acl_lookup_waiter *waiter, acl_lookup_done done, void *context);
 /* Withdraws a waiter. The lookup continues. Does nothing if its callback has been called. */
 void acl_lookup_waiter_cancel(struct acl_lookup_waiter *waiter);
-/* Ends all lookups and refuses new ones. Call it before the replica stops. */
+/* Ends all lookups and refuses new ones. Call it before the consensus module stops. */
 void acl_lookups_stop(struct acl_lookups *lookups);
 
 /* Looks up the ACL token with this secret in `txn`, and fills `*out` so that it describes a caller

@@ -17,7 +17,7 @@ struct acl_replicator_options {
     struct acl_lookups *lookups;
 };
 
-/* Zero the struct and set `options`. It must not move until the replica has stopped. */
+/* Zero the struct and set `options`. It must not move until the consensus module has stopped. */
 struct acl_replicator {
     struct acl_replicator_options options;
     struct acl_fetch *fetch;

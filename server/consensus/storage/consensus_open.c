@@ -324,7 +324,7 @@ int consensus_open_files(struct consensus *consensus, struct consensus_files *fi
     return open_files(consensus, files, err);
 }
 
-/* Gives the log and the snapshots to the replica, which closes the ones that it had. */
+/* Gives the log and the snapshots to the consensus module, which closes the ones that it had. */
 static void open_adopt(struct consensus *consensus, const struct consensus_files *files)
 {
     wal_close(consensus->wal);

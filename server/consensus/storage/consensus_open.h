@@ -33,7 +33,7 @@ enum { CONSENSUS_EUNUSABLE = -700 };
 /* The log may be intact, but cannot be opened until its volume has more space. */
 enum { CONSENSUS_ENOSPC = -701 };
 
-/* A log and its snapshots that are open, but that the replica does not use yet. */
+/* A log and its snapshots that are open, but that the consensus module does not use yet. */
 struct consensus_files {
     struct wal *wal;
     struct raft_state state;

@@ -73,7 +73,7 @@ struct consensus_files;
  * finds the newest snapshot. Returns 0 or a snapshot error. It may run on a worker thread. */
 int consensus_snapshot_open(const struct consensus *consensus, struct consensus_files *files,
                             struct errmsg *err);
-/* Takes ownership of the snapshot directory of `files`. The replica must have none. */
+/* Takes ownership of the snapshot directory of `files`. The consensus module must have none. */
 void consensus_snapshot_set_files(struct consensus *consensus, const struct consensus_files *files);
 /* Closes the snapshot directory, if there is one. */
 void consensus_snapshot_deinit(struct consensus *consensus);

@@ -51,7 +51,7 @@ static void server_compare_nodes(struct server *server)
     }
 }
 
-/* All periodic work of a server shares the replica's wake-ups. */
+/* All periodic work of a server shares the consensus module's wake-ups. */
 static void server_on_sweep(void *context)
 {
     struct server *server = context;
@@ -417,8 +417,8 @@ static int server_start(void *context, struct errmsg *err)
 }
 
 /* Stops each component before the components that it depends on. The agent stops before the
- * replica. The replica stops before the HTTP server, because the HTTP server must still send the
- * errors for requests that the replica aborts. */
+ * consensus module. The consensus module stops before the HTTP server, because the HTTP server must
+ * still send the errors for requests that the consensus module aborts. */
 static void server_stop(void *context)
 {
     struct server *server = context;

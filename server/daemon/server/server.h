@@ -29,7 +29,7 @@
 
 struct server {
     struct daemon daemon;
-    struct store *store; /* owned by the replica */
+    struct store *store; /* owned by the consensus module */
     struct watch_table *watches;
     struct consensus *consensus;
     struct router *router;     /* the connections to other datacenters */

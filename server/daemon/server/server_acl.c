@@ -86,7 +86,7 @@ static void acl_on_change(struct watch *watch)
 /* --- the leader --- */
 
 /* Proposes an ACL command to Raft. If memory runs out, the encoded command is truncated, and the
- * replica rejects it. */
+ * consensus module rejects it. */
 static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
                         consensus_propose_done done)
 {

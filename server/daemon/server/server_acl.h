@@ -44,7 +44,7 @@ struct server_acl {
 };
 
 /* Starts the background work, which pauses while ACLs are disabled. `acl` must not move until the
- * replica has stopped. */
+ * consensus module has stopped. */
 void server_acl_start(struct server_acl *acl, const struct server_acl_options *options);
 /* Does the work that is due. Call it several times a second and whenever leadership changes. */
 void server_acl_tick(struct server_acl *acl);

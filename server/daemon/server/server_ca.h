@@ -32,7 +32,7 @@ struct server_ca {
 };
 
 /* Starts the work, or does nothing without auto_encrypt.allow_tls. `ca` must not move until the
- * replica has stopped. */
+ * consensus module has stopped. */
 void server_ca_start(struct server_ca *ca, const struct server_ca_options *options);
 /* Does the work that is due, and retries what has failed. Call it about once a second. */
 void server_ca_tick(struct server_ca *ca);

@@ -178,8 +178,8 @@ static void server_catalog_on_refused(uv_handle_t *handle)
     server_catalog_on_written(write, CONSENSUS_OK, &write->refusal);
 }
 
-/* Takes a command to the replica, or to the other server. If memory ran out, the command is
- * truncated, and the replica rejects it as malformed. */
+/* Takes a command to the consensus module, or to the other server. If memory ran out, the command
+ * is truncated, and the consensus module rejects it as malformed. */
 static void server_catalog_send(void *owner, struct slice token, const struct buffer *encoded,
                                 agent_catalog_done done, void *context)
 {
@@ -192,7 +192,7 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
     struct server_catalog_write *write = malloc(sizeof(*write));
 
     if (write == NULL) {
-        /* The replica rejects an empty command, and the agent retries the write later. */
+        /* The consensus module rejects an empty command, and the agent retries the write later. */
         consensus_propose(catalog->consensus, SLICE_EMPTY, done, context);
         return;
     }
@@ -224,8 +224,8 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
     *write = (struct server_catalog_write){.done = done, .context = context, .refusal = result};
     LIST_INSERT_HEAD(&catalog->writes, write, entry);
     /* The write was not denied, so propose it. If the permission check could not be completed,
-     * propose an empty command instead. The replica rejects that as malformed, which reports a
-     * failure to the agent, and the agent retries the write later. */
+     * propose an empty command instead. The consensus module rejects that as malformed, which
+     * reports a failure to the agent, and the agent retries the write later. */
     if (rc != CALLER_EDENIED && rc != CALLER_EMISSING && rc != VALIDATE_EINVAL) {
         const struct journal_entry origin = {.text[JOURNAL_AGENT] =
                                                  slice_from_text(catalog->config->node_name)};

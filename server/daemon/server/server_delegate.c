@@ -125,7 +125,7 @@ static void delegate_set_relays(struct server_delegate *delegate, bool relays)
     delegate->on_relay(delegate->daemon->context, relays);
 }
 
-/* Reports the state to DNS, the replica, HTTP and the local agent. */
+/* Reports the state to DNS, the consensus module, HTTP and the local agent. */
 static void delegate_publish(struct server_delegate *delegate)
 {
     const bool fit = upstream_has_fit_server(delegate->upstream);

@@ -50,7 +50,7 @@ struct server_delegate {
 void server_delegate_start(struct server_delegate *out, struct daemon *daemon,
                            struct consensus *consensus, struct upstream *upstream,
                            struct remote_dns *dns, void (*on_relay)(void *context, bool relays));
-/* Evaluates the age of the store. Call it at each sweep of the replica. */
+/* Evaluates the age of the store. Call it at each sweep of the consensus module. */
 void server_delegate_tick(struct server_delegate *delegate);
 /* Call this function when the gossip members have changed. */
 void server_delegate_members_changed(struct server_delegate *delegate);

@@ -1,4 +1,4 @@
-/* Tells a server's DNS responder how current the replica's store is. */
+/* Tells a server's DNS responder how current the consensus module's store is. */
 
 #include "server/daemon/server/server_dns.h"
 
@@ -8,7 +8,7 @@
 #include "server/daemon/daemon.h"
 
 /* The DNS responder is told at least this often how out of date the store may be. Each sweep of the
- * replica tells it sooner. */
+ * consensus module tells it sooner. */
 enum { FRESH_MS = 500 };
 
 static void dns_tick(void *context, struct dns_server *responder)

@@ -36,8 +36,8 @@ int server_dns_start(struct daemon *daemon, struct consensus *consensus,
 struct tie_silence server_dns_silence(struct consensus *consensus);
 /* Cancels any pending read and stops DNS. Does nothing if DNS was not started. */
 void server_dns_stop(struct server_dns *dns);
-/* Reports to the DNS threads whether they may use the store. Call it at each sweep of the replica,
- * before the server may stop delegating its lookups. */
+/* Reports to the DNS threads whether they may use the store. Call it at each sweep of the consensus
+ * module, before the server may stop delegating its lookups. */
 void server_dns_sweep(struct server_dns *dns);
 
 #endif

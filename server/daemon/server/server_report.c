@@ -29,7 +29,8 @@ static void server_log_leaderless(const struct server_report *report)
     size_t voters = 0, here = 0;
 
     if (consensus_has_unusable_files(report->consensus)) {
-        return; /* The other servers may have a leader, and the replica logs the real problem. */
+        /* The other servers may have a leader, and the consensus module logs the real problem. */
+        return;
     }
     for (const struct consensus_peer *peer = peers; peer < peers + count; peer++) {
         voters += peer->voter;

@@ -1,4 +1,4 @@
-/* Runs the rounds of an audit, and decides which findings have lasted long enough. */
+/* Repeats the checks in rounds, and decides which findings have lasted long enough. */
 
 #include <stdlib.h>
 
@@ -19,7 +19,7 @@ enum {
     PAUSE_MS_PER_HOST = 40,
     PAUSE_MS_PER_CLUSTER = 2,
     PAUSE_MS_MAX = 5000,
-    /* A finding of the previous audit need not last again if that audit is younger than this. */
+    /* A finding of the previous run need not last again if that run is younger than this. */
     MEMORY_MS = 10 * 60 * 1000,
 };
 
@@ -40,7 +40,7 @@ struct doctor {
     size_t waiter_count;
     uint64_t next_ms; /* the earliest start of the next round */
 
-    /* The running audit. */
+    /* The current run. */
     enum phase phase;
     struct doctor_round round;
     uint64_t round_ms; /* when the round began */
@@ -52,7 +52,7 @@ struct doctor {
     struct result running;
 
     struct result last;
-    uint64_t last_ms; /* when the last audit finished; 0 if there was none */
+    uint64_t last_ms; /* when the last run finished; 0 if there was none */
 };
 
 static void doctor_on_timer(uv_timer_t *timer);
@@ -123,7 +123,7 @@ static void round_ask_hosts(struct doctor *doctor)
     json_decref(only);
 }
 
-/* Returns for how long a finding must last in this audit. */
+/* Returns for how long a finding must last in this run. */
 static uint64_t finding_settle_ms(const struct doctor *doctor, const char *id,
                                   const json_t *finding)
 {
@@ -175,7 +175,7 @@ static void round_conclude(struct doctor *doctor)
     round_deinit(round);
 }
 
-/* --- the audit --- */
+/* --- a run of doctor --- */
 
 static void doctor_begin(struct doctor *doctor)
 {
@@ -306,7 +306,7 @@ bool doctor_wait(struct doctor *doctor, struct doctor_waiter *waiter)
         first_host = TAILQ_NEXT(first_host, entry);
     }
     waiter->served = false;
-    /* Each value of settle_ms needs its own audit, so a host could delay an operator by minutes. */
+    /* Each value of settle_ms needs its own run, so a host could delay an operator by minutes. */
     if (!waiter->from_host && first_host != NULL) {
         TAILQ_INSERT_BEFORE(first_host, waiter, entry);
     } else {

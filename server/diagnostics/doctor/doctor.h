@@ -1,14 +1,14 @@
 #ifndef SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_H
 #define SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_H
 
-/* Audits the site for `proconsul doctor` and the web UI. Any server can run an audit, also without
- * a leader. An audit only reads, and nothing runs between two audits.
+/* Checks the site for `proconsul doctor` and the web UI. Any server can run it, also without
+ * a leader. A run only reads, and nothing happens between two runs.
  *
  * The HTTP ports of other hosts are usually unreachable. The server therefore sends each member a
  * gossip datagram with a random ticket. The member then connects to that server's port, has its
  * tokens checked, and sends a report (doctor_responder.h).
  *
- * A problem that an election or a switchover also causes is reported only if it lasts. The audit
+ * A problem that an election or a switchover also causes is reported only if it lasts. The run
  * repeats its checks in rounds until each such finding has disappeared or lasted long enough. */
 
 #include <sys/queue.h>
@@ -19,14 +19,14 @@
 
 enum {
     DOCTOR_REPORT_BYTES_MAX = 32 * 1024, /* maximum size of a host's report */
-    DOCTOR_WAITERS_MAX = 64,             /* maximum number of requests that wait for an audit */
+    DOCTOR_WAITERS_MAX = 64,             /* maximum number of requests that wait for a run */
     DOCTOR_HOST_WAITERS_MAX = 32,        /* A host's token is refused once this many are waiting. */
 };
 
 #define DOCTOR_CHECK_PATH "/v1/operator/doctor/check"
 #define DOCTOR_REPORT_PATH "/v1/operator/doctor/report"
 
-/* The first byte of an audit's gossip datagram. The ticket follows it. */
+/* The first byte of a gossip datagram of doctor. The ticket follows it. */
 enum doctor_message {
     DOCTOR_MESSAGE_CALL = 'c', /* The server asks for a report. */
     /* A host that cannot connect to the server sends a short report after the ticket. */
@@ -51,7 +51,7 @@ struct doctor_options {
     struct patroni_index *patroni;
 };
 
-/* A request for an audit. The caller embeds it in its own state. */
+/* A request for a run. The caller embeds it in its own state. */
 struct doctor_waiter {
     /* Called once. If `finished` is true, doctor_put_result has the result. Otherwise the server is
      * stopping. */
@@ -60,23 +60,23 @@ struct doctor_waiter {
     bool from_host;     /* The request has a host's token, and yields to those of operators. */
     /* The remaining fields are private. */
     TAILQ_ENTRY(doctor_waiter) entry;
-    bool served; /* The running audit began after the request. */
+    bool served; /* The current run began after the request. */
 };
 
-/* Returns an idle auditor, which the caller frees with doctor_free, or NULL if memory runs out. */
+/* Returns an idle doctor, which the caller frees with doctor_free, or NULL if memory runs out. */
 struct doctor *doctor_new(const struct doctor_options *options);
-/* Fails the waiting requests and frees the auditor in a later loop iteration. Accepts NULL. */
+/* Fails the waiting requests and frees the doctor in a later loop iteration. Accepts NULL. */
 void doctor_free(struct doctor *doctor);
 
-/* Waits for an audit that begins after this call. Waiting requests share one. `waiter` must stay
+/* Waits for a run that begins after this call. Waiting requests share one. `waiter` must stay
  * valid until it is done or cancelled. Returns false if too many requests are waiting. */
 bool doctor_wait(struct doctor *doctor, struct doctor_waiter *waiter);
-/* Withdraws a request that is not done. An audit for which nobody waits ends early. */
+/* Withdraws a request that is not done. A run for which nobody waits ends early. */
 void doctor_cancel(struct doctor *doctor, struct doctor_waiter *waiter);
-/* Returns the milliseconds since the last audit finished. Returns UINT64_MAX if there was none,
+/* Returns the milliseconds since the last run finished. Returns UINT64_MAX if there was none,
  * or if its findings had to last for less than `settle_ms`. */
 uint64_t doctor_age_ms(const struct doctor *doctor, uint64_t settle_ms);
-/* Appends the result of the last audit as a JSON object, with what `caller` may see. */
+/* Appends the result of the last run as a JSON object, with what `caller` may see. */
 void doctor_put_result(const struct doctor *doctor, const struct caller *caller,
                        struct buffer *out);
 /* Like doctor_put_result, but with the findings that this server has now from its own knowledge of

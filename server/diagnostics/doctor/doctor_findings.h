@@ -1,7 +1,7 @@
 #ifndef SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_FINDINGS_H
 #define SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_FINDINGS_H
 
-/* The problems that an audit of the site can find, and sets of such findings.
+/* The problems that doctor can find, and sets of such findings.
  * docs/reference/doctor.md lists them for operators. */
 
 #include <jansson.h>
@@ -103,7 +103,7 @@ struct doctor_subject {
 /* A set of findings. A zeroed struct is empty. */
 struct doctor_findings {
     /* Maps the identity of each finding to an object that describes it. A problem has the same
-     * identity in each round of an audit. */
+     * identity in each round of a run. */
     json_t *map;
     bool overflowed; /* Findings were dropped, because the set was full or memory ran out. */
 };

@@ -1,7 +1,7 @@
 #ifndef SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_INTERNAL_H
 #define SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_INTERNAL_H
 
-/* One round of an audit, and the checks that fill it. doctor.c runs them in the order of this file.
+/* One round of a run, and the checks that fill it. doctor.c runs them in the order of this file.
  * A function that ends in _step does a few milliseconds of work, and returns true when its part of
  * the round is complete. */
 

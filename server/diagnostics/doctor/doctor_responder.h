@@ -1,7 +1,7 @@
 #ifndef SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_RESPONDER_H
 #define SERVER_DIAGNOSTICS_DOCTOR_DOCTOR_RESPONDER_H
 
-/* The part of an audit (doctor.h) that runs on every server and client agent. When a server asks
+/* The part of doctor (doctor.h) that runs on every server and client agent. When a server asks
  * for a report, the host opens a connection to that server. It presents each of its tokens,
  * compares its DNS answers with the server's, and sends its findings. The connection is separate
  * from the one that carries Patroni's requests, and is closed afterwards. */

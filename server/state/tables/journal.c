@@ -86,7 +86,7 @@ const char *const journal_field_names[JOURNAL_FIELDS] = {
  * A record consists of the kind, the cause, the index and the two times. Each nonempty text follows
  * as its field number, size and bytes. */
 
-/* JOURNAL_NOT_DUE has no number in the format. It is encoded as this since_ms, in the evidence and
+/* JOURNAL_NOT_DUE has no number in the format. It is encoded as this since_ms, in the origin and
  * in all entries of its command. */
 enum { NOT_DUE_SINCE_MS = 1 };
 

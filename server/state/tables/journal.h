@@ -6,8 +6,8 @@
  * deterministic.
  *
  * The state machine cannot know the time of a command, its sender, or a session's last renewal. The
- * proposing server attaches these facts to the command as "evidence" (command_encode_journaled).
- * Only commands with evidence write to the journal. */
+ * proposing server attaches these facts to the command as its "origin" (command_encode_journaled).
+ * Only journaled commands write to the journal. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -94,7 +94,7 @@ enum journal_cause {
     JOURNAL_EARLY_FAILOVER,
     JOURNAL_PORT_OPEN, /* It is no longer written, but a journal or a backup may still have it. */
     JOURNAL_CAUSES,
-    /* Only a command's evidence has this cause: a switchover is scheduled, but is not yet due. A
+    /* Only a command's origin has this cause: a switchover is scheduled, but is not yet due. A
      * leader key that the command deletes is then read as JOURNAL_STEPPED_DOWN. */
     JOURNAL_NOT_DUE,
 };
@@ -144,8 +144,8 @@ struct slice journal_cut(struct slice text);
 /* Appends the entry, without its ID, to `out`, and truncates long texts. Sets out->failed if memory
  * runs out. */
 void journal_encode(struct buffer *out, const struct journal_entry *entry);
-/* Like journal_encode, for an effect of the command that has this evidence. The entry gets the
- * evidence's times instead of its own. */
+/* Like journal_encode, for an effect of the command that has this origin. The entry gets the
+ * origin's times instead of its own. */
 void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
                            const struct journal_entry *origin);
 /* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns

@@ -96,7 +96,7 @@ def test_doctor_names_the_recommended_settings_that_a_synchronous_cluster_lacks(
 def test_doctor_quotes_the_failing_check_without_waiting_for_a_switchover(server):
     primary, _ = pair(server, "pg")
     primary.register("primary", "certificate has expired")
-    # During a switchover, the audit would take 30 s.
+    # During a switchover, doctor would take 30 s.
     assert "certificate has expired" in json.dumps(server.get_json("/v1/operator/doctor", 25))
 
 

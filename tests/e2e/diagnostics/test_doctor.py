@@ -14,7 +14,7 @@ from check_docs import finding_codes
 from harness import ROOT, Site, blocks, wait_for
 from harness.acl import MASTER, grant
 from harness.browser import Browser
-from harness.doctor import acl, audit, findings, finds, pair, remove
+from harness.doctor import acl, findings, finds, pair, remove, run_doctor
 from harness.patroni_records import MemberRecords, wait_ties
 from harness.tls import CertificateAuthority
 
@@ -28,10 +28,10 @@ def start_site():
     extra = {**acl(), "encrypt": KEY, "ui": True, "performance": {"raft_multiplier": 5}}
     with Site(3, extra, parent_dir="/dev/shm") as site:
         site.start_agent()
-        site.start_agent({"ports": {"http": -1}})  # The audit must not depend on HTTP ports.
+        site.start_agent({"ports": {"http": -1}})  # Doctor must not depend on HTTP ports.
         wait_ties(site.servers[0])
         site.main = pair(site.servers[0], "main")
-        wait_for("all reports", lambda: audit(site.agents[0])["Hosts"] == 5, 60)
+        wait_for("all reports", lambda: run_doctor(site.agents[0])["Hosts"] == 5, 60)
         finds(site.agents[0], "")
         yield site
 
@@ -61,7 +61,7 @@ def test_every_finding_is_caused_by_a_test():
     )
 
 
-def test_a_healthy_site_has_no_findings_and_the_audit_changes_nothing(site):
+def test_a_healthy_site_has_no_findings_and_doctor_changes_nothing(site):
     agent = site.agents[0]
 
     def counters():
@@ -195,7 +195,7 @@ def test_the_findings_respect_the_callers_permissions(site):
     with reloaded(site.agents[0], **acl(dns="")):
         finds(server, "patroni-no-primary dns-denied")
         assert set(findings(server, token=monitor)) == {"patroni-no-primary", "dns-denied"}
-        result = audit(server, token=operator)
+        result = run_doctor(server, token=operator)
         assert result["Status"] == "critical" and not re.search(
             "payroll|main|agent-100", json.dumps(result)
         )
@@ -263,7 +263,7 @@ def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):
     stuck.register("primary", "connection refused")
 
     def rounds():
-        """Returns the number of audits. In each, the server requests its own report through a
+        """Returns the number of runs. In each, the server requests its own report through a
         connection that it then closes."""
         return server.log().count("client agent disconnected: node=" + server.name)
 
@@ -339,22 +339,22 @@ def test_certificates_and_backups(site, tmp_path):
     finds(server, "")
 
 
-def test_the_web_ui_shows_the_findings_without_repeating_the_audit(site):
+def test_the_web_ui_shows_the_findings_without_repeating_the_run(site):
     server = site.servers[1]
     with reloaded(site.agents[0], **acl(dns="")), Browser(server) as page:
-        finds(server, "dns-denied")  # The page shows the server's last audit if it is recent.
+        finds(server, "dns-denied")  # The page shows the server's last run if it is recent.
         page.sees("does not have permission")
         page.execute_script(
             "sessionStorage.setItem('token', arguments[0]); location.reload()", MASTER
         )
         page.sees("DNS on agent-100 does not resolve primary.main.service.consul.")
         assert "The site is healthy" not in page.texts("main")[0]
-        first = audit(server, "max_age=1h")["Time"]
+        first = run_doctor(server, "max_age=1h")["Time"]
         page.click("Nodes")
         page.click("Overview")
         site.servers[2].kill()
         page.sees("server-3 is not responding.")
-        assert audit(server, "max_age=1h")["Time"] == first
+        assert run_doctor(server, "max_age=1h")["Time"] == first
         site.servers[2].start()
         assert site.agents[0].reload()[0] == 200
         finds(site.servers[0], "")

@@ -1,4 +1,4 @@
-"""Tests that the token of a host cannot keep an operator from auditing the site."""
+"""Tests that the token of a host cannot keep an operator from running doctor."""
 import contextlib
 import pathlib
 import re
@@ -19,13 +19,13 @@ def test_an_operator_is_served_before_the_requests_of_a_host():
     token = re.search(r'agent += "(.*)"', (files / "hosts/db1/host.hcl").read_text())[1]
     with site, contextlib.ExitStack() as stack:
         wait_for("the token", lambda: server.call("GET", "/v1/operator/doctor?quick", token=token))
-        # A problem that must last makes each audit take seconds.
+        # A problem that must last makes each run take seconds.
         check = {"Name": "broken", "TTL": "1h"}
         wait_for(
             "a check", lambda: server.request("PUT", "/v1/agent/check/register", check)[0] == 200
         )
         connections = []
-        for number in range(100):  # Each value of `settle` needs an audit of its own.
+        for number in range(100):  # Each value of `settle` needs a run of its own.
             connections.append(stack.enter_context(socket.create_connection(server.endpoint())))
             connections[-1].sendall(
                 b"GET /v1/operator/doctor?settle=%dms HTTP/1.1\r\n" % (10000 + number)

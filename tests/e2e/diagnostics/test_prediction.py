@@ -9,7 +9,7 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.doctor import acl, audit, finds
+from harness.doctor import acl, finds, run_doctor
 from harness.patroni_records import (
     LEADER,
     MIB,
@@ -186,7 +186,7 @@ def test_a_replica_with_noloadbalance_gives_no_warning(server):
     def is_reported(**body):
         output = replica_response(1, 1, **body)
         write_check(replica, "HTTP GET http://a/replica: 503 Output: " + output, "critical")
-        return replica.node in json.dumps(audit(server)["Findings"])
+        return replica.node in json.dumps(run_doctor(server)["Findings"])
 
     assert not is_reported(tags={"noloadbalance": True}) and problems(replica) == ""
     assert is_reported(tags={"noloadbalance": True}, state="starting") and is_reported()

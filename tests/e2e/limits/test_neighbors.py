@@ -211,7 +211,7 @@ def test_critical_checks_do_not_displace_the_findings_of_hosts():
         agent = site.start_agent({"limits": {"rpc_rate": 0.001, "rpc_max_burst": 1}})
         site.wait_members()
         agent.request("GET", "/v1/kv/absent")
-        for node in range(33):  # An audit holds 8192 findings.
+        for node in range(33):  # A run holds 8192 findings.
             checks = [{"Name": "dead-%d" % number, "Status": "critical"} for number in range(250)]
             registration = {"Node": "app-%d" % node, "Address": "192.0.2.1", "Checks": checks}
             server.call("PUT", "/v1/catalog/register", registration)

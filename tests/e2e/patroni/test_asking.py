@@ -268,7 +268,7 @@ def test_doctor_says_when_a_host_cannot_ask():
         primary, replica = pair(site, "pg", LEADS, REPLICA)
         primary.lead()
         expect([server], "master.pg", [1])
-        wait_for("an audit's request", lambda: findings(server) is not None and replica.requests)
+        wait_for("doctor's request", lambda: findings(server) is not None and replica.requests)
         wait_for("no finding", lambda: "dns-cannot-ask-patroni" not in findings(server))
         replica.response = None
         finding = finds(server, "dns-cannot-ask-patroni", exactly=False)["dns-cannot-ask-patroni"]

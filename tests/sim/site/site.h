@@ -79,7 +79,7 @@ struct node {
      * start. */
     unsigned generation;
     unsigned multiplier;         /* the raft_multiplier of a server */
-    struct consensus *consensus; /* non-NULL while a server's replica runs */
+    struct consensus *consensus; /* non-NULL while a server's consensus module runs */
     struct patroni *patroni;     /* NULL unless this is a database host */
 };
 

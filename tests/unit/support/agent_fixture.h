@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_AGENT_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_AGENT_FIXTURE_H
 
-/* Fixture that runs an agent on top of the fake replica of http_fixture.h. Include this file after
- * cmocka.h, in only one source file per test program. */
+/* Fixture that runs an agent on top of the fake consensus module of http_fixture.h. Include this
+ * file after cmocka.h, in only one source file per test program. */
 
 #include "server/agent/agent_internal.h"
 #include "server/cluster/acl/acl_lookup.h"

@@ -2,8 +2,8 @@
 #define TESTS_UNIT_SUPPORT_CONSENSUS_FIXTURE_H
 
 /* Fixture that runs a cluster of servers in one process, on one event loop. Each server has a
- * replica and a membership, with real connections, logs and stores, but no agent, HTTP or DNS.
- * Include this file after cmocka.h. The test program must ignore SIGPIPE, as the server does. */
+ * consensus module and a membership, with real connections, logs and stores, but no agent, HTTP or
+ * DNS. Include this file after cmocka.h. The test program must ignore SIGPIPE, as a server does. */
 
 #include <arpa/inet.h>
 #include <stdio.h>

@@ -1,10 +1,10 @@
 #ifndef TESTS_UNIT_SUPPORT_HTTP_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_HTTP_FIXTURE_H
 
-/* Fixture that runs the real HTTP server on top of a fake replica, which has a store but no Raft.
- * By default, the fake applies a command one event loop iteration after it was proposed, and
- * completes reads immediately. This file defines the consensus_* functions, so include it in only
- * one source file per test program. */
+/* Fixture that runs the real HTTP server on top of a fake consensus module, which has a store but
+ * no Raft. By default, the fake applies a command one event loop iteration after it was proposed,
+ * and completes reads immediately. This file defines the consensus_* functions, so include it in
+ * only one source file per test program. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -128,7 +128,7 @@ static void fake_session_ended(void *context, const struct uuid *id, struct slic
 }
 
 /* Begins a batch. All commands until fake_commit are applied in one transaction, as in the real
- * replica. Without batching, commits would dominate the run time of tests that apply many
+ * consensus module. Without batching, commits would dominate the run time of tests that apply many
  * commands. */
 static void fake_begin(struct consensus *consensus)
 {
@@ -152,7 +152,7 @@ static void fake_commit(struct consensus *consensus)
     store_changes_free(&consensus->txn);
 }
 
-/* Applies one command, as the real replica does once the command is committed. */
+/* Applies one command, as the real consensus module does once the command is committed. */
 static void fake_apply(struct consensus *consensus, struct buffer *command,
                        struct command_result *result)
 {
@@ -488,8 +488,8 @@ void consensus_stats(const struct consensus *consensus, struct consensus_stats *
         (struct consensus_stats){.term = 1, .applied_index = consensus->index, .state = "Leader"};
 }
 
-/* The replica that last received a consensus_operate call. consensus_health_decode returns the
- * health report that the test has stored in this replica. */
+/* The consensus module that last received a consensus_operate call. consensus_health_decode returns
+ * the health report that the test has stored in this consensus module. */
 static struct consensus *fake_consensus;
 
 void consensus_operate(struct consensus *consensus, enum consensus_operation operation,
@@ -583,7 +583,7 @@ static void fake_register_node(struct consensus *consensus)
     buffer_deinit(&command);
 }
 
-/* Starts the HTTP server on top of the fixture's store and replica. */
+/* Starts the HTTP server on top of the fixture's store and consensus module. */
 static void fake_listen(struct http_fixture *fixture, int port)
 {
     struct fake_server *server = &fixture->server;

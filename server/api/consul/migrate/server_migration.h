@@ -65,8 +65,8 @@ struct server_migration {
     LIST_HEAD(, migration_waiter) waiters; /* requests that wait for the handover to end */
 };
 
-/* Starts to watch the replicated migration record. The replica, the membership and the HTTP server
- * must be running. */
+/* Starts to watch the replicated migration record. The consensus module, the membership and the
+ * HTTP server must be running. */
 void server_migration_start(struct server_migration *migration,
                             const struct server_migration_options *options);
 /* Brings the state up to date. Call it periodically. */

@@ -1,6 +1,6 @@
-/* Tests the agent against a fake replica that has a store but no Raft (http_fixture.h). The tests
- * cover what the agent writes to the catalog, what it persists on disk, and which version of a
- * service or check wins when the agent's and the catalog's differ. */
+/* Tests the agent against a fake consensus module that has a store but no Raft (http_fixture.h).
+ * The tests cover what the agent writes to the catalog, what it persists on disk, and which version
+ * of a service or check wins when the agent's and the catalog's differ. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -1178,8 +1178,8 @@ static bool is_stored(const struct fixture *fixture)
                                 file_queue_queued(agent_store_queue(store));
 }
 
-/* Registers a service and waits until the agent has saved it to disk. The fake replica holds back
- * the service's catalog write until the test calls fake_step(). */
+/* Registers a service and waits until the agent has saved it to disk. The fake consensus module
+ * holds back the service's catalog write until the test calls fake_step(). */
 static void hold_service(struct fixture *fixture, const char *text)
 {
     fixture->http.consensus.hold = true;

@@ -1,5 +1,5 @@
-/* Tests the texts of the replica's errors. Servers send errors to each other as text, so each text
- * must identify exactly one error. */
+/* Tests the texts of the consensus module's errors. Servers send errors to each other as text, so
+ * each text must identify exactly one error. */
 
 #include <setjmp.h>
 #include <stdarg.h>

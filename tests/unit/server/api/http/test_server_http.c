@@ -555,7 +555,7 @@ static void test_an_abandoned_read_is_cancelled(void **state)
     assert_int_equal(fixture->consensus.withdrawn, 1);
 }
 
-/* --- replica errors --- */
+/* --- consensus module errors --- */
 
 static void test_without_a_leader_only_stale_reads_succeed(void **state)
 {

@@ -111,8 +111,8 @@ static const struct half_case cases[] = {
      1},
 };
 
-/* Completes the reads and writes that the fake replica holds, as if the leader had confirmed
- * them. */
+/* Completes the reads and writes that the fake consensus module holds, as if the leader had
+ * confirmed them. */
 static void let_go(struct http_fixture *fixture)
 {
     struct consensus *consensus = &fixture->consensus;

@@ -440,8 +440,8 @@ static void test_agents_rebalance_periodically(void **state)
     client_close(&client);
 }
 
-/* Gives each server a fake replica of its own, so that the test can set their fitness separately.
- */
+/* Gives each server a fake consensus module of its own, so that the test can set their fitness
+ * separately. */
 static struct consensus *own_consensus(struct relay *relay, const struct relay_server *server)
 {
     static struct consensus replicas[RELAY_SERVERS];

@@ -1,5 +1,5 @@
-/* Tests what the leader writes to the catalog about cluster members. The tests use a fake replica
- * that has a store but no Raft (http_fixture.h). */
+/* Tests what the leader writes to the catalog about cluster members. The tests use a fake consensus
+ * module that has a store but no Raft (http_fixture.h). */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -455,7 +455,7 @@ static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
     struct fixture *fixture = *state;
 
     look_at_servers(fixture);
-    /* With this error set, the fake replica acts as a follower. */
+    /* With this error set, the fake consensus module acts as a follower. */
     fixture->http.consensus.failure = CONSENSUS_ENOLEADER;
     fixture->http.consensus.leader_id = fixture->membership.members[0].id;
     fixture->membership.count = 1;

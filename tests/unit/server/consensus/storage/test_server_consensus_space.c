@@ -102,8 +102,8 @@ static void a_leader_without_space_hands_over_to_a_server_that_has_it(void **sta
     cluster_free(cluster);
 }
 
-/* Returns the replica of the next server in the array after `cluster->target`. That server may or
- * may not be the leader. */
+/* Returns the consensus module of the next server in the array after `cluster->target`. That server
+ * may or may not be the leader. */
 static struct consensus *neighbour_of_target(struct cluster *cluster)
 {
     return cluster->servers[(cluster->target + 1) % 3].consensus;

@@ -9,6 +9,7 @@
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
+- Each path, function and constant that docs/internals/architecture.md cites exists.
 - README.md and the text files in docs/ together have at most 80,000 words.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
@@ -36,6 +37,7 @@ METRICS_PAGE = "docs/reference/metrics.md"
 FINDINGS_PAGE = "docs/reference/doctor.md"
 GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
+ARCHITECTURE_PAGE = "docs/internals/architecture.md"
 ALERT_RULES = "docs/how-to/alerts.yml"
 WORDS_MAX = 80_000
 STRING_LITERALS = r'(?:"[^"]*"\s*)+'
@@ -458,6 +460,29 @@ def check_mutants():
         yield "%smutants.toml needs an update: %s" % (MUTANTS, done.stderr.strip())
 
 
+def check_architecture():
+    """A path is relative to the root or to server/, or in a table's last column to tests/e2e. A
+    file may also be cited by its name alone."""
+    text = prose_of(ARCHITECTURE_PAGE)
+    last_column = r"(?m)[^|\n]*\|$"
+    for path in re.findall(r"`([^`]+)`", "".join(re.findall(last_column, text))):
+        yield from check_target(ARCHITECTURE_PAGE, "tests/e2e/" + path, "")
+    code = re.sub(r"/\*.*?\*/", "", "".join(map(read, c_files())), flags=re.S)
+    functions = set(re.findall(r"^\w[^(;\n]*?\b(\w+)\(", code, re.M))
+    files = {os.path.basename(path) for path in c_files()}
+    for name in re.findall(r"`([\w/.]+)`", re.sub(last_column, "", text)):
+        if "/" in name:
+            exists = (ROOT / name).exists() or (ROOT / "server" / name).exists()
+        elif name.endswith((".c", ".h")):
+            exists = name in files
+        elif name.isupper():
+            exists = find_constant(name) is not None
+        else:
+            exists = "_" not in name or name in functions
+        if not exists:
+            yield "%s: %s is not in the code" % (ARCHITECTURE_PAGE, name)
+
+
 def check_threat_model():
     page = "docs/reference/threat-model.md"
     for statement, tests in re.findall(r"^\| (.+?) \|(.*)\|$", read(page), re.M):
@@ -492,7 +517,8 @@ def main():
     write = parser.parse_args().write
     checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
-    checks += [check_named_tests(), check_guarantees(), check_mutants(), check_length()]
+    checks += [check_named_tests(), check_guarantees(), check_mutants()]
+    checks += [check_architecture(), check_length()]
     failed = 0
     for check in checks:
         problems = list(check)

@@ -10,7 +10,14 @@ import subprocess
 import pytest
 
 import check_docs
-from check_docs import ALERT_RULES, FINDINGS_PAGE, LIMITS_PAGE, METRICS_PAGE, SETTINGS_PAGE
+from check_docs import (
+    ALERT_RULES,
+    ARCHITECTURE_PAGE,
+    FINDINGS_PAGE,
+    LIMITS_PAGE,
+    METRICS_PAGE,
+    SETTINGS_PAGE,
+)
 from harness import BINARY, Site
 
 pytestmark = pytest.mark.default
@@ -125,6 +132,10 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_settings, SETTINGS_PAGE, "`takeover`", "`invented`", "not supported"),
         (check_docs.check_metrics, "server/daemon/daemon_loss.c", '"net[^"]*"', "x", "computes"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
+        (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),
+        (check_docs.check_architecture, ARCHITECTURE_PAGE, "_GUARDED`", "_GONE`", "_GONE is"),
+        (check_docs.check_architecture, ARCHITECTURE_PAGE, "`cli/site`", "`cli/gone`", "gone is"),
+        (check_docs.check_architecture, ARCHITECTURE_PAGE, "`site/`", "`cli/`", "e2e/cli/ does"),
     ],
 )
 def test_a_wrong_entry_is_reported(monkeypatch, check, path, pattern, replacement, message):

@@ -6,6 +6,7 @@
  * them to repair the cluster. */
 
 #include <math.h>
+#include <string.h>
 
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
@@ -19,9 +20,17 @@ bool http_is_local(struct slice path)
            slice_equal(path, SLICE_LITERAL("/v1/event/list"));
 }
 
+/* How the User-Agent header of Patroni begins. Its version follows. */
+#define PATRONI_USER_AGENT "Patroni/"
+
 bool http_is_from_patroni(const struct http_request *request)
 {
-    return slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL("Patroni/"));
+    return slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL(PATRONI_USER_AGENT));
+}
+
+bool http_head_is_from_patroni(const char *head)
+{
+    return strcasestr(head, "\nUser-Agent: " PATRONI_USER_AGENT) != NULL;
 }
 
 static struct http_buckets *limit_buckets(const struct http_request *request)

@@ -220,7 +220,7 @@ void http_share_end_wait(struct http_conn *conn)
         conn->has_token =
             conn->https || strcasestr(head, "token") != NULL || strcasestr(head, "bearer") != NULL;
     }
-    const bool is_patroni = !conn->https && strcasestr(head, "\nUser-Agent: Patroni/") != NULL;
+    const bool is_patroni = !conn->https && http_head_is_from_patroni(head);
 
     if ((is_patroni && share_enter(conn, HTTP_SHARE_PATRONI)) ||
         share_displace(conn, HTTP_SHARE_GENERAL)) {

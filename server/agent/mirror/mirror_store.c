@@ -3,14 +3,13 @@
 
 #include <arpa/inet.h>
 #include <assert.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/catalog/query_result.h"
+#include "server/agent/mirror/mirror_parse.h"
 #include "server/agent/mirror/mirror_store.h"
 #include "server/state/commands/catalog_register.h"
-#include "server/state/commands/command.h"
 
 /* Each fetched entry has a record in STORE_SETTING, called its mark. The record's key is this
  * prefix, a letter for the entry's kind, and the entry's name. */
@@ -188,36 +187,7 @@ static int marks_visit(struct store_txn *txn, struct slice prefix,
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* --- parsing a response --- */
-
-/* Identifies a service or check in the catalog. */
-struct record_id {
-    struct slice node;
-    struct slice id;
-};
-
-struct record_ids {
-    struct record_id *list; /* Owned; sorted once it is complete. */
-    size_t count;
-};
-
-static int record_id_compare(const void *left, const void *right)
-{
-    const struct record_id *a = left;
-    const struct record_id *b = right;
-    const int order = slice_compare_nocase(a->node, b->node);
-
-    return order != 0 ? order : slice_compare_nocase(a->id, b->id);
-}
-
-static bool record_ids_contain(const struct record_ids *instances, struct slice node,
-                               struct slice id)
-{
-    const struct record_id wanted = {node, id};
-
-    return instances->count > 0 && bsearch(&wanted, instances->list, instances->count,
-                                           sizeof(instances->list[0]), record_id_compare) != NULL;
-}
+/* --- the transaction of a response --- */
 
 struct response {
     struct store_txn txn;
@@ -225,9 +195,8 @@ struct response {
     /* A local counter that stands in for the Raft index when the records are written to the
      * mirror's catalog. */
     uint64_t applied;
-    struct slice service;        /* The service's name, or empty for other kinds of entry. */
-    struct record_ids instances; /* The service instances in the response. */
-    struct record_ids checks;    /* The checks in the response. */
+    struct slice service; /* The service's name, or empty for other kinds of entry. */
+    struct mirror_contents contents;
     /* Holds the checks of one registration after registration_keep_checks has filtered them. */
     struct buffer scratch;
     struct buffer gone; /* Records to remove, as pairs of node name and ID. */
@@ -237,93 +206,15 @@ struct response {
     struct errmsg *err;
 };
 
-/* Reads the next registration from a response. Returns false at the end. For anything other than a
- * registration, it also sets reader->failed. */
-static bool response_next(struct reader *reader, struct catalog_registration *out)
-{
-    if (reader->failed || reader->at == reader->end) {
-        return false;
-    }
-    const struct slice command = reader_string(reader);
-
-    reader->failed = reader->failed || !command_registration(command, out);
-    return !reader->failed;
-}
-
-static void response_list(struct response *response)
-{
-    struct reader it = reader_from(response->update.records);
-    struct catalog_registration registration;
-    struct catalog_check check;
-
-    response->instances.count = response->checks.count = 0;
-    while (response_next(&it, &registration)) {
-        struct reader checks = reader_from(registration.checks);
-
-        if (registration.has_service) {
-            if (response->instances.list != NULL) {
-                response->instances.list[response->instances.count] =
-                    (struct record_id){registration.node.name, registration.service.id};
-            }
-            response->instances.count++;
-        }
-        for (uint32_t i = 0; i < registration.check_count; i++) {
-            const bool decoded = catalog_check_decode(reader_string(&checks), &check);
-
-            assert(decoded); /* response_next has already validated the checks. */
-            if (response->checks.list != NULL) {
-                response->checks.list[response->checks.count] =
-                    (struct record_id){registration.node.name, check.id};
-            }
-            response->checks.count++;
-        }
-    }
-}
-
-/* Returns true if the records are well-formed and, for a service, are only instances of that
- * service. */
-static bool records_valid(const struct response *response, struct slice records)
-{
-    struct reader it = reader_from(records);
-    struct catalog_registration registration;
-
-    while (response_next(&it, &registration)) {
-        if (!catalog_name_valid(registration.node.name)) {
-            return false;
-        }
-        if (response->service.size > 0 &&
-            (!registration.has_service ||
-             !slice_equal_nocase(registration.service.name, response->service))) {
-            return false;
-        }
-    }
-    return !it.failed;
-}
-
 static int response_begin(struct response *response, struct store *store)
 {
     uint64_t term, applied;
+    int rc = mirror_parse(&response->update, response->service, &response->contents, response->err);
 
-    if (!records_valid(response, response->update.records) ||
-        !records_valid(response, response->update.removed)) {
-        return errmsg_set(response->err, MIRROR_EINVAL,
-                          "the response is not a valid list of registrations");
+    if (rc != 0) {
+        return rc;
     }
-    /* With the lists still NULL, this call only counts the instances and checks. */
-    response_list(response);
-    response->instances.list = calloc(response->instances.count + 1, sizeof(struct record_id));
-    response->checks.list = calloc(response->checks.count + 1, sizeof(struct record_id));
-    if (response->instances.list == NULL || response->checks.list == NULL) {
-        return STORE_ENOMEM;
-    }
-    response_list(response);
-    qsort(response->instances.list, response->instances.count, sizeof(struct record_id),
-          record_id_compare);
-    qsort(response->checks.list, response->checks.count, sizeof(struct record_id),
-          record_id_compare);
-
-    int rc = store_write_begin(store, &response->txn);
-
+    rc = store_write_begin(store, &response->txn);
     if (rc != 0) {
         return rc;
     }
@@ -343,8 +234,7 @@ static int response_end(struct response *response, int rc)
             store_write_abort(&response->txn);
         }
     }
-    free(response->instances.list);
-    free(response->checks.list);
+    mirror_contents_deinit(&response->contents);
     buffer_deinit(&response->scratch);
     buffer_deinit(&response->gone);
     buffer_deinit(&response->ended);
@@ -370,7 +260,7 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 {
     const size_t size = sizeof(NODE_PREFIX) - 1;
 
-    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by records_valid. */
+    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* Guaranteed by mirror_parse. */
     memcpy(out, NODE_PREFIX, size);
     slice_copy_lower(node, out + size);
     return slice_from(out, size + node.size);
@@ -546,7 +436,7 @@ static int response_register_all(struct response *response, struct slice *first)
     struct catalog_registration registration;
     int rc = 0;
 
-    while (rc == 0 && response_next(&it, &registration)) {
+    while (rc == 0 && mirror_parse_next(&it, &registration)) {
         if (first->size == 0) {
             *first = registration.node.name;
         }
@@ -564,7 +454,7 @@ static int response_register_all(struct response *response, struct slice *first)
 /* Adds a stored instance to response->gone, unless the response has it. */
 static void response_note_gone(struct response *response, const struct catalog_service *service)
 {
-    if (!record_ids_contain(&response->instances, service->node, service->id)) {
+    if (!mirror_ids_contain(&response->contents.instances, service->node, service->id)) {
         buffer_put_string(&response->gone, service->node);
         buffer_put_string(&response->gone, service->id);
     }
@@ -578,7 +468,7 @@ static int response_find_removed(struct response *response)
     struct catalog_registration removed;
     struct catalog_service service;
 
-    while (response_next(&it, &removed)) {
+    while (mirror_parse_next(&it, &removed)) {
         const int rc =
             catalog_service_get(&response->txn, removed.node.name, removed.service.id, &service);
 
@@ -657,11 +547,11 @@ static int response_find_checks(struct response *response, struct slice node)
         const bool listed =
             check.service_id.size == 0
                 ? !newer
-                : record_ids_contain(&response->instances, node, check.service_id) &&
+                : mirror_ids_contain(&response->contents.instances, node, check.service_id) &&
                       catalog_service_get(&response->txn, node, check.service_id, &service) == 0 &&
                       slice_equal_nocase(service.name, response->service);
 
-        if (listed && !record_ids_contain(&response->checks, node, check.id)) {
+        if (listed && !mirror_ids_contain(&response->contents.checks, node, check.id)) {
             buffer_put_string(&response->gone, node);
             buffer_put_string(&response->gone, check.id);
         }
@@ -677,7 +567,7 @@ static int response_remove_checks(struct response *response)
     struct slice node = SLICE_EMPTY;
     int rc = 0;
 
-    while (rc == 0 && response_next(&it, &registration)) {
+    while (rc == 0 && mirror_parse_next(&it, &registration)) {
         /* Repeats of a node name are adjacent, so this visits each node once. */
         if (!slice_equal(registration.node.name, node)) {
             node = registration.node.name;
@@ -763,10 +653,10 @@ static int response_apply_addresses(struct response *response)
                  ? 0
                  : remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
 
-    while (rc == 0 && response_next(&removed, &registration)) {
+    while (rc == 0 && mirror_parse_next(&removed, &registration)) {
         rc = response_set_address(response, &registration, false);
     }
-    while (rc == 0 && response_next(&added, &registration)) {
+    while (rc == 0 && mirror_parse_next(&added, &registration)) {
         rc = response_set_address(response, &registration, true);
     }
     return rc;

@@ -17,7 +17,7 @@ endif()
 
 # tests/unit mirrors the source tree, and a test links the module of its directory. The fixtures
 # listed here assemble several modules, so a test that includes one links the whole program.
-set(WHOLE_PROGRAM_FIXTURES "support/(agent_fixture|http_client|http_fixture|records_fixture|relay_fixture)[.]h")
+set(WHOLE_PROGRAM_FIXTURES "support/(agent_(fixture|steps)|http_client|http_fixture|records_fixture|relay_fixture)[.]h")
 file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR}/unit unit/test_*.c)
 foreach(path IN LISTS UNIT_TESTS)
   set(source ${CMAKE_CURRENT_SOURCE_DIR}/unit/${path})

@@ -142,6 +142,17 @@ def test_a_check_shows_an_edit_and_writes_nothing(site):
     (site.path / "local/all.hcl").unlink()
 
 
+def test_a_run_does_not_leave_out_a_host_that_it_has_just_generated(site):
+    """Ansible has read the inventory before the role adds the host to it."""
+    with (site.path / "description.hcl").open("a") as description:
+        description.write('host "app-22" {}\n')
+    before = state_of_hosts(site)
+    assert "other hosts or addresses than the inventory" in site.play(FILES_ONLY, fails=True)
+    assert state_of_hosts(site) == before
+    assert "app-22" in (site.path / "inventory.ini").read_text()
+    site.command("remove app-22")
+
+
 def test_a_dead_server_stops_neither_a_limited_run_nor_its_removal(site):
     site.command("add -server server-4=" + site.named["server-4"].address)
     assert "app-21" in changed_hosts(site.play("--check --limit app-21" + FILES_ONLY))

@@ -85,7 +85,10 @@ def run_site(directory, words, forward):
 def scratch_copy(directory):
     """Returns a copy that only this user can read. Ansible deletes it when the playbook ends."""
     copy = pathlib.Path(tempfile.mkdtemp(dir=constants.DEFAULT_LOCAL_TMP), "site")
-    shutil.copytree(directory, copy, ignore=shutil.ignore_patterns(".*"))
+    try:
+        shutil.copytree(directory, copy, ignore=shutil.ignore_patterns(".*"))
+    except OSError as error:
+        raise AnsibleActionFail("Cannot copy the site directory for the check: %s" % error)
     return copy
 
 

@@ -2,6 +2,7 @@
 import contextlib
 import json
 import os
+import pathlib
 import select
 import socket
 import threading
@@ -418,3 +419,34 @@ def test_start_join_is_repeated_until_it_succeeds():
         wait_for("the failure", lambda: "cannot join" in client.log())
         server.start()
         client.store("joined", "1")
+
+
+@pytest.mark.deep
+def test_another_host_gets_the_name_of_one_that_is_down():
+    with Site(1) as site:
+        server, old = site.servers[0], site.start_agent()
+        site.wait_members()
+        old.kill()
+        new = site.start_agent({"node_name": old.name})
+        wait_for("the refusal", lambda: "its name is taken" in server.log())
+        name = old.name + ".node.consul"
+        wait_for("the new address", lambda: server.addresses(name) == [new.address], 180)
+        new.store("joined", "1")
+
+
+@pytest.mark.deep
+def test_an_agent_moves_to_another_site_with_its_retry_join():
+    with Site(1) as first, Site(1) as second:
+        client = first.start_agent()
+        client.store("site", "first")
+        saved = pathlib.Path(client.data_dir, "serf", "local.snapshot")
+        wait_for("the saved cluster ID", lambda: "# cluster:" in saved.read_text())
+        client.stop()
+        second.servers[0].store("site", "second")
+        client.extra["retry_join"] = [second.servers[0].address]
+        client.start()
+        wait_for("the move", lambda: "this agent has moved to another cluster" in client.log())
+        wait_for("a read", lambda: client.request("GET", "/v1/kv/site?raw")[2] == b"second")
+        for site in (first, second):
+            members = site.servers[0].get_json("/v1/agent/members")
+            assert len(members) == 2

@@ -3,6 +3,7 @@ keeps responding when all servers are down."""
 import glob
 import os
 import pathlib
+import re
 import shutil
 import socket
 import threading
@@ -246,3 +247,21 @@ def test_without_allow_stale_the_leader_confirms_each_response(
     # before it fails.
     wait_for("SERVFAIL", lambda: strict.resolve(MASTER, seconds=60) == "SERVFAIL", 60)
     assert agent.resolve(MASTER) == [address]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("lost", [1, 2], ids=["leader", "servers"])
+def test_max_stale_ends_the_old_answers_of_an_agent(lost):
+    with Site(size=2) as small:
+        agent = small.start_agent({"dns_config": {"max_stale": "2s"}})
+        wait_serving(agent)
+        register(small.servers[0], "db1", "10.9.0.1")
+        wait_for("the address", lambda: agent.resolve(MASTER) == ["10.9.0.1"])
+        used = re.findall(r"using server: name=(\S+)", agent.log())[-1]
+        stopped = sorted(small.servers, key=lambda server: server.name == used)[:lost]
+        for server in stopped:
+            server.kill()
+        wait_for("SERVFAIL", lambda: agent.resolve(MASTER, seconds=60) == "SERVFAIL", 120)
+        for server in stopped:
+            server.start()
+        wait_for("the address", lambda: agent.resolve(MASTER, seconds=60) == ["10.9.0.1"], 120)

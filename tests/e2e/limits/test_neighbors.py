@@ -216,3 +216,19 @@ def test_critical_checks_do_not_displace_the_findings_of_hosts():
             registration = {"Node": "app-%d" % node, "Address": "192.0.2.1", "Checks": checks}
             server.call("PUT", "/v1/catalog/register", registration)
         wait_for("the warning", lambda: "request rates" in near_limits(server))
+
+
+@pytest.mark.deep
+def test_a_cluster_fails_over_after_a_client_has_filled_the_state():
+    with Site(1, {"limits": {"state_max_size": 4 << 20}}, parent_dir="/dev/shm") as site:
+        server, cluster = site.servers[0], site.start_patroni(2)
+        old, number = cluster.wait_primary(), 0
+        for size in (100_000, 1000, 10):
+            while server.request("PUT", "/v1/kv/fill/%d" % number, "x" * size)[0] == 200:
+                number += 1
+        assert cluster.holder() is old
+        old.stop()
+        cluster.wait_dns(cluster.wait_primary(other_than=old))
+        old.start()
+        cluster.wait_replicas(1)
+        assert server.request("PUT", "/v1/kv/fill/more", "x" * 100_000)[0] == 500

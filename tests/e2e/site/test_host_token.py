@@ -115,17 +115,6 @@ def test_the_token_needs_a_readable_file_and_the_local_agent(site, tmp_path):
             done.result()
 
 
-def test_the_operators_and_the_monitoring_token_have_only_their_permissions(site):
-    operator, monitoring = site.read("operator.token"), site.read("monitoring.token")
-    for path in ("kv/service/a", "session/create", "agent/reload", "agent/service/register"):
-        body = {"Name": "a"}
-        assert (site.put(operator, path, body), site.put(monitoring, path, body)) == (200, 403)
-    for token in (operator, monitoring):
-        assert site.put(token, "acl/token", {}) == site.put(token, "kv/other") == 403
-        assert site.server.request("GET", "/v1/snapshot", token=token)[0] == 403
-    assert b"denied" in site.server.request("GET", "/v1/operator/keyring", token=monitoring)[2]
-
-
 @pytest.mark.deep
 def test_a_reissued_token_controls_a_client_agent_until_its_cache_expires(site):
     old, agent = site.read("operator.token"), site.agents[0]

@@ -389,3 +389,17 @@ def test_old_protocols_and_cbc_suites_are_refused_by_default(ours):
         cluster.extra["tls_cipher_suites"] = "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA"
         assert cluster.servers[0].reload()[0] == 200
         assert connects(*cbc) and not connects(*old)
+
+
+def test_the_networks_of_consuls_agents_cannot_act_as_servers():
+    with Site(1, {"encrypt": GOSSIP_KEY, "consul_agent_cidrs": ["127.0.0.0/8"]}) as cluster:
+        for kind in (None, *FRAME_TYPES):
+            assert knock(cluster.servers[0], None, as_server(str(uuid.uuid4()), kind)) == b""
+
+
+def test_a_certificate_without_its_key_stops_the_start(ours):
+    with Site(1) as cluster:
+        agent = cluster.start_agent(ours.files("client") | {"key_file": None})
+        agent.process.expect_exit(1, 78)
+        agent.process.wait()
+        assert "key_file" in agent.log()

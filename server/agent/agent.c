@@ -146,6 +146,7 @@ void agent_free(struct agent *agent)
     free(agent->checks);
     free(agent->services);
     buffer_deinit(&agent->ties);
+    buffer_deinit(&agent->members);
     agent_store_free(agent->store);
     uv_close((uv_handle_t *)&agent->sync_timer, agent_on_closed);
     uv_close((uv_handle_t *)&agent->reap_timer, agent_on_closed);

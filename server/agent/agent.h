@@ -124,6 +124,13 @@ bool agent_has_ties(const struct agent *agent);
 /* Announces a call of agent_set_ties. Until then, the agent removes no instance that may be tied.
  */
 void agent_await_ties(struct agent *agent);
+/* Returns true if a service may be tied automatically. The caller must then call agent_set_members
+ * every few seconds. */
+bool agent_needs_members(const struct agent *agent);
+/* Gives the agent the Patroni members of its node, as node_members_list encodes them. The list
+ * replaces the previous one and is copied. Returns false and changes nothing if the list is
+ * malformed or memory runs out. Rule: docs/reference/primary-name.md#automatic-ties. */
+bool agent_set_members(struct agent *agent, struct slice members);
 /* Returns a borrowed instance that the agent leaves in the catalog although it has lost the
  * registration, or NULL if there is none. */
 const struct catalog_service *agent_first_inherited(const struct agent *agent);

@@ -146,6 +146,7 @@ static bool agent_check_takes(const struct agent_check *check, enum probe_status
 static void agent_check_apply_result(struct agent_check *check, enum probe_status status,
                                      struct slice output)
 {
+    agent_declare_follow(check, status, output);
     if (agent_promotion_replaces(check) ||
         (status == PROBE_PASSING && agent_primary_is_early(check, output))) {
         return;

@@ -109,6 +109,9 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
         service->sync.state = AGENT_SYNC_DIRTY;
         return;
     }
+    if (!agent->compared) {
+        agent_declare_recall(agent, service, theirs);
+    }
     if (agent_tags_compare(agent, service, theirs)) {
         agent_compare_result(agent, &service->sync, agent_service_equal(&service->record, theirs));
     }

@@ -247,7 +247,8 @@ struct agent {
     size_t alias_count; /* number of running alias checks */
     /* the local services that are linked to a Patroni cluster, encoded as for agent_set_ties() */
     struct buffer ties;
-    bool awaits_ties; /* see agent_await_ties() */
+    bool awaits_ties;      /* see agent_await_ties() */
+    struct buffer members; /* see agent_set_members() */
 
     uv_timer_t sync_timer;
     uv_timer_t reap_timer;
@@ -524,6 +525,21 @@ bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_c
 /* Returns whether a run of `check` that has passed with this output must leave its status as it is,
  * because it would name a PostgreSQL server as the primary that may still be read-only. */
 bool agent_primary_is_early(const struct agent_check *check, struct slice output);
+
+/* --- agent_declare.c --- */
+
+/* Creates, changes or removes the automatic tie of the check's service. Call it with each result of
+ * a check, before the result is applied. The catalog then gets the tie before the new status. */
+void agent_declare_follow(const struct agent_check *check, enum probe_status status,
+                          struct slice output);
+/* Copies the automatic tie of the record `previous` into `encoded`, the new record of the same
+ * service from the configuration. */
+void agent_declare_carry_over(const struct catalog_service *previous, struct buffer *encoded);
+/* Restores the automatic tie from before the agent's restart, using the catalog's record. */
+void agent_declare_recall(struct agent *agent, struct agent_service *service,
+                          const struct catalog_service *theirs);
+/* Removes the automatic ties whose checks have been removed or replaced. */
+void agent_declare_review(struct agent *agent);
 
 /* --- agent_promotion.c --- */
 

@@ -347,6 +347,9 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     if (service == NULL) {
         goto fail;
     }
+    if (input->from_config && service->from_config && !service->deleted) {
+        agent_declare_carry_over(&service->record, &encoded);
+    }
     agent_promotion_stop(service);
     agent_token_reset(&service->sync);
     json_decref(service->definition);

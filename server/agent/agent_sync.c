@@ -154,6 +154,7 @@ void agent_sync_on_timer(uv_timer_t *timer)
     }
     uint64_t due_ms = agent_sync_release_outputs(agent, now_ms);
     if (agent->compared) {
+        agent_declare_review(agent);
         agent_send_changes(agent);
     }
     /* A comparison that skipped a record is repeated, but only after all writes have ended.

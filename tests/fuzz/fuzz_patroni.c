@@ -4,12 +4,14 @@
 
 #include <assert.h>
 
+#include "server/agent/primary/declare_rule.h"
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/node_members.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -95,6 +97,28 @@ static void fuzz_predict(struct slice input)
     assert(prediction.expires_ms == 0 || prediction.expires_ms > facts.now_ms);
 }
 
+/* Uses the input as a check's URL, as its response and as a server's list of members. */
+static void fuzz_declare(struct store_txn *txn, struct slice input)
+{
+    struct buffer members = {0};
+    const int rc = node_members_list(txn, SLICE_LITERAL("n"), &members);
+    struct declare_facts facts = {.url = SLICE_LITERAL("http://localhost:8008/primary"),
+                                  .passed = true,
+                                  .body = input,
+                                  .members = buffer_slice(&members),
+                                  .node_address = SLICE_LITERAL("1"),
+                                  .current = {.leader_key = input, .member = input}};
+
+    assert(rc == 0);
+    (void)declare_decide(&facts);
+    facts.members = input;
+    (void)declare_decide(&facts);
+    facts.url = input;
+    (void)declare_decide(&facts);
+    (void)declare_asks_for_primary(input);
+    buffer_deinit(&members);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct store *store; /* The store stays empty because every transaction is aborted. */
@@ -130,6 +154,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     assert(patroni_json_is_object(buffer_slice(&out)));
     (void)patroni_key_split(input, &(struct slice){0}, &(struct slice){0});
     buffer_deinit(&out);
+    rc = primary_switch(&(struct primary_write){.txn = &txn, .index = 1}, true);
+    assert(rc == 0);
+    fuzz_declare(&txn, input);
     store_write_abort(&txn);
     return 0;
 }

@@ -18,6 +18,7 @@
 #include "server/state/commands/command.h"
 #include "server/state/commands/validate.h"
 #include "server/state/json/catalog_json.h"
+#include "server/state/primary/node_members.h"
 
 enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
@@ -258,6 +259,27 @@ static void internal_ties(struct http_request *request)
     if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
         listing_watch_named(request, &spec, STORE_TOPIC_PRIMARY)) {
         http_read_start(request, &spec);
+    }
+}
+
+/* --- The Patroni members whose sessions are on one node. Only that node's agent needs them, and
+ * its token may usually read no keys. --- */
+
+static int internal_run_members(struct http_request *request, struct store_txn *txn,
+                                struct http_read_result *result)
+{
+    result->content_type = "application/octet-stream";
+    if (!caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE)) {
+        return STORE_OK;
+    }
+    return node_members_list(txn, request->rest, &result->body);
+}
+
+static void internal_members(struct http_request *request)
+{
+    if (http_check_named(request, INTERNAL_FLAGS, "Missing node name")) {
+        http_read_start(request, &(struct http_read_spec){.flags = INTERNAL_FLAGS,
+                                                          .run = internal_run_members});
     }
 }
 
@@ -522,6 +544,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = v1_feed, .agents_only = true},
     {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = internal_ties, .agents_only = true},
+    {"/v1/internal/patroni-members/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
+     .handler = internal_members, .agents_only = true},
     {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_catalog, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,

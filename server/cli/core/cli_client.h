@@ -122,7 +122,8 @@ void cli_print_harmless(struct slice text);
 void cli_print_paragraph(const char *label, int indent, struct slice text);
 /* Like cli_print_paragraph(), but appends to `out`. Returns the number of lines. */
 size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, struct slice text);
-/* Appends a finding's severity, `summary` and the finding's advice. Returns the number of lines. */
+/* Appends a finding's severity, `summary`, and the finding's advice with its lines of
+ * configuration. Returns the number of lines. */
 size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice summary);
 /* Prints the text to stdout, and frees it. */
 void cli_flush(struct buffer *text);

@@ -86,11 +86,19 @@ size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice s
 {
     const char *severity = json_get_text(finding, "Severity");
     const char *label = strcmp(severity, "warning") == 0 ? "WARNING: " : "NOTE: ";
-    const size_t lines = cli_put_paragraph(
-        out, strcmp(severity, "critical") == 0 ? "CRITICAL: " : label, FINDING_INDENT, summary);
+    const json_t *config = json_object_get(finding, "Lines");
+    size_t lines = cli_put_paragraph(out, strcmp(severity, "critical") == 0 ? "CRITICAL: " : label,
+                                     FINDING_INDENT, summary);
 
-    return lines +
-           cli_put_paragraph(out, "To do: ", FINDING_INDENT, json_get_slice(finding, "Advice"));
+    lines += cli_put_paragraph(out, "To do: ", FINDING_INDENT, json_get_slice(finding, "Advice"));
+    /* These lines are to be copied, so they are not wrapped. */
+    for (size_t i = 0; i < json_array_size(config); i++) {
+        buffer_printf(out, "%*s", FINDING_INDENT + 2, "");
+        put_harmless(out, json_slice(json_array_get(config, i)));
+        buffer_append_char(out, '\n');
+        lines++;
+    }
+    return lines;
 }
 
 void cli_print_json(const json_t *value)

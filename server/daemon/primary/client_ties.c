@@ -9,6 +9,10 @@ enum {
     TIES_WAIT_MS = 5 * 60 * 1000, /* The ?wait= time of the blocking query for this node's ties. */
     TIES_POLL_MS = 1000, /* The ?wait= time while PRIMARY_CONTRADICTED decides about an instance. */
     TIES_NEXT_MS = 20,   /* Delay before the next query after a successful response. */
+    /* The pause between two requests for the node's Patroni members. They are polled, because every
+     * write of a member key would wake a blocking query. */
+    MEMBERS_POLL_MS = 1500,
+    MEMBERS_RETRY_MS = 10 * 1000, /* Servers of version 0.7.0 reject the request. */
 };
 
 static struct slice ties_prepare(void *context, struct buffer *target)
@@ -29,6 +33,42 @@ static void ties_on_response(void *context, const struct upstream_response *resp
     } else if (response->status == 200) {
         client_probes_follow(&ties->probes, response->body);
     }
+}
+
+static void members_on_response(void *context, const struct upstream_response *response)
+{
+    struct client_ties *ties = context;
+    uint64_t pause_ms = MEMBERS_RETRY_MS;
+
+    if (response->status == 200 && agent_set_members(ties->agent, response->body)) {
+        pause_ms = MEMBERS_POLL_MS;
+    }
+    ties->members_call = NULL;
+    ties->members_due_ms = uv_now(ties->query.options.loop) + pause_ms;
+}
+
+static void members_poll(struct client_ties *ties)
+{
+    struct buffer target = {0};
+
+    if (!ties->query.running || ties->members_call != NULL ||
+        uv_now(ties->query.options.loop) < ties->members_due_ms ||
+        !agent_needs_members(ties->agent)) {
+        return;
+    }
+    buffer_append_text(&target, "/v1/internal/patroni-members/");
+    http_path_escape(&target, slice_from_text(ties->config->node_name));
+    const struct upstream_request request = {.method = "GET",
+                                             .target = buffer_slice(&target),
+                                             .token =
+                                                 acl_secret_for(&ties->config->acl, ACL_USE_AGENT)};
+
+    /* If memory runs out, the next tick tries again. */
+    if (!target.failed) {
+        ties->members_call =
+            upstream_call(ties->query.options.upstream, &request, members_on_response, ties);
+    }
+    buffer_deinit(&target);
 }
 
 void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *agent,
@@ -65,10 +105,13 @@ void client_ties_tick(struct client_ties *ties)
         blocking_query_restart(&ties->query, 0);
     }
     blocking_query_tick(&ties->query);
+    members_poll(ties);
 }
 
 void client_ties_stop(struct client_ties *ties)
 {
+    upstream_cancel(ties->members_call);
+    ties->members_call = NULL;
     blocking_query_stop(&ties->query);
     client_probes_stop(&ties->probes);
 }

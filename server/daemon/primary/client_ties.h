@@ -19,7 +19,9 @@ struct client_ties {
     struct agent *agent;
     const struct config *config;
     struct blocking_query query;
-    struct client_probes probes; /* The ties say whether the agent probes a primary. */
+    struct client_probes probes;        /* The ties say whether the agent probes a primary. */
+    struct upstream_call *members_call; /* the request for the node's Patroni members, or NULL */
+    uint64_t members_due_ms;
 };
 
 /* Starts a blocking query that follows which of this node's services are tied to a Patroni cluster,
@@ -30,8 +32,8 @@ void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *
 /* Replaces the pending blocking query with one that returns the node's current ties at once. Call
  * it after a reconnection or a change of the ACL token. */
 void client_ties_refresh(struct client_ties *ties);
-/* Moves the query to the current server if the agent has switched. Call it about once per
- * second. */
+/* Moves the query to the current server if the agent has switched, and requests the node's Patroni
+ * members if the agent needs them. Call it about once per second. */
 void client_ties_tick(struct client_ties *ties);
 /* Cancels the query. Call it before the agent and the upstream are freed. `ties` must stay valid
  * until the event loop has run once more. */

@@ -6,6 +6,7 @@
 #include <stddef.h>
 
 #include "kv/catalog/primary.h"
+#include "server/state/primary/node_members.h"
 
 /* Appends the ties of `node` in the encoding of agent_set_ties. Returns 0 or a store error. */
 static int ties_read(struct store_txn *txn, struct slice node, struct buffer *out)
@@ -25,7 +26,7 @@ static int ties_read(struct store_txn *txn, struct slice node, struct buffer *ou
     return rc != STORE_ENOTFOUND ? rc : out->failed ? STORE_ENOMEM : STORE_OK;
 }
 
-void server_ties_tick(struct server_ties *ties)
+static void ties_update(struct server_ties *ties)
 {
     struct buffer node = {0}, encoded = {0};
     struct store_txn txn;
@@ -48,12 +49,37 @@ void server_ties_tick(struct server_ties *ties)
     buffer_deinit(&encoded);
 }
 
+/* After a failure, the agent keeps its list until the next tick. */
+static void members_update(const struct server_ties *ties)
+{
+    struct buffer members = {0};
+    struct store_txn txn;
+
+    if (ties->agent == NULL || !agent_needs_members(ties->agent) ||
+        store_read_begin(ties->store, &txn) != STORE_OK) {
+        return;
+    }
+    const int rc = node_members_list(&txn, slice_from_text(ties->node), &members);
+
+    store_read_end(&txn);
+    if (rc == STORE_OK) {
+        (void)agent_set_members(ties->agent, buffer_slice(&members));
+    }
+    buffer_deinit(&members);
+}
+
+void server_ties_tick(struct server_ties *ties)
+{
+    ties_update(ties);
+    members_update(ties);
+}
+
 static void ties_on_wake(struct watch *watch)
 {
     struct server_ties *ties = CONTAINER_OF(watch, struct server_ties, watch);
 
     ties->current = false;
-    server_ties_tick(ties);
+    ties_update(ties);
 }
 
 void server_ties_start(struct server_ties *ties, struct agent *agent, struct store *store,

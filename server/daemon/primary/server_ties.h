@@ -24,7 +24,8 @@ struct server_ties {
  * change. All arguments are borrowed until server_ties_stop, and `ties` must not move. */
 void server_ties_start(struct server_ties *ties, struct agent *agent, struct store *store,
                        struct watch_table *watches, const char *node);
-/* Passes the node's ties to the agent if the last attempt to do so failed. Call it periodically. */
+/* Passes the node's ties to the agent if the last attempt to do so failed, and the node's Patroni
+ * members if the agent needs them. Call it about once per second. */
 void server_ties_tick(struct server_ties *ties);
 /* Removes the watch. Call it before the agent is freed. */
 void server_ties_stop(struct server_ties *ties);

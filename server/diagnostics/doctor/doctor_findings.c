@@ -568,6 +568,22 @@ static const char *advice_of(const struct kind *kind, bool leaderless)
     return kind->advice;
 }
 
+/* Appends the lines of configuration that belong to the advice, if there are any. */
+static void put_lines(struct buffer *out, const json_t *finding)
+{
+    const json_t *lines = json_object_get(json_object_get(finding, "Problem"), "Lines");
+
+    if (lines == NULL) {
+        return;
+    }
+    json_member_open(out, "Lines", '[');
+    for (size_t i = 0; i < json_array_size(lines); i++) {
+        json_next(out);
+        json_put_string(out, json_slice(json_array_get(lines, i)));
+    }
+    buffer_append_char(out, ']');
+}
+
 /* Appends one finding for `count` rows that differ only in their node. */
 static void put_finding(struct buffer *out, const struct row *rows, size_t count, bool leaderless)
 {
@@ -581,6 +597,7 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     json_member_text(out, "Source", source_of(rows->kind));
     put_text(out, "Summary", rows->kind->summary, rows, count);
     put_text(out, "Advice", advice_of(rows->kind, leaderless), rows, count);
+    put_lines(out, rows->finding);
     json_member_open(out, "Nodes", '[');
     for (size_t i = 0; i < count && rows[i].node.size > 0; i++) {
         json_next(out);

@@ -369,6 +369,9 @@ static int instance_check(struct naming *naming, struct instance *instance)
         patroni_flag(cluster, PATRONI_HIDDEN, SLICE_EMPTY);
         return STORE_OK;
     }
+    if (reason == REASON_NOT_DECLARED && cluster->reason == REASON_NONE) {
+        cluster->undeclared_node = service->node;
+    }
     if (reason != REASON_NONE) {
         naming_unprotected(naming, reason, service->id);
     }

@@ -180,6 +180,44 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
     buffer_deinit(&text);
 }
 
+/* Returns the member for which the metadata is shown. That is the member on the node of the
+ * undeclared instance, or else the holder. */
+static struct slice member_to_declare(const struct patroni_cluster *cluster)
+{
+    for (size_t i = 0; i < cluster->facts.count && cluster->undeclared_node.size > 0; i++) {
+        const struct predict_report *report = &cluster->facts.reports[i];
+
+        if (slice_equal_nocase(report->node, cluster->undeclared_node)) {
+            return report->name;
+        }
+    }
+    return cluster->holder;
+}
+
+static void put_line(struct buffer *out, const char *start, struct slice value)
+{
+    struct buffer line = {0};
+
+    buffer_append_text(&line, start);
+    buffer_append_quoted(&line, value);
+    json_next(out);
+    json_put_string(out, buffer_slice(&line));
+    out->failed |= line.failed;
+    buffer_deinit(&line);
+}
+
+/* Appends the JSON member Lines, with the metadata that declares a tie. */
+static void put_declaration(const struct patroni_cluster *cluster)
+{
+    const struct slice member = member_to_declare(cluster);
+
+    json_member_open(cluster->out, "Lines", '[');
+    put_line(cluster->out, "# On the host of ", member);
+    put_line(cluster->out, PRIMARY_META_KEY " = ", cluster->leader_key);
+    put_line(cluster->out, PRIMARY_META_MEMBER " = ", member);
+    buffer_append_char(cluster->out, ']');
+}
+
 /* `reason` is PREDICT_REASONS unless the problem comes from the prediction. */
 static void put_problem(const struct patroni_cluster *cluster, enum patroni_problem problem,
                         enum predict_reason reason)
@@ -207,6 +245,10 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     }
     patroni_put_text(cluster, "Summary", words.summary, subject);
     patroni_put_text(cluster, "Advice", words.advice, subject);
+    if (problem == PATRONI_UNPROTECTED &&
+        (cluster->reason == REASON_NOT_DECLARED || cluster->reason == REASON_NO_SERVICE)) {
+        put_declaration(cluster);
+    }
     buffer_append_char(out, '}');
 }
 

@@ -77,6 +77,9 @@ int primary_member_get(const struct primary_update *update, struct slice key,
  * the service. */
 int primary_member_match(const struct primary_update *update, struct slice key,
                          const struct primary_tie *tie, struct primary_member *out);
+/* Sets `*trusted` if the client that locked the member key `key` may write the service that Patroni
+ * derives from the member's scope. */
+int primary_member_is_trusted(struct store_txn *txn, struct slice key, bool *trusted);
 /* Updates the records about the member key `key`, which has changed. */
 int primary_member_update(const struct primary_update *update, struct slice key);
 

@@ -197,6 +197,22 @@ int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trus
     return mark_set(txn, PRIMARY_RECORD_LOCAL, key, trust == LOCK_TRUSTED_LOCALLY, true);
 }
 
+int primary_member_is_trusted(struct store_txn *txn, struct slice key, bool *trusted)
+{
+    bool untrusted, local;
+    int rc = mark_get(txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = mark_get(txn, PRIMARY_RECORD_LOCAL, key, &local);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    *trusted = !untrusted && !local;
+    return STORE_OK;
+}
+
 /* Returns STORE_ENOTFOUND unless the member key may tie the instance in `tie`. For other nodes than
  * the session's, the permission was checked only for the service name that Patroni derives. A key
  * with a PRIMARY_RECORD_LOCAL mark has failed that check. It must not tie that service on the

@@ -108,7 +108,11 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         (void)printf("%.*s}\n", (int)json.size, buffer_slice(&json).data);
         buffer_deinit(&json);
     }
-    (void)cli_fail("Error %s: %s\n%s", action, reason, advice);
+    (void)cli_fail("Error %s: %s", action, reason);
+    /* In the other case, cli_suggest_remedy prints the advice. */
+    if (!cli_has_tls_advice()) {
+        (void)cli_fail("%s", advice);
+    }
     json_decref(obstacle);
     return DOCTOR_UNKNOWN;
 }

@@ -350,7 +350,8 @@ int cli_status(const struct cli_call *call)
 
     if (clusters == NULL || (call->argc > 0 && json_array_size(clusters) == 0)) {
         status = cli_fail_diagnosis(call, "reading the status", response.status, err.text);
-        if ((response.status == 0 || response.status >= 500) && !cli_wants_json(call)) {
+        if ((response.status == 0 || response.status >= 500) && !cli_wants_json(call) &&
+            !cli_has_tls_advice()) {
             print_members(call);
         }
     } else if (cli_wants_json(call)) {

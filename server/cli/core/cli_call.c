@@ -475,7 +475,7 @@ static int command_run(struct cli_call *call, const struct cli_command *command,
 
     /* Under Consul's name, Consul's commands keep their exact output. */
     if (status != 0 && (call->native || strcmp(cli_name, "consul") != 0)) {
-        cli_suggest_token();
+        cli_suggest_remedy();
     }
     return status;
 }

@@ -46,8 +46,12 @@ const struct cli_option cli_client_options[] = {
 
 enum { HOST_FILE_BYTES_MAX = 1024 * 1024 };
 
+#define HTTPS_ONLY_RESPONSE SLICE_LITERAL("Client sent an HTTP request to an HTTPS server")
+
 /* If the last request was denied, the token that would have permitted it. Otherwise NULL. */
 static const char *client_needed_token;
+/* If the last request failed because of the TLS settings, what to change. Otherwise NULL. */
+static const char *client_tls_advice;
 
 /* --- connection settings --- */
 
@@ -262,8 +266,16 @@ json_t *cli_fetch_bootstrap_obstacle(const struct cli_call *call)
     return NULL;
 }
 
-void cli_suggest_token(void)
+bool cli_has_tls_advice(void)
 {
+    return client_tls_advice != NULL;
+}
+
+void cli_suggest_remedy(void)
+{
+    if (client_tls_advice != NULL) {
+        (void)cli_fail("%s", client_tls_advice);
+    }
     if (client_needed_token != NULL) {
         (void)cli_fail("On a generated site, use -token-file with %s.\nThe tokens are in the site "
                        "directory. Root needs none for status, doctor, explain, reload and leave.",
@@ -367,6 +379,15 @@ static void client_put_head(struct buffer *out, const struct cli_endpoint *endpo
     }
 }
 
+/* Formats Consul's error for a response whose status is not 200. Returns -1. */
+static int client_fail_status(struct errmsg *err, const struct cli_response *response)
+{
+    const struct slice body = buffer_slice(&response->body);
+
+    return errmsg_set(err, -1, "Unexpected response code: %d (%.*s)", response->status,
+                      (int)(body.size < 400 ? body.size : 400), body.data);
+}
+
 static int client_send(const struct cli_call *call, const struct cli_endpoint *endpoint,
                        const struct cli_request *request, const char *token,
                        struct cli_response *out, struct errmsg *err)
@@ -376,16 +397,26 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
     struct buffer head = {0};
     int rc = 0;
 
+    client_tls_advice = NULL;
     client_put_target(&target, call, request->method, request->path);
     client_put_head(&head, endpoint, request, &target, token);
     if (target.failed || head.failed) {
         rc = errmsg_set(err, -1, "out of memory");
     } else if (cli_exchange(endpoint, buffer_slice(&head), request, out, &reason) != 0) {
         rc = client_fail(err, request->method, endpoint, &target, reason.text);
+        /* With TLS 1.3, the rejection of a client certificate arrives after the handshake. */
+        if (out->handshake_failed ||
+            slice_starts_with(slice_from_text(reason.text), SLICE_LITERAL("tls: "))) {
+            client_tls_advice = "TLS has failed. Check that this port serves HTTPS, and check "
+                                "-ca-file, -tls-server-name and -client-cert.";
+        }
+    } else if (out->status == 400 && endpoint->tls == NULL &&
+               slice_starts_with(buffer_slice(&out->body), HTTPS_ONLY_RESPONSE)) {
+        rc = client_fail_status(err, out);
+        client_tls_advice = "This port serves HTTPS. Set CONSUL_HTTP_SSL=true, and set "
+                            "CONSUL_CACERT to the file of the agent's CA.";
     } else if (out->status != 200) {
-        rc = errmsg_set(err, -1, "Unexpected response code: %d (%.*s)", out->status,
-                        (int)(out->body.size < 400 ? out->body.size : 400),
-                        out->body.data == NULL ? "" : out->body.data);
+        rc = client_fail_status(err, out);
     }
     buffer_deinit(&target);
     buffer_deinit(&head);

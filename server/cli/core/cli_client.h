@@ -49,6 +49,7 @@ struct cli_response {
     int status;
     uint64_t index; /* value of X-Consul-Index, or 0 if absent */
     struct buffer body;
+    bool handshake_failed; /* The port accepted the connection, but the TLS handshake failed. */
 };
 
 /* Sends a GET request, which may be a blocking query, and parses the JSON response. `silence_s` is
@@ -64,8 +65,11 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
 /* Returns true if the options or the environment give the command an ACL token. */
 bool cli_has_token(const struct cli_call *call);
-/* If the last request was denied, prints to stderr which token of a generated site permits it. */
-void cli_suggest_token(void);
+/* If the last request failed because of its token or its TLS settings, prints to stderr what to
+ * change. */
+void cli_suggest_remedy(void);
+/* Returns true if the last request failed because of its TLS settings. */
+bool cli_has_tls_advice(void);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from
  * the options or the environment. The caller must free `out->body`, even after a failure. `out` may

@@ -270,7 +270,11 @@ static int exchange_run(struct exchange *exchange, const struct cli_endpoint *en
     const int rc = endpoint->local ? exchange_connect_local(exchange, endpoint)
                                    : exchange_connect_tcp(exchange, endpoint);
 
-    if (rc != 0 || (endpoint->tls != NULL && exchange_secure(exchange, endpoint) != 0)) {
+    if (rc != 0) {
+        return -1;
+    }
+    if (endpoint->tls != NULL && exchange_secure(exchange, endpoint) != 0) {
+        exchange->response->handshake_failed = true;
         return -1;
     }
     http_response_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);

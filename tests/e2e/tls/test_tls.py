@@ -77,6 +77,19 @@ def test_a_client_without_tls_gets_an_error_or_times_out(strict):
             assert client.makefile("rb").read() == response
 
 
+@pytest.mark.parametrize("command", ["status", "doctor", "members"])
+def test_a_command_with_wrong_tls_settings_names_them(strict, ours, command):
+    server = strict.servers[0]
+    for address, options, advice in (
+        ("%s:8501", [], "Set CONSUL_HTTP_SSL=true"),
+        ("https://%s:8300", [], "Check that this port serves HTTPS"),
+        ("https://%s:8501", [], "-ca-file"),
+        ("https://%s:8501", ["-ca-file", ours.ca], "-tls-server-name"),
+    ):
+        error = server.cli(command, "-http-addr", address % server.address, *options).stderr
+        assert error.count(advice) == 1 and "recovery" not in error, error
+
+
 def test_the_command_line_and_checks_present_client_certificates(strict, ours, tmp_path):
     server, files = strict.servers[0], ours.files("cli")
     url = "https://%s:8501" % server.address

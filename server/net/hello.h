@@ -32,6 +32,9 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
 struct hello_agent {
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
 };
+/* A server refuses a hello with this value, in place of an enum mux_reason, if `site remove` has
+ * removed the host. */
+enum { HELLO_HOST_REMOVED = 18 };
 /* A bit in the status that a server sends to a client agent (mux_conn_set_status). It is set while
  * the server is not CONSENSUS_FIT. */
 enum { HELLO_SERVER_UNFIT = 1 };

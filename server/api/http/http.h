@@ -212,7 +212,10 @@ struct http_options {
     /* Optional check that runs before each handler. If it returns false, it has taken over the
      * request. It must then respond, or pass the request to http_route_dispatch later. */
     bool (*gate)(void *context, struct http_request *request);
-    void *gate_context;
+    /* On a server, returns true if the agent of `node` must be disconnected, because its host has
+     * been removed from the site. May be NULL. */
+    bool (*is_removed)(void *context, const char *node);
+    void *gate_context; /* Passed to `gate` and `is_removed`. */
 };
 
 /* Creates a server and starts listening. Returns 0 and stores the server in `*out`, to be freed

@@ -12,12 +12,16 @@
  * A server of another datacenter connects in the same way, and adds its datacenter to the hello.
  *
  * The server reports on the connection whether it is fit to serve (consensus_fitness), and the
- * agent chooses its server accordingly. */
+ * agent chooses its server accordingly.
+ *
+ * A connection could stay open for months. The server therefore ends it if it would not accept it
+ * any more, because the host or a gossip key has been removed. */
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
@@ -30,7 +34,9 @@ enum {
     /* The server checks whether it is fit to serve agents at least this often, even if
      * http_server_check_fitness is not called. */
     AGENTS_TICK_MS = 500,
-
+    AGENTS_REVIEW_MS = 2000, /* The interval at which connections are checked for authorization. */
+    /* The time that the open requests of a dismissed connection get to complete. */
+    AGENTS_DISMISSED_MS = 10 * 1000,
 };
 
 struct http_agent {
@@ -43,7 +49,9 @@ struct http_agent {
     /* Reference count: one for the multiplexed connection and one for each http_conn. */
     size_t references;
     char node[256];
-    bool remote; /* The peer is a server of another datacenter. */
+    bool remote;           /* The peer is a server of another datacenter. */
+    uint64_t key_removals; /* http_server.key_removals when the connection was accepted. */
+    uint64_t end_ms;       /* When the connection is closed, or 0 unless it has been dismissed. */
 
     /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
      * which sends HTTP. */
@@ -269,6 +277,14 @@ static void agent_report_fitness(struct http_agent *agent, enum consensus_fitnes
                         cluster | (fitness == CONSENSUS_FIT ? 0 : HELLO_SERVER_UNFIT));
 }
 
+static bool agent_is_removed(const struct http_agent *agent)
+{
+    const struct http_options *options = &agent->http->options;
+
+    return !agent->remote && options->is_removed != NULL &&
+           options->is_removed(options->gate_context, agent->node);
+}
+
 static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
     struct http_agent *agent = mux_conn_context(mux_conn);
@@ -306,6 +322,12 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     /* The copy cannot fail. The hello stores the name's length in one byte, and the buffer has
      * 256. */
     (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
+    if (agent_is_removed(agent)) {
+        log_write(LOG_WARN, LOG_MODULE,
+                  "rejected the agent of a host that was removed from the site; stop it: node=%s",
+                  agent->node);
+        return -HELLO_HOST_REMOVED;
+    }
     agent_report_fitness(agent, consensus_fitness(agent->http->options.consensus));
     return size;
 }
@@ -349,6 +371,37 @@ static const struct mux_conn_handlers adapter_mux_conn_handlers = {
     .on_down = agent_on_down,
 };
 
+/* Counts the removal of a gossip key since the last call, if these keys authenticate agents. */
+static void agents_follow_keys(struct http_server *http)
+{
+    const struct trust *trust = http->mux_conns.trust;
+    uint64_t hashes[KEYRING_KEYS_MAX] = {0};
+    size_t count = 0, kept = 0;
+
+    if (trust == NULL || !trust->key_incoming ||
+        (trust->verify_incoming && trust->verify_server_hostname)) {
+        return;
+    }
+    for (; count < KEYRING_KEYS_MAX; count++) {
+        const struct slice key = trust->keys.at(trust->keys.context, count);
+
+        if (key.size == 0) {
+            break;
+        }
+        hashes[count] = hash_slice(HASH_INITIAL, key);
+        for (size_t i = 0; i < http->key_count; i++) {
+            if (http->key_hashes[i] == hashes[count]) {
+                kept++;
+            }
+        }
+    }
+    if (kept < http->key_count) {
+        http->key_removals++;
+    }
+    memcpy(http->key_hashes, hashes, sizeof(hashes));
+    http->key_count = count;
+}
+
 static void agent_new(struct http_server *http, struct stream *stream,
                       const struct http_adapter *adapter, void *context, bool remote)
 {
@@ -359,12 +412,14 @@ static void agent_new(struct http_server *http, struct stream *stream,
     if (agent == NULL) {
         return;
     }
+    agents_follow_keys(http);
     /* http_client_put frees a client whose connection count drops to 0. This client is embedded in
      * the agent and must not be freed that way, so its count starts at 1. */
     *agent = (struct http_agent){.http = http,
                                  .references = 1,
                                  .client.count = 1,
                                  .remote = remote,
+                                 .key_removals = http->key_removals,
                                  .adapter = adapter,
                                  .context = context};
     budget_attach(&agent->charge, stream_budget(stream));
@@ -433,7 +488,43 @@ static void agents_dismiss_consul(struct http_server *http)
     }
 }
 
-/* Reports changes of this server's fitness to its agents. */
+/* Closes the connection and releases its reference to `agent`. */
+static void agent_end(struct http_agent *agent)
+{
+    LIST_REMOVE(agent, entry);
+    mux_conn_end(agent->mux_conn);
+    agent_release(agent);
+}
+
+/* Dismisses the connections that may no longer be authorized. The server does not know which gossip
+ * key a connection has used, so a removal affects all older ones. As at a shutdown, open requests
+ * continue, and an agent that is still authorized connects again. */
+static void agents_review(struct http_server *http)
+{
+    const uint64_t now_ms = uv_now(http->loop);
+    struct http_agent *next;
+
+    if (now_ms < http->review_due_ms) {
+        return;
+    }
+    http->review_due_ms = now_ms + AGENTS_REVIEW_MS;
+    agents_follow_keys(http);
+    for (struct http_agent *agent = LIST_FIRST(&http->agents); agent != NULL; agent = next) {
+        next = LIST_NEXT(agent, entry);
+        if (agent->adapter != NULL) {
+            continue;
+        }
+        if (agent->end_ms == 0 && (agent->key_removals != http->key_removals ||
+                                   (agent->node[0] != '\0' && agent_is_removed(agent)))) {
+            agent->end_ms = now_ms + AGENTS_DISMISSED_MS;
+            mux_conn_go_away(agent->mux_conn);
+        } else if (agent->end_ms != 0 && now_ms >= agent->end_ms) {
+            agent_end(agent);
+        }
+    }
+}
+
+/* Reviews the agents' connections, and reports changes of this server's fitness to them. */
 static void agents_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
@@ -442,7 +533,7 @@ static void agents_on_timer(uv_timer_t *timer)
     struct http_agent *agent;
 
     http->fitness = fitness;
-
+    agents_review(http);
     if (fitness == CONSENSUS_FIT && !http->unfit_reported) {
         return;
     }
@@ -512,9 +603,7 @@ void http_agents_hang_up(struct http_server *http)
     for (struct http_agent *agent = LIST_FIRST(&http->agents), *next; agent != NULL; agent = next) {
         next = LIST_NEXT(agent, entry);
         if (agent->adapter != NULL) {
-            LIST_REMOVE(agent, entry);
-            mux_conn_end(agent->mux_conn);
-            agent_release(agent);
+            agent_end(agent);
         }
     }
 }
@@ -535,9 +624,7 @@ void http_agents_close(struct http_server *http, uv_close_cb closed)
         return;
     }
     while ((agent = LIST_FIRST(&http->agents)) != NULL) {
-        LIST_REMOVE(agent, entry);
-        mux_conn_end(agent->mux_conn);
-        agent_release(agent);
+        agent_end(agent);
     }
     uv_close((uv_handle_t *)&http->agents_timer, closed);
     mux_conns_close(&http->mux_conns, agents_on_closed);

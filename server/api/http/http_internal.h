@@ -9,6 +9,7 @@
 
 #include "server/api/http/http.h"
 #include "server/api/http/http_gzip.h"
+#include "server/gossip/core/keyring.h"
 #include "server/net/budget.h"
 #include "server/net/http/h2.h"
 #include "server/net/http/http_parser.h"
@@ -485,6 +486,12 @@ struct http_server {
     struct port *port;
     struct mux_conns mux_conns;
     LIST_HEAD(, http_agent) agents;
+    uint64_t review_due_ms; /* When the agents' connections are next checked for authorization. */
+    /* Hashes of the gossip keys that were accepted at the last check, and how often a check has
+     * found one of them removed. */
+    uint64_t key_hashes[KEYRING_KEYS_MAX];
+    size_t key_count;
+    uint64_t key_removals;
     struct upstream *peers; /* The other servers, once http_server_delegate has been called. */
     bool delegates;         /* This server relays the requests of its own clients to `peers`. */
     size_t remote_bytes; /* Total size of the request bodies that are held for other datacenters. */

@@ -27,6 +27,9 @@ enum {
      * this long to follow another, so that not all agents move to the first one. */
     UPSTREAM_RECOVERY_MS = 300,
     UPSTREAM_REFUSED_MS = 30000, /* Retry delay for a server that has rejected this agent. */
+    /* The same for a removed host. One that returns is refused until gossip has spread its token.
+     */
+    UPSTREAM_REMOVED_MS = 5000,
     /* After this time plus up to 50% jitter, the agent picks a server at random again, to spread
      * the load. */
     UPSTREAM_REBALANCE_MS = 120 * 1000,
@@ -402,6 +405,29 @@ static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
     upstream_look(upstream, 0);
 }
 
+static const char *refusal_text(uint32_t reason)
+{
+    if (reason == MUX_OTHER_DATACENTER) {
+        return "the server is in another datacenter";
+    }
+    if (reason == HELLO_HOST_REMOVED) {
+        return "this host was removed from the site; stop its agent, or give it new files with "
+               "`proconsul site add`";
+    }
+    return "the server did not accept the handshake";
+}
+
+static uint64_t go_away_pause_ms(uint32_t reason)
+{
+    if (reason == MUX_STOPPING) {
+        return UPSTREAM_RETRY_MS_MAX;
+    }
+    if (reason == HELLO_HOST_REMOVED) {
+        return UPSTREAM_REMOVED_MS;
+    }
+    return UPSTREAM_REFUSED_MS;
+}
+
 static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
     struct line *line = mux_conn_context(mux_conn);
@@ -417,13 +443,10 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
     if (server != NULL && reason != MUX_STOPPING) {
         log_write(LOG_ERROR, upstream_log_module(upstream),
                   "server rejected this agent: name=%s address=%s:%u reason=\"%s\"", server->name,
-                  server->address, server->port,
-                  reason == MUX_OTHER_DATACENTER ? "the server is in another datacenter"
-                                                 : "the server did not accept the handshake");
+                  server->address, server->port, refusal_text(reason));
     }
     if (server != NULL) {
-        server->retry_ms =
-            now_ms + (reason == MUX_STOPPING ? UPSTREAM_RETRY_MS_MAX : UPSTREAM_REFUSED_MS);
+        server->retry_ms = now_ms + go_away_pause_ms(reason);
     }
     if (reason != MUX_STOPPING) {
         line_end(upstream, line);

@@ -13,6 +13,7 @@
 #include "server/cluster/reconcile/coordinate_batch.h"
 #include "server/daemon/client/contact.h"
 #include "server/net/port.h"
+#include "server/state/tables/site_token.h"
 
 static void server_on_member(void *context, const struct member *member)
 {
@@ -208,6 +209,33 @@ static bool server_gate(void *context, struct http_request *request)
            server_delegate_gate(&server->delegate, request);
 }
 
+/* A host that has returned with new files must never be cut off. Anyone with the gossip key can
+ * forge the tag that shows its new token, and old data can lack its return. A host therefore counts
+ * as removed only if a current catalog lacks its node. Such a node has no sessions to lose. */
+static bool server_host_is_removed(void *context, const char *node)
+{
+    const struct server *server = context;
+    const struct slice name = slice_from_text(node);
+    struct slice accessor = SLICE_EMPTY;
+    struct store_txn txn;
+    bool removed = false;
+
+    if (consensus_fitness(server->consensus) != CONSENSUS_FIT ||
+        store_read_begin(server->store, &txn) != STORE_OK) {
+        return false;
+    }
+    if (catalog_node_get(&txn, name, &(struct catalog_node){0}) == STORE_ENOTFOUND) {
+        const struct member *member = membership_find_name(server->daemon.membership, name);
+
+        if (member != NULL) {
+            accessor = member_tag(member, MEMBER_TAG_TOKEN);
+        }
+        removed = site_token_host_is_removed(&txn, name, accessor);
+    }
+    store_read_end(&txn);
+    return removed;
+}
+
 static int server_start_http(struct server *server, struct errmsg *err)
 {
     struct http_options options = {.store = server->store,
@@ -215,6 +243,7 @@ static int server_start_http(struct server *server, struct errmsg *err)
                                    .router = server->router,
                                    .watches = server->watches,
                                    .gate = server_gate,
+                                   .is_removed = server_host_is_removed,
                                    .gate_context = server,
                                    .find_token = acl_secondary_find_token};
 

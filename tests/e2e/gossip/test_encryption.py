@@ -160,6 +160,26 @@ def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
                 assert "EventMemberFailed: " + other.name not in member.log()
 
 
+def test_the_removal_of_a_key_ends_the_connections_of_agents_that_lack_the_new_one():
+    def lists_servers(agent):
+        return agent.request("GET", "/v1/status/peers")[0] == 200
+
+    with Site(1, {"encrypt": OLD}) as cluster:
+        staying = cluster.start_agent()
+        removed = cluster.start_agent({"performance": {"rpc_hold_timeout": "100ms"}})
+        for agent in cluster.agents:
+            wait_for("a list of the servers", lambda: lists_servers(agent))
+        for stage in ("install", "use", "finish"):
+            apply_stage([*cluster.servers, staying], stage)
+
+        def is_shut_out():
+            assert staying.put("key", "value")
+            return not lists_servers(removed)
+
+        wait_for("the end of the connection", is_shut_out)
+        assert staying.put("key", "value")
+
+
 def change_keys(server, *options):
     for option in options:
         wait_for(option, lambda: server.cli("keyring", option).returncode == 0, 60)

@@ -1,6 +1,7 @@
 """Tests that `site remove` is complete, and that `site revoke` spares tokens that are in use."""
 import json
 import shutil
+import signal
 
 import pytest
 
@@ -72,7 +73,9 @@ def test_a_running_leader_is_removed_and_returns_only_with_new_files():
         wait_called_removed(site, leader)
 
         site.run(f"site add -overwrite -server {leader.name}={leader.address}")
-        assert leader.reload()[0] == 200
+        # Without a connection, the host cannot check the token of a request to reload.
+        leader.write_config()
+        leader.process.send_signal(signal.SIGHUP)
         wait_for("the server", lambda: leader.name in peers(site), 60)
         assert other.get_json("/v1/kv/service/pg/leader")[0]["Session"] == session
 
@@ -90,6 +93,31 @@ def test_a_client_agent_can_remove_the_server_that_it_uses():
         site.server = agent
         site.run("site remove " + used.name)
         wait_called_removed(site, used)
+
+
+def lists_servers(host):
+    return host.request("GET", "/v1/status/peers")[0] == 200
+
+
+def test_a_removed_host_is_disconnected_until_it_has_new_files():
+    with generated_site() as site:
+        staying, removed = site.agents
+        removed.extra["performance"] = {"rpc_hold_timeout": "100ms"}
+        for agent in site.agents:
+            agent.start()
+            wait_joined(site, agent)
+            wait_for("a list of the servers", lambda: lists_servers(agent))
+        wait_for("a name", lambda: removed.addresses("consul.service.consul"))
+        site.run("site remove " + removed.name)
+        wait_for("the refusal", lambda: "this host was removed from the site" in removed.log())
+        assert not lists_servers(removed) and lists_servers(staying)
+        # The agent has learned of its revoked token first, so it keeps no name that could go stale.
+        assert not removed.addresses("consul.service.consul")
+
+        removed.stop()
+        site.run(f"site add -overwrite -app {removed.name}={removed.address}")
+        removed.start()
+        wait_joined(site, removed)
 
 
 def test_a_dead_server_is_removed_but_not_one_that_the_quorum_needs():

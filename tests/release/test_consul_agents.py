@@ -270,20 +270,12 @@ def test_an_agent_omits_a_former_primary():
         wait_for("the query", lambda: agent.addresses("pg.query.consul") == ["10.0.0.2"])
 
 
-def test_an_agent_leaves_a_server_that_is_cut_off_from_the_others():
-    """Each server has its turn, so the agent must move at least once."""
+def test_stale_reads_leave_a_server_that_is_cut_off_from_the_others():
     with Site(3, namespaces=True) as site:
         agent = start_consul_agent(site)
-        for server in site.servers:
-            others = site.others(server)
-            server.host.filter(*("ip saddr %s drop" % other.address for other in others))
-            others[0].store("k", server.name)
-            wait_for(
-                "the new value",
-                lambda: agent.request("GET", "/v1/kv/k?stale&raw")[2] == server.name.encode(),
-            )
-            server.host.filter()
-            site.wait_leader()
+        for number, server in enumerate(cut_off_each_server(site), 1):
+            server.store("k", str(number))
+            wait_for("the new value", lambda: agent.get_json("/v1/kv/k?stale&raw") == number, 120)
 
 
 def test_consuls_servers_end_a_session_without_checks_when_its_agent_leaves():

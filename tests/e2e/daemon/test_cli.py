@@ -397,3 +397,10 @@ def test_snapshots_and_private_keys_are_readable_only_by_their_owner(server, tmp
         assert run(server, tmp_path, *command.split()).returncode == 0
     secret = [tmp_path / "b.snap", *tmp_path.glob("*-key.pem")]
     assert [path.stat().st_mode & 0o777 for path in secret] == [0o600] * 3
+
+
+def test_an_import_can_be_repeated_after_a_part_of_it(server, tmp_path):
+    entries = [{"key": "imported/" + name, "value": "MQ=="} for name in "ab"]
+    for part in (entries[:1], entries):
+        assert run(server, tmp_path, "kv", "import", json.dumps(part)).returncode == 0
+    assert server.get_json("/v1/kv/imported/?keys") == ["imported/a", "imported/b"]

@@ -217,6 +217,10 @@ def test_the_streaming_outage_benchmark_loads():
     assert "--outage" in help_of("streaming-outage")
 
 
+def test_the_ansible_benchmark_loads():
+    assert "--rounds" in help_of("ansible-run")
+
+
 def test_the_early_failover_benchmark_loads():
     assert "--deaths" in help_of("early-failover")
 

@@ -125,7 +125,12 @@ class Systemd:
         LOGS.paths.update(glob.glob(self._log_pattern.replace("%N", "*")))
         for pid, end in re.findall(r"---- stopping process (\d+)|---- ended: (.*)", log):
             statuses = self._allowed + (1,) if self._stopping else self._allowed
-            if not pid and not any(end.startswith("exited %d " % one) for one in statuses):
+            accepted = tuple("exited %d " % status for status in statuses)
+            if self._allowed:
+                # systemd keeps starting an agent that fails, so a command can stop it before it
+                # handles signals.
+                accepted += ("killed TERM ",)
+            if not pid and not end.startswith(accepted):
                 when = "after SIGTERM" if self._stopping else "by itself"
                 FAILURES.append("proconsul on %s has ended %s: %s" % (self.host.name, when, end))
             self._stopping = bool(pid)

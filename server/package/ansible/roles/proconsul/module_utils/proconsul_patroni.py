@@ -20,16 +20,19 @@ def point_unit(system, unit, directory, shared):
     unit, the link also serves `patronictl -c`. An existing link is never changed, because a running
     Patroni would follow it at its next reload. `shared` says that several clusters name the unit.
     """
-    path = debian_path(unit)
-    if path is None or os.path.realpath(path) == os.path.realpath(directory):
+    path, directory = debian_path(unit), os.path.normpath(directory)
+    if path is None:
         return
+    linked = os.path.realpath(path) == os.path.realpath(directory)
     if not os.path.lexists(path) and not shared:
-        system.link(path, os.path.normpath(directory))
-    elif os.path.normpath(directory) not in system.show(unit, "ExecStart"):
+        system.link(path, directory)
+        linked = True
+    # A unit of this name from another source can read another file.
+    command = system.show(unit, "ExecStart")
+    if directory not in command and not (linked and path in command):
         system.module.warn(
-            "The unit %s does not read %s, so its Patroni may use another token. Move the settings "
-            "from %s into that directory, or correct proconsul_patroni_unit."
-            % (unit, directory, path)
+            "The unit %s does not read %s, so its Patroni may use another token. Start Patroni "
+            "with that directory, or correct proconsul_patroni_unit." % (unit, directory)
         )
 
 

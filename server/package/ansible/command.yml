@@ -20,3 +20,15 @@
       ansible.builtin.debug:
         var: proconsul_site.report
       run_once: true  # noqa run-once[task]
+
+    # After a dry run, the site directory still has the host's files.
+    - name: Erase a removed host
+      ansible.builtin.include_role:
+        name: proconsul
+        tasks_from: erase.yml
+      vars:
+        proconsul_removed: "{{ proconsul_command.split() | reject('match', '-') | list | last }}"
+      when:
+        - proconsul_command.split()[:1] == ['remove']
+        - (proconsul_site_dir | realpath ~ '/hosts/' ~ proconsul_removed ~ '/host.hcl') is not file
+        - not ansible_check_mode

@@ -1,15 +1,15 @@
-"""Tests what the Ansible role does for Patroni and for name resolution, and its final check. The
-tests share one site, and each leaves it healthy. app-21 has a plain /etc/resolv.conf, and app-22
-uses systemd-resolved."""
+"""Tests what the Ansible role does for Patroni and for name resolution, its final check, the RPM,
+and the removal of hosts. The tests share one site, and each leaves it healthy. app-21 has a plain
+/etc/resolv.conf, and app-22 uses systemd-resolved."""
 import json
 import re
 import shutil
 
 import pytest
 
-from harness import run_program, wait_for
+from harness import ROOT, run_program, systemd, wait_for
 from harness.ansible import ManagedSite, changed_hosts
-from harness.guides import TUTORIAL
+from harness.guides import TUTORIAL, guide
 from harness.name_server import name_server
 from harness.network import SUBNET, inside, ip
 
@@ -38,6 +38,33 @@ ln -sf /run/systemd/resolve/resolv.conf /etc/resolv.conf
 RENEW_LEASE = f"""
 env reason=RENEW interface=eth0 old_ip_address={{0}} new_ip_address={{0}} \\
     new_domain_name_servers={UPSTREAM} dhclient/sbin/dhclient-script
+"""
+# Packs the program under test as two versions.
+BUILD_RPMS = f"""
+dpkg-deb -x proconsul_*.deb files
+DESTDIR=$PWD/files cmake --install {systemd.BUILD} --prefix /usr --component consul
+sed 's/w6.xzdio/w0.ufdio/' {ROOT}/server/package/proconsul.spec >spec
+for version in 0.8.9 0.8.10; do
+    rpmbuild -bb -D "_topdir $PWD/rpm" -D "proconsul_files $PWD/files" \\
+        -D "proconsul_version $version" spec
+    mv rpm/RPMS/*/proconsul-$version-*.rpm $version.rpm
+done
+"""
+# Debian's rpm and dnf stand in for RHEL's, and an empty package for the system's own.
+BECOME_RHEL = """
+touch /etc/redhat-release
+mkdir -p /etc/rpm
+echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
+printf '%s\\n' 'Name: system' 'Version: 9' 'Release: 1' 'Summary: none' 'License: none' \\
+    'Provides: system-release /bin/sh /usr/sbin/groupadd /usr/sbin/useradd' 'BuildArch: noarch' \\
+    %description %files >spec
+rpmbuild -bb -D '_rpmdir .' spec
+rpm -i noarch/system-*.rpm
+for program in /usr/bin/apt* /usr/bin/dpkg*; do
+    rm $program
+    printf '#!/bin/sh\\necho $0 >>/debian-calls; exit 1\\n' >$program
+    chmod +x $program
+done
 """
 
 
@@ -127,7 +154,7 @@ def test_the_names_survive_a_new_lease_and_a_restart_of_resolved(site):
 def test_a_second_run_only_checks(site):
     with site.writing() as primary:
         output = site.play("-e proconsul_package=")
-    assert not changed_hosts(output)
+    assert not changed_hosts(output) and "does not read" not in output
     checked = dict(re.findall(r'(?m)^ok: \[(\S+)\] => {\n.*\n +"checked": \[\n +"(.*)"', output))
     assert checked == {
         **{host.name: "Patroni's token for patroni works." for host in site.of("db")},
@@ -163,3 +190,66 @@ def test_another_directory_neither_restarts_patroni_nor_moves_the_link(site):
         assert primary.run("readlink /etc/patroni/config.yml") == "/etc/patroni/patroni.d\n"
         assert primary.started("patroni") == started
         primary.run("rm -r /etc/patroni/other")
+
+
+def test_a_rhel_host_gets_the_rpm_and_can_go_back(site):
+    host = site.named["server-5"]
+    host.boot()
+    host.run(BECOME_RHEL)
+    site.command("add -app %s=%s" % (host.name, host.address))
+    assert site.attempt(BUILD_RPMS).returncode == 0
+    only = "--limit %s -e proconsul_dns=false -e proconsul_pgbouncer=false" % host.name
+    assert "must be an RPM" in site.play(only, fails=True)
+    started = 0
+    for version in ("0.8.10", "0.8.9"):
+        site.play("%s -e proconsul_package=%s.rpm" % (only, version))
+        assert host.run("rpm -q --qf %{VERSION} proconsul") == version
+        assert host.started() > started
+        started = host.started()
+    assert "Copy the package" not in site.play(only + " -e proconsul_package=0.8.9.rpm")
+
+    # The host has no repository, so dnf cannot provide dnsmasq.
+    assert "`dnf install -y dnsmasq` failed" in last_task(site, host.name, fails=True)
+    host.run("test ! -e /etc/dnsmasq.d/proconsul -a ! -e /debian-calls")
+
+
+def remove(site, words, options=""):
+    """Removes a host as the guide does, and returns Ansible's output."""
+    changes = {"/usr/share/proconsul/ansible": str(site.role), "revoke -unused": "remove " + words}
+    done = site.attempt(guide("ansible", "command", **changes).strip() + options)
+    assert done.returncode == 0, done.stdout[-3000:]
+    return done.stdout
+
+
+def files_with_secrets(site, host):
+    patterns = ("site:patroni:", "site:host:", site.management, site.gossip_key())
+    options = " ".join("-e " + pattern for pattern in patterns)
+    script = f"""grep -rlsF {options} /etc /run /home/deploy /var/lib/proconsul /var/log/proconsul
+        grep -rls 'PRIVATE KEY' /etc/proconsul.d /var/lib/proconsul"""
+    return set(host.attempt("set +e\n" + script).stdout.split())
+
+
+def test_a_removed_server_keeps_only_its_backups(site):
+    host = next(host for host in site.of("db") if host is not site.wait_primary())
+    backups = wait_for("a backup", lambda: host.run("ls /var/lib/proconsul-backups"), 120)
+    host.run("systemctl stop patroni")
+    site.running.remove(host)
+    secrets = files_with_secrets(site, host)
+    assert {"/etc/proconsul.d/ca-key.pem", "/etc/patroni/patroni.d/patroni-patroni.yml"} <= secrets
+    with site.writing():
+        remove(site, "-dry-run " + host.name)
+        assert files_with_secrets(site, host) == secrets
+        assert "The backups in /var/lib/proconsul-backups are kept" in remove(site, host.name)
+    assert not files_with_secrets(site, host)
+    assert host.run("ls /var/lib/proconsul-backups") == backups
+    assert host.attempt("systemctl is-enabled proconsul.socket proconsul.service").returncode != 0
+    wait_for("the members", lambda: host.name not in site.app.run("proconsul members"), 60)
+
+
+@pytest.mark.parametrize("address", ["98", "22"], ids=["unreachable", "reused address"])
+def test_the_removal_lists_what_remains_on_a_lost_host(site, address):
+    name, bystander = "lost-" + address, site.named["app-22"]
+    site.command("add -app %s=%s%s" % (name, SUBNET, address))
+    output = remove(site, name)
+    assert name + " was not erased" in output and "/etc/proconsul.d: the gossip key" in output
+    bystander.run("systemctl is-active proconsul.service; test -e /etc/proconsul.d/host.hcl")

@@ -1,11 +1,11 @@
 #!/usr/bin/python
-"""Reports whether the copy of the Debian package is older than the installed one. Fails if it is,
+"""Reports whether the copy of the package is older than the installed one. Fails if it is,
 and its program could not use this host's data or files. Changes nothing."""
 import pathlib
 import re
 import tempfile
 
-from ansible.module_utils import proconsul, proconsul_deb
+from ansible.module_utils import proconsul, proconsul_package
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR, NEW_SETTINGS_FILE
 
@@ -31,16 +31,14 @@ def check_level(module, version):
         )
 
 
-def check_files(module, version):
+def check_files(module, package, version):
     """An agent can start at any time after the installation, with the files that it has now."""
     paths = sorted([*CONFIG_DIR.glob("*.hcl"), *CONFIG_DIR.glob("*.json")])
     kept = [str(path) for path in paths if path.name != NEW_SETTINGS_FILE]
     # Programs in /tmp may not be executable.
     with tempfile.TemporaryDirectory(dir="/var/cache") as root:
-        module.run_command(["dpkg-deb", "--extract", proconsul_deb.COPY, root], check_rc=True)
-        status, output, errors = module.run_command(
-            [root + "/usr/bin/proconsul", "validate", *kept]
-        )
+        program = package.extract_program(root)
+        status, output, errors = module.run_command([program, "validate", *kept])
     if status != 0:
         module.fail_json(
             msg="Version %s rejects this host's files: %s. Remove the setting, and deploy that "
@@ -50,14 +48,14 @@ def check_files(module, version):
 
 def main():
     module = AnsibleModule({}, supports_check_mode=True)
-    version = proconsul_deb.copy_version(module)
+    package = proconsul_package.of_host(module)
+    version = package.copy_version()
     if not version:
-        module.fail_json(msg="proconsul_package is not a Debian package.")
-    installed = proconsul_deb.installed_version(module)
-    older = module.run_command(["dpkg", "--compare-versions", version, "lt", installed])[0] == 0
+        module.fail_json(msg="proconsul_package must be %s for this host." % package.description)
+    older = package.is_older(version, package.installed_version())
     if older and (CONFIG_DIR / "site.hcl").exists():
         check_level(module, version)
-        check_files(module, version)
+        check_files(module, package, version)
     module.exit_json(older=older)
 
 

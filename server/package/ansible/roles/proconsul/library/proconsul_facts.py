@@ -1,9 +1,9 @@
 #!/usr/bin/python
-"""Reports the revision of the host's files, the checksum of its Debian package, and whether it is a
-server that has a leader. Changes nothing."""
+"""Reports the revision of the host's files, the format and checksum of its package, and whether it
+is a server that has a leader. Changes nothing."""
 import re
 
-from ansible.module_utils import proconsul, proconsul_deb, proconsul_site
+from ansible.module_utils import proconsul, proconsul_package, proconsul_site
 from ansible.module_utils.basic import AnsibleModule
 
 
@@ -26,11 +26,13 @@ def is_serving(module):
 
 def main():
     module = AnsibleModule({"name": {"required": True}}, supports_check_mode=True)
+    package = proconsul_package.of_host(module)
     try:
         module.exit_json(
             name=module.params["name"],
             revision=installed_revision(),
-            package=proconsul_deb.installed_checksum(module),
+            format=package.suffix,
+            package=package.installed_checksum(),
             serving=is_serving(module),
         )
     except (proconsul.Failure, OSError) as error:

@@ -5,6 +5,7 @@ import pathlib
 import pwd
 import tempfile
 
+from ansible.module_utils import proconsul_package
 from ansible.module_utils.proconsul import Failure
 
 # Has a file for each unit that has not yet applied its changed files. A run therefore completes
@@ -47,12 +48,10 @@ class System:
 
     def install(self, package):
         """Installs a package. Returns whether it was missing."""
-        if os.path.exists("/etc/redhat-release"):
-            missing = self.module.run_command(["rpm", "--query", package])[0] != 0
+        missing = not proconsul_package.of_host(self.module).installed_version(package)
+        if proconsul_package.is_rhel():
             command = ["dnf", "install", "-y", package]
         else:
-            query = ["dpkg-query", "--show", "--showformat=${db:Status-Status}", package]
-            missing = self.module.run_command(query, expand_user_and_vars=False)[1] != "installed"
             command = ["apt-get", "install", "-y", *APT_OPTIONS, package]
         if missing and self.record("installed: " + package):
             self.run(*command, environ_update=INSTALL_ENVIRONMENT)

@@ -2,7 +2,7 @@
 - name: Copy the package
   ansible.builtin.copy:
     src: "{{ proconsul_package | realpath }}"
-    dest: /var/cache/proconsul.deb
+    dest: /var/cache/proconsul.{{ proconsul_facts.format }}
     mode: "0644"
   register: proconsul_copied
 
@@ -18,11 +18,23 @@
     state: absent
   when: proconsul_downgrade.older | default(false)
 
-# needrestart would restart all servers at once.
 - name: Install the copy
-  ansible.builtin.apt:
-    deb: /var/cache/proconsul.deb
-    allow_downgrade: true
-  environment:
-    NEEDRESTART_SUSPEND: "1"
   when: not (ansible_check_mode and proconsul_copied is changed)
+  block:
+    # needrestart would restart all servers at once.
+    - name: Install the Debian package
+      ansible.builtin.apt:
+        deb: /var/cache/proconsul.deb
+        allow_downgrade: true
+      environment:
+        NEEDRESTART_SUSPEND: "1"
+      when: proconsul_facts.format == 'deb'
+
+    # The RPM is not signed, and needs nothing from a repository.
+    - name: Install the RPM
+      ansible.builtin.dnf:
+        name: /var/cache/proconsul.rpm
+        allow_downgrade: true
+        disable_gpg_check: true
+        disablerepo: "*"
+      when: proconsul_facts.format == 'rpm'

@@ -4,7 +4,7 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/primary/early.h"
 
-/* In a description, %s stands for a server or a node. */
+/* In a description, {Subject} stands for a server or a node. */
 static const struct {
     const char *name, *description;
 } reasons[EARLY_REASONS] = {

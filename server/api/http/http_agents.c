@@ -27,6 +27,7 @@
 #include "server/base/log.h"
 #include "server/net/hello.h"
 #include "server/net/port.h"
+#include "session/session.h"
 
 #define LOG_MODULE "agent.server"
 
@@ -496,8 +497,38 @@ static void agent_end(struct http_agent *agent)
     agent_release(agent);
 }
 
-/* Dismisses the connections that may no longer be authorized. The server does not know which gossip
- * key a connection has used, so a removal affects all older ones. As at a shutdown, open requests
+/* Returns true if the agent's node has a session, or if the store cannot be read. */
+static bool agent_may_have_session(const struct http_agent *agent)
+{
+    struct store_txn txn;
+    struct session_scan scan;
+    struct session session;
+
+    if (store_read_begin(agent->http->options.store, &txn) != STORE_OK) {
+        return true;
+    }
+    int rc = session_scan_begin_node(&scan, &txn, slice_from_text(agent->node));
+
+    if (rc == STORE_OK) {
+        rc = session_scan_next(&scan, &session);
+        session_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return rc != STORE_ENOTFOUND;
+}
+
+/* The server does not know which gossip key a connection has used, so a removal affects all older
+ * ones. A host with a session keeps its connection. It may be a healthy primary that has missed the
+ * new key, and Patroni would demote it. */
+static bool agent_may_lack_key(const struct http_agent *agent)
+{
+    if (agent->key_removals == agent->http->key_removals) {
+        return false;
+    }
+    return agent->remote || !agent_may_have_session(agent);
+}
+
+/* Dismisses the connections that may no longer be authorized. As at a shutdown, open requests
  * continue, and an agent that is still authorized connects again. */
 static void agents_review(struct http_server *http)
 {
@@ -511,11 +542,11 @@ static void agents_review(struct http_server *http)
     agents_follow_keys(http);
     for (struct http_agent *agent = LIST_FIRST(&http->agents); agent != NULL; agent = next) {
         next = LIST_NEXT(agent, entry);
-        if (agent->adapter != NULL) {
+        /* An agent cannot be warned before its hello, and would lose its open requests. */
+        if (agent->adapter != NULL || agent->node[0] == '\0') {
             continue;
         }
-        if (agent->end_ms == 0 && (agent->key_removals != http->key_removals ||
-                                   (agent->node[0] != '\0' && agent_is_removed(agent)))) {
+        if (agent->end_ms == 0 && (agent_may_lack_key(agent) || agent_is_removed(agent))) {
             agent->end_ms = now_ms + AGENTS_DISMISSED_MS;
             mux_conn_go_away(agent->mux_conn);
         } else if (agent->end_ms != 0 && now_ms >= agent->end_ms) {

@@ -160,15 +160,18 @@ def test_a_rotation_through_the_configuration_shuts_out_a_removed_host():
                 assert "EventMemberFailed: " + other.name not in member.log()
 
 
-def test_the_removal_of_a_key_ends_the_connections_of_agents_that_lack_the_new_one():
+def test_the_removal_of_a_key_disconnects_agents_that_lack_the_new_one_and_have_no_session():
     def lists_servers(agent):
         return agent.request("GET", "/v1/status/peers")[0] == 200
 
     with Site(1, {"encrypt": OLD}) as cluster:
         staying = cluster.start_agent()
         removed = cluster.start_agent({"performance": {"rpc_hold_timeout": "100ms"}})
+        holder = cluster.start_agent()
         for agent in cluster.agents:
             wait_for("a list of the servers", lambda: lists_servers(agent))
+        wait_for("the node", lambda: staying.get_json("/v1/catalog/node/" + holder.name))
+        session = holder.create_session(Checks=[])
         for stage in ("install", "use", "finish"):
             apply_stage([*cluster.servers, staying], stage)
 
@@ -178,6 +181,8 @@ def test_the_removal_of_a_key_ends_the_connections_of_agents_that_lack_the_new_o
 
         wait_for("the end of the connection", is_shut_out)
         assert staying.put("key", "value")
+        # This host has also missed the change, but it could be a healthy primary.
+        assert holder.put("lock", "value", "?acquire=" + session)
 
 
 def change_keys(server, *options):

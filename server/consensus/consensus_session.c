@@ -277,15 +277,12 @@ void consensus_session_expire(struct consensus *consensus, uint64_t now_ms)
 
 uint64_t consensus_session_next_ms(const struct consensus *consensus)
 {
-    const uint64_t due_ms = session_timers_run(consensus) && !consensus->sessions.outdated &&
-                                    consensus->sessions.held_ms == 0 &&
-                                    consensus->sessions.expiries < CONSENSUS_EXPIRIES_MAX
-                                ? session_timers_next_ms(consensus->sessions.timers)
-                                : UINT64_MAX;
-
-    return consensus->role == RAFT_LEADER && consensus->sessions.reap_next_ms < due_ms
-               ? consensus->sessions.reap_next_ms
-               : due_ms;
+    if (!session_timers_run(consensus) || consensus->sessions.outdated ||
+        consensus->sessions.held_ms != 0 ||
+        consensus->sessions.expiries >= CONSENSUS_EXPIRIES_MAX) {
+        return UINT64_MAX;
+    }
+    return session_timers_next_ms(consensus->sessions.timers);
 }
 
 /* --- reaping tombstones and lock-delays --- */
@@ -320,14 +317,14 @@ static bool session_nothing_to_reap(struct consensus *consensus)
     return tombstones == 0 && delays == 0 && staged == 0;
 }
 
-/* Every 30 seconds the leader records its applied index. It then proposes to reap the tombstones up
- * to the index that it recorded 15 minutes ago. */
+/* Every 30 seconds, each server records its applied index. The leader then proposes to reap the
+ * tombstones up to the index that it recorded 15 minutes ago, even if it was a follower then. */
 void consensus_session_reap(struct consensus *consensus)
 {
     const uint64_t now_ms = consensus_now_ms(consensus);
     raft_index index = 0;
 
-    if (consensus->role != RAFT_LEADER || now_ms < consensus->sessions.reap_next_ms) {
+    if (now_ms < consensus->sessions.reap_next_ms) {
         return;
     }
     consensus->sessions.reap_next_ms = now_ms + CONSENSUS_REAP_MS;
@@ -339,7 +336,7 @@ void consensus_session_reap(struct consensus *consensus)
     }
     assert(consensus->sessions.reap_mark_count < CONSENSUS_REAP_MARKS);
     consensus->sessions.reap_marks[consensus->sessions.reap_mark_count++] = consensus->apply.index;
-    if (session_nothing_to_reap(consensus)) {
+    if (consensus->role != RAFT_LEADER || session_nothing_to_reap(consensus)) {
         return;
     }
     buffer_clear(&consensus->command);
@@ -704,9 +701,6 @@ void consensus_session_leader_changed(struct consensus *consensus)
         consensus->sessions.timers_term = 0;
         /* An expiry is valid only in its own term. The next leader may renew the session. */
         consensus_write_withdraw(consensus, session_on_expiry_done);
-    }
-    if (consensus->role != RAFT_LEADER) {
-        consensus->sessions.reap_mark_count = 0;
     }
     for (struct consensus_renewal *renewal = TAILQ_FIRST(&consensus->sessions.renewals);
          renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {

@@ -1,5 +1,6 @@
 /* Tests the leader's session timers. A leadership transfer must not restart them. No session may
- * end early after a renewal, and none may be renewed once its end is in the log. */
+ * end early after a renewal, and none may be renewed once its end is in the log. Nor may a
+ * transfer restart the time for which tombstones are kept. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -441,6 +442,61 @@ static void a_series_of_slow_commands_does_not_stop_the_timers(void **state)
     cluster_free(cluster);
 }
 
+/* --- tombstones --- */
+
+static uint64_t tombstones_of(struct consensus *consensus)
+{
+    struct store_txn txn;
+    uint64_t count;
+
+    assert_int_equal(store_read_begin(consensus->store, &txn), STORE_OK);
+    assert_int_equal(store_table_count(&txn, STORE_TOMBSTONE, &count), STORE_OK);
+    store_read_end(&txn);
+    return count;
+}
+
+/* Lets CONSENSUS_REAP_MS pass for the removal of tombstones, `count` times. */
+static void pass_reap_intervals(struct cluster *cluster, int count)
+{
+    for (int i = 0; i < count; i++) {
+        for (int which = 0; which < cluster->plan.servers; which++) {
+            struct consensus *consensus = cluster->servers[which].consensus;
+
+            consensus->sessions.reap_next_ms = 0;
+            consensus_session_reap(consensus);
+        }
+    }
+    /* This write follows the leader's commands in the log. */
+    cluster_put(cluster, leader_of(cluster), "other", "v");
+    cluster_written(cluster);
+    cluster_wait(cluster, all_have_the_log);
+}
+
+/* Regression test: each leader began the 15 minutes again, so frequent changes of leader kept all
+ * tombstones, and the state grew until it was full. */
+static void a_change_of_leader_does_not_prolong_tombstones(void **state)
+{
+    struct cluster *cluster = cluster_with_session(3);
+    struct buffer command = {0};
+
+    (void)state;
+    cluster_put(cluster, 0, "k", "v");
+    cluster_written(cluster);
+    command_encode_kv(&command, COMMAND_KV_DELETE, SLICE_LITERAL("k"), SLICE_EMPTY, 0, 0, NULL);
+    cluster_propose(cluster, 0, &command);
+    cluster_written(cluster);
+    cluster_wait(cluster, all_have_the_log);
+
+    pass_reap_intervals(cluster, CONSENSUS_REAP_MARKS - 5);
+    (void)start_transfer(cluster);
+    cluster_wait(cluster, successor_leads);
+    pass_reap_intervals(cluster, 1);
+    assert_int_equal(tombstones_of(leader(cluster)), 1);
+    pass_reap_intervals(cluster, 5);
+    assert_int_equal(tombstones_of(leader(cluster)), 0);
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -455,6 +511,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_restore_does_not_revive_a_session_whose_end_is_in_the_log),
         cmocka_unit_test(the_timers_start_after_a_restore_even_if_a_read_fails),
         cmocka_unit_test(a_series_of_slow_commands_does_not_stop_the_timers),
+        cmocka_unit_test(a_change_of_leader_does_not_prolong_tombstones),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

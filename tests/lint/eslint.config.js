@@ -8,5 +8,6 @@ module.exports = [
   // prettier breaks neither comments nor strings.
   { rules: { "max-len": ["error", { code: 100 }] } },
   { files: ["server/api/ui/*.js"], languageOptions: { globals: globals.browser } },
+  { files: ["server/package/manual/*.js"], languageOptions: { globals: globals.worker } },
   { files: ["tests/**/*.js"], languageOptions: { sourceType: "commonjs", globals: globals.node } },
 ];

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks the web UI and the JavaScript of the tests with prettier and eslint. With --fix, it first
+# Checks the JavaScript of the web UI, manual and tests with prettier and eslint. With --fix, it first
 # formats the files. It needs the packages nodejs (18.18 or later) and npm. The first run downloads
 # the pinned tools to build/lint.
 #
@@ -29,7 +29,8 @@ if [ "$(cat "$stamp" 2>/dev/null)" != "$wanted" ]; then
     echo "$wanted" >"$stamp"
 fi
 
-set -- server/api/ui/*.js tests/e2e/api/clients/*.js tests/lint/*.js
+set -- server/api/ui/*.js server/package/manual/*.js tests/e2e/api/clients/*.js \
+    tests/e2e/guides/*.js tests/lint/*.js
 status=0
 "$tools/node_modules/.bin/prettier" --config tests/lint/prettier.json "$prettier_mode" \
     "$@" server/api/ui/*.css server/api/ui/*.html || status=1

@@ -18,9 +18,15 @@ import pygments
 import pygments.formatters
 import pygments.lexers
 import pygments.util
+import yaml
 
 LOG = logging.getLogger("mkdocs.hooks")
-FINDINGS_PAGE = "reference/doctor.html"
+INCIDENT_PAGE = "how-to/troubleshooting.md"
+FINDINGS_PAGE = "reference/doctor.md"
+ALERT_RULES = "how-to/alerts.yml"
+FINDING_ROW = re.compile(r"^\| \[?`([a-z0-9-]+)`.*\]\(\.\./(how-to/[^)]+)\)", re.M)
+# On the incident page, code that consists of several plain words and is no command.
+ERROR_TEXT = re.compile(r"(?!proconsul |patronictl |systemctl )\w[\w',-]*( \w[\w',-]*)+")
 # The theme's copyright file names the Apache license of its icons, but does not include it.
 NOTICES = ("/usr/share/doc/mkdocs-material/copyright", "/usr/share/common-licenses/Apache-2.0")
 
@@ -57,20 +63,26 @@ def on_nav(nav, files, **_):
             LOG.warning("%s is missing from the navigation; add it to mkdocs.yml", file.src_uri)
 
 
-def on_page_markdown(markdown, page, **_):
-    """Parses a page. Returns only its headings, from which MkDocs builds the table of contents."""
-    page.tokens = PARSER.parse(markdown)
-    headings, seen = [], collections.Counter()
-    for token, title in zip(page.tokens, page.tokens[1:]):
+def parse(markdown):
+    """Returns the tokens of a page. Each heading has the anchor that GitHub gives it."""
+    tokens, seen = PARSER.parse(markdown), collections.Counter()
+    for token, title in zip(tokens, tokens[1:]):
         if token.type == "heading_open":
             text = "".join(child.content for child in title.children)
             anchor = re.sub(r"[^\w -]", "", text.lower()).replace(" ", "-")
             token.attrs["id"] = f"{anchor}-{seen[anchor]}" if seen[anchor] else anchor
             seen[anchor] += 1
-            headings.append("%s %s {#%s}" % (token.markup, title.content, token.attrs["id"]))
-    if page.file.src_uri.startswith("internals/"):
-        page.meta["search"] = {"boost": 0.5}  # Most readers are operators.
-    return "\n".join(headings)
+    return tokens
+
+
+def on_page_markdown(markdown, page, **_):
+    """Parses a page. Returns only its headings, from which MkDocs builds the table of contents."""
+    page.tokens = parse(markdown)
+    return "\n".join(
+        "%s %s {#%s}" % (token.markup, title.content, token.attrs["id"])
+        for token, title in zip(page.tokens, page.tokens[1:])
+        if token.type == "heading_open"
+    )
 
 
 def on_page_content(_headings, page, **_):
@@ -110,21 +122,36 @@ def check_links(root):
                 LOG.warning("%s links to %s, but there is no such heading", name, address)
 
 
-def index_findings(root):
-    """Gives each finding's table row an anchor and a search entry. The search splits a code such
-    as no-leader into common words, and ranks it high only if it is the title of an entry."""
-    page, index_file = root / FINDINGS_PAGE, root / "search/search_index.json"
-    if not page.exists():
-        return
-    row = re.compile(r"<tr>(\s*<td><code>([a-z][a-z-]+)</code></td>(.*?)</tr>)", re.S)
-    content = page.read_text(encoding="utf-8")
+def find_remedies(docs):
+    """Returns {name: address of its remedy} for all error texts, findings and alerts."""
+    remedies, anchor = {}, None
+    for token in parse((docs / INCIDENT_PAGE).read_text(encoding="utf-8")):
+        if token.type == "heading_open" and token.tag != "h1":
+            anchor = token.attrs["id"]
+        for child in token.children or []:
+            if anchor and child.type == "code_inline" and ERROR_TEXT.fullmatch(child.content):
+                remedies.setdefault(child.content, f"{INCIDENT_PAGE}#{anchor}")
+    remedies.update(FINDING_ROW.findall((docs / FINDINGS_PAGE).read_text(encoding="utf-8")))
+    for group in yaml.safe_load((docs / ALERT_RULES).read_bytes())["groups"]:
+        for rule in group["rules"]:
+            remedies[rule["alert"]] = rule["annotations"]["page"].removeprefix("docs/")
+    return {name: address.replace(".md", ".html") for name, address in remedies.items()}
+
+
+def improve_search(root, remedies):
+    """Adds ranking.js to the theme's search worker."""
+    index_file = root / "search/search_index.json"
     index = json.loads(index_file.read_bytes())
-    for _, code, cells in row.findall(content):
-        text = " ".join(re.sub("<[^>]*>", "", cells).split())
-        location = f"{FINDINGS_PAGE}#{code}"
-        index["docs"].append({"location": location, "title": code, "text": text, "boost": 1.5})
-    page.write_text(row.sub(r'<tr id="\2">\1', content), encoding="utf-8")
+    # The ranking only sorts what the theme finds, so each remedy must contain its names.
+    for entry in index["docs"]:
+        for name, address in remedies.items():
+            if address == entry["location"] and name not in entry["text"]:
+                entry["text"] += " " + name
     index_file.write_text(json.dumps(index), encoding="utf-8")
+    (worker,) = root.glob("assets/javascripts/workers/search.*.js")
+    names = b"const REMEDIES = %s;\n" % json.dumps(remedies).encode()
+    ranking = pathlib.Path(__file__).with_name("ranking.js").read_bytes()
+    worker.write_bytes(names + ranking + worker.read_bytes())
 
 
 def on_post_build(config):
@@ -135,5 +162,7 @@ def on_post_build(config):
         path.unlink()
     notices = [pathlib.Path(path).read_bytes() for path in NOTICES]
     (root / "notices.txt").write_bytes(b"\n".join(notices))
-    index_findings(root)
+    docs = pathlib.Path(config["docs_dir"])
+    if (docs / INCIDENT_PAGE).exists():
+        improve_search(root, find_remedies(docs))
     check_links(root)

@@ -1,4 +1,6 @@
-"""Builds the manual with MkDocs, and reads it in a browser."""
+"""Builds the manual with MkDocs, searches it, and reads it in a browser."""
+import html
+import json
 import pathlib
 import re
 import shutil
@@ -12,6 +14,34 @@ from harness import ROOT
 from harness.browser import check_in_browser
 
 CONFIG = pathlib.Path(ROOT, "server", "package", "manual", "mkdocs.yml")
+DOCS = pathlib.Path(ROOT, "docs")
+# What operators ask, and how the location of a good first result begins.
+REPORTED_QUESTIONS = {
+    "uninstall": "how-to/install.html#uninstall",
+    "ACL not found": "how-to/troubleshooting.html#requests-are-denied",
+    "log level": "reference/configuration.html#log-level",
+    "change ip address": "how-to/deploy.html#change-a-hosts-ip-address",
+}
+QUESTIONS = {
+    "which ports to open in the firewall": "how-to/deploy.html#firewall-ports",
+    "restore a backup": "how-to/backup",
+    "rotate gossip key": "how-to/security.html#(the-gossip-key|change-the-key)",
+    "split brain": "how-to/troubleshooting.html#a-former-primary",
+    "lost quorum": "how-to/(recovery.html#recover-from-a-lost|troubleshooting.html#the-cluster)",
+    "certificate expired": "how-to/(certificates|troubleshooting.html#a-certificate)",
+    "how do I add a server": "how-to/servers.html#add-a-server",
+    "rollback upgrade": "how-to/upgrade.html#roll-back",
+    "disk full": "how-to/(servers.html#full-disks|troubleshooting.html#a-disk-is-full)",
+    "why did patroni fail over": "how-to/(explain-failover|troubleshooting.html#patroni-failed)",
+    "lost management token": "how-to/security.html#a-lost-management-token",
+    "grafana dashboard": "how-to/monitoring",
+    "NXDOMAIN": "how-to/troubleshooting.html#a-host-is-missing",
+    "jdbc connection string": "how-to/applications",
+    "migrating from consul": "how-to/migration",
+    "run in docker": "how-to/container",
+    "enable tls": "how-to/security.html#enable-tls",
+    "reboot a database host": "how-to/servers.html#reboot-a-host",
+}
 
 
 def build(config, directory):
@@ -41,6 +71,50 @@ def build_manual(tmp_path_factory):
 
 def test_a_browser_searches_the_manual_without_a_network(manual):
     check_in_browser(manual)
+
+
+def misses(manual, expected):
+    """Takes {query: pattern}. Returns the queries whose first result does not match, with it."""
+    command = ["node", pathlib.Path(__file__).with_name("search.js"), manual]
+    output = subprocess.check_output(
+        command, input=json.dumps(list(expected)).encode(), timeout=600
+    )
+    found = dict(zip(expected, json.loads(output), strict=True))
+    return {query: one for query, one in found.items() if not re.match(expected[query], one)}
+
+
+def linked_remedies(page):
+    """Returns {name: location} for the rows of a reference page that link to a how-to guide."""
+    row = r"(?m)^\| \[?`([\w-]+)`.*\(\.\./(how-to/[\w-]+)\.md(#[\w-]+)\)"
+    rows = re.findall(row, (DOCS / page).read_text(encoding="utf-8"))
+    return {name: "%s.html%s$" % (path, anchor) for name, path, anchor in rows}
+
+
+def error_texts(manual):
+    """Returns {text: location} for all code on the incident page that reads like a sentence."""
+    page = (manual / "how-to/troubleshooting.html").read_text(encoding="utf-8")
+    texts = {}
+    for anchor, section in re.findall(r'(?s)<h3 id="(.*?)"(.*?)(?=<h[23] |</article>)', page):
+        for code in re.findall(r"<code>([^<=:(/]+ [^<=:(/]+)</code>", html.unescape(section)):
+            if not re.match(r"proconsul |patronictl |systemctl |.*(^| )-", code):
+                texts.setdefault(" ".join(code.split()), "how-to/troubleshooting.html#%s$" % anchor)
+    return texts
+
+
+def test_a_search_for_a_finding_an_alert_or_an_error_leads_to_its_remedy(manual):
+    findings = linked_remedies("reference/doctor.md")
+    alerts = linked_remedies("reference/metrics.md")
+    errors = error_texts(manual)
+    assert "no-leader" in findings and "ProconsulDown" in alerts and "ACL not found" in errors
+    pasted = {"[ERROR] agent: failed: -x (%s)" % text: remedy for text, remedy in errors.items()}
+    assert misses(manual, findings | alerts | errors | pasted) == {}
+
+
+def test_a_search_finds_what_operators_ask_for(manual):
+    missed = misses(manual, REPORTED_QUESTIONS | QUESTIONS)
+    assert not missed.keys() & REPORTED_QUESTIONS.keys(), missed
+    # A new section may change a close result, which need not make the search worse.
+    assert len(missed) <= 5, missed
 
 
 def test_the_manual_has_its_licenses_and_no_symbolic_links(manual):

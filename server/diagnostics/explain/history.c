@@ -3,6 +3,7 @@
 
 #include "server/diagnostics/explain/history.h"
 
+#include "kv/kv.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
@@ -14,6 +15,9 @@ enum {
     /* Patroni rides out a shorter outage of the servers, so it is not a cluster's last outage. */
     SERVERS_OUTAGE_S_MIN = 7,
     UPDATE_MS = 10, /* An update begins no further explanation after this time. */
+    /* A cluster without keys keeps its record for this long after its lock has ended. */
+    REMOVED_KEPT_MS = 15 * 60 * 1000,
+    FORGET_INTERVAL_MS = 60 * 1000,
 };
 
 static const struct caller anyone = {.unrestricted = true};
@@ -207,6 +211,42 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
                     json_object_get(json_object_get(record, "LastChange"), "Published") != NULL);
 }
 
+/* Returns true if no key of the cluster is left. Its configuration outlasts any outage. */
+static bool cluster_is_removed(struct store_txn *txn, struct slice leader_key)
+{
+    struct kv_scan scan;
+    struct kv_entry entry;
+    struct slice prefix;
+
+    if (!patroni_leader_key(leader_key, &prefix)) {
+        return false;
+    }
+    /* The slash excludes clusters whose names only begin with this one. */
+    if (kv_scan_begin(&scan, txn, slice_from(prefix.data, prefix.size + 1)) != STORE_OK) {
+        return false;
+    }
+    const int rc = kv_scan_next(&scan, &entry);
+
+    kv_scan_end(&scan);
+    return rc == STORE_ENOTFOUND;
+}
+
+static void history_forget_removed(struct history *history, struct store_txn *txn, uint64_t now_ms)
+{
+    const char *key;
+    json_t *record;
+    void *next;
+
+    json_object_foreach_safe(history->clusters, next, key, record)
+    {
+        if (json_get_u64(record, "Ended") + REMOVED_KEPT_MS < now_ms &&
+            cluster_is_removed(txn, slice_from_text(key))) {
+            (void)json_object_del(history->pending, key);
+            (void)json_object_del(history->clusters, key);
+        }
+    }
+}
+
 void history_update(struct history *history, struct store *store)
 {
     const uint64_t begun_ms = wall_now_ms();
@@ -221,6 +261,10 @@ void history_update(struct history *history, struct store *store)
         history->pending = json_object();
     }
     history_read(history, &txn);
+    if (history->forget_interval != begun_ms / FORGET_INTERVAL_MS) {
+        history->forget_interval = begun_ms / FORGET_INTERVAL_MS;
+        history_forget_removed(history, &txn, begun_ms);
+    }
     const size_t count = json_object_size(history->pending);
 
     /* A record that stays pending moves to the end, so that it does not hold up the others. */

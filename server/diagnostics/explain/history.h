@@ -18,9 +18,11 @@ struct history {
     uint64_t servers_ms; /* the time of the election that ended it */
     uint64_t after;      /* the ID of the last journal entry that was read */
     uint64_t restored;   /* the ID of the last entry about a restore */
+    uint64_t forget_interval; /* the minute of the last search for removed clusters */
 };
 
-/* Catches up with the journal for a few milliseconds. After an error, the next call tries again. */
+/* Catches up with the journal for a few milliseconds. After an error, the next call tries again.
+ * It forgets a cluster that has no keys, 15 minutes after its lock has ended. */
 void history_update(struct history *history, struct store *store);
 /* Returns the record of a cluster, which is valid until the next update, or NULL. It has these
  * optional members:

@@ -226,7 +226,7 @@ proconsul_recording(cli system run-cli)
 # --- tests in Python ---
 # These files take a minute or more.
 string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
-              "cluster|fleet|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
+              "cluster|fleet|growth|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
               ".*guides?)[.]py$")
 # CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The deep
 # tests repeat the other end-to-end tests, except those in NOT_UNDER_ASAN.
@@ -234,7 +234,7 @@ string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|pr
               "agent|client_agent|restart|archive)[.]py$")
 # These files measure memory or depend on the speed of the program, or do not run the built one.
 string(CONCAT NOT_UNDER_ASAN "^e2e/(packaging|guides)/|"
-              "/test_(budget|fleet|lossy|prediction_live|soak|spool|trickle)[.]py$")
+              "/test_(budget|fleet|growth|lossy|prediction_live|soak|spool|trickle)[.]py$")
 # The fixtures that a test needs, by the name of the test.
 set(NEEDS_harness_system build_asan)
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)

@@ -16,21 +16,27 @@ if [ -d /run/systemd/system ]; then
     systemctl stop proconsul.socket proconsul.service 2>/dev/null || true
 fi
 
-{ echo /var/lib/proconsul-backups; setting directory; } | sort -u | while read -r directory; do
-    if ls "$directory"/*.snap >/dev/null 2>&1; then
-        echo "The backups in $directory are kept. They contain the site's keys and tokens."
-    fi
+# A backup can also lie in a directory that is emptied below, so no file of this name is deleted.
+backup='*.snap'
+{ echo /var/lib/proconsul; echo /var/lib/proconsul-backups; setting data_dir; setting directory; } |
+    while read -r directory; do
+        find "$(realpath -m "$directory")" -name "$backup" -printf '%h\n' 2>/dev/null || true
+    done | sort -u | while read -r directory; do
+    echo "The backups in $directory are kept. They contain the site's keys and tokens."
 done
 
 # The agent's user can edit the configuration, so root must not delete a path that it names. A
-# directory that was configured by hand can be shared with other programs.
+# directory that was configured by hand can be shared with other programs, and so can the target of
+# a link. The agent has refused a directory with the log of a Consul server.
 setting data_dir | sort -u | while read -r directory; do
     if [ "$directory" = /var/lib/proconsul ] || [ ! -d "$directory" ]; then
         continue
     fi
     if ! grep -qsxF "data_dir   = \"$directory\"" /etc/proconsul.d/site.hcl ||
-        [ ! -e "$directory/node-id" ] ||
-        ! (cd / && runuser -u consul -- find -H "$directory" -mindepth 1 -delete); then
+        [ -L "$directory" ] || [ ! -e "$directory/node-id" ] ||
+        [ -e "$directory/raft/raft.db" ] || [ -e "$directory/raft/wal/wal-meta.db" ] ||
+        ! (cd / && runuser -u consul -- find "$directory" -mindepth 1 \
+            \( ! -type d -o -empty \) ! -name "$backup" -delete); then
         echo "The data directory $directory is kept, and may contain keys and tokens."
     fi
 done
@@ -47,8 +53,10 @@ rm -f /etc/systemd/system/proconsul.socket.d/site.conf /var/cache/proconsul.deb 
 # The directories stay, because they can be mount points. The configuration is deleted last, so
 # that an interrupted run can be repeated.
 for directory in /var/lib/proconsul /var/log/proconsul /etc/proconsul.d; do
-    if [ -d $directory ]; then
-        find -H $directory ! -type d -delete
-        find -H $directory -mindepth 1 -delete || true
+    if [ -L $directory ]; then
+        echo "$directory is a link. The files in its target are kept, and may contain keys and tokens."
+    elif [ -d $directory ]; then
+        find $directory ! -type d ! -name "$backup" -delete
+        find $directory -mindepth 1 -type d -empty -delete || true
     fi
 done

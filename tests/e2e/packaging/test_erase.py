@@ -1,0 +1,63 @@
+"""Tests what erase.sh keeps. The script runs with its paths moved into a temporary directory."""
+import os
+import pathlib
+import re
+
+import pytest
+
+from harness import ROOT, run_program
+
+pytestmark = pytest.mark.default
+
+SCRIPT = pathlib.Path(ROOT, "server/package/ansible/roles/proconsul/files/erase.sh")
+SITE = "etc/proconsul.d/site.hcl"
+
+
+def create(root, *names):
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).touch()
+
+
+def configure(root, data_dir, backups):
+    create(root, SITE, data_dir + "/node-id")
+    text = 'data_dir   = "%s"\nbackup {\n  directory = "%s"\n}\n'
+    (root / SITE).write_text(text % (root / data_dir, root / backups))
+
+
+def files(root):
+    return {str(path.relative_to(root)) for path in root.rglob("*") if path.is_file()}
+
+
+def erase(root):
+    """Returns the script's output."""
+    script = re.sub("/(etc|run|var)/", lambda found: str(root) + found[0], SCRIPT.read_text())
+    as_this_user = 'runuser() { shift 3; "$@"; }\n'
+    return run_program(["sh", "-c", as_this_user + script], check=True).stdout
+
+
+@pytest.mark.parametrize("data_dir", ["var/lib/proconsul", "srv/data"])
+@pytest.mark.parametrize("below", ["", "/backups/hourly"])
+def test_backups_in_the_data_directory_stay(tmp_path, data_dir, below):
+    backups = data_dir + below
+    configure(tmp_path, data_dir, backups)
+    create(tmp_path, backups + "/1.snap", data_dir + "/snapshots/1.snapshot")
+    assert erase(tmp_path).startswith("The backups in %s are kept." % (tmp_path / backups))
+    assert files(tmp_path) == {backups + "/1.snap"}
+
+
+@pytest.mark.parametrize("link", ["etc/proconsul.d", "var/lib/proconsul", "var/log/proconsul"])
+def test_a_link_is_not_followed(tmp_path, link):
+    create(tmp_path, "opt/consul/theirs")
+    (tmp_path / link).parent.mkdir(parents=True)
+    os.symlink(tmp_path / "opt/consul", tmp_path / link)
+    assert "%s is a link" % (tmp_path / link) in erase(tmp_path)
+    assert files(tmp_path) == {"opt/consul/theirs"}
+
+
+@pytest.mark.parametrize("log", ["raft/raft.db", "raft/wal/wal-meta.db"])
+def test_the_data_of_a_consul_server_stays(tmp_path, log):
+    configure(tmp_path, "opt/consul", "opt/consul-backups")
+    create(tmp_path, "opt/consul/" + log)
+    assert "The data directory %s is kept" % (tmp_path / "opt/consul") in erase(tmp_path)
+    assert files(tmp_path) == {"opt/consul/node-id", "opt/consul/" + log}

@@ -21,7 +21,7 @@
         var: proconsul_site.report
       run_once: true  # noqa run-once[task]
 
-    # After a dry run, the site directory still has the host's files.
+    # A host that was deleted from the description has no files even after a dry run.
     - name: Erase a removed host
       ansible.builtin.include_role:
         name: proconsul
@@ -31,4 +31,5 @@
       when:
         - proconsul_command.split()[:1] == ['remove']
         - (proconsul_site_dir | realpath ~ '/hosts/' ~ proconsul_removed ~ '/host.hcl') is not file
+        - proconsul_command is not search('-dry-run')
         - not ansible_check_mode

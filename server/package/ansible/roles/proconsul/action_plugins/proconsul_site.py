@@ -4,8 +4,8 @@ The action generates the files, unless the directory lacks a revision in `report
 results of proconsul_facts. It then runs `command`, or else tests the tokens of `hosts`. All
 requests go to the agent of the host that the task is delegated to, if that host is `serving`.
 
-The result has the `directory` with the generated files, its `revision`, and the SHA-256 of the file
-`package`."""
+The result has the `directory` with the generated files, its `revision`, and `checksums`, which maps
+the path `package` to its SHA-256."""
 import hashlib
 import http.server
 import json
@@ -170,6 +170,6 @@ class ActionModule(ActionBase):
             "changed": read(directory / "secrets.json") != secrets,
             "directory": str(directory),
             "revision": json.loads(read(directory / "secrets.json"))["revisions"][-1],
-            "package": package_checksum(arguments["package"]),
+            "checksums": {arguments["package"]: package_checksum(arguments["package"])},
             "report": report.splitlines(),
         }

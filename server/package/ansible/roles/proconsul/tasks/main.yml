@@ -13,7 +13,10 @@
 
     - name: Install the package
       ansible.builtin.include_tasks: package.yml
-      when: proconsul_package | length > 0 and proconsul_facts.package != proconsul_site.package
+      # proconsul_site has read only the first host's package.
+      when:
+        - proconsul_package | length > 0
+        - proconsul_facts.package != proconsul_site.checksums.get(proconsul_package)
 
     - name: Install the files that a reload can apply
       proconsul_files:

@@ -66,8 +66,9 @@ def find_duties(module):
         servers = proconsul.get(module, "/v1/operator/raft/configuration")["Servers"]
         clusters = proconsul.get(module, "/v1/operator/patroni")
     except proconsul.NotReady:
-        # The new files may be what repairs the site. The result only orders the restarts.
-        return False, False
+        # The new files may be what repairs the site. The result only orders the restarts, and a
+        # host that may run a primary must not be the first.
+        return False, True
     return (
         any(server["Leader"] and server["Node"] == name for server in servers),
         any(cluster.get("HolderNode") == name for cluster in clusters),

@@ -64,14 +64,16 @@ def hold_back(pid):
     """Makes the program of the running process the installed one again."""
     if is_held_back():
         return
-    with open("/proc/%s/exe" % pid, "rb") as running:
-        copy = _draft()
-        with copy.open("wb") as file:
+    copy = _draft()
+    try:
+        with open("/proc/%s/exe" % pid, "rb") as running, copy.open("wb") as file:
             shutil.copyfileobj(running, file)
             file.flush()
             os.fchmod(file.fileno(), 0o755)
             os.fsync(file.fileno())
-    copy.replace(installed().with_name(PREVIOUS))
+        copy.replace(installed().with_name(PREVIOUS))
+    finally:
+        _remove(copy)  # A partial copy would keep the disk full.
     use_previous()
 
 

@@ -101,10 +101,19 @@
     pages.sort((a, b) => b[0].score - a[0].score);
   }
 
+  // Returns the key by which Lunr 2.3.9 merges equal nodes of its word list. Its own key has no
+  // separators, so digits can make it merge different nodes. That invents words, and a search for
+  // the start of such a word fails.
+  function keyOfNode() {
+    const labels = Object.keys(this.edges).sort();
+    return JSON.stringify([this.final, labels.map((label) => [label, this.edges[label].id])]);
+  }
+
   // This listener runs before the theme's, which responds before the next message arrives.
   addEventListener("message", ({ data: message }) => {
     if (message.type === SETUP) {
       documents = message.data.docs;
+      lunr.TokenSet.prototype.toString = keyOfNode;
     } else if (message.type === QUERY) {
       query = message.data;
       // The theme would take a pasted colon or hyphen as an operator, and find nothing.

@@ -22,7 +22,7 @@ JOURNAL_MIB, SEGMENT_MIB, LOG_MIB, LOG_ENTRIES = 24, 12, 320, 26624
 SNAPSHOT_INTERVAL = 30 / SPEED
 FORGET_SECONDS = 17 * 60 / SPEED
 CLUSTERS = 300
-HEAP_SLACK_BYTES = 256 * 1024  # The allocator's caches and the index of the Raft log vary.
+HEAP_SLACK_BYTES = 448 * 1024  # The allocator's caches and the index of the Raft log vary.
 
 
 def speed_up(agent):

@@ -18,7 +18,7 @@ from .agent import PATIENT
 from .guides import TUTORIAL, GuideHost, GuideSite, guide
 from .images import build_image
 from .network import SUBNET
-from .process import run_program
+from .process import Process, run_program
 from .sources import BINARY, ROOT
 
 CREATE = (
@@ -185,22 +185,25 @@ class ManagedSite(GuideSite):
         """Starts the playbook, and yields its output. At the end of the block, Ansible is killed,
         and so is every process of its logins on the hosts."""
         with network.inside(self.site.namespace):
-            process = subprocess.Popen(
+            process = Process(
+                "ansible-playbook",
                 ["sh", "-ec", "%s %s" % (self.playbook(), options)],
+                self.site.dir + "/ansible.log",
                 cwd=self.app.directory,
                 env=self.environment(),
-                stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
                 start_new_session=True,
             )
-        with process:
+        process.expect_exit(0, -signal.SIGKILL)
+        assert process.popen.stdout
+        with process, process.popen.stdout as output:
             try:
-                assert process.stdout
-                yield process.stdout
+                yield output
             finally:
                 os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
                 for host in self.running:
                     host.run(HANG_UP)
 

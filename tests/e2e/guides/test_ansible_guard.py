@@ -119,7 +119,7 @@ def test_an_older_copy_is_refused_until_it_is_restored_on_purpose(site):
         output = refusal(site, AGENT_AND_PATRONI + OLDER)
         assert OUT_OF_DATE in output
         # A host that has no record does not hide those of the servers.
-        (site.app.config_dir / "revision").unlink()
+        (site.app.config_dir / "ansible" / "revision").unlink()
         assert OUT_OF_DATE in refusal(site, FILES_ONLY + OLDER + " --limit app-21")
 
         restore = " -e proconsul_restore=" + re.search(r"site's revision (\S+)\.", output)[1]

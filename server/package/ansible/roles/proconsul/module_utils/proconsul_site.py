@@ -6,8 +6,9 @@ import time
 
 from ansible.module_utils import proconsul
 
-# The revision of the site directory that this host has received. See site_revision.c.
-REVISION_FILE = proconsul.CONFIG_DIR / "revision"
+# The revision of the site directory that this host has received. See site_revision.c. The agent
+# warns about files in its directory that it skips, but ignores subdirectories.
+REVISION_FILE = proconsul.CONFIG_DIR / "ansible" / "revision"
 # The first leader of a site rejects all tokens until it has stored the site key.
 REJECTION_STEADY_S = 3
 

@@ -96,7 +96,9 @@ def lock_session(member: Member) -> str:
 def move_leader_away(cluster: Site, hosts: list[Agent]) -> Agent:
     """Returns a Raft leader that no Patroni member uses, transferring leadership if necessary."""
     other = next(server for server in cluster.servers if server not in hosts)
-    path = "/v1/operator/raft/transfer-leader?id=" + other.node_id()
+    # A server that runs in another root directory has its files elsewhere.
+    node_id = other.get_json("/v1/agent/self")["Config"]["NodeID"]
+    path = "/v1/operator/raft/transfer-leader?id=" + node_id
 
     def away() -> Agent | None:
         leader = cluster.wait_leader()

@@ -39,6 +39,7 @@ static void a_removed_cluster_is_forgotten(void **state)
         assert_int_equal(journal_append(&txn, &entry), STORE_OK);
     }
     assert_int_equal(store_write_commit(&txn), STORE_OK);
+    store_changes_free(&txn);
 
     history_update(&history, store);
     for (size_t i = 0; i < ARRAY_COUNT(clusters); i++) {

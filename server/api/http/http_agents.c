@@ -649,12 +649,11 @@ static void agents_on_closed(struct mux_conns *mux_conns)
 
 void http_agents_close(struct http_server *http, uv_close_cb closed)
 {
-    struct http_agent *agent;
-
     if (!http->serves_agents) {
         return;
     }
-    while ((agent = LIST_FIRST(&http->agents)) != NULL) {
+    for (struct http_agent *agent = LIST_FIRST(&http->agents), *next; agent != NULL; agent = next) {
+        next = LIST_NEXT(agent, entry);
         agent_end(agent);
     }
     uv_close((uv_handle_t *)&http->agents_timer, closed);

@@ -12,8 +12,9 @@ import pytest
 from harness import HTTP_PORT, Site, wait_for
 
 NAME = re.compile(r"^[a-zA-Z_:][a-zA-Z0-9_:]*$")
+# A label can be empty, such as the path of a recent request for /.
 SAMPLE = re.compile(
-    r'^([a-zA-Z_:][a-zA-Z0-9_:]*)(\{\w+="[^"]+"(?:,\w+="[^"]+")*\})? (NaN|[-+0-9.e]+)$'
+    r'^([a-zA-Z_:][a-zA-Z0-9_:]*)(\{\w+="[^"]*"(?:,\w+="[^"]*")*\})? (NaN|[-+0-9.e]+)$'
 )
 
 

@@ -58,6 +58,9 @@ set(THREADED "^test_(wal|kv_store|dns|server)")
 # threads after a fork, which it does not support.
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
                              "server_(http_(gzip|listing|stream)|repair|mirror_feed|consensus_unknown))$")
+# These tests compute for so long under ASan that CI has no time to repeat them.
+string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|primary)|patroni_index|"
+                              "server_(http_(gzip|listing)|mirror_feed|snapshot))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
@@ -74,7 +77,11 @@ foreach(path IN LISTS UNIT_TESTS)
     proconsul_test(optimized_${name} deep uncounted ${options} COMMAND ${name})
   endif()
   list(APPEND asan_targets ${name})
-  proconsul_test(asan_${name} system uncounted ${options} NEEDS build_asan
+  set(asan_label system)
+  if(name MATCHES ${SLOW_UNDER_ASAN})
+    set(asan_label deep)
+  endif()
+  proconsul_test(asan_${name} ${asan_label} uncounted ${options} NEEDS build_asan
                  COMMAND ${BUILDS}/asan/tests/${name})
   if(name MATCHES ${THREADED} AND NOT name MATCHES ${NOT_UNDER_TSAN})
     list(APPEND tsan_targets ${name})

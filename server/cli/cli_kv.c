@@ -92,7 +92,8 @@ static void kv_put_detailed(struct buffer *out, const json_t *entry, bool base64
 
 static int kv_print(struct buffer *text)
 {
-    const bool good = !text->failed && fwrite(text->data, 1, text->size, stdout) == text->size;
+    const struct slice bytes = buffer_slice(text);
+    const bool good = !text->failed && fwrite(bytes.data, 1, bytes.size, stdout) == bytes.size;
 
     buffer_deinit(text);
     return good ? 0 : cli_fail("Error! %s", "cannot write the output");

@@ -233,7 +233,7 @@ static int watch_execute(const struct watch_run *run, const struct buffer *resul
     char ended[64];
     int status = 0;
 
-    if (file == NULL || fwrite(result->data, 1, result->size, file) != result->size ||
+    if (file == NULL || fwrite(buffer_slice(result).data, 1, result->size, file) != result->size ||
         fflush(file) != 0 || fseek(file, 0, SEEK_SET) != 0) {
         const int error = errno;
 
